@@ -1,34 +1,27 @@
 //! A bruit node: a message queue that speaks NSQ and keeps what it acknowledged.
 //!
 //! In reading order: [`run`] is the only wiring. [`bruit_env`] is the outside world. A message comes in through
-//! [`client`] or [`http`], is staged in a topic of the [`bruit_broker`], is written to the [`bruit_journal`] by
-//! the broker's commit loop, and goes out through [`client`] again. The [`mesh`] finds other nodes and tells them
-//! what this node holds; messages of other nodes come through the [`relay`].
+//! [`bruit_clients`] or [`http`], is staged in a topic of the [`bruit_broker`], is written to the [`bruit_journal`] by
+//! the broker's commit loop, and goes out through [`bruit_clients`] again. The [`bruit_cluster`] finds other nodes and tells them
+//! what this node holds; messages of other nodes come through the [`bruit_relay`].
 
-pub mod auth;
-mod client;
-mod config;
-mod copies;
 mod data;
-mod drain;
-mod figures;
-mod http;
-pub mod http_client;
-mod listen;
-pub mod lookupd;
-pub mod mesh;
-mod moment;
-mod relay;
-pub mod selection;
-mod statsd;
 mod takeover;
-mod version;
-mod watch;
-pub mod words;
 
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
+use bruit_access::auth::Auth;
+use bruit_admin::{
+    figures::Sources,
+    http::{self, HttpState},
+    listen::{listen, listen_in_background},
+    statsd,
+    watch::Watch,
+};
 use bruit_broker::{Broker, Opening, Place, Tasks};
+use bruit_clients::ServerFacts;
+use bruit_cluster::MeshHandle;
+use bruit_config::{NSQ_VERSION, Ports};
 use bruit_env::{
     Env,
     exit::{self, Exit, Exiting},
@@ -36,36 +29,27 @@ use bruit_env::{
 use bruit_gossip::NodeId;
 use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{Doorkeeper, certificates::TlsError, keep_up};
+use bruit_lookupd::Registry;
+use bruit_relay::Relays;
+use bruit_replication::{
+    Copies,
+    drain::{self, Retiring},
+};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout, timeout_at},
 };
 
-pub use self::auth::{AuthConfig, AuthError, AuthMethod, AuthServer, HttpGuard};
-pub use self::config::{
+use self::data::DataDirectory;
+pub use self::data::DataError;
+pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, AuthServer, HttpGuard};
+pub use bruit_admin::http::{Door, serve_door};
+pub use bruit_admin::listen::ListenError;
+pub use bruit_cluster::{KeysError, MeshError, MeshReady};
+pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, CopiesConfig, Durability, DurabilityRule, JournalConfig,
     LatencyConfig, Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, Role, StatsdConfig,
     TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
-};
-pub use self::data::DataError;
-pub use self::http::{Door, serve_door};
-pub use self::listen::ListenError;
-pub use self::mesh::{KeysError, MeshError, MeshReady};
-use self::{
-    auth::Auth,
-    client::ServerFacts,
-    config::Ports,
-    copies::Copies,
-    data::DataDirectory,
-    drain::Retiring,
-    figures::Sources,
-    http::HttpState,
-    listen::{listen, listen_in_background},
-    lookupd::Registry,
-    mesh::MeshHandle,
-    relay::Relays,
-    version::NSQ_VERSION,
-    watch::Watch,
 };
 
 /// How long connections may take to close when the node stops.
@@ -181,7 +165,8 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let (http_address, https_address) = (http.http_address(), http.https_address());
     let lookup_http_address = http.lookup_http_address();
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
-    let leave_out = copies::numbers_to_leave_out(&env, &config.data_path, data.identity.generation).await;
+    let leave_out =
+        bruit_replication::numbers_to_leave_out(&env, &config.data_path, data.identity.generation).await;
     let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
     let opening = Opening {
         env: env.clone(),
@@ -196,7 +181,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let (commit_exit, commit_exiting) = exit::channel();
     let (broker, tasks, recovery) = Broker::open(opening, commit_exiting).await?;
     takeover::run(&env, &config.data_path, &broker).await?;
-    let joining = mesh::Opening {
+    let joining = bruit_cluster::Opening {
         config: &config,
         env: &env,
         identity: data.identity,
@@ -204,17 +189,17 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         tcp: tcp_address,
         http: http_address,
     };
-    let mesh::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
-        mesh::start(joining, &exiting).await?;
-    drain::resume(&env, &config.data_path, &broker, &mesh).await?;
+    let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
+        bruit_cluster::start(joining, &exiting).await?;
+    drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
     warn_of_open_http(&config, http_address, mesh_ready.as_ref());
     // Before anybody can consume.
-    let followed = mesh::policies::apply(&mesh, &broker, &config.policies);
-    mesh::policies::warn_of_patterns(&config, &broker);
+    let followed = bruit_cluster::policies::apply(&mesh, &broker, &config.policies);
+    bruit_cluster::policies::warn_of_patterns(&config, &broker);
     broker.recall_publishes().await;
-    env.background.spawn(Box::pin(mesh::policies::follow(
+    env.background.spawn(Box::pin(bruit_cluster::policies::follow(
         mesh.clone(),
         Arc::clone(&broker),
         config.policies.clone(),
@@ -228,7 +213,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = serve_registry(registry, &config, &env, &mesh, lookup_port, &exiting);
-    let lookups = lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
+    let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(doorkeeper) = doorkeeper.clone() {
         env.background.spawn(Box::pin(keep_up(doorkeeper, config.reload.clone(), exiting.clone())));
     }
@@ -251,7 +236,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let peers = http::answer_peers(&state);
     let served = http.serve(&state, &exiting);
     if let Some(tcp) = tcp {
-        let clients = client::serve(tcp, Arc::clone(&broker), relays, facts, env.clone(), exiting);
+        let clients = bruit_clients::serve(tcp, Arc::clone(&broker), relays, facts, env.clone(), exiting);
         env.spawn.spawn(Box::pin(clients));
     }
     let says = Ready {

@@ -1,7 +1,7 @@
 //! The structure of the repository: which dependencies are allowed, what pure code may not name, how long files
 //! may be. Each rule's message says what to do instead.
 
-use std::{collections::BTreeMap, process::Command};
+use std::{collections::BTreeSet, process::Command};
 
 use bruit_tests::{
     imports::{Modules, circles},
@@ -75,74 +75,54 @@ fn wire_and_gossip_name_neither_runtime_nor_clock_nor_socket() {
     assert_none(&mentions(&["wire/", "gossip/"], &words, fuzz), "take what you need as an argument");
 }
 
-#[test]
-fn dependencies_point_one_way() {
-    let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("wire", [].as_slice()),
-        ("gossip", &["bruit-wire"]),
-        ("node/env", &[]),
-        ("node/layers", &["bruit-env", "bruit-wire"]),
-        ("node/journal", &["bruit-env", "bruit-wire"]),
-        ("node/broker", &["bruit-env", "bruit-journal", "bruit-wire"]),
-        (
-            "node",
-            &["bruit-broker", "bruit-env", "bruit-gossip", "bruit-journal", "bruit-layers", "bruit-wire"],
-        ),
-        (
-            "node/cli",
-            &[
-                "bruit-benches",
-                "bruit-broker",
-                "bruit-env",
-                "bruit-gossip",
-                "bruit-journal",
-                "bruit-layers",
-                "bruit-node",
-                "bruit-wire",
-            ],
-        ),
-        ("node/main", &["bruit-cli"]),
-        ("sim", &["bruit-env", "bruit-gossip", "bruit-node", "bruit-wire"]),
-        ("tests", &["bruit-wire"]),
-        // The benchmarks run the node. The load generator, which is the library of this package, does not need
-        // one.
-        ("benches", &["bruit-env", "bruit-layers", "bruit-node", "bruit-wire"]),
-    ]);
-    for (package, allowed) in allowed {
-        let manifest = tree::text(&format!("{package}/Cargo.toml"));
-        let mut section = "";
-        for line in manifest.lines() {
-            if line.starts_with('[') {
-                section = line;
-            }
-            let name = line.split(['=', '.', ' ']).next().unwrap_or_default();
-            if section.contains("dependencies") && (name == "bruit" || name.starts_with("bruit-")) {
-                assert!(
-                    allowed.contains(&name),
-                    "{package} may not depend on {name}; ARCHITECTURE.md draws the arrows"
-                );
-            }
-            if package != "sim" {
-                assert_ne!(name, "turmoil", "only the simulation names turmoil, not {package}");
-            }
-        }
-    }
+/// The folders of the crates that make up the binary.
+fn crates() -> Vec<String> {
+    let files = tree::files();
+    let folders = files.iter().filter_map(|path| path.strip_suffix("/src/lib.rs"));
+    folders.filter(|folder| !["sim", "tests"].contains(folder)).map(str::to_owned).collect()
 }
 
-/// Crates that can be read from top to bottom.
-const ORDERED: [&str; 4] = ["node/journal/src", "node/broker/src", "node/layers/src", "node/src"];
+/// The crates of this workspace that the one in `folder` depends on, without their prefix.
+fn dependencies(folder: &str) -> BTreeSet<String> {
+    let manifest = tree::text(&format!("{folder}/Cargo.toml"));
+    assert!(!manifest.contains("turmoil"), "only the simulation names turmoil, not {folder}");
+    let names = manifest.lines().filter_map(|line| line.strip_prefix("bruit-")?.split(['.', ' ']).next());
+    names.map(str::to_owned).collect()
+}
+
+#[test]
+fn dependencies_point_one_way() {
+    let order = "wire env gossip layers journal broker access config cluster relay replication lookupd clients admin \
+                 nsqadmin node bench cli";
+    let rank = |name: &str| order.split(' ').position(|known| known == name).expect(name);
+    for folder in crates() {
+        let own = rank(folder.trim_start_matches("node/"));
+        assert!(dependencies(&folder).iter().all(|name| rank(name) < own), "{folder} depends upwards");
+    }
+    assert!(dependencies("tests").is_empty(), "black-box tests share no code with bruit");
+}
+
+/// Crates whose `lib.rs` only puts parts together.
+const ORDERED: [&str; 6] =
+    ["node", "node/access", "node/admin", "node/broker", "node/journal", "node/layers"];
 
 #[test]
 fn modules_do_not_import_in_circles() {
-    for folder in ORDERED {
-        let imports = Modules::of(folder).imports();
+    for folder in crates()
+        .iter()
+        .filter(|it| it.starts_with("node") && !["node/bench", "node/cli"].contains(&it.as_str()))
+    {
+        let imports = Modules::of(&format!("{folder}/src")).imports();
         let found = circles(&imports);
         assert_none(&found, &format!("in {folder}, move what these modules share below both of them"));
+        if !ORDERED.contains(&folder.as_str()) {
+            continue;
+        }
         let upwards = imports.iter().filter(|(_, named)| named.is_empty());
         let upwards: Vec<String> = upwards.map(|(module, _)| module.join("::")).collect();
         assert_none(
             &upwards,
-            &format!("{folder}/lib.rs puts parts together: import from the module that defines"),
+            &format!("{folder}/src/lib.rs puts parts together: import from the module that defines"),
         );
     }
 }
@@ -167,7 +147,8 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
     ];
     let outside = |path: &str| {
         let tests = path.ends_with("/tests.rs") || path.contains("/tests/");
-        ["node/env/", "node/cli/", "node/main/"].iter().any(|folder| path.starts_with(folder)) || tests
+        ["node/bench/", "node/env/", "node/cli/", "node/main/"].iter().any(|folder| path.starts_with(folder))
+            || tests
     };
     let found = mentions(&["node/"], &words, outside);
     assert_none(&found, "use Env, or the simulation cannot see it");

@@ -3,12 +3,9 @@
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, bail};
+use bruit_access::http_client::{HttpClient, HttpServer};
 use bruit_env::{exit, real};
-use bruit_node::{
-    Door,
-    http_client::{HttpClient, HttpServer},
-    serve_door,
-};
+use bruit_node::{Door, serve_door};
 use bruit_wire::parse_duration;
 use clap::Args;
 use serde::Deserialize;

@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use bruit_benches::grouped;
+use bruit_bench::grouped;
 use bruit_broker::{held_for, holds_letters, letters_of};
 use bruit_wire::ChannelName;
 use clap::{Args, Subcommand};

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use bruit_node::words::{count, rate, span};
+use bruit_admin::words::{count, rate, span};
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_node::selection::{Selection, Written};
+use bruit_admin::selection::{Selection, Written};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};

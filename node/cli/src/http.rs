@@ -7,8 +7,8 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
+use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
 use bruit_env::real;
-use bruit_node::http_client::{Bounds, HttpClient, HttpServer, RequestError};
 use bruit_wire::Endpoint;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header::AUTHORIZATION};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
-use bruit_node::mesh::GOSSIP_PORT;
+use bruit_cluster::GOSSIP_PORT;
 use bruit_wire::{Endpoint, InvalidEndpoint};
 use clap::Args;
 use serde_json::Value;

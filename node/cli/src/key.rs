@@ -6,11 +6,8 @@
 use std::{path::Path, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
+use bruit_cluster::keys::{Conversation, NodeKeys, Offer, Operation, Report};
 use bruit_gossip::{Fingerprint, Secret};
-use bruit_node::{
-    mesh::keys::Conversation, mesh::keys::NodeKeys, mesh::keys::Offer, mesh::keys::Operation,
-    mesh::keys::Report,
-};
 use clap::{Args, Subcommand};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::Serialize;
@@ -316,7 +313,7 @@ mod tests {
     use bruit_gossip::NodeId;
 
     use super::*;
-    use bruit_node::mesh::keys::HeldKey;
+    use bruit_cluster::keys::HeldKey;
 
     fn fingerprint(number: u8) -> Fingerprint {
         Secret::new([number; 32]).fingerprint()

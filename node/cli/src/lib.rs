@@ -156,7 +156,7 @@ enum Command {
     /// Check or print a data directory
     Journal(journal::JournalArgs),
     /// Measure a server, or what this machine itself allows
-    Bench(bruit_benches::BenchArgs),
+    Bench(bruit_bench::BenchArgs),
     /// Show the help of a command, or a page of the manual
     Help(manual::HelpArgs),
 }
@@ -278,7 +278,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Key(args) => key::run(&args),
         Command::Config(args) => config::run(&args),
         Command::Journal(args) => journal::run(&args),
-        Command::Bench(args) => bruit_benches::run(args),
+        Command::Bench(args) => bruit_bench::run(args),
         Command::Help(args) => manual::run(&args, command_line()),
     }
 }

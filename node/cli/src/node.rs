@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{anyhow, bail};
-use bruit_node::http_client::HttpServer;
+use bruit_access::http_client::HttpServer;
 use bruit_wire::Endpoint;
 use clap::Args;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
-use bruit_benches::grouped;
+use bruit_bench::grouped;
 use bruit_broker::{KEYS, Sifted};
 use clap::{Args, Subcommand};
 use jiff::{Timestamp, tz::TimeZone};

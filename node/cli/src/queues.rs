@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_benches::grouped;
+use bruit_bench::grouped;
 use bruit_wire::{ChannelName, TopicName};
 use serde::Deserialize;
 use serde_json::Value;

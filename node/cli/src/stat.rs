@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::bail;
-use bruit_node::http_client::HttpServer;
+use bruit_access::http_client::HttpServer;
 use bruit_wire::{ChannelName, TopicName, parse_duration};
 use clap::Args;
 use serde_json::Value;

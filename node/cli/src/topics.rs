@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, process::ExitCode, time::Duration};
 
-use bruit_benches::grouped;
+use bruit_bench::grouped;
 use bruit_wire::{ChannelName, TopicName};
 use clap::{Args, ValueEnum};
 

@@ -16,7 +16,7 @@ mod targets;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_node::http_client::HttpServer;
+use bruit_access::http_client::HttpServer;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
 use bytes::Bytes;
 use clap::Args;

@@ -4,7 +4,8 @@
 use std::{future::Future, time::Duration};
 
 use anyhow::{anyhow, bail};
-use bruit_node::{Ready, http_client::HttpServer};
+use bruit_access::http_client::HttpServer;
+use bruit_node::Ready;
 use bruit_wire::{Endpoint, TopicName, nsq};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -6,7 +6,8 @@ use bruit_broker::Limits;
 use bruit_env::ALIGNMENT;
 use bruit_gossip::{ADDRESSES_MAX, TEXT_MAX};
 use bruit_journal::JournalConfig;
-use bruit_node::{Config, CopiesConfig, lookupd::LOOKUPDS_MAX};
+use bruit_lookupd::LOOKUPDS_MAX;
+use bruit_node::{Config, CopiesConfig};
 
 use super::{
     auth, figures,

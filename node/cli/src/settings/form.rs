@@ -8,8 +8,10 @@ use std::{
     time::Duration,
 };
 
+use bruit_access::http_client::HttpServer;
+use bruit_cluster::GOSSIP_PORT;
 use bruit_journal::DurabilityRule;
-use bruit_node::{Webhook, http_client::HttpServer, mesh::GOSSIP_PORT};
+use bruit_node::Webhook;
 use bruit_wire::{Endpoint, InvalidSize, Listening, parse_duration, parse_size, show_duration, show_size};
 
 use super::choice::Word;

@@ -2,8 +2,9 @@
 
 use std::{fs, net::IpAddr, os::unix::fs::PermissionsExt, path::Path};
 
+use bruit_cluster::GOSSIP_PORT;
 use bruit_gossip::Secret;
-use bruit_node::{MeshConfig, Pki, mesh::GOSSIP_PORT};
+use bruit_node::{MeshConfig, Pki};
 use bruit_wire::Endpoint;
 
 use super::{Origin, SettingsError, form::Form};

@@ -25,7 +25,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_node::{Config, LogFormat, auth::HttpGuard};
+use bruit_access::auth::HttpGuard;
+use bruit_node::{Config, LogFormat};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
 pub(crate) use self::{

@@ -1,0 +1,362 @@
+//! The HTTP client of the node and the command line: for authorisation servers, nsqlookupds and other nodes.
+//!
+//! Connections are kept for the next request. A server may close an idle connection just as a request is sent. The
+//! client cannot tell whether the server saw that request, so it sends the request once more, over a new
+//! connection. Send nothing here that must not arrive twice.
+
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    fmt::{self, Display, Write as _},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_env::Env;
+use bruit_layers::{
+    Stack,
+    certificates::{TlsError, Trust, client_config},
+    wrap,
+};
+use bruit_wire::Endpoint;
+use bytes::Bytes;
+use http::{
+    HeaderValue, Request, Response, Uri,
+    header::{HOST, USER_AGENT},
+};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
+use tokio::{sync::OnceCell, time::timeout};
+
+/// Most idle connections kept per server: as many as `bruit to-http` has requests in progress by default.
+const KEPT_MAX: usize = 100;
+/// Longest head of an answer, bytes.
+const HEAD_MAX: usize = 64 << 10;
+/// The media type that nsqd and nsqadmin accept.
+pub const NSQ_MEDIA_TYPE: &str = "application/vnd.nsq; version=1.0";
+const AGENT: &str = concat!("bruit/", env!("CARGO_PKG_VERSION"));
+
+type Sender = SendRequest<Full<Bytes>>;
+
+/// An HTTP server: the part of a URL before the path.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HttpServer {
+    /// Its host and port.
+    pub endpoint: Endpoint,
+    /// Whether to use HTTPS.
+    pub secure: bool,
+}
+
+/// Limits on the time and size of an answer.
+#[derive(Debug, Clone, Copy)]
+pub struct Bounds {
+    /// Time to connect.
+    pub connect: Duration,
+    /// Time for the whole answer, once connected.
+    pub answer: Duration,
+    /// Largest body of an answer, bytes.
+    pub body_max: usize,
+}
+
+/// Why there is no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The host has no address, or does not accept connections.
+    #[error("cannot connect: {0}")]
+    Unreachable(io::Error),
+    /// The connection was not accepted in time.
+    #[error("no connection within {0:?}")]
+    ConnectTimeout(Duration),
+    /// The answer did not arrive in time, or not in full.
+    #[error("no answer within {0:?}")]
+    AnswerTimeout(Duration),
+    /// TLS cannot be set up.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The connection ended before the answer did.
+    #[error("the connection failed: {0}")]
+    Lost(String),
+    /// The answer is not HTTP.
+    #[error("the server does not speak HTTP: {0}")]
+    Foreign(hyper::Error),
+    /// The answer is too long.
+    #[error("the answer is longer than {0} bytes")]
+    TooLong(usize),
+}
+
+impl HttpServer {
+    /// Split a URL into the server, and the path with its query. `None` if the URL does not begin with http:// or
+    /// https://, or names no host.
+    #[must_use]
+    pub fn parse(url: &str) -> Option<(Self, String)> {
+        let uri: Uri = url.parse().ok()?;
+        let secure = match uri.scheme_str()? {
+            "http" => false,
+            "https" => true,
+            _ => return None,
+        };
+        let endpoint = Endpoint::parse(uri.authority()?.as_str(), Some(usual_port(secure))).ok()?;
+        let target = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
+        Some((Self { endpoint, secure }, target))
+    }
+
+    /// The value of the `Host` header.
+    fn authority(&self) -> String {
+        let text = self.endpoint.to_string();
+        let usual = format!(":{}", usual_port(self.secure));
+        text.strip_suffix(&usual).map_or_else(|| text.clone(), str::to_owned)
+    }
+}
+
+const fn usual_port(secure: bool) -> u16 {
+    if secure { 443 } else { 80 }
+}
+
+impl Display for HttpServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.secure { "https" } else { "http" }, self.endpoint)
+    }
+}
+
+/// Sends requests to any number of servers.
+pub struct HttpClient {
+    env: Env,
+    trust: Trust,
+    /// The configuration made from `trust` on first use.
+    tls: OnceCell<Arc<ClientConfig>>,
+    /// Idle connections, the most recently used last.
+    kept: Mutex<BTreeMap<HttpServer, Vec<Sender>>>,
+}
+
+impl fmt::Debug for HttpClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpClient").field("trust", &self.trust).finish_non_exhaustive()
+    }
+}
+
+impl HttpClient {
+    /// Create a client that trusts servers according to `trust`.
+    #[must_use]
+    pub fn new(env: &Env, trust: Trust) -> Self {
+        Self { env: env.clone(), trust, tls: OnceCell::new(), kept: Mutex::default() }
+    }
+
+    /// Read the files that say which servers to trust. Otherwise, the first HTTPS request reads them.
+    ///
+    /// # Errors
+    /// A file cannot be read, or has the wrong content.
+    pub async fn read_trust(&self) -> Result<&Arc<ClientConfig>, TlsError> {
+        self.tls.get_or_try_init(|| client_config(&self.trust, &self.env)).await
+    }
+
+    /// Send a request whose URI is a path with its query, and return the whole answer.
+    ///
+    /// # Errors
+    /// There is no answer, or it is too long.
+    pub async fn ask(
+        &self,
+        server: &HttpServer,
+        mut request: Request<Bytes>,
+        bounds: Bounds,
+    ) -> Result<Response<Bytes>, RequestError> {
+        // The host of an endpoint has only characters that are valid in a header.
+        if let Ok(host) = HeaderValue::try_from(server.authority()) {
+            request.headers_mut().entry(HOST).or_insert(host);
+        }
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+        let request = request.map(Full::new);
+        if let Some(kept) = self.take(server) {
+            match self.exchange(server, kept, request.clone(), bounds).await {
+                Err(RequestError::Lost(_)) => {}
+                outcome => return outcome,
+            }
+        }
+        let sender = self.connect(server, bounds).await?;
+        self.exchange(server, sender, request, bounds).await
+    }
+
+    async fn exchange(
+        &self,
+        server: &HttpServer,
+        mut sender: Sender,
+        request: Request<Full<Bytes>>,
+        bounds: Bounds,
+    ) -> Result<Response<Bytes>, RequestError> {
+        let answering = async {
+            sender.ready().await.map_err(failed)?;
+            let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
+            let body = Limited::new(body, bounds.body_max).collect().await;
+            let body = body.map_err(|error| match error.is::<LengthLimitError>() {
+                true => RequestError::TooLong(bounds.body_max),
+                false => RequestError::Lost(error.to_string()),
+            });
+            Ok::<_, RequestError>(Response::from_parts(head, body?.to_bytes()))
+        };
+        let answered = timeout(bounds.answer, answering).await;
+        let answer = answered.map_err(|_| RequestError::AnswerTimeout(bounds.answer))??;
+        let mut kept = self.kept.lock();
+        let resting = kept.entry(server.clone()).or_default();
+        if resting.len() < KEPT_MAX {
+            resting.push(sender);
+        }
+        drop(kept);
+        Ok(answer)
+    }
+
+    /// Take the most recently used connection to a server: it is the least likely to be closed soon.
+    fn take(&self, server: &HttpServer) -> Option<Sender> {
+        let mut kept = self.kept.lock();
+        let resting = kept.get_mut(server)?;
+        std::iter::from_fn(|| resting.pop()).find(|sender| !sender.is_closed())
+    }
+
+    async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Sender, RequestError> {
+        let HttpServer { endpoint, secure } = server;
+        let connecting = timeout(bounds.connect, self.env.connect(endpoint.host(), endpoint.port())).await;
+        let conn = connecting.map_err(|_| RequestError::ConnectTimeout(bounds.connect))?;
+        let mut conn = conn.map_err(RequestError::Unreachable)?;
+        if *secure {
+            let config = Arc::clone(self.read_trust().await?);
+            let unmade = |reason: String| TlsError::Unmade { reason };
+            let name = ServerName::try_from(endpoint.host().to_owned());
+            let name = name.map_err(|error| unmade(error.to_string()))?;
+            let tls = ClientConnection::new(config, name).map_err(|error| unmade(error.to_string()))?;
+            conn = wrap(conn, Stack::tls(tls)).0;
+        }
+        let io = TokioIo::new(tokio::io::join(conn.reader, conn.writer));
+        let mut builder = http1::Builder::new();
+        // Small servers look for headers in their usual capitalisation.
+        builder.max_buf_size(HEAD_MAX).title_case_headers(true);
+        let (sender, connection) = builder.handshake(io).await.map_err(failed)?;
+        self.env.background.spawn(Box::pin(async move {
+            // An error here also fails the request, which reports it.
+            let _ = connection.await;
+        }));
+        Ok(sender)
+    }
+}
+
+fn failed(error: hyper::Error) -> RequestError {
+    match error.source() {
+        // An error of the peer, TLS or the socket.
+        Some(source) if !error.is_parse() => RequestError::Lost(source.to_string()),
+        None if error.is_incomplete_message() || error.is_closed() || error.is_canceled() => {
+            RequestError::Lost("the server closed it".to_owned())
+        }
+        _ => RequestError::Foreign(error),
+    }
+}
+
+/// Escape a value for a query, as Go does.
+#[must_use]
+pub fn escaped(value: impl AsRef<[u8]>) -> String {
+    let value = value.as_ref();
+    let mut escaped = String::with_capacity(value.len());
+    for &byte in value {
+        match byte {
+            b' ' => escaped.push('+'),
+            _ if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) => escaped.push(char::from(byte)),
+            // Writing to a string cannot fail.
+            _ => drop(write!(escaped, "%{byte:02X}")),
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use bruit_env::{Conn, real};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        runtime::Handle,
+    };
+
+    use super::*;
+
+    const BOUNDS: Bounds =
+        Bounds { connect: Duration::from_secs(10), answer: Duration::from_secs(10), body_max: 5 };
+
+    /// Read the head of a request, which has no body.
+    async fn read_request(conn: &mut Conn) {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            assert!(conn.reader.read_buf(&mut head).await.unwrap() > 0, "the client closes first");
+        }
+    }
+
+    #[tokio::test]
+    async fn connections_are_kept_and_one_that_was_closed_meanwhile_costs_no_answer() {
+        let env = real::env(Handle::current(), Handle::current());
+        let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let server = HttpServer { endpoint: listener.local_addr().unwrap().into(), secure: false };
+        let client = HttpClient::new(&env, Trust::default());
+        let ask = async || {
+            let answer = client.ask(&server, Request::get("/x").body(Bytes::new()).unwrap(), BOUNDS).await;
+            answer.map(|answer| answer.into_body())
+        };
+        let serve = async {
+            // The last request on each connection is read but not answered.
+            for (answers, body) in [(3, "first"), (1, "other"), (0, "")] {
+                let (mut conn, _) = listener.accept().await.unwrap();
+                for _ in 0..answers {
+                    read_request(&mut conn).await;
+                    let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                    conn.writer.write_all(answer.as_bytes()).await.unwrap();
+                }
+                read_request(&mut conn).await;
+            }
+        };
+        let asked = async {
+            for expected in ["first", "first", "first", "other"] {
+                assert_eq!(ask().await.unwrap(), expected);
+            }
+            // Only one retry: the request itself may be what ends the server.
+            assert!(matches!(ask().await, Err(RequestError::Lost(_))));
+        };
+        tokio::join!(serve, asked);
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_is_too_long_or_makes_no_sense_is_an_error() {
+        let env = real::env(Handle::current(), Handle::current());
+        let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let server = HttpServer { endpoint: listener.local_addr().unwrap().into(), secure: false };
+        let client = HttpClient::new(&env, Trust::default());
+        let serve = async {
+            for answer in ["HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nlonger", "SSH-2.0-x\r\n"] {
+                let (mut conn, _) = listener.accept().await.unwrap();
+                read_request(&mut conn).await;
+                conn.writer.write_all(answer.as_bytes()).await.unwrap();
+            }
+        };
+        let asked = async {
+            let ask = || client.ask(&server, Request::get("/").body(Bytes::new()).unwrap(), BOUNDS);
+            assert!(matches!(ask().await, Err(RequestError::TooLong(5))));
+            assert!(matches!(ask().await, Err(RequestError::Foreign(_))));
+        };
+        tokio::join!(serve, asked);
+    }
+
+    #[test]
+    fn a_url_is_a_server_and_what_it_is_asked_for() {
+        for (url, server, authority, target) in [
+            ("http://a", "http://a:80", "a", "/"),
+            ("http://a:81/x?y=1", "http://a:81", "a:81", "/x?y=1"),
+            ("http://[::1]:81?m=%s", "http://[::1]:81", "[::1]:81", "/?m=%s"),
+            ("https://a/x", "https://a:443", "a", "/x"),
+            ("https://[::1]/x", "https://[::1]:443", "[::1]", "/x"),
+            ("https://a:80", "https://a:80", "a:80", "/"),
+        ] {
+            let (found, path) = HttpServer::parse(url).unwrap();
+            assert_eq!((found.to_string().as_str(), path.as_str()), (server, target), "{url}");
+            assert_eq!(found.authority(), authority, "{url}");
+        }
+        for url in ["", "a:80", "ftp://a", "http://", "http://a:0", "http://u:p@a/", "http://a/ b", "/x"] {
+            assert_eq!(HttpServer::parse(url), None, "{url}");
+        }
+    }
+}

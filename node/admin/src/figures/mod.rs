@@ -1,0 +1,391 @@
+//! The figures of a node: gathered once by [`Sources`], and shown by [`json`] and [`text`] for `/stats`, by
+//! [`prometheus`] for `/metrics`, and by `statsd`.
+//!
+//! A new figure needs a field here and a line in each module that shows it. No lock is held except that of one
+//! channel at a time.
+
+pub(crate) mod json;
+pub(crate) mod prometheus;
+mod series;
+pub(crate) mod text;
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use bruit_access::auth::Auth;
+use bruit_broker::{
+    Broker, Channel, ChannelStats, ClientStats, JournalStats, Sketch, Topic, TopicStats, quantiles,
+};
+use bruit_cluster::{MeshHandle, MeshReport};
+use bruit_config::Config;
+use bruit_env::Env;
+use bruit_gossip::NodeId;
+use bruit_journal::Durability;
+use bruit_relay::{LinkReport, RelayReport, Relays};
+use bruit_replication::{Copies, CopiesReport};
+use bruit_wire::{ChannelName, TopicName};
+use tokio::time::Instant;
+
+use crate::watch::Watch;
+
+/// Figures that Go's runtime reports about its heap. Their values have no meaning here.
+pub(crate) const GO_MEMORY: [&str; 8] = [
+    "heap_objects",
+    "heap_idle_bytes",
+    "heap_in_use_bytes",
+    "heap_released_bytes",
+    "gc_pause_usec_100",
+    "gc_pause_usec_99",
+    "gc_pause_usec_95",
+    "next_gc_bytes",
+];
+
+/// The parts of a node that figures come from. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Sources {
+    pub env: Env,
+    pub config: Arc<Config>,
+    pub broker: Arc<Broker>,
+    pub mesh: MeshHandle,
+    pub relays: Arc<Relays>,
+    pub copies: Arc<Copies>,
+    pub watch: Arc<Watch>,
+    pub auth: Option<Arc<Auth>>,
+    /// When the node started, by the wall clock; for display.
+    pub started: SystemTime,
+    /// When the node started, by the monotonic clock.
+    pub started_at: Instant,
+}
+
+/// Which topics and channels to gather, and in what detail.
+#[derive(Debug, Clone)]
+pub(crate) struct Wanted {
+    /// Only this topic.
+    pub(crate) topic: Option<String>,
+    /// Only channels of this name, and the topics that have one.
+    pub(crate) channel: Option<String>,
+    /// Include each client.
+    pub(crate) clients: bool,
+    /// Include each link to another node.
+    pub(crate) links: bool,
+    /// Include `#ephemeral` topics and channels.
+    pub(crate) ephemeral: bool,
+}
+
+/// The figures of a node at one point in time.
+#[derive(Debug)]
+pub(crate) struct Figures {
+    node: NodeFigures,
+    /// Sorted by name. `None` if the requested topic does not exist.
+    topics: Option<Vec<TopicFigures>>,
+    /// Connections that have published.
+    producers: Vec<ClientStats>,
+}
+
+/// Figures of the node as a whole.
+#[derive(Debug)]
+struct NodeFigures {
+    id: NodeId,
+    now: SystemTime,
+    started: SystemTime,
+    uptime: Duration,
+    /// The last error of the disk, until a write succeeds again.
+    health: Result<(), String>,
+    durability: Durability,
+    connections: usize,
+    topics: usize,
+    /// Bytes.
+    waiting_output: usize,
+    unfinished_input: usize,
+    journal: JournalStats,
+    mesh: MeshReport,
+    relay: RelayReport,
+    copies: CopiesReport,
+    /// Secrets checked, by outcome. `None` if everybody may do everything.
+    auth: Option<[(&'static str, u64); 3]>,
+}
+
+#[derive(Debug)]
+pub(crate) struct TopicFigures {
+    pub(crate) name: TopicName,
+    pub(crate) durability: Durability,
+    pub(crate) stats: TopicStats,
+    /// `None` if latencies are not kept, or the topic has no channels.
+    pub(crate) latency: Option<Latency>,
+    /// Sorted by name.
+    pub(crate) channels: Vec<ChannelFigures>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ChannelFigures {
+    pub(crate) name: ChannelName,
+    pub(crate) stats: ChannelStats,
+    /// Age of the oldest message that waits, in ms.
+    pub(crate) oldest_ms: Option<u64>,
+    /// `None` if latencies are not kept.
+    pub(crate) latency: Option<Latency>,
+    /// `None` if clients were not requested.
+    pub(crate) clients: Option<Vec<ClientStats>>,
+    /// Other nodes that consume for their own clients.
+    pub(crate) relay_clients: Vec<ClientStats>,
+    /// Links to other nodes that hold the topic, while this node has consumers.
+    pub(crate) links: Vec<LinkReport>,
+}
+
+/// Recent latencies of messages, from publishing to FIN.
+#[derive(Debug)]
+pub(crate) struct Latency {
+    pub(crate) count: u64,
+    /// Each quantile with its latency in ns.
+    pub(crate) quantiles: Vec<(f64, u64)>,
+}
+
+impl TopicFigures {
+    /// Add what waits of the same topic of a node that is away, for this one hands it out.
+    fn add_backlog(&mut self, backlog: &Topic) {
+        self.stats.depth += backlog.stats().depth;
+        for channel in &mut self.channels {
+            let Some(left) = backlog.channel(channel.name.as_str()).map(|left| left.stats()) else {
+                continue;
+            };
+            channel.stats.depth += left.depth;
+            channel.stats.in_flight_count += left.in_flight_count;
+            channel.stats.deferred_count += left.deferred_count;
+        }
+    }
+}
+
+impl ChannelFigures {
+    /// Messages that wait on other nodes for consumers here.
+    fn waiting_elsewhere(&self) -> u64 {
+        self.links.iter().map(|link| link.waiting).sum()
+    }
+}
+
+impl Default for Wanted {
+    fn default() -> Self {
+        Self { topic: None, channel: None, clients: true, links: true, ephemeral: true }
+    }
+}
+
+impl Wanted {
+    /// Numbers only, for graphs.
+    pub(crate) fn numbers() -> Self {
+        Self { clients: false, links: false, ..Self::default() }
+    }
+}
+
+impl Sources {
+    /// Gather everything that is wanted.
+    pub(crate) fn gather(&self, wanted: &Wanted) -> Figures {
+        let topics = self.topics(wanted, |_| true);
+        let mut producers = Vec::new();
+        if wanted.clients && topics.is_some() {
+            producers = self.broker.producers();
+            if let Some(topic) = &wanted.topic {
+                let counts = producers.iter_mut().map(|producer| &mut producer.pub_counts);
+                counts.for_each(|counts| counts.retain(|(name, _)| name.as_str() == topic));
+            }
+        }
+        Figures { node: self.node(), topics, producers }
+    }
+
+    fn node(&self) -> NodeFigures {
+        let broker = &self.broker;
+        NodeFigures {
+            id: self.mesh.node_id(),
+            now: self.env.wall.now(),
+            started: self.started,
+            uptime: self.started_at.elapsed(),
+            health: broker.health(),
+            durability: self.config.journal.durability,
+            connections: broker.connections(),
+            topics: broker.topic_count(),
+            waiting_output: broker.waiting_output(),
+            unfinished_input: broker.unfinished_input(),
+            journal: broker.journal_stats(),
+            mesh: self.mesh.stats(),
+            relay: self.relays.report(),
+            copies: self.copies.report(),
+            auth: self.auth.as_ref().map(|auth| auth.counts()),
+        }
+    }
+
+    /// The wanted topics for which `has_room` accepts the number of channels. `None` if the requested topic does
+    /// not exist.
+    pub(crate) fn topics(
+        &self,
+        wanted: &Wanted,
+        mut has_room: impl FnMut(usize) -> bool,
+    ) -> Option<Vec<TopicFigures>> {
+        let topics = match &wanted.topic {
+            None => self.broker.topics().collect(),
+            Some(name) => vec![self.broker.topic(name)?],
+        };
+        let shown = topics.iter().filter(|topic| wanted.ephemeral || !topic.name().is_ephemeral());
+        let backlogs = self.copies.backlogs();
+        let figures = shown.filter_map(|topic| {
+            let channels = wanted.channels(topic)?;
+            let figures = has_room(channels.len()).then(|| self.topic(topic, &channels, wanted));
+            figures.map(|mut figures| {
+                let backlogs = backlogs.get(topic.name().as_str()).into_iter().flatten();
+                backlogs.for_each(|backlog| figures.add_backlog(backlog));
+                figures
+            })
+        });
+        Some(figures.collect())
+    }
+
+    fn topic(&self, topic: &Topic, channels: &[Arc<Channel>], wanted: &Wanted) -> TopicFigures {
+        let latency = |sketch: Option<Sketch>| sketch.map(|sketch| Latency::of(&sketch, topic.percentiles()));
+        let channels = channels.iter().map(|channel| {
+            let clients = if wanted.clients { channel.clients() } else { Vec::new() };
+            let (relay_clients, clients) = clients.into_iter().partition(|client| client.is_relay);
+            ChannelFigures {
+                name: channel.name().clone(),
+                stats: channel.stats(),
+                oldest_ms: self.watch.oldest_ms(channel),
+                latency: latency(channel.latency()),
+                clients: wanted.clients.then_some(clients),
+                relay_clients,
+                links: if wanted.links {
+                    self.relays.links_of(topic.name(), channel.name())
+                } else {
+                    Vec::new()
+                },
+            }
+        });
+        TopicFigures {
+            name: topic.name().clone(),
+            durability: topic.durability(),
+            stats: topic.stats(),
+            latency: latency(topic.latency()),
+            channels: channels.collect(),
+        }
+    }
+}
+
+impl Wanted {
+    /// The wanted channels of a topic. `None` if the topic lacks the requested one.
+    fn channels(&self, topic: &Topic) -> Option<Vec<Arc<Channel>>> {
+        let mut channels = match &self.channel {
+            None => topic.channels(),
+            Some(name) => vec![topic.channel(name)?],
+        };
+        channels.retain(|channel| self.ephemeral || !channel.name().is_ephemeral());
+        Some(channels)
+    }
+}
+
+impl NodeFigures {
+    /// `OK`, or `NOK - ` and the reason.
+    fn health(&self) -> String {
+        self.health.as_ref().map_or_else(|error| format!("NOK - {error}"), |()| "OK".to_owned())
+    }
+}
+
+impl Latency {
+    fn of(sketch: &Sketch, percentiles: &[f64]) -> Self {
+        Self { count: sketch.len(), quantiles: quantiles(sketch, percentiles) }
+    }
+}
+
+/// nsqd's name for the figure of a quantile. Two quantiles that differ by less than a percent may share a name.
+pub(crate) fn latency_name(quantile: f64) -> String {
+    format!("e2e_processing_latency_{:.0}", quantile * 100.0)
+}
+
+/// Example figures with one of everything, for tests of the modules that show them.
+#[cfg(test)]
+mod example {
+    use std::time::UNIX_EPOCH;
+
+    use super::*;
+
+    pub(super) fn figures() -> Figures {
+        let started = UNIX_EPOCH + Duration::from_secs(1_795_242_404);
+        let connected = started + Duration::from_secs(60);
+        let consumer = client("h2", "u/2", 46524, connected);
+        let mut producer = client("h1", "u/1", 46508, connected);
+        let topic = TopicName::new("t").unwrap();
+        producer.pub_counts = vec![(topic.clone(), 3)];
+        let channel = ChannelFigures {
+            name: ChannelName::new("s").unwrap(),
+            oldest_ms: None,
+            stats: ChannelStats {
+                depth: 7,
+                in_flight_count: 216,
+                message_count: 1001,
+                client_count: 1,
+                paused: true,
+                ..ChannelStats::default()
+            },
+            latency: None,
+            clients: Some(vec![consumer]),
+            relay_clients: Vec::new(),
+            links: Vec::new(),
+        };
+        let stats = TopicStats { message_count: 1001, message_bytes: 2891, ..TopicStats::default() };
+        let node = NodeFigures {
+            id: NodeId::new(1),
+            now: connected + Duration::from_millis(61_900),
+            started,
+            uptime: Duration::new(428, 766_760_254),
+            health: Ok(()),
+            durability: Durability::Fsync,
+            connections: 2,
+            topics: 1,
+            waiting_output: 0,
+            unfinished_input: 0,
+            journal: JournalStats::default(),
+            mesh: MeshReport::default(),
+            relay: RelayReport::default(),
+            copies: CopiesReport::default(),
+            auth: None,
+        };
+        let durability = Durability::Fsync;
+        let topic = TopicFigures { name: topic, durability, stats, latency: None, channels: vec![channel] };
+        Figures { node, topics: Some(vec![topic]), producers: vec![producer] }
+    }
+
+    pub(super) fn link() -> LinkReport {
+        LinkReport {
+            node: NodeId::new(2),
+            address: ([127, 0, 0, 1], 4161).into(),
+            state: "open",
+            credit: 50,
+            in_flight: 3,
+            received: 20,
+            finished: 17,
+            waiting: 4,
+            rtt: Some(Duration::from_micros(180)),
+        }
+    }
+
+    pub(super) fn client(hostname: &str, user_agent: &str, port: u16, connected: SystemTime) -> ClientStats {
+        ClientStats {
+            id: u64::from(port),
+            client_id: hostname.to_owned(),
+            hostname: hostname.to_owned(),
+            user_agent: user_agent.to_owned(),
+            remote_address: format!("127.0.0.1:{port}"),
+            state: 3,
+            ready_count: 1,
+            in_flight_count: 1,
+            message_count: 1,
+            finish_count: 0,
+            requeue_count: 0,
+            connected,
+            sample_rate: 0,
+            topology_region: String::new(),
+            topology_zone: String::new(),
+            compression: None,
+            tls: None,
+            pub_counts: Vec::new(),
+            identity: None,
+            is_relay: false,
+        }
+    }
+}

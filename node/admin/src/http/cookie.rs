@@ -1,0 +1,173 @@
+//! The cookie in which a browser keeps the token of whoever signed in.
+//!
+//! ```text
+//! salt      time       token    tag
+//! 16 bytes  8, sealed  sealed   16
+//! ```
+//!
+//! The time is when the cookie was made, in milliseconds since 1970. HKDF derives a key for each cookie from the cluster's
+//! secret, its name and the salt, so every node of the mesh can open the cookie, and none remembers it. While the secret is
+//! changed, the old one opens too. A mesh without a secret has nothing that only its nodes know: there each node draws a key
+//! at its start, and its cookies hold at that node alone.
+
+use axum::http::{HeaderMap, header::COOKIE};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use bruit_cluster::MeshHandle;
+use bruit_config::Config;
+use bruit_env::Env;
+use bruit_gossip::Secret;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+
+/// How long a browser stays signed in, s.
+const SESSION: u64 = 12 * 3600;
+const SALT_LEN: usize = 16;
+
+/// Makes and opens the cookies of this node's cluster.
+#[derive(Debug)]
+pub(super) struct Cookies {
+    /// Browsers send a cookie to every port of a host, so its name holds the cluster's.
+    name: String,
+    cluster: String,
+    /// In place of the cluster's secret, if it has none.
+    own: Secret,
+    mesh: MeshHandle,
+    env: Env,
+}
+
+impl Cookies {
+    pub(super) fn new(config: &Config, env: &Env, mesh: &MeshHandle) -> Self {
+        let cluster = config.mesh.cluster_name.clone();
+        let mut own = [0; 32];
+        env.entropy.fill(&mut own);
+        let name = format!("bruit-{}", BASE64.encode(&cluster));
+        Self { name, cluster, own: Secret::new(own), mesh: mesh.clone(), env: env.clone() }
+    }
+
+    /// The token of a request. A cookie that is damaged, of another cluster, or too old counts as none.
+    pub(super) fn token(&self, headers: &HeaderMap) -> Option<Vec<u8>> {
+        let cookies = headers.get_all(COOKIE).iter().filter_map(|header| header.to_str().ok());
+        let mut pairs = cookies.flat_map(|header| header.split("; ")).filter_map(|pair| pair.split_once('='));
+        let (_, value) = pairs.find(|(name, _)| *name == self.name)?;
+        let value = BASE64.decode(value).ok()?;
+        let (salt, sealed) = value.split_first_chunk()?;
+        let opened = self.keys(salt).into_iter().find_map(|key| {
+            let mut sealed = sealed.to_vec();
+            key.open_in_place(no_nonce(), Aad::empty(), &mut sealed).ok().map(|opened| opened.to_vec())
+        })?;
+        let (made, token) = opened.split_first_chunk()?;
+        // The clock of the node that made the cookie may be ahead.
+        let age = self.env.wall_ms().abs_diff(u64::from_be_bytes(*made));
+        (age < SESSION * 1000).then(|| token.to_vec())
+    }
+
+    /// The text of `Set-Cookie` that has a browser keep `token`.
+    pub(super) fn keep(&self, token: &[u8]) -> Option<String> {
+        let mut salt = [0; SALT_LEN];
+        self.env.entropy.fill(&mut salt);
+        let mut sealed = [&self.env.wall_ms().to_be_bytes(), token].concat();
+        let key = self.keys(&salt).into_iter().next()?;
+        key.seal_in_place_append_tag(no_nonce(), Aad::empty(), &mut sealed).ok()?;
+        Some(self.set(&BASE64.encode([&salt[..], &sealed].concat()), SESSION))
+    }
+
+    /// The text of `Set-Cookie` that has a browser forget its token.
+    pub(super) fn forget(&self) -> String {
+        self.set("", 0)
+    }
+
+    fn set(&self, value: &str, seconds: u64) -> String {
+        format!("{}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict", self.name)
+    }
+
+    /// The keys that may have sealed the cookie with this salt, first the one that seals now.
+    fn keys(&self, salt: &[u8; SALT_LEN]) -> Vec<LessSafeKey> {
+        let secrets = self.mesh.secrets().unwrap_or_else(|| vec![self.own.clone()]);
+        let purpose = format!("cookies: {}", BASE64.encode(salt));
+        let keys = secrets.iter().map(|secret| secret.derive(&self.cluster, &purpose));
+        keys.filter_map(|key| UnboundKey::new(&CHACHA20_POLY1305, &key).ok()).map(LessSafeKey::new).collect()
+    }
+}
+
+/// A constant nonce is safe: each key seals one cookie.
+fn no_nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        sync::{
+            Arc,
+            atomic::{AtomicU64, Ordering::Relaxed},
+        },
+        time::{Duration, SystemTime},
+    };
+
+    use axum::http::HeaderValue;
+    use bruit_env::{WallClock, real};
+    use tokio::runtime::Handle;
+
+    use super::{super::fixture::Fixture, *};
+
+    /// Seconds since 1970.
+    #[derive(Debug, Default)]
+    struct Clock(AtomicU64);
+
+    impl WallClock for Clock {
+        fn now(&self) -> SystemTime {
+            SystemTime::UNIX_EPOCH + Duration::from_secs(self.0.load(Relaxed))
+        }
+    }
+
+    fn cookies(node: &Fixture, cluster: &str, clock: &Arc<Clock>) -> Cookies {
+        let mut config = Config::default();
+        config.mesh.cluster_name = cluster.to_owned();
+        let wall: Arc<dyn WallClock> = Arc::clone(clock) as _;
+        let env = Env { wall, ..real::env(Handle::current(), Handle::current()) };
+        Cookies::new(&config, &env, &node.mesh)
+    }
+
+    fn headers(cookie: &str) -> HeaderMap {
+        HeaderMap::from_iter([(COOKIE, HeaderValue::from_str(cookie).unwrap())])
+    }
+
+    #[tokio::test]
+    async fn a_cookie_hides_its_token_and_ends() {
+        let (node, clock) = (Fixture::start().await, Arc::new(Clock::default()));
+        clock.0.store(1_800_000_000, Relaxed);
+        let cookies = cookies(&node, "shop", &clock);
+        let set = cookies.keep(b"s3cret").unwrap();
+        assert!(!set.contains("s3cret") && !set.contains(&BASE64.encode("s3cret")), "{set}");
+        assert_ne!(set, cookies.keep(b"s3cret").unwrap(), "nobody can see that two have the same token");
+        let sent = headers(&format!("a=b; {}; c=d", set.split(';').next().unwrap()));
+        for (later, counts) in [(0, true), (SESSION - 1, true), (SESSION, false), (10 * SESSION, false)] {
+            clock.0.store(1_800_000_000 + later, Relaxed);
+            assert_eq!(cookies.token(&sent).as_deref(), counts.then_some(&b"s3cret"[..]), "{later}");
+        }
+    }
+
+    #[tokio::test]
+    async fn damaged_and_foreign_cookies_count_as_none() {
+        let (node, clock) = (Fixture::start().await, Arc::default());
+        let shop = cookies(&node, "shop", &clock);
+        let set = shop.keep(b"s3cret").unwrap();
+        let (name, value) = set.split(';').next().and_then(|pair| pair.split_once('=')).unwrap();
+        let token = |value: &str| shop.token(&headers(&format!("{name}={value}")));
+        assert!(token(value).is_some());
+        let sealed = BASE64.decode(value).unwrap();
+        for place in 0..sealed.len() {
+            let mut damaged = sealed.clone();
+            damaged[place] ^= 1;
+            assert_eq!(token(&BASE64.encode(damaged)), None, "{place}");
+            assert_eq!(token(&BASE64.encode(&sealed[..place])), None, "{place}");
+        }
+        assert_eq!(token("%%"), None);
+        assert_eq!(token(&BASE64.encode("s3cret")), None);
+
+        let bank = cookies(&node, "bank", &clock);
+        assert_eq!(bank.token(&headers(&set)), None);
+        assert_eq!(bank.token(&headers(&format!("{}={value}", bank.name))), None);
+        let restarted = cookies(&node, "shop", &clock);
+        assert_eq!(restarted.token(&headers(&set)), None, "without a secret, each start has its own key");
+    }
+}

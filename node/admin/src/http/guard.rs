@@ -1,0 +1,233 @@
+//! Authorisation of HTTP requests, if the API is guarded: a token in `Authorization: Bearer`, checked like the
+//! secret of AUTH.
+//!
+//! Publishing and reading messages need the same rights as over TCP, and looking up a topic needs the right to consume it. Any
+//! other GET needs the scope for reading. Everything else needs the highest scope, so that no path is forgotten. Browsers keep
+//! the token in a `cookie`.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{
+    http::{
+        HeaderValue, Method, StatusCode,
+        header::{AUTHORIZATION, WWW_AUTHENTICATE},
+        request::Parts,
+    },
+    response::{IntoResponse, Response},
+};
+use bruit_access::auth::{self, Auth, Decision, HttpGuard, Undecided};
+use bruit_cluster::MeshHandle;
+use bruit_config::Config;
+use bruit_env::Env;
+use bruit_layers::Layered;
+use bruit_wire::auth::{Grant, Scope};
+use parking_lot::Mutex;
+use ring::digest;
+
+use super::{cookie::Cookies, query::Query, reply::ApiError, serve::Asker};
+
+/// Most decisions of servers that are remembered. Each is a grant, and most are small.
+const REMEMBERED: usize = 1024;
+
+/// Admits or refuses requests.
+#[derive(Debug)]
+pub(super) struct Guard {
+    auth: Arc<Auth>,
+    /// Whether reading needs a token too.
+    all: bool,
+    pub(super) cookies: Cookies,
+    /// Decisions of servers, by a digest of the client and its secret.
+    known: Mutex<BTreeMap<Vec<u8>, Decision>>,
+}
+
+/// What a request needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Nothing,
+    /// A token, whatever it allows.
+    Token,
+    /// The right to publish to the requested topic.
+    Publish,
+    /// The right to consume the requested topic.
+    Consume,
+    /// The right to consume the requested topic, or the scope for reading.
+    LookUp,
+    Scope(Scope),
+}
+
+impl Guard {
+    /// Create the guard, if one is configured.
+    pub(super) fn new(
+        config: &Config,
+        auth: Option<&Arc<Auth>>,
+        env: &Env,
+        mesh: &MeshHandle,
+    ) -> Option<Arc<Self>> {
+        let wanted = config.auth.http;
+        let all = wanted == HttpGuard::All;
+        let auth = Arc::clone(auth.filter(|_| wanted != HttpGuard::Off)?);
+        Some(Arc::new(Self { auth, all, cookies: Cookies::new(config, env, mesh), known: Mutex::default() }))
+    }
+
+    /// Check whether `request` may be answered, and return what its token allows, if it needs or shows one.
+    ///
+    /// # Errors
+    /// The answer to send instead.
+    pub(super) async fn admit(&self, request: &Parts) -> Result<Option<Arc<Grant>>, Response> {
+        let need = need(&request.method, request.uri.path());
+        let looks = matches!(need, Need::Token | Need::LookUp | Need::Scope(Scope::Read));
+        let secret = bearer(request).map(<[u8]>::to_vec).or_else(|| self.cookies.token(&request.headers));
+        if need == Need::Nothing || (looks && !self.all) {
+            // The page tells what somebody may do who has signed in.
+            let shown = secret.filter(|_| request.uri.path() == "/ui/data");
+            let Some(secret) = shown else { return Ok(None) };
+            return Ok(self.decide(request, &secret).await.ok().map(|decision| decision.grant));
+        }
+        let Some(secret) = secret else { return Err(unknown()) };
+        let grant = self.knows(request, &secret).await.map_err(|error| match error.status {
+            StatusCode::UNAUTHORIZED => unknown(),
+            _ => error.into_response(),
+        })?;
+        let topic = Query::of(&request.uri).ok().and_then(|query| query.first("topic"));
+        if allows(&grant, need, topic.as_deref()) {
+            return Ok(Some(grant));
+        }
+        Err(ApiError { status: StatusCode::FORBIDDEN, code: "FORBIDDEN" }.into_response())
+    }
+
+    /// What a token allows.
+    ///
+    /// # Errors
+    /// It allows nothing, or nobody can say.
+    pub(super) async fn knows(&self, request: &Parts, secret: &[u8]) -> Result<Arc<Grant>, ApiError> {
+        match self.decide(request, secret).await {
+            Ok(decision) if decision.allows_something() => Ok(decision.grant),
+            Ok(_) => Err(UNAUTHORIZED),
+            Err(Undecided) => Err(ApiError::unavailable("AUTH_FAILED")),
+        }
+    }
+
+    async fn decide(&self, request: &Parts, secret: &[u8]) -> Result<Decision, Undecided> {
+        if let Some(decision) = self.auth.decide_alone(secret) {
+            return Ok(decision);
+        }
+        let Some(Asker(peer)) = request.extensions.get::<Asker>().copied() else { return Err(Undecided) };
+        let session = request.extensions.get::<Layered>().and_then(Layered::session);
+        let tls = session.is_some();
+        let common_name = session.map(|session| session.common_name).unwrap_or_default();
+        let asker = auth::Asker { ip: peer.ip(), tls, common_name };
+        let mut digest = digest::Context::new(&digest::SHA256);
+        digest.update(format!("{asker:?} ").as_bytes());
+        digest.update(secret);
+        let key = digest.finish().as_ref().to_vec();
+        let known = self.known.lock().get(&key).filter(|decision| self.auth.is_current(decision)).cloned();
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        let decision = self.auth.decide(&asker, secret).await?;
+        if decision.allows_something() {
+            let mut known = self.known.lock();
+            if known.len() >= REMEMBERED {
+                known.retain(|_, decision| self.auth.is_current(decision));
+            }
+            if known.len() >= REMEMBERED {
+                known.clear();
+            }
+            known.insert(key, decision.clone());
+        }
+        Ok(decision)
+    }
+}
+
+fn need(method: &Method, path: &str) -> Need {
+    match (method, path) {
+        (_, "/ping") => Need::Nothing,
+        // Who may publish or consume needs to know the port for that.
+        (&Method::GET, "/info") => Need::Token,
+        (&Method::POST, "/pub" | "/mpub") => Need::Publish,
+        (&Method::GET, "/mesh/messages" | "/messages") => Need::Consume,
+        (&Method::GET, "/lookup") => Need::LookUp,
+        (&Method::GET, "/ui/data") => Need::Scope(Scope::Read),
+        (&Method::GET, "/") | (&Method::POST, "/ui/login" | "/ui/logout") => Need::Nothing,
+        (&Method::GET, path) if path.starts_with("/ui/") => Need::Nothing,
+        (&Method::GET, _) => Need::Scope(Scope::Read),
+        _ => Need::Scope(Scope::Admin),
+    }
+}
+
+/// Whether `grant` covers `need`. A publish or lookup without a topic passes: its handler only reports what is
+/// missing.
+fn allows(grant: &Grant, need: Need, topic: Option<&str>) -> bool {
+    match (need, topic) {
+        (Need::Nothing | Need::Token, _) | (Need::Publish | Need::Consume | Need::LookUp, None) => true,
+        (Need::Publish, Some(topic)) => grant.may_publish(topic),
+        (Need::Consume, Some(topic)) => grant.may_consume(topic),
+        (Need::LookUp, Some(topic)) => grant.may_look_up(topic),
+        (Need::Scope(scope), _) => grant.may(scope),
+    }
+}
+
+/// The token of a request.
+fn bearer(request: &Parts) -> Option<&[u8]> {
+    let value = request.headers.get(AUTHORIZATION)?.as_bytes();
+    let (scheme, token) = value.split_at_checked("Bearer ".len())?;
+    (scheme.eq_ignore_ascii_case(b"Bearer ") && !token.is_empty()).then(|| token.trim_ascii())
+}
+
+const UNAUTHORIZED: ApiError = ApiError { status: StatusCode::UNAUTHORIZED, code: "UNAUTHORIZED" };
+
+fn unknown() -> Response {
+    let mut response = UNAUTHORIZED.into_response();
+    response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Request;
+
+    use super::*;
+
+    #[test]
+    fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
+        for (method, path, expected) in [
+            ("GET", "/ping", Need::Nothing),
+            ("GET", "/info", Need::Token),
+            ("POST", "/pub", Need::Publish),
+            ("POST", "/mpub", Need::Publish),
+            ("GET", "/lookup", Need::LookUp),
+            ("GET", "/mesh/messages", Need::Consume),
+            ("GET", "/ui/", Need::Nothing),
+            ("GET", "/ui/0123/app.js", Need::Nothing),
+            ("GET", "/ui/data", Need::Scope(Scope::Read)),
+            ("POST", "/ui/login", Need::Nothing),
+            ("POST", "/ui/anything", Need::Scope(Scope::Admin)),
+            ("GET", "/stats", Need::Scope(Scope::Read)),
+            ("GET", "/config/log_level", Need::Scope(Scope::Read)),
+            ("PUT", "/config/log_level", Need::Scope(Scope::Admin)),
+            ("POST", "/topic/delete", Need::Scope(Scope::Admin)),
+            ("POST", "/anything", Need::Scope(Scope::Admin)),
+            ("DELETE", "/anything", Need::Scope(Scope::Admin)),
+        ] {
+            assert_eq!(
+                need(&Method::from_bytes(method.as_bytes()).unwrap(), path),
+                expected,
+                "{method} {path}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_token_follows_the_word_bearer() {
+        let token = |value: &str| {
+            let (request, ()) =
+                Request::builder().header(AUTHORIZATION, value).body(()).unwrap().into_parts();
+            bearer(&request).map(|token| String::from_utf8_lossy(token).into_owned())
+        };
+        assert_eq!(token("Bearer s3cret").as_deref(), Some("s3cret"));
+        assert_eq!(token("bearer  s3cret ").as_deref(), Some("s3cret"));
+        for wrong in ["", "Bearer", "Bearer ", "Basic dTpw", "s3cret"] {
+            assert_eq!(token(wrong), None, "{wrong}");
+        }
+    }
+}

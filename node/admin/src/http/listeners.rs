@@ -1,0 +1,78 @@
+//! The HTTP listeners of a node: plain, over TLS, and for lookups only.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use bruit_config::Config;
+use bruit_env::{Env, Listener, exit::Exiting};
+use bruit_layers::{Doorkeeper, TlsRequired};
+use tokio::sync::oneshot;
+
+use super::{
+    HttpState,
+    serve::{Face, serve},
+};
+use crate::listen::{ListenError, listen_in_background};
+
+/// Listeners that are bound but not served yet.
+pub struct Listeners {
+    http: Option<Box<dyn Listener>>,
+    https: Option<(Box<dyn Listener>, Arc<Doorkeeper>)>,
+    lookup_http: Option<Box<dyn Listener>>,
+}
+
+impl Listeners {
+    /// Bind the addresses in `config`. HTTPS needs a `doorkeeper` to start handshakes.
+    ///
+    /// # Errors
+    /// An address cannot be listened on.
+    pub async fn bind(
+        config: &Config,
+        env: &Env,
+        doorkeeper: Option<&Arc<Doorkeeper>>,
+    ) -> Result<Self, ListenError> {
+        let http = listen_in_background(env, config.http_address, "http").await?;
+        let https_address = config.https_address.filter(|_| doorkeeper.is_some());
+        let https = listen_in_background(env, https_address, "https").await?;
+        let lookup_http = listen_in_background(env, config.mesh.lookupd_http_address, "lookupd-http").await?;
+        Ok(Self { http, https: https.zip(doorkeeper.cloned()), lookup_http })
+    }
+
+    /// Address of plain HTTP, if bound.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.http.as_ref()?.local_addr().ok()
+    }
+
+    /// Address of HTTPS, if bound.
+    pub fn https_address(&self) -> Option<SocketAddr> {
+        self.https.as_ref()?.0.local_addr().ok()
+    }
+
+    /// Address for lookups only, if bound.
+    pub fn lookup_http_address(&self) -> Option<SocketAddr> {
+        self.lookup_http.as_ref()?.local_addr().ok()
+    }
+
+    /// Serve all listeners. Each receiver resolves when one of them has ended.
+    pub fn serve(self, state: &HttpState, exiting: &Exiting) -> Vec<oneshot::Receiver<()>> {
+        let plain = match state.config.tls.required {
+            TlsRequired::Everywhere => {
+                Face::Refusing { https_port: self.https_address().map_or(0, |address| address.port()) }
+            }
+            TlsRequired::No | TlsRequired::TcpOnly => Face::Node,
+        };
+        let http = self.http.map(|listener| (listener, plain));
+        let https = self.https.map(|(listener, doorkeeper)| (listener, Face::Secure(doorkeeper)));
+        let lookup_http = self.lookup_http.map(|listener| (listener, Face::Lookup));
+        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, face)| {
+            let (done, ended) = oneshot::channel();
+            let served = serve(listener, state.clone(), face, exiting.clone());
+            state.env.background.spawn(Box::pin(async move {
+                served.await;
+                // The receiver is gone if stopping took too long.
+                let _ = done.send(());
+            }));
+            ended
+        });
+        served.collect()
+    }
+}

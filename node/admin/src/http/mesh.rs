@@ -1,0 +1,286 @@
+//! The mesh for bruit's own tools: members, topics and statistics; joining and leaving.
+
+use std::net::SocketAddr;
+
+use axum::{
+    extract::State,
+    http::{StatusCode, Uri},
+    response::Response,
+};
+use bruit_cluster::{GOSSIP_PORT, MeshReport};
+use bruit_gossip::{About, Member, MemberState, NodeId};
+use bruit_relay::RelayReport;
+use bruit_replication::drain;
+use bruit_wire::{ChannelName, Endpoint, TopicName};
+use serde::Serialize;
+
+use super::{
+    HttpState,
+    document::{document, item},
+    everywhere::elsewhere,
+    overview::Overview,
+    query::Query,
+    reply::{self, ApiError},
+};
+
+/// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.
+pub(super) async fn members(State(state): State<HttpState>) -> Response {
+    let known = Overview::now(&state).await;
+    let me = known.view().me();
+    let mut head = b"{\"node\":".to_vec();
+    head.extend_from_slice(&item(&me));
+    head.extend_from_slice(b",\"members\":[");
+    let rows: Vec<_> = known.view().members().iter().map(|member| item(&Row::of(member, me))).collect();
+    document(head, rows.into_iter(), "]}")
+}
+
+/// `GET /mesh/topics`: every topic with its channels and the nodes that hold it.
+pub(super) async fn topics(State(state): State<HttpState>) -> Response {
+    let known = Overview::now(&state).await;
+    let topics = known.view().topics().into_iter().map(move |topic| {
+        let producers = known.holders(topic.as_str()).iter().map(|holder| holder.id).collect();
+        let channels = known.view().channels(topic.as_str());
+        item(&Topic { topic, channels, producers, deleted: false })
+    });
+    document(b"{\"topics\":[".to_vec(), topics, "]}")
+}
+
+/// `GET /mesh/stats`
+pub(super) async fn stats(State(state): State<HttpState>) -> Response {
+    #[derive(Serialize)]
+    struct Stats {
+        #[serde(flatten)]
+        mesh: MeshReport,
+        relay: RelayReport,
+    }
+    reply::json(&Stats { mesh: state.mesh.stats(), relay: state.figures.relays.report() })
+}
+
+/// `POST /mesh/join?peer=host:port`: contacts every address of the name until it gets an answer or the process
+/// ends.
+pub(super) async fn join(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    #[derive(Serialize)]
+    struct Joined {
+        addresses: Vec<SocketAddr>,
+    }
+    let text = Query::of(&uri)?.first("peer").filter(|peer| !peer.is_empty());
+    let text = text.ok_or(ApiError::bad("MISSING_ARG_PEER"))?;
+    let peer = match Endpoint::parse(&text, Some(GOSSIP_PORT)) {
+        Ok(peer) => peer,
+        Err(error) => return Ok(reply::message(StatusCode::BAD_REQUEST, &format!("{text:?} {error}"))),
+    };
+    match state.mesh.join(peer).await {
+        Ok(addresses) => Ok(reply::json(&Joined { addresses })),
+        Err(error) => Ok(reply::message(StatusCode::BAD_REQUEST, &error.to_string())),
+    }
+}
+
+/// `POST /mesh/leave?for_good=`: tells the other nodes; this node goes on serving by itself.
+pub(super) async fn leave(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    state.mesh.leave(Query::of(&uri)?.flag("for_good", false));
+    Ok(reply::empty())
+}
+
+/// `POST /mesh/disconnect?client=&at=`: closes the connection of the client at an address. Its messages go to other consumers.
+pub(super) async fn disconnect(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    let address = Query::of(&uri)?.first("client").ok_or(ApiError::bad("MISSING_ARG_CLIENT"))?;
+    match elsewhere(&state, "POST", &uri).await? {
+        Some(answer) => Ok(answer),
+        None if state.broker.close_client(&address) => Ok(reply::empty()),
+        None => Err(ApiError::absent("CLIENT_NOT_FOUND")),
+    }
+}
+
+/// `POST /mesh/drain?cancel=&at=`: takes no more publishes, so that the node is empty once consumers have what it holds; or
+/// takes them again.
+pub(super) async fn drain(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    let cancels = Query::of(&uri)?.flag("cancel", false);
+    if let Some(answer) = elsewhere(&state, "POST", &uri).await? {
+        return Ok(answer);
+    }
+    let of_work = state.clone();
+    state.finish(async move { Ok(set_draining(&of_work, !cancels).await) }).await
+}
+
+/// `GET /mesh/drain?at=`: what would be lost with the node's disk, and how many others have the rest.
+pub(super) async fn handover(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    let answer = elsewhere(&state, "GET", &uri).await?;
+    Ok(answer.unwrap_or_else(|| reply::json(&state.figures.copies.handover())))
+}
+
+/// `GET /mesh/settings?at=`: each setting of a node, with where it was given.
+pub(super) async fn settings(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    let answer = elsewhere(&state, "GET", &uri).await?;
+    Ok(answer.unwrap_or_else(|| reply::json_bytes(state.config.settings.clone().into())))
+}
+
+/// `GET /mesh/log?at=`: the latest lines of a node's log, and from which level on it has them.
+pub(super) async fn log(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    #[derive(Serialize)]
+    struct Log {
+        level: String,
+        lines: Vec<String>,
+    }
+    let answer = elsewhere(&state, "GET", &uri).await?;
+    let here = || Log { level: state.options.log_level(), lines: (state.config.log.latest)() };
+    Ok(answer.unwrap_or_else(|| reply::json(&here())))
+}
+
+/// `POST /mesh/log_level?level=&at=`: what `PUT /config/log_level` does, at any node.
+pub(super) async fn log_level(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    let level = Query::of(&uri)?.first("level").ok_or(ApiError::bad("MISSING_ARG_LEVEL"))?;
+    if let Some(answer) = elsewhere(&state, "POST", &uri).await? {
+        return Ok(answer);
+    }
+    state.options.set("log_level", level.as_bytes())?;
+    Ok(reply::empty())
+}
+
+async fn set_draining(state: &HttpState, draining: bool) -> Response {
+    let HttpState { env, config, broker, mesh, .. } = state;
+    let done = if draining {
+        drain::begin(env, &config.data_path, broker, mesh).await
+    } else {
+        drain::cancel(env, &config.data_path, broker, mesh).await
+    };
+    match done {
+        Ok(()) => reply::empty(),
+        Err(error) => {
+            let why =
+                format!("cannot note in {} whether the node is drained: {error}", config.data_path.display());
+            reply::message(StatusCode::INTERNAL_SERVER_ERROR, &why)
+        }
+    }
+}
+
+/// `POST /mesh/forget?node=`: a node that is down, by id or host, will not come back.
+pub(super) async fn forget(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+    let text = Query::of(&uri)?.first("node").filter(|node| !node.is_empty());
+    let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
+    let view = state.mesh.view();
+    let is_named = |member: &&Member| {
+        let host = member.about.as_ref().map(|about| about.hostname.as_str());
+        member.peer.id.to_string() == text || host == Some(&text)
+    };
+    let named: Vec<&Member> = view.members().iter().filter(is_named).collect();
+    let gone: Vec<&Member> = named.iter().copied().filter(|member| !member.is_live()).collect();
+    let refusal = match (gone.len(), named.is_empty()) {
+        (1, _) => None,
+        (0, true) => {
+            Some((StatusCode::NOT_FOUND, format!("no member is called {text:?}: bruit members lists them")))
+        }
+        (0, false) => Some((StatusCode::CONFLICT, format!("{text} is alive: stop it first"))),
+        _ => Some((StatusCode::CONFLICT, format!("several nodes are called {text}: name one by its id"))),
+    };
+    if let Some((status, why)) = refusal {
+        return Ok(reply::message(status, &why));
+    }
+    gone.iter().for_each(|member| state.mesh.forget(member.peer.id));
+    Ok(reply::empty())
+}
+
+/// A member, as `bruit members` shows it.
+#[derive(Serialize)]
+struct Row<'a> {
+    id: NodeId,
+    state: MemberState,
+    gossip_address: SocketAddr,
+    mesh_address: SocketAddr,
+    broadcast_addresses: &'a [String],
+    hostname: &'a str,
+    tcp_port: u16,
+    http_port: u16,
+    version: &'a str,
+    topology_zone: &'a str,
+    topology_region: &'a str,
+    draining: bool,
+    /// Microseconds; `null` if not measured yet.
+    rtt_us: Option<u64>,
+    /// When it entered this state, milliseconds since 1970.
+    since_ms: u64,
+    generation: u64,
+    #[serde(rename = "self")]
+    is_self: bool,
+}
+
+impl<'a> Row<'a> {
+    fn of(member: &'a Member, me: NodeId) -> Self {
+        static NOTHING_YET: std::sync::LazyLock<About> = std::sync::LazyLock::new(About::default);
+        let Member { peer, state, about, rtt, since_ms } = member;
+        let about = about.as_deref().unwrap_or(&NOTHING_YET);
+        Self {
+            id: peer.id,
+            state: *state,
+            gossip_address: peer.gossip,
+            mesh_address: peer.mesh(),
+            broadcast_addresses: &about.broadcast_addresses,
+            hostname: &about.hostname,
+            tcp_port: about.tcp_port,
+            http_port: about.http_port,
+            version: &about.version,
+            topology_zone: &about.topology_zone,
+            topology_region: &about.topology_region,
+            draining: about.draining,
+            rtt_us: rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
+            since_ms: *since_ms,
+            generation: peer.generation,
+            is_self: peer.id == me,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Topic {
+    topic: TopicName,
+    channels: Vec<ChannelName>,
+    producers: Vec<NodeId>,
+    deleted: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use bruit_gossip::Peer;
+
+    use super::*;
+
+    #[test]
+    fn a_member_is_shown_with_all_that_is_known_of_it() {
+        let peer = Peer {
+            id: NodeId::new(1),
+            generation: 3,
+            renewal: 0,
+            gossip: SocketAddr::from(([10, 0, 0, 1], 4160)),
+            mesh_port: 4161,
+        };
+        let about = About {
+            broadcast_addresses: vec!["10.0.0.1".to_owned()],
+            hostname: "vm".to_owned(),
+            tcp_port: 4150,
+            http_port: 4151,
+            version: "0.3.0".to_owned(),
+            topology_zone: "z".to_owned(),
+            topology_region: "r".to_owned(),
+            draining: false,
+            tcp_at_gossip: true,
+            ..About::default()
+        };
+        let mut member = Member {
+            peer,
+            state: MemberState::Suspect,
+            about: Some(Arc::new(about)),
+            rtt: Some(Duration::from_micros(180)),
+            since_ms: 1_795_242_404_000,
+        };
+        assert_eq!(
+            serde_json::to_string(&Row::of(&member, NodeId::new(1))).unwrap(),
+            r#"{"id":"0000000000000001","state":"suspect","gossip_address":"10.0.0.1:4160","mesh_address":"10.0.0.1:4161","broadcast_addresses":["10.0.0.1"],"hostname":"vm","tcp_port":4150,"http_port":4151,"version":"0.3.0","topology_zone":"z","topology_region":"r","draining":false,"rtt_us":180,"since_ms":1795242404000,"generation":3,"self":true}"#
+        );
+        member.about = None;
+        member.rtt = None;
+        let shown = serde_json::to_string(&Row::of(&member, NodeId::new(2))).unwrap();
+        assert!(shown.contains(r#""broadcast_addresses":[],"hostname":"","tcp_port":0,"#), "{shown}");
+        assert!(shown.contains(r#""rtt_us":null,"#) && shown.ends_with(r#""self":false}"#), "{shown}");
+    }
+}

@@ -1,0 +1,150 @@
+//! What happens after somebody has changed something: it is noted for the activity list, and told to a server, in nsqadmin's
+//! form, if one is named.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::http::{Method, header::USER_AGENT, request::Parts};
+use bruit_access::http_client::{Bounds, HttpClient};
+use bruit_config::{Config, Webhook};
+use bruit_env::Env;
+use bruit_layers::certificates::{Named, Trust};
+use bruit_wire::auth::Grant;
+use bytes::Bytes;
+use http::{Request, header::CONTENT_TYPE};
+use serde::Serialize;
+
+use super::{query::Query, serve::Asker};
+use crate::watch::{Watch, activity::Deed};
+
+const PATIENCE: Bounds =
+    Bounds { connect: Duration::from_secs(2), answer: Duration::from_secs(5), body_max: 64 << 10 };
+
+/// Longest name that somebody may give himself.
+const NAME_MAX: usize = 40;
+/// Publishing is no change, and signing in changes nothing.
+const UNNOTED: [&str; 4] = ["/pub", "/mpub", "/ui/login", "/ui/logout"];
+
+/// Notes changes.
+#[derive(Debug, Clone)]
+pub(super) struct Notary {
+    watch: Arc<Watch>,
+    env: Env,
+    host: String,
+    webhook: Option<(Webhook, Arc<HttpClient>)>,
+}
+
+/// What nsqadmin sends to `--notification-http-endpoint`.
+#[derive(Serialize)]
+struct AdminAction<'a> {
+    action: String,
+    topic: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    channel: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    node: &'a str,
+    timestamp: u64,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    user: &'a str,
+    remote_ip: &'a str,
+    user_agent: String,
+    url: String,
+    via: &'a str,
+}
+
+/// Who changes something: the owner of the token, or whom the request names if nobody had to show one.
+pub(super) fn author(grant: Option<&Grant>, query: &Query) -> String {
+    let owner = grant.map(|grant| grant.identity.clone()).filter(|name| !name.is_empty());
+    let named =
+        || query.first("by").unwrap_or_default().chars().filter(|c| !c.is_control()).take(NAME_MAX).collect();
+    owner.unwrap_or_else(named)
+}
+
+impl Notary {
+    pub(super) fn new(env: &Env, config: &Config, watch: &Arc<Watch>) -> Self {
+        let authorities = config.tls.root_ca.clone();
+        let trust = Trust {
+            authorities: authorities.map(|path| Named { flag: "tls-root-ca-file", path }),
+            ..Trust::default()
+        };
+        let client = || Arc::new(HttpClient::new(env, trust));
+        let webhook = config.notification_endpoint.clone().map(|webhook| (webhook, client()));
+        Self { watch: Arc::clone(watch), env: env.clone(), host: config.hostname.clone(), webhook }
+    }
+
+    /// What a request is about to do; `None` if it changes nothing.
+    pub(super) fn describe(&self, request: &Parts) -> Option<Deed> {
+        let path = request.uri.path();
+        if [Method::GET, Method::HEAD, Method::OPTIONS].contains(&request.method) || UNNOTED.contains(&path) {
+            return None;
+        }
+        let query = Query::of(&request.uri).ok()?;
+        if query.flag("dry", false) {
+            return None;
+        }
+        let named = |name| query.first(name).unwrap_or_default();
+        let on = ["node", "peer", "client", "at", "pattern"].into_iter().find_map(|name| query.first(name));
+        Some(Deed {
+            at_ms: self.watch.now_ms(),
+            who: author(request.extensions.get::<Arc<Grant>>().map(|grant| &**grant), &query),
+            from: request
+                .extensions
+                .get::<Asker>()
+                .map(|Asker(from)| from.ip().to_string())
+                .unwrap_or_default(),
+            what: path.trim_matches('/').replace('/', " "),
+            topic: named("topic"),
+            channel: named("channel"),
+            on: on.unwrap_or_default(),
+            node: String::new(),
+        })
+    }
+
+    /// Note that it was done.
+    pub(super) fn note(&self, deed: Deed, request: &Parts) {
+        if let Some((webhook, client)) = &self.webhook
+            && let Some(body) = self.action(&deed, request)
+        {
+            let (Webhook { server, target, .. }, client) = (webhook.clone(), Arc::clone(client));
+            self.env.background.spawn(Box::pin(async move {
+                let request = Request::post(&target).header(CONTENT_TYPE, "application/json").body(body);
+                let Ok(request) = request else { return };
+                match client.ask(&server, request, PATIENCE).await {
+                    Ok(answer) if answer.status().is_success() => {}
+                    Ok(answer) => {
+                        tracing::warn!("{server}{target} answers a notification with {}", answer.status())
+                    }
+                    Err(error) => tracing::warn!("{server}{target} cannot be notified: {error}"),
+                }
+            }));
+        }
+        self.watch.activity.note(deed);
+    }
+
+    /// The deed as nsqadmin tells it; `None` for what nsqadmin cannot do.
+    fn action(&self, deed: &Deed, request: &Parts) -> Option<Bytes> {
+        let (kind, verb) =
+            deed.what.split_once(' ').filter(|(kind, _)| ["topic", "channel"].contains(kind))?;
+        let action = if verb == "tombstone" {
+            "tombstone_topic_producer".to_owned()
+        } else {
+            format!("{verb}_{kind}")
+        };
+        let agent = request
+            .headers
+            .get(USER_AGENT)
+            .map(|agent| String::from_utf8_lossy(agent.as_bytes()).into_owned());
+        let action = AdminAction {
+            action,
+            topic: &deed.topic,
+            channel: &deed.channel,
+            node: &deed.on,
+            timestamp: deed.at_ms / 1000,
+            user: &deed.who,
+            remote_ip: &deed.from,
+            user_agent: agent.unwrap_or_default(),
+            url: request.uri.to_string(),
+            via: &self.host,
+        };
+        serde_json::to_vec(&action).ok().map(Bytes::from)
+    }
+}

@@ -1,0 +1,158 @@
+//! The mesh as one request sees it.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use bruit_cluster::Vantage;
+use bruit_config::NSQ_VERSION;
+use bruit_gossip::{About, Holding, Member, NodeId, View};
+use bruit_wire::lookup;
+
+use super::HttpState;
+
+pub(super) struct Overview {
+    view: Arc<View>,
+    /// The addresses of this host that the mesh knows.
+    here: Vec<IpAddr>,
+    /// The time of the request, in milliseconds since 1970.
+    now_ms: u64,
+}
+
+/// A node that holds a topic.
+pub(super) struct Holder<'a> {
+    pub(super) id: NodeId,
+    pub(super) member: &'a Member,
+    pub(super) about: &'a About,
+    /// Whether it is hidden from `/lookup` for this topic.
+    pub(super) tombstoned: bool,
+}
+
+/// A member or a registered nsqd, with what is known about it.
+type Shown<'a> = (&'a Member, &'a About);
+
+impl Overview {
+    /// Take the current view of the mesh, including everything that this node has done so far.
+    pub(super) async fn now(state: &HttpState) -> Self {
+        let view = state.mesh.current_view().await;
+        let here = view.member(view.me()).map(addresses).unwrap_or_default();
+        Self { view, here, now_ms: state.env.wall_ms() }
+    }
+
+    pub(super) const fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    pub(super) fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// The live nodes that accept clients, by id, then the nsqds registered at them.
+    pub(super) fn live(&self) -> impl Iterator<Item = Shown<'_>> {
+        let me = self.view.me();
+        let live = move |member: &&Member| member.peer.id == me || member.is_live();
+        let members = self.view.members().iter().filter(live).filter_map(shown);
+        let members = members.filter(|(_, about)| about.tcp_port != 0);
+        let mut seen = BTreeSet::new();
+        members.chain(self.registrants().filter(move |(_, about)| seen.insert(about.endpoints().next())))
+    }
+
+    /// Find a member or a registered nsqd by its id.
+    pub(super) fn find(&self, id: NodeId) -> Option<Shown<'_>> {
+        let member = self.view.member(id).and_then(shown);
+        member.or_else(|| self.registrants().find(|(member, _)| member.peer.id == id))
+    }
+
+    fn registrants(&self) -> impl Iterator<Item = Shown<'_>> {
+        self.view.registrants().filter_map(shown)
+    }
+
+    /// All registrations of the nsqd to which this one belongs; it may have registered at several nodes.
+    fn twins(&self, id: NodeId) -> impl Iterator<Item = NodeId> {
+        let own = self.registrants().find(|(member, _)| member.peer.id == id);
+        let endpoint = own.and_then(|(_, about)| about.endpoints().next());
+        let twins = self.registrants().filter(move |(_, about)| about.endpoints().next() == endpoint);
+        twins.map(|(member, _)| member.peer.id)
+    }
+
+    /// The nodes that hold the topic, by id, then the registrations of nsqds that hold it. An nsqd registered at
+    /// several nodes appears once for each of them.
+    pub(super) fn registrations(&self, topic: &str) -> Vec<Holder<'_>> {
+        let producers = self.view.producers(topic).into_iter().chain(self.view.registered_producers(topic));
+        let holders = producers.filter_map(|producer| {
+            let (member, about) = shown(producer.member)?;
+            Some(Holder { id: member.peer.id, member, about, tombstoned: producer.tombstoned })
+        });
+        holders.collect()
+    }
+
+    /// Like [`registrations`](Self::registrations), with each nsqd only once.
+    pub(super) fn holders(&self, topic: &str) -> Vec<Holder<'_>> {
+        let mut seen = BTreeSet::new();
+        let mut holders = self.registrations(topic);
+        holders.retain(|holder| {
+            holder.about.registered_from.is_none() || seen.insert(holder.about.endpoints().next())
+        });
+        holders
+    }
+
+    /// The topics of a node, or of an nsqd at all nodes where it has registered, by name.
+    pub(super) fn holdings(&self, id: NodeId) -> Vec<Holding> {
+        let mut holdings = self.view.holdings(id);
+        for twin in self.twins(id).filter(|twin| *twin != id) {
+            holdings.extend(self.view.holdings(twin));
+        }
+        holdings.sort_by(|one, other| one.topic.cmp(&other.topic));
+        holdings.dedup_by(|later, first| later.topic == first.topic);
+        holdings
+    }
+
+    /// Describe a node to `asker`.
+    pub(super) fn producer<'a>(
+        &self,
+        member: &Member,
+        about: &'a About,
+        asker: Option<SocketAddr>,
+    ) -> lookup::Producer<'a> {
+        lookup::Producer {
+            remote_address: member.peer.gossip.to_string(),
+            hostname: &about.hostname,
+            broadcast_address: self.address(member, about, asker),
+            tcp_port: about.tcp_port,
+            http_port: about.http_port,
+            version: version(about),
+            topology_zone: &about.topology_zone,
+            topology_region: &about.topology_region,
+        }
+    }
+
+    /// The name or address under which `asker` should reach a node.
+    pub(super) fn address<'a>(
+        &self,
+        member: &Member,
+        about: &'a About,
+        asker: Option<SocketAddr>,
+    ) -> &'a str {
+        let vantage = Vantage::new(asker, &self.here);
+        vantage.choose(&about.broadcast_addresses, member.peer.gossip.ip()).unwrap_or(&about.hostname)
+    }
+}
+
+/// The version of nsqd that a node is, or behaves like.
+pub(super) fn version(about: &About) -> &str {
+    if about.registered_from.is_some() { &about.version } else { NSQ_VERSION }
+}
+
+fn shown(member: &Member) -> Option<Shown<'_>> {
+    Some((member, member.about.as_deref()?))
+}
+
+/// The IP addresses under which a member is known.
+fn addresses(member: &Member) -> Vec<IpAddr> {
+    let handed_out = member.about.iter().flat_map(|about| &about.broadcast_addresses);
+    let mut addresses: Vec<IpAddr> = handed_out.filter_map(|text| text.parse().ok()).collect();
+    addresses.push(member.peer.gossip.ip());
+    addresses.iter().map(IpAddr::to_canonical).collect()
+}

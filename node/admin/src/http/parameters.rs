@@ -1,0 +1,181 @@
+//! What an endpoint of bruit's own may be asked. What it does not know is refused: a dry run that is misspelt would be none.
+//!
+//! NSQ's endpoints ignore what they do not know, as NSQ does, and have no table.
+
+use bruit_access::http_client::escaped;
+use strsim::damerau_levenshtein;
+
+use super::query::{pairs, unescape};
+
+/// Parameters that each of these endpoints knows. `nodes` keeps a request to one node. NSQ's clients ask for JSON everywhere.
+const COMMON: [Parameter; 2] = [one_of("nodes", &["here", "all"]), one_of("format", &["json"])];
+
+/// A parameter, and what may be written there.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Parameter {
+    name: &'static str,
+    value: Value,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Value {
+    Text,
+    /// Yes or no.
+    Flag,
+    /// Whole; empty if it does not matter.
+    Number,
+    OneOf(&'static [&'static str]),
+}
+
+pub(super) const fn text(name: &'static str) -> Parameter {
+    Parameter { name, value: Value::Text }
+}
+
+pub(super) const fn flag(name: &'static str) -> Parameter {
+    Parameter { name, value: Value::Flag }
+}
+
+pub(super) const fn number(name: &'static str) -> Parameter {
+    Parameter { name, value: Value::Number }
+}
+
+const fn one_of(name: &'static str, words: &'static [&'static str]) -> Parameter {
+    Parameter { name, value: Value::OneOf(words) }
+}
+
+/// Check the query of a request. Return it with `1` or `0` for each yes or no, as handlers and nodes of any version
+/// understand them. `None` stands for a query that can stay as it is.
+///
+/// Other nodes hand on what their clients wrote, and may know more parameters: `is_of_peer` allows for that.
+///
+/// # Errors
+/// A sentence about the first thing that is wrong.
+pub(super) fn check(known: &[Parameter], raw: &str, is_of_peer: bool) -> Result<Option<String>, String> {
+    let mut seen: Vec<&str> = Vec::new();
+    let mut read = Vec::new();
+    let mut is_changed = false;
+    for (escaped_name, escaped_value) in pairs(raw) {
+        // A handler that reads the query refuses the whole of it.
+        let (Some(name), Some(value)) = (unescape(escaped_name), unescape(escaped_value)) else {
+            return Ok(None);
+        };
+        let Some(parameter) = known.iter().chain(&COMMON).find(|parameter| parameter.name == name) else {
+            if is_of_peer {
+                read.push((escaped_name, escaped_value.to_owned()));
+                continue;
+            }
+            return Err(unknown(&name, known));
+        };
+        if seen.contains(&parameter.name) && !is_of_peer {
+            return Err(format!("{name} is given twice, and only the first would count"));
+        }
+        seen.push(parameter.name);
+        let understood = match parameter.read(&value) {
+            Err(_) if is_of_peer && !matches!(parameter.value, Value::Flag) => None,
+            read => read?,
+        };
+        is_changed |= understood.is_some();
+        read.push((escaped_name, understood.map_or_else(|| escaped_value.to_owned(), escaped)));
+    }
+    let joined = || read.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
+    Ok(is_changed.then(joined))
+}
+
+impl Parameter {
+    /// Check a value. Return what to put in its place, if handlers would not understand it.
+    fn read(self, value: &str) -> Result<Option<&'static str>, String> {
+        let name = self.name;
+        match self.value {
+            Value::Text => Ok(None),
+            Value::Flag if ["true", "1", "false", "0"].contains(&value) => Ok(None),
+            Value::Flag => match value.trim().to_ascii_lowercase().as_str() {
+                "true" | "1" | "t" | "yes" | "y" | "on" => Ok(Some("1")),
+                "false" | "0" | "f" | "no" | "n" | "off" => Ok(Some("0")),
+                _ => Err(format!("{name}={value} is neither yes nor no: write {name}=true or {name}=false")),
+            },
+            Value::Number if value.is_empty() || value.parse::<u64>().is_ok() => Ok(None),
+            Value::Number => Err(format!("{name}={value} is not a number")),
+            Value::OneOf(words) if words.contains(&value) => Ok(None),
+            Value::OneOf(words) => {
+                let known = words.join(&format!(" or {name}="));
+                Err(format!("{name}={value} is not known here: write {name}={known}"))
+            }
+        }
+    }
+}
+
+fn unknown(name: &str, known: &[Parameter]) -> String {
+    let names: Vec<&str> = known.iter().map(|parameter| parameter.name).collect();
+    if names.is_empty() {
+        return format!("there is no parameter {name:?} here, nor any other");
+    }
+    let nearest = names.iter().map(|known| (damerau_levenshtein(known, &name.to_lowercase()), *known)).min();
+    let is_meant =
+        |known: &str, distance| distance <= known.len() / 2 || (known.len() > 1 && name.starts_with(known));
+    let meant = nearest.filter(|(distance, known)| is_meant(known, *distance));
+    let meant = meant.map(|(_, known)| format!("; did you mean {known}?")).unwrap_or_default();
+    format!("there is no parameter {name:?} here{meant} (known: {})", names.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KNOWN: [Parameter; 5] = [text("topic"), text("id"), text("contains"), number("n"), flag("dry")];
+
+    fn checked(raw: &str) -> Result<Option<String>, String> {
+        check(&KNOWN, raw, false)
+    }
+
+    #[test]
+    fn yes_and_no_are_understood_or_refused() {
+        for plain in
+            ["dry=true", "dry=0", "topic=t&dry=1&id=a%20b", "", "nodes=here&format=json", "n=&n2=%zz"]
+        {
+            assert_eq!(checked(plain), Ok(None), "{plain}");
+        }
+        for yes in ["True", "TRUE", "yes", "On", "t", "Y", "%20true+"] {
+            assert_eq!(
+                checked(&format!("topic=a%26b&dry={yes}")),
+                Ok(Some("topic=a%26b&dry=1".to_owned())),
+                "{yes}"
+            );
+        }
+        assert_eq!(checked("dry=False&topic"), Ok(Some("dry=0&topic=".to_owned())));
+        for wrong in ["dry=", "dry", "dry=maybe", "dry=2", "dry=None"] {
+            assert!(checked(wrong).unwrap_err().ends_with("write dry=true or dry=false"), "{wrong}");
+            assert!(check(&KNOWN, wrong, true).is_err(), "another node cannot mean it either");
+        }
+    }
+
+    #[test]
+    fn what_is_unknown_is_named_with_what_was_probably_meant() {
+        for (raw, meant) in [
+            ("contain=x", "contains"),
+            ("ids=x", "id"),
+            ("dry_run=true", "dry"),
+            ("topic=t&Topic=u", "topic"),
+        ] {
+            let refused = checked(raw).unwrap_err();
+            assert!(refused.contains(&format!("did you mean {meant}?")), "{refused}");
+            assert!(refused.ends_with("(known: topic, id, contains, n, dry)"), "{refused}");
+            assert_eq!(check(&KNOWN, raw, true), Ok(None), "another node may know more");
+        }
+        assert!(!checked("whatever=1").unwrap_err().contains("did you mean"));
+        assert!(check(&[], "x=1", false).unwrap_err().ends_with("nor any other"));
+    }
+
+    #[test]
+    fn other_values_are_checked_as_well() {
+        for (raw, says) in [
+            ("n=x", "n=x is not a number"),
+            ("n=-1", "is not a number"),
+            ("id=a&id=b", "id is given twice"),
+            ("nodes=Here", "write nodes=here or nodes=all"),
+            ("format=xml", "write format=json"),
+        ] {
+            assert!(checked(raw).unwrap_err().contains(says), "{raw}");
+            assert_eq!(check(&KNOWN, raw, true), Ok(None), "nodes hand on what clients write: {raw}");
+        }
+    }
+}

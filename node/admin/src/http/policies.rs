@@ -1,0 +1,316 @@
+//! `/policies`: what users want of all topics and channels whose names match a pattern, in the whole mesh.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Extension,
+    extract::State,
+    http::{StatusCode, Uri},
+    response::Response,
+};
+use bruit_broker::{KEYS, Loss, Policies, Policy, Sifted, glob_for, letters_of};
+use bruit_cluster::policies;
+use bruit_gossip::{POLICY_MAX, View};
+use bruit_wire::auth::Grant;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    HttpState,
+    everywhere::{Missing, Place, ask_others},
+    notify::author,
+    overview::Overview,
+    query::Query,
+    reply::{self, ApiError},
+    serve::Asker,
+};
+
+/// Longest name of a user who sets a policy.
+const BY_MAX: usize = 40;
+/// How long other nodes may take to count what a change would cost.
+const PATIENCE: Duration = Duration::from_secs(6);
+
+type Answer = Result<Response, ApiError>;
+
+#[derive(Serialize)]
+struct Shown<'a> {
+    pattern: &'a str,
+    key: &'a str,
+    value: &'a str,
+    by: &'a str,
+    /// `None` if it comes from the settings of this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    set_ms: Option<u64>,
+    /// Whether it decides for the queue that was asked about; a more specific one may cover it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    holds: Option<bool>,
+}
+
+/// What a change would cost.
+#[derive(Default, Serialize, Deserialize)]
+struct Losses {
+    losses: Vec<Lost>,
+    #[serde(default, skip_deserializing)]
+    missing: Vec<Missing>,
+    /// The value as the mesh will have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// What the policy `only` makes of the last messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    only: Option<Sifted>,
+    /// What whoever sets the policy may not expect, as sentences without a full stop.
+    #[serde(default)]
+    notes: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Lost {
+    #[serde(flatten)]
+    place: Place,
+    topic: String,
+    /// None for what the topic keeps although everybody is done with it.
+    channel: Option<String>,
+    messages: u64,
+    /// Whether they become dead letters.
+    dead: bool,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    policies: Vec<Shown<'a>>,
+    /// What policies there are, with what to write.
+    keys: Vec<Key>,
+}
+
+#[derive(Serialize)]
+struct Key {
+    key: &'static str,
+    says: &'static str,
+}
+
+/// `GET /policies?topic=&channel=`: all policies, or those about a queue, of which the first for each key holds.
+pub(super) async fn list(State(state): State<HttpState>, uri: Uri) -> Answer {
+    let query = Query::of(&uri)?;
+    let view = state.mesh.view();
+    let configured = &state.config.policies;
+    let shared = view.policies().map(|policy| {
+        let bruit_gossip::Policy { pattern, key, value, by, set_ms } = policy;
+        Shown { pattern, key, value, by, set_ms: Some(*set_ms), holds: None }
+    });
+    let own = policies::uncovered(&view, configured).map(|policy| {
+        let Policy { pattern, key, value } = policy;
+        Shown { pattern, key, value, by: "settings of this node", set_ms: None, holds: None }
+    });
+    let mut all: Vec<Shown<'_>> = shared.chain(own).collect();
+    let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
+    let Some(topic) = query.first("topic").filter(|topic| !topic.is_empty()) else {
+        return Ok(reply::json(&Document { policies: all, keys }));
+    };
+    let channel = query.first("channel").filter(|channel| !channel.is_empty());
+    let followed = Policies::new(policies::of(&view, configured));
+    let mut policies: Vec<Shown<'_>> = Vec::new();
+    for about in followed.about(&topic, channel.as_deref()) {
+        let holds = policies.last().is_none_or(|last| last.key != about.key);
+        let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == about.key);
+        policies.extend(at.map(|at| Shown { holds: Some(holds), ..all.swap_remove(at) }));
+    }
+    Ok(reply::json(&Document { policies, keys }))
+}
+
+/// `GET /policies/losses?pattern=&key=&value=`: how many messages would go at once, on all nodes, if this policy were set, or
+/// unset if there is no value.
+pub(super) async fn losses(State(state): State<HttpState>, uri: Uri) -> Answer {
+    let query = Query::of(&uri)?;
+    let pattern = query.first("pattern").ok_or(ApiError::bad("MISSING_ARG_PATTERN"))?;
+    let key = query.first("key").ok_or(ApiError::bad("MISSING_ARG_KEY"))?;
+    let changed = query
+        .first("value")
+        .map(|value| Policy { pattern: pattern.clone(), key: key.clone(), value }.written());
+    let changed = match changed.transpose() {
+        Ok(changed) => changed,
+        Err(wrong) => return Ok(reply::message(StatusCode::BAD_REQUEST, &wrong)),
+    };
+    let overview = Overview::now(&state).await;
+    let view = overview.view();
+    let others = policies::of(view, &state.config.policies);
+    let others = others.filter(|policy| policy.pattern != pattern || policy.key != key);
+    let found = state.broker.losses(&Policies::new(others.chain(changed.clone()))).await;
+    let mut report = Losses::default();
+    if let Some(policy) = changed {
+        report.only = state.broker.sift(&policy).await;
+        report.notes = notes(&policy, view);
+        report.value = Some(policy.value);
+    }
+    if let Some(me) = view.member(view.me()).map(Place::of) {
+        let lost = |Loss { topic, channel, messages, dead }| Lost {
+            place: me.clone(),
+            topic,
+            channel,
+            messages,
+            dead,
+        };
+        report.losses.extend(found.into_iter().map(lost));
+    }
+    if query.first("nodes").as_deref() != Some("here") {
+        let (answers, missing) = ask_others::<Losses>(&state, &overview, &uri, PATIENCE).await;
+        for (_, theirs) in answers {
+            if let (Some(all), Some(theirs)) = (&mut report.only, theirs.only) {
+                all.messages += theirs.messages;
+                all.fit += theirs.fit;
+            }
+            report.losses.extend(theirs.losses);
+        }
+        report.missing = missing;
+    }
+    Ok(reply::json(&report))
+}
+
+/// What is worth a word before a policy is set.
+fn notes(policy: &Policy, view: &View) -> Vec<String> {
+    let (mut is_about_any, mut without) = (false, Vec::new());
+    for topic in view.topics().iter().filter(|topic| policy.matches_topic(topic.as_str())) {
+        if !policy.pattern.contains('/') {
+            is_about_any = true;
+            break;
+        }
+        let channels = view.channels(topic.as_str()).into_iter();
+        for channel in channels.filter(|channel| policy.is_about(topic.as_str(), Some(channel.as_str()))) {
+            is_about_any = true;
+            if letters_of(topic, &channel).is_none() {
+                without.push(format!("{topic}/{channel}"));
+            }
+        }
+    }
+    let mut notes = Vec::new();
+    if !is_about_any {
+        let meant =
+            glob_for(&policy.pattern).map(|glob| format!("; for any characters write * alone: {glob}"));
+        notes.push(format!(
+            "there is nothing yet that matches {}{}",
+            policy.pattern,
+            meant.unwrap_or_default()
+        ));
+    }
+    if let Some(first) = without.first().filter(|_| policy.buries()) {
+        let more = if without.len() > 1 { format!(" and {} more", without.len() - 1) } else { String::new() };
+        notes.push(format!("{first}{more} cannot have dead letters: the messages are dropped there"));
+    }
+    notes
+}
+
+/// `POST /policies/set?pattern=&key=&value=&by=`
+pub(super) async fn set(
+    State(state): State<HttpState>,
+    from: Option<Extension<Asker>>,
+    grant: Option<Extension<Arc<Grant>>>,
+    uri: Uri,
+) -> Answer {
+    let query = Query::of(&uri)?;
+    let value = query.first("value").ok_or(ApiError::bad("MISSING_ARG_VALUE"))?;
+    change(&state, by(from, grant, &query), &query, Some(value)).await
+}
+
+/// `POST /policies/unset?pattern=&key=&by=`
+pub(super) async fn unset(
+    State(state): State<HttpState>,
+    from: Option<Extension<Asker>>,
+    grant: Option<Extension<Arc<Grant>>>,
+    uri: Uri,
+) -> Answer {
+    let query = Query::of(&uri)?;
+    change(&state, by(from, grant, &query), &query, None).await
+}
+
+/// Who changes a policy: as the activity list has it, or else the address.
+fn by(from: Option<Extension<Asker>>, grant: Option<Extension<Arc<Grant>>>, query: &Query) -> String {
+    let author = author(grant.as_ref().map(|Extension(grant)| &**grant), query);
+    let address = || from.map(|Extension(Asker(peer))| peer.ip().to_string()).unwrap_or_default();
+    let by = if author.is_empty() { address() } else { author };
+    by.chars().filter(char::is_ascii_graphic).take(BY_MAX).collect()
+}
+
+async fn change(state: &HttpState, by: String, query: &Query, value: Option<String>) -> Answer {
+    let pattern = query.first("pattern").ok_or(ApiError::bad("MISSING_ARG_PATTERN"))?;
+    let key = query.first("key").ok_or(ApiError::bad("MISSING_ARG_KEY"))?;
+    let view = state.mesh.view();
+    let is_set = view.policies().any(|policy| policy.pattern == pattern && policy.key == key);
+    let value = match value {
+        Some(value) => match (Policy { pattern: pattern.clone(), key: key.clone(), value }).written() {
+            Ok(policy) => Some(policy.value),
+            Err(wrong) => return Ok(reply::message(StatusCode::BAD_REQUEST, &wrong)),
+        },
+        None if !is_set => return Err(ApiError::absent("POLICY_NOT_FOUND")),
+        None => None,
+    };
+    if pattern.len() + key.len() + value.as_ref().map_or(0, String::len) + by.len() > POLICY_MAX {
+        return Ok(reply::message(StatusCode::BAD_REQUEST, "the policy is too long"));
+    }
+    tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
+    state.mesh.set_policy(pattern, key, value, by).await;
+    Ok(reply::empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use crate::http::fixture::{Fixture, error, ok};
+
+    #[tokio::test]
+    async fn policies_are_set_explained_and_unset() {
+        let node = Fixture::start().await;
+        let set = "/policies/set?key=max-attempts&by=ops";
+        assert_eq!(node.post(&format!("{set}&pattern=*/*&value=20"), "").await, ok(""));
+        assert_eq!(node.post(&format!("{set}&pattern=orders/*&value=5"), "").await, ok(""));
+        let (status, wrong) = node.post(&format!("{set}&pattern=orders/*&value=0"), "").await;
+        assert!(status == 400 && wrong.contains("such as 5"), "{wrong}");
+        let (_, text) = node.read("/ui/data?activity=1").await;
+        let told: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(told["activity"][0]["who"], "ops", "as the policies have it");
+        let (_, text) = node.read("/policies?topic=orders&channel=billing").await;
+        let document: Value = serde_json::from_str(&text).unwrap();
+        let rows = document["policies"].as_array().unwrap();
+        assert_eq!(
+            (&rows[0]["value"], &rows[0]["holds"], &rows[0]["by"]),
+            (&"5".into(), &true.into(), &"ops".into())
+        );
+        assert_eq!((&rows[1]["value"], &rows[1]["holds"]), (&"20".into(), &false.into()));
+        let unset = "/policies/unset?key=max-attempts&pattern=orders/*";
+        assert_eq!(node.post(unset, "").await, ok(""));
+        assert_eq!(node.post(unset, "").await, error(404, "POLICY_NOT_FOUND"));
+        node.post("/topic/create?topic=orders", "").await;
+        node.post("/channel/create?topic=orders&channel=billing", "").await;
+        node.post("/mpub?topic=orders", "one\ntwo\nthree").await;
+        let losses = async |value: &str| {
+            let asked = format!("/policies/losses?pattern=orders/*&key=max-depth&value={value}");
+            let (status, text) = node.read(&asked).await;
+            assert_eq!(status, 200, "{text}");
+            let document: Value = serde_json::from_str(&text).unwrap();
+            let sum =
+                document["losses"].as_array().unwrap().iter().map(|lost| lost["messages"].as_u64().unwrap());
+            (sum.sum::<u64>(), document["losses"][0]["dead"] == true)
+        };
+        assert_eq!((losses("1+dead").await, losses("1+refuse").await), ((2, true), (0, false)));
+        let (_, text) = node.read("/policies").await;
+        assert!(text.contains(r#""value":"20""#) && !text.contains("orders"), "{text}");
+    }
+    #[tokio::test]
+    async fn what_a_policy_will_do_is_said_before() {
+        let node = Fixture::start().await;
+        node.post("/topic/create?topic=orders", "").await;
+        node.post("/channel/create?topic=orders&channel=eu", "").await;
+        node.post("/mpub?topic=orders", "{\"a\":\"b\"}\n{\"a\":\"c\"}\n{\"a\":\"b\"}").await;
+        let asked = async |policy: &str| {
+            let (status, text) = node.read(&format!("/policies/losses?{policy}")).await;
+            assert_eq!(status, 200, "{text}");
+            serde_json::from_str::<Value>(&text).unwrap()
+        };
+        let said = asked("pattern=orders/*&key=only&value=json:/a==%22b%22").await;
+        assert_eq!(said["only"], serde_json::json!({ "messages": 3, "fit": 2 }));
+        assert_eq!((&said["value"], &said["notes"]), (&"json:/a = b".into(), &serde_json::json!([])));
+        let said = asked("pattern=ord.*/.*&key=expire&value=1h30m").await;
+        assert!(said["notes"][0].as_str().unwrap().ends_with("ord*/*"), "{said}");
+        node.post("/channel/create?topic=orders&channel=a%23ephemeral", "").await;
+        let said = asked("pattern=orders/*&key=max-attempts&value=5").await;
+        assert!(said["notes"][0].as_str().unwrap().starts_with("orders/a#ephemeral cannot"), "{said}");
+    }
+}

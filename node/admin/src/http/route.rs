@@ -1,0 +1,400 @@
+//! Routing of requests, with NSQ's answers to those that match no route.
+//!
+//! axum serves the routes. Its answers to a wrong method, HEAD, OPTIONS and a sloppy path differ from NSQ's, so a
+//! table of the same routes is consulted first.
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    handler::Handler,
+    http::{
+        HeaderValue, Method, StatusCode,
+        header::{ACCEPT, ALLOW, DATE, LOCATION},
+        request::Parts,
+    },
+    response::{IntoResponse, Response},
+    routing::{MethodFilter, on},
+};
+use bruit_env::WallClock;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use tower::ServiceExt;
+
+use super::{
+    HttpState,
+    guard::Guard,
+    notify::Notary,
+    origin::Origins,
+    parameters::{self, Parameter},
+    query::Query,
+    reply::{self, ApiError},
+    ui,
+};
+
+/// Collects routes for both axum and the table, so that the two cannot differ.
+pub(super) struct Routes {
+    router: Router<HttpState>,
+    table: Table,
+}
+
+impl Routes {
+    pub(super) fn new() -> Self {
+        Self { router: Router::new(), table: Table(Vec::new()) }
+    }
+
+    pub(super) fn get<H: Handler<T, HttpState>, T: 'static>(self, path: &'static str, handler: H) -> Self {
+        self.on(Method::GET, MethodFilter::GET, path, handler)
+    }
+
+    pub(super) fn post<H: Handler<T, HttpState>, T: 'static>(self, path: &'static str, handler: H) -> Self {
+        self.on(Method::POST, MethodFilter::POST, path, handler)
+    }
+
+    pub(super) fn put<H: Handler<T, HttpState>, T: 'static>(self, path: &'static str, handler: H) -> Self {
+        self.on(Method::PUT, MethodFilter::PUT, path, handler)
+    }
+
+    /// Have the last route refuse all but these parameters. Its table may come in parts.
+    pub(super) fn takes(mut self, parameters: &[Parameter]) -> Self {
+        if let Some(route) = self.table.0.last_mut() {
+            route.parameters.get_or_insert_default().extend_from_slice(parameters);
+        }
+        self
+    }
+
+    pub(super) fn into_app(self, state: HttpState) -> App {
+        let (wall, guard) = (Arc::clone(&state.env.wall), state.guard.clone());
+        let origins = Origins::new(&state.config);
+        let notary = Some(Notary::new(&state.env, &state.config, &state.watch));
+        let router = self.router.with_state(state);
+        App { router, table: self.table, wall, guard, origins, notary, refusing: None }
+    }
+
+    fn on<H, T>(mut self, method: Method, filter: MethodFilter, path: &'static str, handler: H) -> Self
+    where
+        H: Handler<T, HttpState>,
+        T: 'static,
+    {
+        self.router = self.router.route(path, on(filter, handler));
+        self.table.0.push(Route { method, path, parameters: None });
+        self
+    }
+}
+
+/// Answers requests.
+pub struct App {
+    router: Router,
+    table: Table,
+    wall: Arc<dyn WallClock>,
+    /// If set, every request is refused, with this port for HTTPS.
+    refusing: Option<u16>,
+    guard: Option<Arc<Guard>>,
+    origins: Origins,
+    /// Notes what clients change. What other nodes have done here was noted there.
+    notary: Option<Notary>,
+}
+
+impl App {
+    /// Refuse every request from now on, and name the port of HTTPS.
+    pub(super) fn refusing(mut self, https_port: u16) -> Self {
+        self.refusing = Some(https_port);
+        self
+    }
+
+    /// Answer nodes of the mesh, which have asked their own clients for tokens.
+    pub(super) fn for_peers(mut self) -> Self {
+        self.guard = None;
+        self.notary = None;
+        self
+    }
+
+    /// Answer another node, for this node alone.
+    pub(super) async fn answer_peer(&self, method: &str, target: &str) -> (u16, Bytes) {
+        let request = Request::builder().method(method).uri(target).extension(OfPeer).body(Body::empty());
+        // Whatever a peer asks, this node must not ask all others in turn.
+        let is_for_here = |request: &Request| {
+            Query::of(request.uri()).is_ok_and(|query| query.first("nodes").as_deref() == Some("here"))
+        };
+        let Some(request) = request.ok().filter(is_for_here) else {
+            return (StatusCode::BAD_REQUEST.as_u16(), Bytes::new());
+        };
+        let response = self.answer(request).await;
+        let status = response.status().as_u16();
+        match response.into_body().collect().await {
+            Ok(body) => (status, body.to_bytes()),
+            Err(_) => (StatusCode::INTERNAL_SERVER_ERROR.as_u16(), Bytes::new()),
+        }
+    }
+
+    pub(super) async fn answer(&self, request: Request) -> Response {
+        let mut response = match self.refusing {
+            Some(https_port) => tls_required(https_port),
+            None => self.route(request).await,
+        };
+        if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.wall.now())) {
+            response.headers_mut().insert(DATE, date);
+        }
+        response
+    }
+
+    async fn route(&self, request: Request) -> Response {
+        match self.table.find(request.method(), request.uri().path()) {
+            Match::Serve => self.serve(request).await,
+            Match::Redirect(path) => redirect(&request, path),
+            Match::Options(allow) => with_allow(StatusCode::OK.into_response(), &allow),
+            Match::NotAllowed(allow) => {
+                let status = StatusCode::METHOD_NOT_ALLOWED;
+                let code = "METHOD_NOT_ALLOWED";
+                with_allow(ApiError { status, code }.into_response(), &allow)
+            }
+            Match::NotFound if self.leads_to_page(&request) => ui::lead(),
+            Match::NotFound => ApiError::absent("NOT_FOUND").into_response(),
+        }
+    }
+
+    /// Whether a browser was given the bare address of a node that has a page.
+    fn leads_to_page(&self, request: &Request) -> bool {
+        let accepts = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
+        request.uri().path() == "/"
+            && accepts.is_some_and(|accept| accept.contains("text/html"))
+            && self.table.find(request.method(), "/ui/") == Match::Serve
+    }
+
+    async fn serve(&self, request: Request) -> Response {
+        if let Some(refusal) = self.origins.refusal(&request) {
+            return refusal;
+        }
+        let (mut parts, body) = request.into_parts();
+        if let Some(guard) = &self.guard {
+            match guard.admit(&parts).await {
+                Ok(grant) => drop(grant.and_then(|grant| parts.extensions.insert(grant))),
+                Err(refusal) => return refusal,
+            }
+        }
+        if let Err(wrong) = self.table.check(&mut parts) {
+            return reply::message(StatusCode::BAD_REQUEST, &wrong);
+        }
+        let is_of_page = parts.uri.path().starts_with("/ui/");
+        let notary = self.notary.as_ref();
+        let deed = notary.and_then(|notary| Some((notary, notary.describe(&parts)?, parts.clone())));
+        let request = Request::from_parts(parts, body);
+        let mut response = match self.router.clone().oneshot(request).await {
+            Ok(response) => response,
+            Err(never) => match never {},
+        };
+        if let Some((notary, deed, request)) = deed.filter(|_| response.status().is_success()) {
+            notary.note(deed, &request);
+        }
+        if is_of_page {
+            ui::protect(&mut response);
+        }
+        response
+    }
+}
+
+/// Tell a client of plain HTTP to use TLS. The text is exactly nsqd's: nsqadmin and others read the port.
+fn tls_required(https_port: u16) -> Response {
+    let body = format!(r#"{{"message": "TLS_REQUIRED", "https_port": {https_port}}}"#);
+    let mut response = reply::json_bytes(Body::from(body));
+    *response.status_mut() = StatusCode::FORBIDDEN;
+    response
+}
+
+/// Redirect the client to the right spelling of its path, with its query.
+fn redirect(request: &Request, mut path: String) -> Response {
+    // Clients repeat a GET anyway. Other requests must be repeated with the same method and body.
+    let status = match *request.method() {
+        Method::GET => StatusCode::MOVED_PERMANENTLY,
+        _ => StatusCode::TEMPORARY_REDIRECT,
+    };
+    if let Some(query) = request.uri().query() {
+        path.push('?');
+        path.push_str(query);
+    }
+    let Ok(location) = HeaderValue::try_from(path) else {
+        return ApiError::absent("NOT_FOUND").into_response();
+    };
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response.headers_mut().insert(LOCATION, location);
+    response
+}
+
+fn with_allow(mut response: Response, allow: &str) -> Response {
+    if let Ok(allow) = HeaderValue::from_str(allow) {
+        response.headers_mut().insert(ALLOW, allow);
+    }
+    response
+}
+
+struct Table(Vec<Route>);
+
+/// A method and a path, whose last segment may be a placeholder (`/config/{opt}`), or stand for several (`/ui/{*file}`).
+struct Route {
+    method: Method,
+    path: &'static str,
+    /// What it may be asked; `None` for NSQ's, which ignore what they do not know.
+    parameters: Option<Vec<Parameter>>,
+}
+
+/// The mark of a request that another node has put.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OfPeer;
+
+/// What to do with a request.
+#[derive(Debug, PartialEq, Eq)]
+enum Match {
+    Serve,
+    Redirect(String),
+    Options(String),
+    NotAllowed(String),
+    NotFound,
+}
+
+impl Table {
+    /// Match in NSQ's order: a route, then a sloppy spelling of a route **of the same method**, then OPTIONS, then
+    /// another method's route.
+    fn find(&self, method: &Method, path: &str) -> Match {
+        let mut same_method = self.0.iter().filter(|route| route.method == method);
+        if same_method.clone().any(|route| route.matches(path)) {
+            return Match::Serve;
+        }
+        let segments = clean_segments(path);
+        if let Some(fixed) = same_method.find_map(|route| route.fix(&segments)) {
+            return Match::Redirect(fixed);
+        }
+        match (self.allow(path), method) {
+            (Some(allow), &Method::OPTIONS) => Match::Options(allow),
+            (Some(allow), _) => Match::NotAllowed(allow),
+            (None, _) => Match::NotFound,
+        }
+    }
+
+    /// Check the parameters of a request that matches a route, and write them as its handler understands them.
+    fn check(&self, request: &mut Parts) -> Result<(), String> {
+        let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
+        let route = self.0.iter().find(|route| route.method == request.method && route.matches(path));
+        let Some(known) = route.and_then(|route| route.parameters.as_ref()) else { return Ok(()) };
+        let is_of_peer = request.extensions.get::<OfPeer>().is_some();
+        if let Some(query) = parameters::check(known, query, is_of_peer)? {
+            request.uri = format!("{path}?{query}").parse().map_err(|_| "the URL is too long".to_owned())?;
+        }
+        Ok(())
+    }
+
+    /// The methods of `path`, sorted, or those of the whole table for `*`. `None` if there are none.
+    fn allow(&self, path: &str) -> Option<String> {
+        let routes = self.0.iter().filter(|route| path == "*" || route.matches(path));
+        let mut methods: Vec<&str> = routes.map(|route| route.method.as_str()).collect();
+        if methods.is_empty() {
+            return None;
+        }
+        methods.push("OPTIONS");
+        methods.sort_unstable();
+        methods.dedup();
+        Some(methods.join(", "))
+    }
+}
+
+impl Route {
+    fn matches(&self, path: &str) -> bool {
+        match self.path.split_once('{') {
+            None => path == self.path,
+            Some((prefix, name)) => path
+                .strip_prefix(prefix)
+                .is_some_and(|value| !value.is_empty() && (name.starts_with('*') || !value.contains('/'))),
+        }
+    }
+
+    /// This route's path, if `segments` spell it apart from case. The path comes from the table, so a redirect
+    /// never leads to another host, whatever the request was.
+    fn fix(&self, segments: &[&str]) -> Option<String> {
+        let own = clean_segments(self.path);
+        let pairs = || own.iter().zip(segments);
+        if own.len() != segments.len()
+            || !pairs().all(|(own, given)| own.starts_with('{') || own.eq_ignore_ascii_case(given))
+        {
+            return None;
+        }
+        let fixed = pairs().flat_map(|(own, given)| ["/", if own.starts_with('{') { given } else { own }]);
+        Some(fixed.chain(self.path.ends_with('/').then_some("/")).collect())
+    }
+}
+
+/// The segments of a path, without empty ones, and with `.` and `..` resolved.
+fn clean_segments(path: &str) -> Vec<&str> {
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            other => segments.push(other),
+        }
+    }
+    segments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn find(method: &str, path: &str) -> Match {
+        let route = |method, path| Route { method, path, parameters: None };
+        let table = Table(vec![
+            route(Method::GET, "/ping"),
+            route(Method::POST, "/topic/create"),
+            route(Method::GET, "/config/{opt}"),
+            route(Method::PUT, "/config/{opt}"),
+            route(Method::GET, "/ui/"),
+            route(Method::GET, "/ui/data"),
+            route(Method::GET, "/ui/{*file}"),
+        ]);
+        table.find(&Method::from_bytes(method.as_bytes()).unwrap(), path)
+    }
+
+    #[test]
+    fn known_paths_are_served() {
+        assert_eq!(find("GET", "/ping"), Match::Serve);
+        assert_eq!(find("POST", "/topic/create"), Match::Serve);
+        assert_eq!(find("PUT", "/config/log_level"), Match::Serve);
+        for path in ["/ui/", "/ui/data", "/ui/0123/screens/topic.js"] {
+            assert_eq!(find("GET", path), Match::Serve, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_sloppy_path_is_redirected_to_the_route_of_the_same_method() {
+        for sloppy in ["/ping/", "/PING", "//ping", "/./ping", "/topic/../Ping//"] {
+            assert_eq!(find("GET", sloppy), Match::Redirect("/ping".to_owned()), "{sloppy}");
+        }
+        assert_eq!(find("GET", "/ui"), Match::Redirect("/ui/".to_owned()));
+        assert_eq!(find("POST", "/topic//create"), Match::Redirect("/topic/create".to_owned()));
+        assert_eq!(find("GET", "/topic/create/"), Match::NotFound);
+        assert_eq!(find("GET", "/Config/Log_Level/"), Match::Redirect("/config/Log_Level".to_owned()));
+    }
+
+    #[test]
+    fn another_method_is_told_which_ones_there_are() {
+        assert_eq!(find("POST", "/ping"), Match::NotAllowed("GET, OPTIONS".to_owned()));
+        assert_eq!(find("HEAD", "/ping"), Match::NotAllowed("GET, OPTIONS".to_owned()));
+        assert_eq!(find("BREW", "/topic/create"), Match::NotAllowed("OPTIONS, POST".to_owned()));
+        assert_eq!(find("DELETE", "/config/x"), Match::NotAllowed("GET, OPTIONS, PUT".to_owned()));
+    }
+
+    #[test]
+    fn options_lists_the_methods_of_a_path_or_of_the_server() {
+        assert_eq!(find("OPTIONS", "/config/x"), Match::Options("GET, OPTIONS, PUT".to_owned()));
+        assert_eq!(find("OPTIONS", "*"), Match::Options("GET, OPTIONS, POST, PUT".to_owned()));
+    }
+
+    #[test]
+    fn other_paths_do_not_exist() {
+        for path in ["/", "", "/pings", "/config", "/config/", "/config/a/b", "/topic", "/../.."] {
+            assert_eq!(find("GET", path), Match::NotFound, "{path}");
+        }
+        assert_eq!(find("GET", "*"), Match::NotAllowed("GET, OPTIONS, POST, PUT".to_owned()));
+    }
+}

@@ -1,0 +1,13 @@
+//! What operators see of a node and do to it: the HTTP API, the web UI and the metrics.
+//!
+//! [`http`] serves the endpoints. [`figures`] collects this node's numbers, which [`statsd`] also sends. [`watch`]
+//! measures rates and decides what is wrong. [`selection`] parses which messages a request means.
+
+pub mod figures;
+pub mod http;
+pub mod listen;
+mod moment;
+pub mod selection;
+pub mod statsd;
+pub mod watch;
+pub mod words;

@@ -1,0 +1,276 @@
+//! The whole mesh on one screen: the shares of all nodes that answered, added up.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use bruit_gossip::{Member, MemberState, NodeId};
+use bruit_replication::CopiesReport;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    activity::Deed,
+    history::Range,
+    rules::Trouble,
+    share::{ClientRow, HostFigures, Letters, Share, Sums, TopicShare, Wish, merge},
+    survey::LETTERS_MAX,
+};
+
+/// What a screen shows, and `/ui/data` answers.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Gathered {
+    /// When it was gathered, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+    pub(crate) chart: Chart,
+    pub(crate) sums: Sums,
+    /// By host.
+    pub(crate) nodes: Vec<NodeRow>,
+    /// Topics of the mesh, and how many of them match what was looked for.
+    pub(crate) topic_count: u64,
+    pub(crate) found: u64,
+    pub(crate) topics: Vec<TopicShare>,
+    pub(crate) clients: Vec<ClientRow>,
+    /// Channels with dead letters, those with most of them first.
+    pub(crate) letters: Vec<Letters>,
+    /// Who did what, the latest first.
+    pub(crate) activity: Vec<Deed>,
+    /// What is wrong. `findings` judges that.
+    pub(crate) findings: Vec<Finding>,
+    /// Nodes that have not run for long enough to know whether something is wrong.
+    pub(crate) unsettled: Vec<String>,
+}
+
+/// Something that is wrong, with the place where it is mended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Finding {
+    pub(crate) gravity: Gravity,
+    /// What is wrong with a queue, if it is about one.
+    pub(crate) trouble: Option<Trouble>,
+    /// The screen that mends it: `["topics", "orders", "invoices"]`.
+    pub(crate) at: Vec<String>,
+    /// What the sentence is about.
+    pub(crate) what: String,
+    /// The rest of the sentence.
+    pub(crate) says: String,
+    /// For how long, if that is known.
+    pub(crate) for_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Gravity {
+    /// Messages cannot be reached, or are refused.
+    Bad,
+    #[default]
+    Warn,
+}
+
+/// The time axis that all series share.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Chart {
+    range: Range,
+    /// Time between two points.
+    pace_ms: u64,
+    /// Time of the last point.
+    until_ms: u64,
+    /// When the first node began to measure. What is before is not known.
+    since_ms: u64,
+}
+
+/// A node, with its figures if it answered.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeRow {
+    pub(crate) id: String,
+    pub(crate) host: String,
+    /// `alive`, `suspect`, `down` or `left`.
+    pub(crate) state: String,
+    /// When it entered this state.
+    pub(crate) since_ms: u64,
+    pub(crate) zone: String,
+    pub(crate) version: String,
+    pub(crate) draining: bool,
+    /// Where its own pages are, and where others join it.
+    pub(crate) http: String,
+    pub(crate) gossip: String,
+    pub(crate) rtt_us: Option<u64>,
+    /// Why there are no figures; empty if there are.
+    pub(crate) why: String,
+    pub(crate) sums: Sums,
+    pub(crate) figures: HostFigures,
+    pub(crate) copies: CopiesReport,
+    /// What it holds of the topic that is shown.
+    pub(crate) topic: Option<TopicShare>,
+    /// Messages that it was last known to hold, if it is gone.
+    pub(crate) lost: u64,
+    /// Round trips to other nodes, µs.
+    pub(crate) trips: BTreeMap<NodeId, u64>,
+}
+
+impl NodeRow {
+    /// Describe a member that has not answered yet.
+    pub(crate) fn of(member: &Member, host: String) -> Self {
+        let about = member.about.as_deref().cloned().unwrap_or_default();
+        let state = match member.state {
+            MemberState::Alive => "alive",
+            MemberState::Suspect => "suspect",
+            MemberState::Down => "down",
+            MemberState::Left => "left",
+        };
+        let address = about.broadcast_addresses.first().unwrap_or(&about.hostname);
+        let http = if about.http_port == 0 { String::new() } else { at(address, about.http_port) };
+        Self {
+            id: member.peer.id.to_string(),
+            host,
+            state: state.to_owned(),
+            since_ms: member.since_ms,
+            zone: about.topology_zone,
+            version: about.version,
+            draining: about.draining,
+            http,
+            gossip: member.peer.gossip.to_string(),
+            rtt_us: member.rtt.map(|rtt| rtt.as_micros() as u64),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) const fn has_answered(&self) -> bool {
+        self.why.is_empty()
+    }
+}
+
+/// `host:port`, with brackets around an IPv6 address.
+fn at(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+impl ClientRow {
+    fn connected_to(&mut self, node: &NodeRow) {
+        self.node.clone_from(&node.host);
+        self.at.clone_from(&node.id);
+    }
+}
+
+/// Nodes that share a host are named with their ports.
+fn tell_apart(nodes: &mut [NodeRow]) {
+    let mut hosts: BTreeMap<String, usize> = BTreeMap::new();
+    nodes.iter().for_each(|node| *hosts.entry(node.host.clone()).or_default() += 1);
+    for node in nodes.iter_mut().filter(|node| hosts.get(&node.host) > Some(&1)) {
+        let port = node.http.rsplit_once(':').map_or_else(|| node.id.clone(), |(_, port)| port.to_owned());
+        node.host = format!("{}:{port}", node.host);
+    }
+}
+
+impl Gathered {
+    /// Add up the shares of `nodes`; those without one say why. The node `shown` keeps its own charts.
+    pub(crate) fn of(
+        wish: &Wish,
+        shown: Option<&str>,
+        now_ms: u64,
+        mut nodes: Vec<NodeRow>,
+        mut shares: BTreeMap<NodeId, Share>,
+    ) -> Self {
+        tell_apart(&mut nodes);
+        let (mut sums, mut topics) = (Sums { change_per_s: Some(0.0), ..Sums::default() }, Vec::new());
+        let (mut clients, mut activity, mut letters) = (Vec::new(), Vec::new(), Vec::new());
+        let mut lost: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+        for node in &mut nodes {
+            let Some(id) = node.id.parse().ok() else { continue };
+            let Some(mut share) = shares.remove(&id) else { continue };
+            sums.add(&share.sums);
+            node.sums = share.sums;
+            if shown != Some(&*node.id) {
+                node.sums.forget_series();
+            }
+            node.trips = share.trips;
+            node.copies = share.copies;
+            letters.append(&mut share.letters);
+            share.activity.iter_mut().for_each(|deed| deed.node.clone_from(&node.host));
+            activity.append(&mut share.activity);
+            node.figures = share.host;
+            for (gone, asked_ms, held) in share.lost {
+                let known = lost.entry(gone.to_string()).or_insert((asked_ms, held));
+                *known = (*known).min((asked_ms, held));
+            }
+            share.topics.iter_mut().flat_map(|topic| &mut topic.channels).for_each(|channel| {
+                channel.clients.iter_mut().for_each(|client| client.connected_to(node));
+            });
+            share.clients.iter_mut().for_each(|client| client.connected_to(node));
+            clients.append(&mut share.clients);
+            if wish.topics.len() == 1 {
+                let own = share.topics.first().cloned();
+                node.topic = own.map(|own| TopicShare { channels: Vec::new(), published: Vec::new(), ..own });
+            }
+            topics.append(&mut share.topics);
+        }
+        for node in &mut nodes {
+            node.lost = lost.get(&node.id).filter(|_| node.state == "down").map_or(0, |(_, held)| *held);
+        }
+        nodes.sort_by(|one, other| {
+            (&one.zone, &one.host, &one.id).cmp(&(&other.zone, &other.host, &other.id))
+        });
+        clients.sort_by_key(|client: &ClientRow| Reverse(client.in_flight));
+        activity.sort_by_key(|deed: &Deed| Reverse(deed.at_ms));
+        let mut merged = merge(topics.into_iter());
+        // In the order in which they were asked for.
+        let topics: Vec<TopicShare> = wish.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
+        let (pace_ms, until_ms) = Wish::chart(wish.range, wish.until);
+        let measuring = nodes.iter().filter(|node| shown.is_none_or(|shown| shown == node.id));
+        let up_s = measuring.map(|node| node.figures.uptime_s).max().unwrap_or_default();
+        Self {
+            now_ms,
+            chart: Chart {
+                range: wish.range,
+                pace_ms,
+                until_ms,
+                since_ms: now_ms.saturating_sub(up_s * 1000),
+            },
+            sums,
+            nodes,
+            topics,
+            clients,
+            letters: Letters::merge(letters, LETTERS_MAX),
+            activity,
+            ..Self::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::share::ChannelShare, *};
+
+    fn share(topic: &str, waiting: u64) -> Share {
+        let mut channel = ChannelShare::default();
+        channel.row.channel = "c".to_owned();
+        channel.row.depth = waiting;
+        let sums = Sums { waiting, waited: vec![1.0, 2.0], ..Sums::default() };
+        let topic =
+            TopicShare { topic: topic.into(), waiting, channels: vec![channel], ..TopicShare::default() };
+        Share { sums, topics: vec![topic], lost: vec![(NodeId::new(3), 10, waiting)], ..Share::default() }
+    }
+
+    fn node(id: u64, state: &str) -> NodeRow {
+        let id = NodeId::new(id).to_string();
+        NodeRow { id, host: "h".into(), http: "h:4151".into(), state: state.into(), ..NodeRow::default() }
+    }
+
+    #[test]
+    fn the_shares_of_all_nodes_add_up_and_what_a_dead_one_held_is_remembered() {
+        let mut nodes = vec![node(1, "alive"), node(2, "alive"), node(3, "down")];
+        nodes[1].http = "h:4153".into();
+        nodes[2].why = "is down".into();
+        let shares = BTreeMap::from([(NodeId::new(1), share("t", 5)), (NodeId::new(2), share("t", 7))]);
+        let wish = Wish { topics: vec!["t".into()], ..Wish::default() };
+        let gathered = Gathered::of(&wish, None, 0, nodes, shares);
+        assert_eq!((gathered.sums.waiting, &gathered.sums.waited[..]), (12, &[2.0, 4.0][..]));
+        let topic = &gathered.topics[0];
+        assert_eq!((gathered.topics.len(), topic.channels.len(), topic.channels[0].row.depth), (1, 1, 12));
+        let held: Vec<_> =
+            gathered.nodes.iter().map(|node| node.topic.as_ref().map(|topic| topic.waiting)).collect();
+        assert_eq!(held, [Some(5), None, Some(7)]);
+        assert_eq!(gathered.nodes[1].lost, 5);
+        assert_eq!(gathered.nodes[2].host, "h:4153");
+    }
+}

@@ -1,0 +1,151 @@
+//! What counts as wrong with a queue. Whoever tells of it asks here: the web UI, `bruit doctor`, `bruit channels` and
+//! `/metrics` agree because they have no rules of their own.
+
+use std::time::Duration;
+
+use bruit_broker::holds_letters;
+use bruit_config::Alarms;
+use bruit_wire::ChannelName;
+use serde::{Deserialize, Serialize};
+
+use super::rows::ChannelRow;
+
+/// So many failures are no accident. Fewer count only if nothing was finished meanwhile.
+const FEW: u64 = 5;
+
+/// Why somebody should look at a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Trouble {
+    /// Messages wait, and nobody has read them for long.
+    Unread,
+    /// More waits than consumers finish.
+    Behind,
+    /// Consumers fail a part of their messages.
+    Failing,
+}
+
+impl Trouble {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Unread => "unread",
+            Self::Behind => "behind",
+            Self::Failing => "failing",
+        }
+    }
+}
+
+/// The rules with their thresholds.
+#[derive(Default)]
+pub(crate) struct Rules(pub(crate) Alarms);
+
+impl Rules {
+    /// Judge the messages of a topic that no channel has received: how many there are, and the age of the oldest.
+    pub(crate) fn of_topic(
+        &self,
+        is_paused: bool,
+        channels: u64,
+        depth: u64,
+        oldest_ms: Option<u64>,
+    ) -> Option<Trouble> {
+        let is_unread = !is_paused && channels == 0 && depth > 0 && oldest_ms > Some(ms(self.0.unread));
+        is_unread.then_some(Trouble::Unread)
+    }
+
+    /// Judge a channel, as one node or all of them hold it.
+    pub(crate) fn of_channel(&self, is_topic_paused: bool, row: &ChannelRow) -> Option<Trouble> {
+        // Dead letters wait until somebody has time for them.
+        let is_for_letters = ChannelName::new(&row.channel).is_ok_and(|name| holds_letters(&name));
+        if is_topic_paused || row.paused || is_for_letters || row.held() == 0 {
+            return None;
+        }
+        let waits_ms = row.oldest_ms.unwrap_or_default();
+        if row.idle_ms != Some(0) {
+            // If it never had a consumer, or the nodes were restarted meanwhile, the oldest message says since when.
+            let away_ms = row.idle_ms.unwrap_or(waits_ms);
+            return (row.depth > 0 && away_ms > ms(self.0.unread)).then_some(Trouble::Unread);
+        }
+        let (failed, finished) = (row.failed_lately, row.finished_lately);
+        let is_telling = failed >= FEW || failed > 0 && finished == 0;
+        if is_telling && failed * 100 >= (failed + finished) * u64::from(self.0.failing) {
+            return Some(Trouble::Failing);
+        }
+        let unread = ms(self.0.unread);
+        let is_stuck = finished == 0 && waits_ms > unread && row.served_ms > Some(unread);
+        let is_long =
+            row.depth as f64 > self.0.behind.as_secs_f64() * row.out_per_s && waits_ms > ms(self.0.behind);
+        let grows = row.change_per_s.is_some_and(|change| change > 0.0);
+        (row.depth > 0 && (is_stuck || is_long && grows)).then_some(Trouble::Behind)
+    }
+}
+
+pub(super) const fn ms(time: Duration) -> u64 {
+    time.as_millis() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: u64 = 60_000;
+
+    fn judged(row: &ChannelRow) -> Option<Trouble> {
+        Rules::default().of_channel(false, row)
+    }
+
+    /// A channel with consumers that keep up.
+    fn well() -> ChannelRow {
+        ChannelRow {
+            channel: "c".into(),
+            depth: 100,
+            out_per_s: 10.0,
+            oldest_ms: Some(10_000),
+            idle_ms: Some(0),
+            served_ms: Some(10 * MINUTE),
+            change_per_s: Some(0.0),
+            finished_lately: 3_000,
+            ..ChannelRow::default()
+        }
+    }
+
+    #[test]
+    fn a_channel_that_nobody_reads_is_named_whether_or_not_anybody_ever_did() {
+        let unread = |idle_ms, age: u64| {
+            judged(&ChannelRow { idle_ms, served_ms: None, oldest_ms: Some(age * MINUTE), ..well() })
+        };
+        assert_eq!(unread(None, 20), Some(Trouble::Unread), "never, or before the nodes were restarted");
+        assert_eq!(unread(None, 4), None);
+        assert_eq!(unread(Some(6 * MINUTE), 20), Some(Trouble::Unread));
+        assert_eq!(unread(Some(MINUTE), 20), None, "its consumers are being restarted");
+        let letters = ChannelRow { channel: "c.dead".into(), idle_ms: None, ..well() };
+        assert_eq!(judged(&ChannelRow { oldest_ms: Some(20 * MINUTE), ..letters }), None);
+    }
+
+    #[test]
+    fn a_channel_falls_behind_if_much_waits_and_grows_or_if_nothing_is_finished() {
+        let long = ChannelRow { depth: 1_000, oldest_ms: Some(MINUTE), ..well() };
+        let change = |change_per_s| judged(&ChannelRow { change_per_s, ..long.clone() });
+        assert_eq!(change(Some(0.5)), Some(Trouble::Behind));
+        assert_eq!((change(Some(-0.5)), change(None)), (None, None), "a consumer that has just come");
+        let stuck = ChannelRow { finished_lately: 0, out_per_s: 0.0, oldest_ms: Some(20 * MINUTE), ..well() };
+        assert_eq!(judged(&stuck), Some(Trouble::Behind));
+        assert_eq!(judged(&ChannelRow { served_ms: Some(MINUTE), ..stuck }), None);
+    }
+
+    #[test]
+    fn consumers_that_fail_a_part_of_their_messages_are_named() {
+        let failed =
+            |failed_lately, finished_lately| judged(&ChannelRow { failed_lately, finished_lately, ..well() });
+        assert_eq!(failed(792, 2_376), Some(Trouble::Failing));
+        assert_eq!((failed(10, 91), failed(10, 90)), (None, Some(Trouble::Failing)));
+        assert_eq!((failed(1, 3), failed(1, 0)), (None, Some(Trouble::Failing)));
+        let done = ChannelRow { depth: 0, failed_lately: 9, ..well() };
+        assert_eq!(judged(&done), None, "everything was finished in the end");
+    }
+
+    #[test]
+    fn a_topic_without_a_channel_is_named_when_its_messages_are_old() {
+        let judged = |channels, age| Rules::default().of_topic(false, channels, 9, Some(age * MINUTE));
+        assert_eq!((judged(0, 6), judged(0, 4), judged(1, 6)), (Some(Trouble::Unread), None, None));
+    }
+}

@@ -1,0 +1,225 @@
+//! What a connection may do: its AUTH, and the check of each command that needs it (PROTOCOL.md, "AUTH").
+
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use bruit_access::auth::{Asker, Auth, Decision, Undecided};
+use bruit_broker::Identity;
+use bruit_wire::nsq::{ClientError, Command, Decoder, FrameType, Need};
+use tokio::sync::oneshot;
+
+use super::Connection;
+
+/// The start of an MPUB.
+const MULTI_PUBLISH: &[u8] = b"MPUB ";
+
+/// A connection's secret, and what it allows.
+pub(super) struct Authorization {
+    /// `None` when everybody may do everything.
+    auth: Option<Arc<Auth>>,
+    secret: Arc<[u8]>,
+    /// The last decision; `None` before a successful AUTH.
+    decision: Option<Decision>,
+    /// The question in progress. No commands are taken until it is answered.
+    asking: Option<Asking>,
+    /// The last topic that the client was allowed to publish to; most connections need no other.
+    topic: String,
+}
+
+struct Asking {
+    answer: oneshot::Receiver<Result<Decision, Undecided>>,
+    /// Whether the client is waiting for the answer to its AUTH.
+    first: bool,
+}
+
+/// What to do with a command.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// Execute it.
+    Go,
+    /// Let it wait: the last decision is no longer valid.
+    AskAgain,
+    /// Refuse it.
+    Refuse(ClientError),
+}
+
+impl Authorization {
+    pub(super) fn new(auth: Option<Arc<Auth>>) -> Self {
+        let secret = Arc::from(Vec::new());
+        Self { auth, secret, decision: None, asking: None, topic: String::new() }
+    }
+
+    /// Whether commands have to wait for an answer.
+    pub(super) const fn is_asking(&self) -> bool {
+        self.asking.is_some()
+    }
+
+    const fn is_authorized(&self) -> bool {
+        self.decision.is_some()
+    }
+
+    /// Whether the client still has to AUTH.
+    const fn is_due(&self) -> bool {
+        self.auth.is_some() && !self.is_authorized()
+    }
+
+    fn check(&mut self, command: &Command<'_>) -> Verdict {
+        let Some(auth) = &self.auth else { return Verdict::Go };
+        let (name, topic, channel) = match *command {
+            Command::Publish { topic, .. } => ("PUB", topic, None),
+            Command::MultiPublish { topic, .. } => ("MPUB", topic, None),
+            Command::DeferredPublish { topic, .. } => ("DPUB", topic, None),
+            Command::Subscribe { topic, channel } => ("SUB", topic, Some(channel)),
+            _ => return Verdict::Go,
+        };
+        let Some(decision) = &self.decision else {
+            return Verdict::Refuse(ClientError::auth_first(name));
+        };
+        if !auth.is_current(decision) {
+            return Verdict::AskAgain;
+        }
+        let grant = &decision.grant;
+        let allowed = match channel {
+            Some(channel) => grant.may_subscribe(topic, channel),
+            None if self.topic == topic => true,
+            None => {
+                let allowed = grant.may_publish(topic);
+                if allowed {
+                    topic.clone_into(&mut self.topic);
+                }
+                allowed
+            }
+        };
+        if allowed {
+            return Verdict::Go;
+        }
+        Verdict::Refuse(ClientError::unauthorized(name, topic, channel.unwrap_or_default()))
+    }
+}
+
+impl Connection {
+    /// Whether `command` may be executed now. If not, it was refused, or must be checked again later.
+    pub(super) fn may(&mut self, command: &Command<'_>) -> bool {
+        match self.authorization.check(command) {
+            Verdict::Go => true,
+            Verdict::AskAgain => {
+                self.ask(false);
+                // The decision may not have needed an answer from a server.
+                !self.authorization.is_asking() && !self.ending && self.may(command)
+            }
+            Verdict::Refuse(error) => {
+                self.fail(&error);
+                false
+            }
+        }
+    }
+
+    /// The error for bytes that are not a command under the current rules. A publish by a client without AUTH may
+    /// be valid under the normal rules. Then missing AUTH is the better answer.
+    pub(super) fn complaint(&self, bytes: &[u8], error: ClientError) -> ClientError {
+        if !self.authorization.is_due() {
+            return error;
+        }
+        if bytes.starts_with(MULTI_PUBLISH) && matches!(error.code, "E_BAD_BODY" | "E_BAD_MESSAGE") {
+            return ClientError::auth_first("MPUB");
+        }
+        let name = bytes.split(|byte| *byte == b' ').next().unwrap_or_default();
+        let name = ["PUB", "MPUB", "DPUB"].into_iter().find(|publish| publish.as_bytes() == name);
+        match (name, Decoder::new().decode(bytes, &self.session.trusting_rules())) {
+            (Some(name), Ok(_)) => ClientError::auth_first(name),
+            _ => error,
+        }
+    }
+
+    /// The error for an incomplete command, if there is one yet. For a client without AUTH, nsqd reads only the
+    /// first line of an MPUB, but the whole of other commands.
+    pub(super) fn premature(&self, bytes: &[u8], need: Need) -> Option<ClientError> {
+        let is_multi_publish = self.authorization.is_due() && bytes.starts_with(MULTI_PUBLISH);
+        let has_line = is_multi_publish && need.interrupted().is_some();
+        has_line.then(|| ClientError::auth_first("MPUB"))
+    }
+
+    /// Handle AUTH. The answer follows once it is known what the secret allows.
+    ///
+    /// # Errors
+    /// The error for the client.
+    pub(super) fn authenticate(&mut self, secret: &[u8]) -> Result<(), ClientError> {
+        if self.authorization.is_authorized() {
+            return Err(ClientError::auth_already_set());
+        }
+        if self.authorization.auth.is_none() {
+            return Err(ClientError::auth_disabled());
+        }
+        self.authorization.secret = Arc::from(secret);
+        self.ask(true);
+        Ok(())
+    }
+
+    fn ask(&mut self, first: bool) {
+        let asker = self.asker();
+        let authorization = &mut self.authorization;
+        let Some(auth) = &authorization.auth else { return };
+        match auth.decide_alone(&authorization.secret) {
+            Some(decision) => self.decided(first, Ok(decision)),
+            None => {
+                let answer = auth.ask(asker, Arc::clone(&authorization.secret));
+                authorization.asking = Some(Asking { answer, first });
+            }
+        }
+    }
+
+    /// Handle the answer to the question in progress. Return whether it has arrived.
+    pub(super) fn hear(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(asking) = &mut self.authorization.asking else { return false };
+        let Poll::Ready(answer) = Pin::new(&mut asking.answer).poll(cx) else { return false };
+        let first = asking.first;
+        self.authorization.asking = None;
+        // The task that asked has died: there will be no answer.
+        self.decided(first, answer.unwrap_or(Err(Undecided)));
+        true
+    }
+
+    fn decided(&mut self, first: bool, outcome: Result<Decision, Undecided>) {
+        let Ok(decision) = outcome else { return self.fail(&ClientError::auth_failed()) };
+        let grant = Arc::clone(&decision.grant);
+        self.authorization.topic.clear();
+        if first && grant.authorizations.is_empty() {
+            return self.fail(&ClientError::no_authorizations());
+        }
+        self.authorization.decision = Some(decision);
+        self.session.trust();
+        let (name, url) = (grant.identity.clone(), grant.identity_url.clone());
+        self.client.authorized(Identity { name, url });
+        if first {
+            self.reply(FrameType::Response, &grant.to_json());
+        }
+    }
+
+    /// The error for the client if the file of tokens no longer allows its subscription. Servers are not asked
+    /// about this again, as in nsqd.
+    pub(super) fn revoked(&mut self) -> Option<ClientError> {
+        let subscription = self.subscription.as_ref()?;
+        let (auth, decision) = (self.authorization.auth.as_ref()?, self.authorization.decision.as_ref()?);
+        if !decision.is_of_tokens() || auth.is_current(decision) {
+            return None;
+        }
+        let renewed = auth.decide_alone(&self.authorization.secret)?;
+        let (topic, channel) = (subscription.topic.name().as_str(), subscription.channel.name().as_str());
+        let error = ClientError::unauthorized("SUB", topic, channel);
+        let allowed = renewed.grant.may_subscribe(topic, channel);
+        self.authorization.decision = Some(renewed);
+        self.authorization.topic.clear();
+        (!allowed).then_some(error)
+    }
+
+    fn asker(&self) -> Asker {
+        let session = self.client.session();
+        let tls = session.is_some();
+        let common_name = session.map(|session| session.common_name).unwrap_or_default();
+        Asker { ip: self.client.remote_ip(), tls, common_name }
+    }
+}

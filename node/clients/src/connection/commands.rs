@@ -1,0 +1,301 @@
+//! What each command does to a [`Connection`]: stage publishes, and apply answers.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use bruit_broker::{NotYours, Refused, RequeueError, SubscribeError, Ticket, Topic};
+use bruit_wire::{
+    ChannelName, MessageId, TopicName,
+    nsq::{self, ClientError, Command, Decoded, FrameType, MAGIC_V2},
+};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{Connection, clamp, upgrade::Upgrade};
+use crate::{outbox::refused, session::Identified, subscription::Subscription};
+
+/// Most bytes of publishes staged under one lock.
+const GROUP_MAX: usize = 256 * 1024;
+
+impl Connection {
+    /// Take the commands at the front of `bytes`. Return how many bytes they had.
+    pub(super) fn take_commands(&mut self, bytes: &[u8]) -> usize {
+        let mut at = 0;
+        if !self.opened {
+            match self.open(bytes) {
+                Some(taken) => at = taken,
+                None => return 0,
+            }
+        }
+        let start = at;
+        self.need = None;
+        while !self.ending && !self.upgrade.holds_reading() {
+            let waits = self.is_stuffed() || self.authorization.is_asking();
+            if waits || self.broker.commits().is_full(&self.client.signal) {
+                self.blocked = at < bytes.len();
+                break;
+            }
+            match self.decoder.decode(&bytes[at..], &self.session.rules) {
+                Ok(Decoded::Command { command, .. }) if !self.may(&command) => {
+                    self.blocked = !self.ending;
+                    break;
+                }
+                Ok(Decoded::Command { command, consumed }) => {
+                    at += consumed;
+                    at += self.apply(command, &bytes[at..]);
+                }
+                Ok(Decoded::Need(need)) => {
+                    self.need = Some(need);
+                    if let Some(error) = self.premature(&bytes[at..], need) {
+                        self.fail(&error);
+                    }
+                    break;
+                }
+                Err(error) => {
+                    let error = self.complaint(&bytes[at..], error);
+                    self.fail(&error);
+                }
+            }
+        }
+        if self.upgrade.holds_reading() {
+            // A client has to wait for the answer. What it sent before, in clear text, must not be taken for
+            // protected data.
+            at = bytes.len();
+        }
+        if at > start {
+            self.deadlines.command(Instant::now());
+        }
+        at
+    }
+
+    /// Check the first four bytes, and return their number. `None` if they are wrong or not all there.
+    fn open(&mut self, bytes: &[u8]) -> Option<usize> {
+        let magic = bytes.first_chunk()?;
+        if *magic != MAGIC_V2 {
+            self.fail(&ClientError::bad_protocol());
+            return None;
+        }
+        self.opened = true;
+        self.deadlines.opened(Instant::now());
+        Some(magic.len())
+    }
+
+    /// Execute a command. Return how many of the following bytes were taken too.
+    fn apply<'a>(&mut self, command: Command<'a>, behind: &'a [u8]) -> usize {
+        let mut taken = 0;
+        let done = match command {
+            Command::Nop => Ok(()),
+            Command::Finish { id } => {
+                taken = self.finish(id, behind);
+                Ok(())
+            }
+            Command::Publish { topic, body } => self.publish(topic, body, behind).map(|more| taken = more),
+            Command::DeferredPublish { topic, delay_ms, body } => {
+                self.stage(topic, delay_ms, std::iter::once(body), "DPUB", (1, body.len()))
+            }
+            Command::MultiPublish { topic, messages } => {
+                let size = (messages.len(), messages.body_bytes());
+                self.stage(topic, 0, messages.iter(), "MPUB", size)
+            }
+            Command::Ready { count } => {
+                self.session.ready = count;
+                self.client.ready.store(count, Ordering::Relaxed);
+                Ok(())
+            }
+            Command::Requeue { id, delay_ms } => self.requeue(id, delay_ms),
+            Command::Touch { id } => self.touch(id),
+            Command::Subscribe { topic, channel } => self.subscribe(topic, channel),
+            Command::Identify { body } => self.identify(body),
+            Command::Auth { secret } => self.authenticate(secret),
+            Command::Close => {
+                self.session.close();
+                self.client.ready.store(0, Ordering::Relaxed);
+                self.client.state.store(self.session.state(), Ordering::Relaxed);
+                self.outbox.reply(Bytes::from_static(&nsq::CLOSE_WAIT_FRAME));
+                Ok(())
+            }
+        };
+        if let Err(error) = done {
+            self.fail(&error);
+        }
+        taken
+    }
+
+    fn identify(&mut self, body: &[u8]) -> Result<(), ClientError> {
+        let Identified { identify, reply, granted } = self.session.identify(body)?;
+        self.client.identified(&identify);
+        self.client.msg_timeout.store(clamp(self.session.msg_timeout), Ordering::Relaxed);
+        let (region, zone) = (&identify.topology_region, &identify.topology_zone);
+        self.client.locate(&self.facts.place, region, zone, false);
+        self.deadlines.set_interval(Instant::now(), self.session.heartbeat);
+        self.reply(FrameType::Response, &reply);
+        self.upgrade = Upgrade::to(granted);
+        Ok(())
+    }
+
+    /// Stage a message, together with the publishes to the same topic that have already been read after it: one
+    /// lock, one record.
+    fn publish(&mut self, name: &str, body: &[u8], behind: &[u8]) -> Result<usize, ClientError> {
+        let failed = |why: Refused| refused("PUB", &why);
+        let topic = self.topic(name).map_err(failed)?;
+        let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
+        stager.push(0, std::iter::once(body));
+        let (mut count, mut taken, mut bytes) = (1, 0, body.len());
+        let mut error = None;
+        while bytes < GROUP_MAX {
+            // Anything except a publish to this topic is decoded again by the caller; the decoder allows that.
+            match self.decoder.decode(&behind[taken..], &self.session.rules) {
+                Ok(Decoded::Command { command: Command::Publish { topic: other, body }, consumed })
+                    if other == name =>
+                {
+                    stager.push(0, std::iter::once(body));
+                    count += 1;
+                    taken += consumed;
+                    bytes += body.len();
+                }
+                Ok(_) => break,
+                Err(found) => {
+                    error = Some(found);
+                    break;
+                }
+            }
+        }
+        let ticket = stager.finish(Some(&self.client.signal));
+        self.outbox.acknowledge(ticket, count, "PUB");
+        self.published += count as u64;
+        error.map_or(Ok(taken), Err)
+    }
+
+    fn stage<'a>(
+        &mut self,
+        name: &str,
+        delay: u64,
+        bodies: impl Iterator<Item = &'a [u8]>,
+        command: &'static str,
+        (count, bytes): (usize, usize),
+    ) -> Result<(), ClientError> {
+        let failed = |why: Refused| refused(command, &why);
+        let topic = self.topic(name).map_err(failed)?;
+        let due = topic.due(delay).map_err(failed)?;
+        let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
+        stager.reserve(count, bytes);
+        stager.push(due, bodies);
+        let ticket = stager.finish(Some(&self.client.signal));
+        self.outbox.acknowledge(ticket, 1, command);
+        self.published += count as u64;
+        Ok(())
+    }
+
+    /// The topic to publish to. The last one is remembered, since most connections need no other.
+    fn topic(&mut self, name: &str) -> Result<Arc<Topic>, Refused> {
+        let last = self.topic.as_ref().filter(|topic| topic.name().as_str() == name && !topic.is_closed());
+        if let Some(topic) = last {
+            return Ok(Arc::clone(topic));
+        }
+        self.count_published();
+        let name = TopicName::new(name).map_err(|error| Refused::Failed(error.to_string().into()))?;
+        let topic = self.broker.topic_or_create(&name)?;
+        self.topic = Some(Arc::clone(&topic));
+        Ok(topic)
+    }
+
+    pub(super) fn count_published(&mut self) {
+        if let Some(topic) = self.topic.as_ref().filter(|_| self.published > 0) {
+            self.client.published(topic.name(), std::mem::take(&mut self.published));
+        }
+    }
+
+    fn subscribe(&mut self, topic: &str, channel: &str) -> Result<(), ClientError> {
+        let failed = |why: Refused| refused("SUB", &why);
+        let topic_name =
+            TopicName::new(topic).map_err(|_| ClientError::bad_topic("SUB", topic.as_bytes()))?;
+        let channel_name =
+            ChannelName::new(channel).map_err(|_| ClientError::bad_channel(channel.as_bytes()))?;
+        // An ephemeral channel may be disappearing just now; the second attempt creates it again.
+        for _ in 0..2 {
+            let found = self.broker.topic_or_create(&topic_name).map_err(failed)?;
+            let known = found.channel(channel).is_some() || channel_name.is_ephemeral();
+            let entered = match found.channel_or_create(&channel_name) {
+                Ok(channel) => channel,
+                Err(Refused::Exiting) => continue,
+                Err(why) => return Err(failed(why)),
+            };
+            match entered.subscribe(&self.client) {
+                Ok(()) => {
+                    self.session.subscribed();
+                    self.client.state.store(self.session.state(), Ordering::Relaxed);
+                    let mut durable = Ticket::default();
+                    if !known {
+                        // The channel is new: `OK` means that it survives a restart.
+                        durable = self.broker.barrier();
+                        self.broker.commits().wake_after(durable, &self.client.signal);
+                    }
+                    self.outbox.acknowledge(durable, 1, "SUB");
+                    let relays = self.session.relays.then_some(&self.relays);
+                    let feed = relays.map(|relays| relays.join(&topic_name, &channel_name, &self.client));
+                    self.subscription = Some(Subscription {
+                        client: Arc::clone(&self.client),
+                        topic: found,
+                        channel: entered,
+                        feed,
+                        tag: self.broker.tag(),
+                    });
+                    return Ok(());
+                }
+                Err(SubscribeError::Deleted) => {}
+                Err(SubscribeError::TooManyConsumers) => {
+                    let limit = self.facts.limits.max_channel_consumers as u64;
+                    return Err(ClientError::too_many_consumers(topic, channel, limit));
+                }
+            }
+        }
+        Err(ClientError::subscribe_failed_deleted())
+    }
+
+    /// Finish a message, together with those whose FINs have already been read after it, under one lock. Return
+    /// how many bytes those FINs had.
+    fn finish<'a>(&mut self, mut id: &'a [u8; 16], behind: &'a [u8]) -> usize {
+        let (mut ids, mut taken) = (Vec::new(), 0);
+        let error = loop {
+            match MessageId::from_hex(id) {
+                Some(id) => ids.push(id),
+                None => break Some(ClientError::finish_failed(id, ClientError::NOT_IN_FLIGHT)),
+            }
+            // Anything except a FIN is decoded again by the caller.
+            match self.decoder.decode(&behind[taken..], &self.session.rules) {
+                Ok(Decoded::Command { command: Command::Finish { id: next }, consumed }) => {
+                    id = next;
+                    taken += consumed;
+                }
+                Ok(_) => break None,
+                Err(error) => break Some(error),
+            }
+        };
+        let mut refused = Vec::new();
+        if let Some(subscription) = &self.subscription {
+            subscription.finish(&ids, |id, why| {
+                refused.push(ClientError::finish_failed(&id.to_hex(), &why.to_string()));
+            });
+        }
+        refused.iter().chain(&error).for_each(|error| self.fail(error));
+        taken
+    }
+
+    fn requeue(&self, id: &[u8; 16], delay: u64) -> Result<(), ClientError> {
+        let failed = |error: RequeueError| ClientError::requeue_failed(id, &error.to_string());
+        let (subscription, id) = self.subscribed(id).map_err(|error| failed(error.into()))?;
+        subscription.requeue(id, delay).map_err(failed)
+    }
+
+    fn touch(&self, id: &[u8; 16]) -> Result<(), ClientError> {
+        let failed = |error: NotYours| ClientError::touch_failed(id, &error.to_string());
+        let (subscription, id) = self.subscribed(id).map_err(failed)?;
+        let timeout = clamp(self.session.msg_timeout);
+        let max = clamp(self.facts.limits.max_msg_timeout);
+        subscription.touch(self.broker.clock().now(), id, timeout, max).map_err(failed)
+    }
+
+    /// The connection's subscription, if it has one, and the id of a message.
+    fn subscribed(&self, id: &[u8; 16]) -> Result<(&Subscription, MessageId), NotYours> {
+        self.subscription.as_ref().zip(MessageId::from_hex(id)).ok_or(NotYours::NotInFlight)
+    }
+}

@@ -1,0 +1,98 @@
+//! Adding the layers that an IDENTIFY was granted. Its answer is sent as before. Then TLS and compression take
+//! over, and each sends `OK` through itself (PROTOCOL.md, "TLS and compression").
+
+use bruit_env::Conn;
+use bruit_layers::{Handshake, Layered, Stack, wrap};
+use bruit_wire::nsq::{self, ClientError};
+use tokio::io::{empty, sink};
+
+use super::Connection;
+use crate::session::Granted;
+
+/// Progress of an upgrade.
+#[derive(Debug)]
+pub(super) enum Upgrade {
+    /// There is nothing to do.
+    None,
+    /// The answer to IDENTIFY must be written first.
+    Granted(Granted),
+    /// The layers are in place, and the handshake is running.
+    Handshake(Layered),
+}
+
+impl Upgrade {
+    /// The upgrade to the granted layers, if there are any.
+    pub(super) fn to(granted: Granted) -> Self {
+        if granted.is_some() { Self::Granted(granted) } else { Self::None }
+    }
+
+    /// Whether an upgrade is in progress.
+    pub(super) const fn is_some(&self) -> bool {
+        !matches!(self, Self::None)
+    }
+
+    /// Whether reading has to pause. It would be unclear whether the bytes belong before or after the upgrade.
+    pub(super) const fn holds_reading(&self) -> bool {
+        matches!(self, Self::Granted(_))
+    }
+}
+
+impl Connection {
+    /// Advance the upgrade as far as possible now. Return whether anything changed.
+    pub(super) fn advance_upgrade(&mut self) -> bool {
+        match &self.upgrade {
+            Upgrade::None => false,
+            Upgrade::Granted(_) if self.ending || self.outbox.waits() || self.outbox.owed() > 0 => false,
+            Upgrade::Granted(granted) => {
+                let granted = *granted;
+                self.begin(granted);
+                true
+            }
+            Upgrade::Handshake(layered) => match layered.handshake() {
+                Handshake::Done(session) => {
+                    self.upgrade = Upgrade::None;
+                    // Compression alone does not protect anything.
+                    if session.is_some() {
+                        self.session.secured();
+                    }
+                    self.client.secured(session);
+                    true
+                }
+                // A failure shows at the next read.
+                Handshake::Running | Handshake::Failed(_) => false,
+            },
+        }
+    }
+
+    fn begin(&mut self, Granted { tls, compression }: Granted) {
+        self.upgrade = Upgrade::None;
+        let doorkeeper = self.facts.doorkeeper.as_ref().filter(|_| tls);
+        let tls = match doorkeeper.map(|doorkeeper| doorkeeper.handshake()).transpose() {
+            Ok(tls) => tls,
+            Err(why) => return self.fail(&ClientError::identify_failed(&why)),
+        };
+        let nothing = Conn { reader: Box::new(empty()), writer: Box::new(sink()) };
+        let conn = std::mem::replace(&mut self.conn, nothing);
+        let stack = Stack::negotiated(tls, compression, &nsq::OK_FRAME);
+        let (conn, layered) = wrap(conn, stack);
+        self.conn = conn;
+        self.client.packed(compression);
+        self.outbox.flush();
+        self.layers = Some(layered.clone());
+        self.upgrade = Upgrade::Handshake(layered);
+    }
+
+    /// Handle a read error. A client whose handshake failed is told so. Otherwise, the client is gone or sends
+    /// nonsense.
+    pub(super) fn broken(&mut self) -> Result<bool, ()> {
+        let Upgrade::Handshake(layered) = &self.upgrade else { return Err(()) };
+        let Handshake::Failed(why) = layered.handshake() else { return Err(()) };
+        if let Some(doorkeeper) = &self.facts.doorkeeper {
+            doorkeeper.failed(self.client.stats().remote_address, &why);
+        }
+        layered.strip();
+        self.upgrade = Upgrade::None;
+        self.fail(&ClientError::identify_failed(&why));
+        Ok(true)
+    }
+}

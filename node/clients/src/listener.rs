@@ -1,0 +1,70 @@
+//! Accepts connections and starts their tasks.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use bruit_broker::Broker;
+use bruit_env::{Conn, Env, Listener, Seldom, exit::Exiting};
+use bruit_relay::Relays;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{connection, session::ServerFacts};
+
+/// Pause after a failed accept, for example because the node is out of file descriptors.
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Accept connections until the node exits. Those beyond the limit are closed at once.
+pub async fn serve(
+    mut listener: Box<dyn Listener>,
+    broker: Arc<Broker>,
+    relays: Arc<Relays>,
+    facts: Arc<ServerFacts>,
+    env: Env,
+    exit: Exiting,
+) {
+    // One permit for each open socket. Consumers of other nodes come through links and need none.
+    let places = Arc::new(Semaphore::new(facts.limits.max_connections.min(Semaphore::MAX_PERMITS)));
+    let refusals = Seldom::default();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = exit.told() => return,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((conn, peer)) => match Arc::clone(&places).try_acquire_owned() {
+                Ok(place) => start(&broker, &relays, &facts, &env, conn, peer, place),
+                Err(_) => {
+                    if let Some(count) = refusals.due() {
+                        tracing::warn!(
+                            "connections refused: {count}, the last one from {peer}; raise --max-connections"
+                        );
+                    }
+                }
+            },
+            Err(error) if connection::is_shortage(&error) => {
+                tracing::warn!("cannot accept connections: {error}");
+                tokio::time::sleep(SHORTAGE_PAUSE).await;
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+fn start(
+    broker: &Arc<Broker>,
+    relays: &Arc<Relays>,
+    facts: &Arc<ServerFacts>,
+    env: &Env,
+    conn: Conn,
+    peer: SocketAddr,
+    place: OwnedSemaphorePermit,
+) {
+    let client = broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
+    let mut seed = [0; 8];
+    env.entropy.fill(&mut seed);
+    let (broker, relays, facts) = (Arc::clone(broker), Arc::clone(relays), Arc::clone(facts));
+    env.spawn.spawn(Box::pin(async move {
+        connection::run(broker, relays, client, facts, u64::from_le_bytes(seed), conn).await;
+        drop(place);
+    }));
+}

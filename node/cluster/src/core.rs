@@ -1,0 +1,246 @@
+//! What the tasks of the mesh share: the machine, the seals, and access to everything else.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_broker::Broker;
+use bruit_config::MeshConfig;
+use bruit_env::{BoxFut, Env, Rising};
+use bruit_gossip::{Input, Keyring, Mesh, NodeId, Now, Peer, SealError, Sealer, View};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout},
+};
+
+use super::quic::{PeerStream, Pool};
+
+/// Log the senders of refused packets at most this often.
+const NAMED_EVERY: Duration = Duration::from_secs(60);
+/// Longest wait for a save. A failing disk is reported elsewhere.
+pub(super) const SAVE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// A status and a body.
+pub(crate) type Answer = (u16, Bytes);
+
+/// Answers a peer's request: its method, and its path with the query.
+pub(crate) type Answerer = Arc<dyn Fn(String, String) -> BoxFut<'static, Answer> + Send + Sync>;
+
+/// Handler for streams of one kind that peers open.
+pub(crate) type ServeStream = Arc<dyn Fn(NodeId, PeerStream) + Send + Sync>;
+
+pub(super) struct Core {
+    pub(super) env: Env,
+    pub(super) config: MeshConfig,
+    pub(super) dir: PathBuf,
+    pub(super) me: Peer,
+    pub(super) broker: Arc<Broker>,
+    /// `None` when the mesh is off. This node is then its only member.
+    pub(super) pool: Option<Arc<Pool>>,
+    pub(super) view: watch::Sender<Arc<View>>,
+    pub(super) views_shown: Rising,
+    pub(super) state: Mutex<State>,
+    /// Wakes the gossip task after another task has put something into the machine.
+    pub(super) woken: Notify,
+    pub(super) saves: Saves,
+    /// Held while the cluster's keys are changed, so that changes happen one at a time.
+    pub(super) changing_keys: tokio::sync::Mutex<()>,
+    /// Rises whenever this node's own topics or channels change.
+    pub(super) own_changes: Rising,
+    /// The number of the latest change of this node's topics that readers of the view see.
+    pub(super) shown_changes: Rising,
+    /// Set once the node serves links.
+    pub(super) relays: OnceLock<ServeStream>,
+    /// Keeps copies for peers.
+    pub(super) copies: OnceLock<ServeStream>,
+    /// Answers the questions of peers.
+    pub(super) answerer: OnceLock<Answerer>,
+    /// Peers that were late with an answer, and have given none since.
+    pub(super) silent: Mutex<BTreeSet<NodeId>>,
+    /// Whether the node has left the mesh. It then joins no other node until told to.
+    pub(super) left: AtomicBool,
+    pub(super) traffic: Traffic,
+    start: Instant,
+}
+
+/// Locked only briefly, never across an await.
+pub(super) struct State {
+    pub(super) mesh: Mesh,
+    pub(super) sealer: Sealer,
+    pub(super) keyring: Keyring,
+    pub(super) dropped: Dropped,
+}
+
+/// Counters of the gossip socket.
+#[derive(Default)]
+pub(super) struct Traffic {
+    pub(super) packets_in: AtomicU64,
+    pub(super) packets_out: AtomicU64,
+    pub(super) bytes_in: AtomicU64,
+    pub(super) bytes_out: AtomicU64,
+    /// Packets that the operating system did not accept.
+    pub(super) unsent: AtomicU64,
+}
+
+/// Dropped packets, by reason.
+#[derive(Default)]
+pub(super) struct Dropped {
+    pub(super) counts: BTreeMap<&'static str, u64>,
+    named: BTreeMap<&'static str, Instant>,
+}
+
+/// How many saves were asked for, and how many are done.
+#[derive(Default)]
+pub(super) struct Saves {
+    pub(super) asked: AtomicU64,
+    pub(super) saved: Rising,
+    pub(super) urgent: AtomicBool,
+    pub(super) woken: Notify,
+}
+
+impl Saves {
+    /// Ask for a save after names or members have changed.
+    pub(super) fn ask(&self) {
+        self.asked.fetch_add(1, Relaxed);
+        self.woken.notify_one();
+    }
+
+    /// Wait until all changes so far are on disk. Return whether they got there in time.
+    pub(super) async fn settled(&self) -> bool {
+        let target = self.asked.fetch_add(1, Relaxed) + 1;
+        self.urgent.store(true, Relaxed);
+        self.woken.notify_one();
+        timeout(SAVE_PATIENCE, self.saved.reaches(target)).await.is_ok()
+    }
+}
+
+impl Core {
+    #[expect(clippy::too_many_arguments, reason = "the one place that puts the parts together")]
+    pub(super) fn new(
+        env: Env,
+        config: MeshConfig,
+        dir: PathBuf,
+        me: Peer,
+        broker: Arc<Broker>,
+        pool: Option<Arc<Pool>>,
+        state: State,
+        start: Instant,
+    ) -> Self {
+        let view = watch::Sender::new(Arc::new(View::empty(me.id)));
+        Self {
+            changing_keys: tokio::sync::Mutex::default(),
+            env,
+            config,
+            dir,
+            me,
+            broker,
+            pool,
+            view,
+            views_shown: Rising::default(),
+            state: Mutex::new(state),
+            woken: Notify::new(),
+            saves: Saves::default(),
+            own_changes: Rising::default(),
+            shown_changes: Rising::default(),
+            relays: OnceLock::new(),
+            copies: OnceLock::new(),
+            answerer: OnceLock::new(),
+            silent: Mutex::default(),
+            left: AtomicBool::new(false),
+            traffic: Traffic::default(),
+            start,
+        }
+    }
+
+    /// Read both clocks.
+    pub(super) fn now(&self) -> Now {
+        now(&self.env, self.start)
+    }
+
+    /// The instant at which the monotonic clock shows `elapsed`.
+    pub(super) fn instant(&self, elapsed: Duration) -> Instant {
+        self.start + elapsed
+    }
+
+    /// Put an input into the machine. The gossip task carries out the results.
+    pub(super) fn input(&self, input: Input<'_>) {
+        let now = self.now();
+        self.state.lock().mesh.handle(now, input);
+        self.woken.notify_one();
+    }
+
+    /// Call `act` on the machine. The gossip task carries out the results.
+    pub(super) fn with_mesh<T>(&self, act: impl FnOnce(&mut Mesh, Now) -> T) -> T {
+        let now = self.now();
+        let outcome = act(&mut self.state.lock().mesh, now);
+        self.woken.notify_one();
+        outcome
+    }
+
+    pub(super) fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    pub(super) const fn id(&self) -> NodeId {
+        self.me.id
+    }
+}
+
+/// Read both clocks. `start` is when the node started.
+pub(super) fn now(env: &Env, start: Instant) -> Now {
+    Now { elapsed: start.elapsed(), wall_ms: env.wall_ms() }
+}
+
+impl Dropped {
+    /// Count a packet that could not be opened, and log its sender now and then.
+    pub(super) fn note(&mut self, from: SocketAddr, why: SealError) {
+        let reason = why.as_str();
+        let count = self.counts.entry(reason).or_default();
+        *count += 1;
+        let count = *count;
+        if !self.may_name(reason) {
+            return;
+        }
+        match why {
+            SealError::Key => tracing::warn!(
+                "{from} sends packets that this node cannot open ({count} so far): it has another cluster name \
+                 or secret. Give it this cluster's, or stop it from joining here"
+            ),
+            SealError::SameNode => tracing::error!(
+                "{from} runs under this node's id: its data directory is a copy of this one's. Stop it and \
+                 give it an empty --data-path"
+            ),
+            other => tracing::warn!("a packet from {from} was dropped ({count} so far): {}", other.as_str()),
+        }
+    }
+
+    /// Warn now and then about a peer that knows the secret but has other certificates.
+    pub(super) fn note_certificates(&mut self, peer: &Peer, error: &std::io::Error) {
+        if self.may_name("certificate") {
+            tracing::warn!(
+                "no connection to node {} at {}: the certificate of one is not accepted by the other ({error}). \
+                 Give both certificates of one authority, or stop it from joining here",
+                peer.id,
+                peer.mesh()
+            );
+        }
+    }
+
+    fn may_name(&mut self, reason: &'static str) -> bool {
+        let now = Instant::now();
+        let may = self.named.get(reason).is_none_or(|named| now - *named >= NAMED_EVERY);
+        if may {
+            self.named.insert(reason, now);
+        }
+        may
+    }
+}

@@ -1,0 +1,600 @@
+//! This node's part of the mesh: sockets, tasks and files around the pure state machine of `bruit-gossip`.
+//!
+//! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
+//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`hide`] tells a node what
+//! cannot wait for gossip; [`local`] connects the machine to the broker; [`saved`] keeps names and peers on disk;
+//! [`tls`] and [`keys`] hold the cluster's secrets. The rest of the node uses a [`MeshHandle`].
+//!
+//! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
+
+mod address;
+mod ask;
+mod core;
+mod exchange;
+mod gossip;
+mod hide;
+pub mod keys;
+mod local;
+pub mod policies;
+mod quic;
+mod reach;
+mod report;
+mod saved;
+mod seeds;
+mod socket;
+mod tls;
+
+use std::{
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use bruit_broker::Broker;
+use bruit_config::{Config, Role};
+use bruit_env::{Env, exit::Exiting};
+use bruit_gossip::{About, Identity, Input, Keyring, Mesh, Name, NodeId, Order, Peer, Sealer, Setup, View};
+use bruit_layers::certificates::TlsError;
+use bruit_wire::{Endpoint, TopicName, peer::Purpose};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
+
+pub use self::keys::KeysError;
+pub use self::quic::{PeerStream, read_more};
+pub use self::seeds::GOSSIP_PORT;
+use self::{
+    core::{Core, Dropped, State},
+    keys::Challenges,
+    local::Local,
+    quic::{Incoming, Pool},
+    saved::Peers,
+    seeds::Seeds,
+    socket::Datagrams,
+};
+pub use self::{reach::Vantage, report::MeshReport, seeds::JoinError};
+
+/// The rest of the node's interface to the mesh. Cheap to clone.
+#[derive(Clone)]
+pub struct MeshHandle {
+    core: Arc<Core>,
+    seeds: Arc<Seeds>,
+    /// Challenges that a tool must answer before it may change keys.
+    challenges: Arc<Mutex<Challenges>>,
+}
+
+/// The addresses and the cluster of a node in the mesh.
+#[derive(Debug, Clone)]
+pub struct MeshReady {
+    /// Address for sealed datagrams.
+    pub gossip: SocketAddr,
+    /// Address for QUIC connections.
+    pub mesh: SocketAddr,
+    /// The cluster's name.
+    pub cluster: String,
+    /// Whether a secret protects the cluster.
+    pub sealed: bool,
+}
+
+/// Why a node cannot take part in the mesh.
+#[derive(Debug, thiserror::Error)]
+pub enum MeshError {
+    /// An address cannot be bound.
+    #[error("cannot take {flag} {address}: {error}; is another node running there? Name another --{flag}")]
+    Bind {
+        /// The flag that sets the address.
+        flag: &'static str,
+        /// The address.
+        address: SocketAddr,
+        /// The operating system's error.
+        error: io::Error,
+    },
+    /// Other machines can reach this node, and no secret authenticates them.
+    #[error(
+        "--gossip-address {address} can be reached from other machines, and there is no cluster secret: run \
+         `bruit key generate > secret`, and start every node with --cluster-secret-file secret; or keep to \
+         this machine with --gossip-address 127.0.0.1:4160"
+    )]
+    Unprotected {
+        /// The address.
+        address: SocketAddr,
+    },
+    /// The address under which others reach this node is unknown.
+    #[error(
+        "--gossip-address {address} stands for every address of this machine, and none of them leads to other \
+         machines ({error}): name the one that others reach"
+    )]
+    NoAddress {
+        /// The address.
+        address: SocketAddr,
+        /// The operating system's error.
+        error: io::Error,
+    },
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The saved keys cannot be used.
+    #[error(transparent)]
+    Keys(#[from] KeysError),
+    /// The files of the mesh cannot be read.
+    #[error("cannot read {file} in {dir}: {error}; make it readable for this user", dir = dir.display())]
+    Saved {
+        /// The file.
+        file: &'static str,
+        /// The file's directory.
+        dir: PathBuf,
+        /// The error from the disk.
+        error: io::Error,
+    },
+}
+
+/// What a mesh needs to start.
+pub struct Opening<'a> {
+    pub config: &'a Config,
+    pub env: &'a Env,
+    pub identity: Identity,
+    pub broker: &'a Arc<Broker>,
+    /// The addresses actually bound.
+    pub tcp: SocketAddr,
+    pub http: Option<SocketAddr>,
+}
+
+/// A mesh that has started.
+pub struct Started {
+    pub handle: MeshHandle,
+    /// `None` when the mesh is off.
+    pub ready: Option<MeshReady>,
+    /// Names or addresses to announce to clients.
+    pub broadcast_addresses: Vec<String>,
+    /// Resolve when the tasks have ended and no longer touch the data directory.
+    pub ended: [oneshot::Receiver<()>; 3],
+}
+
+/// The sockets of a mesh that is on.
+struct Bound {
+    gossip: Arc<dyn quinn::AsyncUdpSocket>,
+    quic: Arc<dyn quinn::AsyncUdpSocket>,
+    /// The addresses under which others reach the sockets.
+    gossip_address: SocketAddr,
+    mesh_address: SocketAddr,
+}
+
+/// Bind the sockets and start the tasks. On `exit`, the node leaves the mesh and the tasks end.
+///
+/// # Errors
+/// An address, a key or a file cannot be used.
+pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, MeshError> {
+    let Opening { config, env, identity, broker, .. } = opening;
+    let began = Instant::now();
+    let (dir, me) = (&config.data_path, identity.id);
+    let bound = bind(config, env).await?;
+    let keyring = match &bound {
+        Some(_) => keys::load(env, dir, &config.mesh).await?,
+        None => Keyring::open(),
+    };
+    let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+    let peer = Peer {
+        id: me,
+        generation: identity.generation,
+        renewal: 0,
+        gossip: bound.as_ref().map_or(nowhere, |bound| bound.gossip_address),
+        mesh_port: bound.as_ref().map_or(0, |bound| bound.mesh_address.port()),
+    };
+    let about = about(&opening, peer);
+    let broadcast_addresses = about.broadcast_addresses.clone();
+    let pool = match &bound {
+        Some(bound) => {
+            let certificates = tls::build(&config.mesh, &keyring, me, env).await?;
+            let quic = Arc::clone(&bound.quic);
+            let pool = Pool::new(env, quic, config.mesh.cluster_name.clone(), me, certificates);
+            let wrong = |error| MeshError::Bind { flag: "mesh-address", address: bound.mesh_address, error };
+            Some(Arc::new(pool.map_err(wrong)?))
+        }
+        None => None,
+    };
+    let remembered = Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
+    let names = read(env, dir, saved::CATALOGUE, saved::CATALOGUE_MAX).await?;
+    let notes = read(env, dir, saved::NOTES, saved::CATALOGUE_MAX).await?;
+    let mut random = [0; 36];
+    env.entropy.fill(&mut random);
+    let [seed @ .., s0, s1, s2, s3] = random;
+    let setup = Setup {
+        peer,
+        about,
+        profile: config.mesh.profile,
+        random: seed,
+        saved: Some([names.unwrap_or_default(), notes.unwrap_or_default()].concat().into()),
+    };
+    let salt = u32::from_le_bytes([s0, s1, s2, s3]);
+    let ready = bound.as_ref().map(|bound| MeshReady {
+        gossip: bound.gossip_address,
+        mesh: bound.mesh_address,
+        cluster: config.mesh.cluster_name.clone(),
+        sealed: !keyring.is_open(),
+    });
+    let state = State {
+        mesh: Mesh::new(setup, core::now(env, began)),
+        sealer: Sealer::new(&config.mesh.cluster_name, &keyring, me, identity.generation, salt),
+        keyring,
+        dropped: Dropped::default(),
+    };
+    let core = Core::new(
+        env.clone(),
+        config.mesh.clone(),
+        dir.clone(),
+        peer,
+        Arc::clone(broker),
+        pool,
+        state,
+        began,
+    );
+    let handle = MeshHandle {
+        core: Arc::new(core),
+        seeds: Arc::new(Seeds::new(&config.mesh.join, remembered.awaited.clone())),
+        challenges: Arc::new(Mutex::new(Challenges::of(env))),
+    };
+    let socket = bound.map(|bound| Datagrams::new(bound.gossip));
+    let ended = spawn(&handle, socket, remembered, exit);
+    Ok(Started { handle, ready, broadcast_addresses, ended })
+}
+
+/// Start the tasks. On return, the view already shows what this node holds.
+fn spawn(
+    handle: &MeshHandle,
+    socket: Option<Datagrams>,
+    remembered: Peers,
+    exit: &Exiting,
+) -> [oneshot::Receiver<()>; 3] {
+    let MeshHandle { core, seeds, .. } = handle;
+    let mut local = Local::default();
+    local.recovered(core);
+    // A crash may have come between a topic and the channels with which it begins: they are created before anybody
+    // publishes.
+    gossip::act(core, None, &mut local, &mut Vec::new());
+    core.show();
+    if let Some(pool) = &core.pool {
+        let (pool, core) = (Arc::clone(pool), Arc::clone(core));
+        let spawn = Arc::clone(&core.env.background);
+        spawn.spawn(Box::pin(pool.accept(move |incoming| serve(Arc::clone(&core), incoming))));
+    }
+    let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
+    [
+        watched(&core.env, gossip::run(Arc::clone(core), socket, local, exit.clone())),
+        watched(&core.env, saved::run(Arc::clone(core), Arc::clone(seeds), remembered, exit.clone())),
+        watched(&core.env, seeding),
+    ]
+}
+
+fn watched(env: &Env, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
+    let (done, ended) = oneshot::channel();
+    env.background.spawn(Box::pin(async move {
+        task.await;
+        // The receiver is gone if the start was abandoned.
+        let _ = done.send(());
+    }));
+    ended
+}
+
+/// Serve a stream that a peer opened.
+async fn serve(core: Arc<Core>, incoming: Incoming) {
+    let Incoming { from, purpose, stream } = incoming;
+    let outcome = match purpose {
+        Purpose::Exchange => exchange::follow(&core, from, stream).await,
+        Purpose::Keys => keys::serve(&core, from, stream).await,
+        Purpose::Hide => hide::serve(&core, stream).await,
+        Purpose::Ask => ask::serve(&core, stream).await,
+        Purpose::Ping => Ok(()),
+        Purpose::Relay | Purpose::Copy => {
+            let serve = if purpose == Purpose::Relay { &core.relays } else { &core.copies };
+            // No handler is set until the node serves. The peer tries again.
+            if let Some(serve) = serve.get() {
+                serve(from, stream);
+            }
+            Ok(())
+        }
+    };
+    if let Err(error) = outcome {
+        tracing::debug!("a stream from {from} broke off: {error}");
+    }
+}
+
+/// Bind both sockets on the background runtime, which polls them.
+async fn bind(config: &Config, env: &Env) -> Result<Option<Bound>, MeshError> {
+    let mesh = &config.mesh;
+    let Some(wanted) = mesh.gossip_address else { return Ok(None) };
+    let protected = mesh.secret.is_some() || keys::are_saved(env, &config.data_path).await;
+    let local = wanted.ip().is_loopback() && mesh.mesh_address.ip().is_loopback();
+    if !protected && !local {
+        return Err(MeshError::Unprotected { address: wanted });
+    }
+    let (gossip, gossip_port) = bind_some(env, "gossip-address", wanted, mesh.any_port).await?;
+    if wanted.port() != 0 && wanted.port() != gossip_port {
+        tracing::info!(
+            "UDP {wanted} is taken; this node takes a free port instead. Name another --gossip-address if others are \
+             to join it"
+        );
+    }
+    let (quic, mesh_port) = bind_some(env, "mesh-address", mesh.mesh_address, mesh.any_port).await?;
+    let ip = address::reachable(config, env, wanted).await?;
+    Ok(Some(Bound {
+        gossip,
+        quic,
+        gossip_address: SocketAddr::new(ip, gossip_port),
+        mesh_address: SocketAddr::new(ip, mesh_port),
+    }))
+}
+
+/// Bind `address`, or a free port if `address` is taken and `any_port` is set.
+async fn bind_some(
+    env: &Env,
+    flag: &'static str,
+    address: SocketAddr,
+    any_port: bool,
+) -> Result<(Arc<dyn quinn::AsyncUdpSocket>, u16), MeshError> {
+    let outcome = bind_one(env, flag, address).await;
+    let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
+    match outcome {
+        Err(MeshError::Bind { error, .. }) if any_port && is_taken(&error) => {
+            bind_one(env, flag, SocketAddr::new(address.ip(), 0)).await
+        }
+        outcome => outcome,
+    }
+}
+
+async fn bind_one(
+    env: &Env,
+    flag: &'static str,
+    address: SocketAddr,
+) -> Result<(Arc<dyn quinn::AsyncUdpSocket>, u16), MeshError> {
+    let (bound, binding) = oneshot::channel();
+    let net = Arc::clone(&env.net);
+    env.background.spawn(Box::pin(async move {
+        // The receiver is gone if the start was abandoned.
+        let _ = bound.send(net.bind_udp(address).await);
+    }));
+    let gone = || io::Error::other("the background runtime has ended");
+    let socket = binding.await.unwrap_or_else(|_| Err(gone()));
+    let named = socket.and_then(|socket| Ok((socket.local_addr()?.port(), socket)));
+    let (port, socket) = named.map_err(|error| MeshError::Bind { flag, address, error })?;
+    Ok((socket, port))
+}
+
+async fn read(
+    env: &Env,
+    dir: &Path,
+    file: &'static str,
+    max: usize,
+) -> Result<Option<bytes::Bytes>, MeshError> {
+    let content = env.disk.read_small(dir, file, max).await;
+    content.map_err(|error| MeshError::Saved { file, dir: dir.to_owned(), error })
+}
+
+/// What this node announces about itself.
+fn about(opening: &Opening<'_>, peer: Peer) -> About {
+    let Opening { config, tcp, http, .. } = opening;
+    let ip = peer.gossip.ip();
+    let broadcast_addresses = match config.broadcast_addresses.as_slice() {
+        // Announce only the hostname, as nsqd does to nsqlookupds. Consumers that ask both kinds of lookup would
+        // take a node with two addresses for two nodes.
+        [] if ip.is_loopback() && !config.classic.lookupds.is_empty() => vec![config.hostname.clone()],
+        // The IP address serves local clients whose resolver does not know the hostname.
+        [] if ip.is_loopback() => vec![config.hostname.clone(), ip.to_string()],
+        [] => vec![ip.to_string()],
+        given => given.to_vec(),
+    };
+    About {
+        broadcast_addresses,
+        hostname: config.hostname.clone(),
+        tcp_port: match config.role {
+            Role::Node => config.broadcast_tcp_port.unwrap_or(tcp.port()),
+            Role::Lookup => 0,
+        },
+        http_port: config.broadcast_http_port.unwrap_or(http.map_or(0, |http| http.port())),
+        version: config.mesh.version.clone(),
+        topology_zone: config.topology_zone.clone(),
+        topology_region: config.topology_region.clone(),
+        draining: false,
+        tcp_at_gossip: config.role == Role::Node
+            && config.broadcast_tcp_port.is_none()
+            && (tcp.ip().is_unspecified() || tcp.ip() == ip),
+        registrants: Vec::new(),
+        registered_from: None,
+    }
+}
+
+impl std::fmt::Debug for MeshHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("MeshHandle").field(&self.core.me).finish()
+    }
+}
+
+impl MeshHandle {
+    /// The mesh as this node knows it.
+    pub fn view(&self) -> Arc<View> {
+        self.core.view()
+    }
+
+    /// Follow the mesh as this node knows it.
+    pub fn views(&self) -> watch::Receiver<Arc<View>> {
+        self.core.view.subscribe()
+    }
+
+    /// The mesh, including everything that this node has done so far.
+    pub async fn current_view(&self) -> Arc<View> {
+        self.core.shown_changes.reaches(self.core.broker.changes().latest()).await;
+        self.core.view()
+    }
+
+    /// The number of views shown so far.
+    pub fn views_shown(&self) -> u64 {
+        self.core.views_shown.now()
+    }
+
+    /// Wait until more than `shown` views have been shown.
+    pub async fn view_after(&self, shown: u64) {
+        self.core.views_shown.reaches(shown + 1).await;
+    }
+
+    /// How many changes of this node's own topics and channels the mesh has noticed.
+    pub fn own_changes(&self) -> u64 {
+        self.core.own_changes.now()
+    }
+
+    /// Wait until the mesh has noticed more than `seen` own changes.
+    pub async fn own_change_after(&self, seen: u64) {
+        self.core.own_changes.reaches(seen + 1).await;
+    }
+
+    /// Register a classic producer under an id drawn for this registration.
+    pub fn register(&self, id: NodeId, about: About) {
+        self.core.input(Input::Register { id, about });
+    }
+
+    /// Record that a registered producer now holds a name, or no longer does.
+    pub fn registered(&self, id: NodeId, name: Name, held: bool) {
+        self.core.input(Input::Registered { id, name, held });
+    }
+
+    /// Remove a registered producer.
+    pub fn deregister(&self, id: NodeId) {
+        self.core.input(Input::Deregister(id));
+        self.core.show();
+    }
+
+    /// Show readers the current view at once.
+    pub fn show(&self) {
+        self.core.show();
+    }
+
+    /// Hand every link that a peer opens to `serve`. Call this once.
+    pub fn serve_relays(&self, serve: core::ServeStream) {
+        // A second call has no effect.
+        let _ = self.core.relays.set(serve);
+    }
+
+    /// Open a link to a peer.
+    ///
+    /// # Errors
+    /// The mesh is off, or the peer cannot be reached, refuses, or takes longer than a few seconds.
+    pub async fn open_relay(&self, peer: &Peer) -> io::Result<PeerStream> {
+        let pool = self.core.pool.as_ref().ok_or_else(|| io::Error::other("the mesh is off"))?;
+        pool.open(peer, Purpose::Relay).await
+    }
+
+    /// Hand every stream of copies that a peer opens to `serve`. Call this once.
+    pub fn serve_copies(&self, serve: core::ServeStream) {
+        // A second call has no effect.
+        let _ = self.core.copies.set(serve);
+    }
+
+    /// Open a stream of copies to a peer.
+    ///
+    /// # Errors
+    /// As [`open_relay`](Self::open_relay); [`io::ErrorKind::Unsupported`] if the peer knows no copies.
+    pub async fn open_copies(&self, peer: &Peer) -> io::Result<PeerStream> {
+        let pool = self.core.pool.as_ref().ok_or_else(|| io::Error::other("the mesh is off"))?;
+        pool.open(peer, Purpose::Copy).await
+    }
+
+    /// Tell the mesh of whose messages this node has copies without hearing of them, first those that it hands out.
+    pub fn adopted(&self, handed_out: Vec<NodeId>, others: Vec<NodeId>) {
+        self.core.input(Input::Adopted { handed_out, others });
+    }
+
+    /// Ping the peer at the other end of a connection.
+    ///
+    /// # Errors
+    /// The peer does not answer within a few seconds.
+    pub async fn ping(&self, connection: &quinn::Connection) -> io::Result<()> {
+        let pool = self.core.pool.as_ref().ok_or_else(|| io::Error::other("the mesh is off"))?;
+        pool.ping(connection).await
+    }
+
+    pub fn node_id(&self) -> NodeId {
+        self.core.id()
+    }
+
+    pub fn stats(&self) -> MeshReport {
+        self.core.report()
+    }
+
+    /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk,
+    /// and return whether the name was ever known.
+    pub async fn delete(&self, name: Name) -> bool {
+        let view = self.core.view();
+        let topic = name.topic.as_str();
+        let known = match &name.channel {
+            None => view.knows(topic) || view.was_deleted(topic),
+            Some(channel) => {
+                let channel = channel.as_str();
+                view.knows_channel(topic, channel) || view.channel_was_deleted(topic, channel)
+            }
+        };
+        self.change(Input::Delete(name)).await;
+        known
+    }
+
+    /// Have every other node that holds the name, now or when it is back, do what a user wants.
+    pub async fn order(&self, name: Name, order: Order) {
+        self.change(Input::Order(name, order)).await;
+    }
+
+    /// Make a name known in the mesh, even if no node holds it.
+    pub async fn create(&self, name: Name) {
+        self.change(Input::Create(name)).await;
+    }
+
+    /// Hide a producer of a topic from lookups for a while. Return once the producer knows too, or cannot be told
+    /// within a few seconds.
+    pub async fn tombstone(&self, topic: TopicName, node: NodeId) {
+        self.core.input(Input::Tombstone { topic: topic.clone(), node });
+        self.core.show();
+        if node != self.core.id() {
+            hide::tell(&self.core, node, &topic).await;
+        }
+    }
+
+    /// Join every address of `peer`, now and for as long as the node runs.
+    ///
+    /// # Errors
+    /// The mesh is off, or the name has no address.
+    pub async fn join(&self, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
+        self.seeds.join(&self.core, peer).await
+    }
+
+    /// Tell the others whether this node is being drained.
+    pub fn set_draining(&self, draining: bool) {
+        let view = self.core.view();
+        if let Some(about) = view.member(self.core.id()).and_then(|me| me.about.as_deref()) {
+            self.core.input(Input::About(About { draining, ..about.clone() }));
+        }
+    }
+
+    /// Have every node forget a node that is down.
+    pub fn forget(&self, node: NodeId) {
+        self.core.input(Input::Forget(node));
+    }
+
+    /// Leave the mesh. The node goes on serving its clients, alone. If it leaves `for_good`, the others do not wait for
+    /// it.
+    pub fn leave(&self, for_good: bool) {
+        if for_good {
+            self.forget(self.core.id());
+        }
+        self.core.left.store(true, Relaxed);
+        self.core.input(Input::Leave);
+        self.core.show();
+    }
+
+    /// Apply a change of names, show it, and wait until it is on disk.
+    async fn change(&self, input: Input<'_>) {
+        self.core.input(input);
+        self.core.show();
+        if !self.core.saves.settled().await {
+            tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
+        }
+    }
+}

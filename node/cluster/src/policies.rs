@@ -1,0 +1,92 @@
+//! Policies of the mesh: sets them, and has the broker follow them.
+
+use std::sync::Arc;
+
+use bruit_broker::{Broker, Policies, Policy, glob_for};
+use bruit_config::Config;
+use bruit_env::exit::Exiting;
+use bruit_gossip::{Input, View};
+use bruit_wire::ChannelName;
+use tokio::select;
+
+use super::MeshHandle;
+
+/// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the
+/// view that shows them.
+pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<View> {
+    let view = mesh.view();
+    broker.set_policies(Policies::new(of(&view, configured)));
+    view
+}
+
+/// Warn of patterns in the settings that match nothing, and that would if they were no regular expressions.
+pub fn warn_of_patterns(config: &Config, broker: &Broker) {
+    let durability = config.journal.rules.iter().map(|rule| ("topic-durability", &rule.pattern));
+    let copies = config.copies.uncopied.iter().map(|pattern| ("topic-copies", pattern));
+    let policies = config.policies.iter().map(|policy| ("policy", &policy.pattern));
+    let matches_any = |pattern: &str| {
+        let policy = Policy { pattern: pattern.to_owned(), key: String::new(), value: String::new() };
+        let is_about = |topic: &str, channel: &ChannelName| policy.is_about(topic, Some(channel.as_str()));
+        broker.topics().any(|topic| {
+            let name = topic.name().as_str();
+            policy.is_about(name, None)
+                || topic.channels().iter().any(|channel| is_about(name, channel.name()))
+        })
+    };
+    for (setting, pattern) in durability.chain(copies).chain(policies) {
+        if let Some(glob) = glob_for(pattern)
+            && !matches_any(pattern)
+            && matches_any(&glob)
+        {
+            tracing::warn!(
+                "--{setting}: nothing matches {pattern}. For any characters write * alone: {glob}"
+            );
+        }
+    }
+}
+
+/// Follow the policies until the node exits, from those of the view `followed` on.
+pub async fn follow(
+    mesh: MeshHandle,
+    broker: Arc<Broker>,
+    configured: Vec<Policy>,
+    mut followed: Arc<View>,
+    exit: Exiting,
+) {
+    loop {
+        // Read the count before the view, so that no newer view is missed.
+        let shown = mesh.views_shown();
+        if !followed.has_policies_of(&mesh.view()) {
+            followed = apply(&mesh, &broker, &configured);
+        }
+        select! {
+            biased;
+            () = exit.told() => return,
+            () = mesh.view_after(shown) => {}
+        }
+    }
+}
+
+/// The policies of the mesh, and those `configured` for this node that the mesh does not cover.
+pub fn of(view: &View, configured: &[Policy]) -> impl Iterator<Item = Policy> {
+    let shared = view.policies().map(|policy| Policy {
+        pattern: policy.pattern.clone(),
+        key: policy.key.clone(),
+        value: policy.value.clone(),
+    });
+    shared.chain(uncovered(view, configured).cloned())
+}
+
+/// Those of the `configured` policies for which the mesh has none with the same pattern and key.
+pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Item = &'a Policy> {
+    configured.iter().filter(|policy| {
+        !view.policies().any(|shared| shared.pattern == policy.pattern && shared.key == policy.key)
+    })
+}
+
+impl MeshHandle {
+    /// Set a policy in the whole mesh, or unset it.
+    pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) {
+        self.change(Input::Policy { pattern, key, value, by }).await;
+    }
+}

@@ -1,0 +1,535 @@
+//! Streams to and from other nodes, over QUIC with mutual TLS.
+//!
+//! One endpoint both dials and accepts. Connections are kept, since a handshake costs more than most exchanges.
+//! They need no keep-alive: SWIM detects which nodes are gone. Every stream begins with a hello
+//! (`bruit_wire::peer`). Length-prefixed blobs follow, except on links.
+
+use std::{
+    collections::BTreeMap,
+    io::{
+        self,
+        ErrorKind::{ConnectionAborted, Other, PermissionDenied, TimedOut, Unsupported},
+    },
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
+    time::{Duration, SystemTime},
+};
+
+use bruit_env::{Entropy, Env, QuicRuntime, Rising, WallClock};
+use bruit_gossip::{NodeId, Peer};
+use bruit_wire::peer::{Answer, HELLO_HEAD, Hello, Purpose};
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use quinn::{
+    AckFrequencyConfig, AsyncUdpSocket, ClientConfig, Connection, ConnectionError, ConnectionId,
+    ConnectionIdGenerator, Endpoint, EndpointConfig, RecvStream, SendStream, ServerConfig, TransportConfig,
+    VarInt,
+};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tokio::{select, sync::mpsc, time::timeout};
+
+use super::tls;
+
+/// Close a connection after this long without use. Opening it again costs a handshake.
+const IDLE: Duration = Duration::from_secs(10 * 60);
+/// Maximum number of streams that a peer may have open, nearly all of them links. More wait at the peer.
+const STREAMS_MAX: u32 = 4_096;
+/// Maximum number of peers with connections. Further incoming connections are refused.
+const CONNECTIONS_MAX: usize = 8_192;
+/// Maximum number of dialled connections waiting to be served. Further ones are used in one direction only.
+const DIALLED_MAX: usize = 1_024;
+/// Acknowledge after this many packets, or when no more come.
+const ACK_EVERY: u32 = 8;
+/// Maximum bytes per read of a stream that does not use blobs.
+const READ: usize = 64 * 1024;
+/// Time limit for a handshake, and for each step of a conversation.
+const STEP: Duration = Duration::from_secs(5);
+
+/// A node's QUIC endpoint and its connections.
+pub(crate) struct Pool {
+    endpoint: Endpoint,
+    env: Env,
+    cluster: String,
+    me: NodeId,
+    dial: Mutex<ClientConfig>,
+    ids: Arc<Mutex<StdRng>>,
+    /// Connections by peer. A peer has two when both sides dialled at once, and streams may be on either.
+    connections: Mutex<BTreeMap<SocketAddr, Vec<Connection>>>,
+    /// Dialled connections on their way to the task that serves streams.
+    dialled: mpsc::Sender<Dialled>,
+    to_serve: Mutex<Option<mpsc::Receiver<Dialled>>>,
+    /// Counts removals of keys. Each new connection is marked with this number.
+    trust: AtomicU64,
+    /// Connections with an older mark are closed.
+    trusted_since: Rising,
+    /// Failed handshakes, dialled or accepted.
+    pub(super) handshakes_failed: AtomicU64,
+    /// Streams opened by other clusters.
+    pub(super) other_cluster: AtomicU64,
+}
+
+/// A dialled connection and its mark.
+type Dialled = (Connection, u64);
+
+/// A stream to or from a peer.
+pub struct PeerStream {
+    connection: Connection,
+    send: SendStream,
+    recv: RecvStream,
+}
+
+/// A stream that a peer has opened.
+pub(super) struct Incoming {
+    pub(super) from: NodeId,
+    pub(super) purpose: Purpose,
+    pub(super) stream: PeerStream,
+}
+
+impl Pool {
+    /// Create an endpoint on `socket`.
+    ///
+    /// # Errors
+    /// The operating system's error.
+    pub(super) fn new(
+        env: &Env,
+        socket: Arc<dyn AsyncUdpSocket>,
+        cluster: String,
+        me: NodeId,
+        (server, client): (ServerConfig, ClientConfig),
+    ) -> io::Result<Self> {
+        let seeded = |entropy: &Arc<dyn Entropy>| {
+            let mut seed = [0; 32];
+            entropy.fill(&mut seed);
+            seed
+        };
+        let ids = Arc::new(Mutex::new(StdRng::from_seed(seeded(&env.entropy))));
+        let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &seeded(&env.entropy));
+        let mut config = EndpointConfig::new(Arc::new(reset_key));
+        config.rng_seed(Some(seeded(&env.entropy)));
+        let shared = Arc::clone(&ids);
+        config.cid_generator(move || Box::new(SeededIds(Arc::clone(&shared))));
+        let runtime = Arc::new(QuicRuntime::new(Arc::clone(&env.background)));
+        let server = prepare_server(server, env, &seeded(&env.entropy));
+        let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
+        let dial = Mutex::new(prepare_client(client, &ids));
+        let (dialled, to_serve) = mpsc::channel(DIALLED_MAX);
+        Ok(Self {
+            endpoint,
+            env: env.clone(),
+            cluster,
+            me,
+            dial,
+            ids,
+            connections: Mutex::default(),
+            dialled,
+            to_serve: Mutex::new(Some(to_serve)),
+            trust: AtomicU64::new(0),
+            trusted_since: Rising::default(),
+            handshakes_failed: AtomicU64::new(0),
+            other_cluster: AtomicU64::new(0),
+        })
+    }
+
+    /// Use other certificates in handshakes from now on. Open connections stay.
+    pub(super) fn set_certificates(&self, (server, client): (ServerConfig, ClientConfig)) {
+        let mut key = [0; 32];
+        self.env.entropy.fill(&mut key);
+        self.endpoint.set_server_config(Some(prepare_server(server, &self.env, &key)));
+        *self.dial.lock() = prepare_client(client, &self.ids);
+    }
+
+    /// Mark connections made from now on as newer than the open ones. Call this after the certificates have
+    /// changed, and [`distrust_older`](Self::distrust_older) afterwards.
+    pub(super) fn mark_newer(&self) {
+        self.trust.fetch_add(1, SeqCst);
+    }
+
+    /// Close every connection from before the last [`mark_newer`](Self::mark_newer), and accept no more streams on
+    /// it.
+    pub(super) fn distrust_older(&self) {
+        self.trusted_since.raise(self.trust.load(SeqCst));
+    }
+
+    /// Close every connection. Needed ones are made again.
+    pub(super) fn close_all(&self) {
+        for connection in std::mem::take(&mut *self.connections.lock()).into_values().flatten() {
+            connection.close(VarInt::from_u32(0), b"closing");
+        }
+    }
+
+    /// Close the connections to a node that is gone.
+    pub(super) fn close(&self, peer: &Peer) {
+        for connection in self.connections.lock().remove(&peer.mesh()).into_iter().flatten() {
+            connection.close(VarInt::from_u32(0), b"gone");
+        }
+    }
+
+    /// The number of open connections.
+    pub(super) fn connections(&self) -> usize {
+        self.connections
+            .lock()
+            .values()
+            .flatten()
+            .filter(|connection| connection.close_reason().is_none())
+            .count()
+    }
+
+    /// Send one blob and receive one.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, refuses, or takes longer than a few seconds.
+    pub(crate) async fn request(
+        &self,
+        peer: &Peer,
+        purpose: Purpose,
+        bytes: &[u8],
+        max: usize,
+    ) -> io::Result<Bytes> {
+        let mut stream = self.open(peer, purpose).await?;
+        stream.send(bytes).await?;
+        stream.recv(max).await
+    }
+
+    /// Open a stream, on an existing connection or a new one.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, refuses, or takes longer than a few seconds.
+    pub(crate) async fn open(&self, peer: &Peer, purpose: Purpose) -> io::Result<PeerStream> {
+        let known = self.connections.lock().get(&peer.mesh()).cloned().unwrap_or_default();
+        // Take the newest connection: an older one may lead to an earlier generation of the peer.
+        if let Some(connection) = known.into_iter().rfind(|connection| connection.close_reason().is_none()) {
+            match self.open_on(&connection, purpose).await {
+                Err(error) if matches!(error.kind(), TimedOut | ConnectionAborted) => {
+                    // The connection may lead to an earlier generation of the peer, which will never answer.
+                    self.forget(&connection);
+                }
+                outcome => return outcome,
+            }
+        }
+        let connection = self.dial(peer).await?;
+        self.open_on(&connection, purpose).await
+    }
+
+    /// Ping the peer on a connection.
+    ///
+    /// # Errors
+    /// The peer does not answer within a few seconds.
+    pub(super) async fn ping(&self, connection: &Connection) -> io::Result<()> {
+        self.open_on(connection, Purpose::Ping).await.map(drop)
+    }
+
+    async fn dial(&self, peer: &Peer) -> io::Result<Connection> {
+        // Read the mark before the certificates, so that no connection counts as newer than its certificates.
+        let trust = self.trust.load(SeqCst);
+        let config = self.dial.lock().clone();
+        let connecting = self
+            .endpoint
+            .connect_with(config, peer.mesh(), &tls::server_name(peer.id))
+            .map_err(io::Error::other)?;
+        let connection = match timeout(STEP, connecting).await {
+            Ok(Ok(connection)) => connection,
+            Ok(Err(error)) => {
+                self.handshakes_failed.fetch_add(1, Relaxed);
+                return Err(undone(error));
+            }
+            Err(_) => return Err(timed_out()),
+        };
+        self.keep(&connection);
+        // If the queue is full, this node serves no streams on the connection, and the peer dials.
+        let _ = self.dialled.try_send((connection.clone(), trust));
+        Ok(connection)
+    }
+
+    async fn open_on(&self, connection: &Connection, purpose: Purpose) -> io::Result<PeerStream> {
+        let hello = Hello { purpose, node: self.me.bits(), cluster: self.cluster.clone() };
+        let greet = async {
+            let (mut send, mut recv) = connection.open_bi().await.map_err(lost)?;
+            send.write_all(&hello.to_bytes()).await.map_err(lost)?;
+            let mut answer = [0];
+            recv.read_exact(&mut answer).await.map_err(lost)?;
+            match Answer::of(answer[0]) {
+                Answer::Welcome => Ok(PeerStream { connection: connection.clone(), send, recv }),
+                Answer::OtherCluster => Err(io::Error::other("it belongs to another cluster")),
+                Answer::Busy => Err(io::Error::other("it is busy")),
+                Answer::Unknown => Err(io::Error::new(Unsupported, "it does not know what it is asked for")),
+            }
+        };
+        timeout(STEP, greet).await.map_err(|_| timed_out())?
+    }
+
+    /// Accept connections and streams until the endpoint is closed, and hand each stream to `serve`. Either side
+    /// may open streams on a connection, whichever side dialled.
+    pub(super) async fn accept<F, S>(self: Arc<Self>, serve: S)
+    where
+        F: Future<Output = ()> + Send + 'static,
+        S: Fn(Incoming) -> F + Clone + Send + Sync + 'static,
+    {
+        let Some(mut dialled) = self.to_serve.lock().take() else { return };
+        loop {
+            let next = select! {
+                biased;
+                incoming = self.endpoint.accept() => incoming.map(Box::new).map(Next::Incoming),
+                // Never `None`: the pool holds the sender.
+                Some(dialled) = dialled.recv() => Some(Next::Dialled(dialled)),
+            };
+            let (pool, serve) = (Arc::clone(&self), serve.clone());
+            match next {
+                None => return,
+                Some(Next::Dialled((connection, trust))) => {
+                    self.env.background.spawn(Box::pin(pool.serve_connection(connection, trust, serve)));
+                }
+                Some(Next::Incoming(incoming)) => {
+                    if self.connections.lock().len() >= CONNECTIONS_MAX {
+                        incoming.refuse();
+                        continue;
+                    }
+                    self.env.background.spawn(Box::pin(pool.serve_incoming(*incoming, serve)));
+                }
+            }
+        }
+    }
+
+    async fn serve_incoming<F, S>(self: Arc<Self>, incoming: quinn::Incoming, serve: S)
+    where
+        F: Future<Output = ()> + Send + 'static,
+        S: Fn(Incoming) -> F + Clone + Send + Sync + 'static,
+    {
+        // Read the mark before the handshake, so that no connection counts as newer than its certificates.
+        let trust = self.trust.load(SeqCst);
+        match timeout(STEP, async { incoming.accept()?.await }).await {
+            Ok(Ok(connection)) => {
+                self.keep(&connection);
+                self.serve_connection(connection, trust, serve).await;
+            }
+            Ok(Err(_)) | Err(_) => {
+                self.handshakes_failed.fetch_add(1, Relaxed);
+            }
+        }
+    }
+
+    async fn serve_connection<F, S>(self: Arc<Self>, connection: Connection, trust: u64, serve: S)
+    where
+        F: Future<Output = ()> + Send + 'static,
+        S: Fn(Incoming) -> F + Clone + Send + Sync + 'static,
+    {
+        let proven = tls::peer_id(&connection);
+        loop {
+            let accepted = select! {
+                biased;
+                () = self.trusted_since.reaches(trust + 1) => break,
+                accepted = connection.accept_bi() => accepted,
+            };
+            let Ok((send, recv)) = accepted else { break };
+            let (pool, serve, connection) = (Arc::clone(&self), serve.clone(), connection.clone());
+            self.env.background.spawn(Box::pin(async move {
+                let stream = PeerStream { connection, send, recv };
+                if let Ok(Some(incoming)) = timeout(STEP, pool.welcome(stream, proven)).await {
+                    serve(incoming).await;
+                }
+            }));
+        }
+        self.forget(&connection);
+    }
+
+    /// Read the hello of a stream and answer it.
+    async fn welcome(&self, mut stream: PeerStream, proven: Option<NodeId>) -> Option<Incoming> {
+        let mut head = [0; HELLO_HEAD];
+        stream.recv.read_exact(&mut head).await.ok()?;
+        let hello = match Hello::name_len(&head) {
+            Ok(len) => {
+                let mut name = vec![0; len];
+                stream.recv.read_exact(&mut name).await.ok()?;
+                Hello::parse(&head, &name)
+            }
+            Err(invalid) => Err(invalid),
+        };
+        let (answer, hello) = match hello {
+            Err(_) => (Answer::Unknown, None),
+            Ok(hello) if hello.cluster != self.cluster => {
+                self.other_cluster.fetch_add(1, Relaxed);
+                (Answer::OtherCluster, None)
+            }
+            // No node may speak for another.
+            Ok(hello) if proven.is_some_and(|id| id.bits() != hello.node) => (Answer::Unknown, None),
+            Ok(hello) => (Answer::Welcome, Some(hello)),
+        };
+        stream.send.write_all(&[answer.code()]).await.ok()?;
+        let hello = hello?;
+        Some(Incoming { from: NodeId::new(hello.node), purpose: hello.purpose, stream })
+    }
+
+    fn keep(&self, connection: &Connection) {
+        let mut connections = self.connections.lock();
+        connections.retain(|_, known| {
+            known.retain(|connection| connection.close_reason().is_none());
+            !known.is_empty()
+        });
+        connections.entry(connection.remote_address()).or_default().push(connection.clone());
+    }
+
+    fn forget(&self, connection: &Connection) {
+        let mut connections = self.connections.lock();
+        if let Some(known) = connections.get_mut(&connection.remote_address()) {
+            known.retain(|other| other.stable_id() != connection.stable_id());
+        }
+        drop(connections);
+        connection.close(VarInt::from_u32(0), b"forgotten");
+    }
+}
+
+impl PeerStream {
+    /// Split the stream into its two directions and their connection, for a conversation that does not use blobs.
+    pub fn into_halves(self) -> (SendStream, RecvStream, Connection) {
+        (self.send, self.recv, self.connection)
+    }
+
+    /// Send a blob.
+    ///
+    /// # Errors
+    /// The connection is lost, or the peer does not read.
+    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let len = u32::try_from(bytes.len()).map_err(|_| io::Error::other("a blob beyond 4 GiB"))?;
+        let write = async {
+            self.send.write_all(&len.to_le_bytes()).await?;
+            self.send.write_all(bytes).await
+        };
+        timeout(STEP, write).await.map_err(|_| timed_out())?.map_err(io::Error::other)
+    }
+
+    /// Receive a blob of at most `max` bytes.
+    ///
+    /// # Errors
+    /// The connection is lost, or the blob is too long or takes longer than a few seconds.
+    pub async fn recv(&mut self, max: usize) -> io::Result<Bytes> {
+        let read = async {
+            let mut len = [0; 4];
+            self.recv.read_exact(&mut len).await.map_err(io::Error::other)?;
+            let len = u32::from_le_bytes(len) as usize;
+            if len > max {
+                return Err(io::Error::other(format!("{len} bytes where at most {max} are allowed")));
+            }
+            let mut bytes = Vec::new();
+            while bytes.len() < len {
+                // Memory grows with the bytes received, not with the length announced.
+                let chunk = self.recv.read_chunk(len - bytes.len(), true).await.map_err(io::Error::other)?;
+                let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
+                bytes.extend_from_slice(&chunk.bytes);
+            }
+            Ok(Bytes::from(bytes))
+        };
+        timeout(STEP, read).await.map_err(|_| timed_out())?
+    }
+
+    /// End the stream and wait until the peer has everything, so that dropping the stream cuts nothing off.
+    pub async fn finish(mut self) {
+        // The peer may be gone. Then there is nothing to wait for.
+        let _ = self.send.finish();
+        let _ = timeout(STEP, self.send.stopped()).await;
+    }
+}
+
+/// Read once. Memory grows with the bytes received, not with the length announced.
+pub async fn read_more(recv: &mut RecvStream, input: &mut BytesMut) -> io::Result<()> {
+    let chunk = recv.read_chunk(READ, true).await.map_err(io::Error::other)?;
+    let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
+    if input.capacity() - input.len() < chunk.bytes.len() {
+        input.reserve(READ.max(chunk.bytes.len()));
+    }
+    input.extend_from_slice(&chunk.bytes);
+    Ok(())
+}
+
+/// A connection for the accepting task to serve.
+enum Next {
+    Incoming(Box<quinn::Incoming>),
+    Dialled(Dialled),
+}
+
+fn lost(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(ConnectionAborted, error)
+}
+
+/// Convert the error of a failed handshake. `PermissionDenied` means that one side rejected the other's
+/// certificate.
+fn undone(error: ConnectionError) -> io::Error {
+    let code = match &error {
+        ConnectionError::TransportError(error) => u64::from(error.code),
+        ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),
+        _ => 0,
+    };
+    // These codes are TLS alerts (RFC 9001, section 4.8).
+    let kind = if (0x100..0x200).contains(&code) { PermissionDenied } else { Other };
+    io::Error::new(kind, error)
+}
+
+fn timed_out() -> io::Error {
+    io::Error::new(TimedOut, "no answer within 5 s")
+}
+
+fn transport() -> Arc<TransportConfig> {
+    let mut acks = AckFrequencyConfig::default();
+    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY));
+    let mut transport = TransportConfig::default();
+    transport
+        .ack_frequency_config(Some(acks))
+        .max_idle_timeout(quinn::IdleTimeout::try_from(IDLE).ok())
+        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .datagram_receive_buffer_size(None);
+    Arc::new(transport)
+}
+
+fn prepare_server(mut server: ServerConfig, env: &Env, key: &[u8; 32]) -> ServerConfig {
+    let salt = ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]);
+    server
+        .transport_config(transport())
+        .token_key(Arc::new(salt.extract(key)))
+        .time_source(Arc::new(WallTime(Arc::clone(&env.wall))))
+        .migration(false)
+        .max_incoming(1_024);
+    server
+}
+
+fn prepare_client(mut client: ClientConfig, ids: &Arc<Mutex<StdRng>>) -> ClientConfig {
+    let ids = Arc::clone(ids);
+    client.transport_config(transport()).initial_dst_cid_provider(Arc::new(move || random_id(&ids)));
+    client
+}
+
+fn random_id(ids: &Mutex<StdRng>) -> ConnectionId {
+    ConnectionId::new(&ids.lock().random::<[u8; 8]>())
+}
+
+/// Connection ids from the node's seeded generator.
+struct SeededIds(Arc<Mutex<StdRng>>);
+
+impl ConnectionIdGenerator for SeededIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        random_id(&self.0)
+    }
+
+    fn cid_len(&self) -> usize {
+        8
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}
+
+struct WallTime(Arc<dyn WallClock>);
+
+impl quinn::TimeSource for WallTime {
+    fn now(&self) -> SystemTime {
+        self.0.now()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,236 @@
+//! Joining the mesh: contact the seeds, again and again for as long as the node runs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bruit_env::{Env, exit::Exiting};
+use bruit_gossip::{Input, MemberState};
+use bruit_wire::Endpoint;
+use parking_lot::Mutex;
+use tokio::{
+    select,
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+
+use super::core::Core;
+
+/// The port of a seed that names none.
+pub const GOSSIP_PORT: u16 = 4160;
+/// Pause between attempts while this node is alone.
+const ALONE: Duration = Duration::from_secs(1);
+/// Pause between attempts otherwise. A seed may belong to a part of the mesh that is unknown here.
+const TOGETHER: Duration = Duration::from_secs(15);
+/// Time limit for the resolver. The next attempt asks it again.
+const RESOLVE: Duration = Duration::from_secs(5);
+/// Log silent seeds at most this often.
+const NAMED_EVERY: Duration = Duration::from_secs(60);
+/// Maximum number of addresses per name.
+const ADDRESSES_MAX: usize = 256;
+/// Maximum number of names joined at run time. When it is reached, a new name replaces a silent one.
+const SEEDS_MAX: usize = 1_024;
+
+/// The nodes to join.
+#[derive(Default)]
+pub(super) struct Seeds {
+    configured: Vec<Endpoint>,
+    /// Names joined at run time, by this process or an earlier one.
+    joined: Mutex<BTreeMap<Endpoint, Attempt>>,
+    woken: Notify,
+}
+
+/// What came of the last attempt to join a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// There was none yet.
+    None,
+    Silent,
+    Answered,
+}
+
+/// Why a node cannot be joined.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The mesh is off.
+    #[error("this node keeps to itself: start it with a --gossip-address")]
+    Off,
+    /// The name has no address.
+    #[error("{peer}: {error}; write host:port, or an address, of a node's --gossip-address")]
+    Unresolved { peer: Endpoint, error: std::io::Error },
+    /// Too many names are known already, and none is silent.
+    #[error("{SEEDS_MAX} nodes to join are known already")]
+    TooMany,
+}
+
+impl Seeds {
+    /// `awaited` had not answered when the node stopped.
+    pub(super) fn new(configured: &[Endpoint], awaited: BTreeSet<Endpoint>) -> Self {
+        let joined = awaited.into_iter().map(|name| (name, Attempt::None)).collect();
+        Self { configured: configured.to_vec(), joined: Mutex::new(joined), ..Self::default() }
+    }
+
+    fn names(&self) -> BTreeSet<Endpoint> {
+        self.joined.lock().keys().chain(&self.configured).cloned().collect()
+    }
+
+    fn keep(&self, peer: Endpoint) -> Result<(), JoinError> {
+        let mut joined = self.joined.lock();
+        if joined.len() >= SEEDS_MAX && !joined.contains_key(&peer) {
+            let silent = joined.iter().find(|(_, last)| **last == Attempt::Silent);
+            let silent = silent.map(|(name, _)| name.clone()).ok_or(JoinError::TooMany)?;
+            joined.remove(&silent);
+        }
+        joined.insert(peer, Attempt::None);
+        Ok(())
+    }
+
+    /// Record what came of an attempt. Return whether that changes what is [awaited](Self::awaited).
+    fn tried(&self, name: &Endpoint, attempt: Attempt) -> bool {
+        let before = self.joined.lock().get_mut(name).map(|last| std::mem::replace(last, attempt));
+        before.is_some_and(|before| (before == Attempt::Answered) != (attempt == Attempt::Answered))
+    }
+
+    /// The names joined at run time that have yet to answer. Of the others, the addresses are known.
+    pub(super) fn awaited(&self) -> BTreeSet<Endpoint> {
+        let joined = self.joined.lock();
+        joined.iter().filter(|(_, last)| **last != Attempt::Answered).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Resolve `peer`, join every address of it, and keep it as a seed until it has answered, also over a restart.
+    pub(super) async fn join(&self, core: &Core, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
+        if core.pool.is_none() {
+            return Err(JoinError::Off);
+        }
+        let addresses = resolve(&core.env, &peer).await;
+        let addresses = addresses.map_err(|error| JoinError::Unresolved { peer: peer.clone(), error })?;
+        self.keep(peer)?;
+        core.left.store(false, Relaxed);
+        for address in &addresses {
+            core.input(Input::Join { address: *address });
+        }
+        self.woken.notify_one();
+        // A disk that cannot be written is named in the log, and keeps nobody from joining.
+        core.saves.settled().await;
+        Ok(addresses)
+    }
+}
+
+/// Join every seed and remembered address that is not a member, repeatedly, until `exit`.
+pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet<SocketAddr>, exit: Exiting) {
+    let mut named: Option<Instant> = None;
+    let mut first = true;
+    loop {
+        let alone = join_missing(&core, &seeds, &remembered, &mut named, first).await;
+        first = false;
+        let pause = jittered(&core, if alone { ALONE } else { TOGETHER });
+        select! {
+            biased;
+            () = exit.told() => return,
+            () = seeds.woken.notified() => {}
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+/// Join what is missing, once. Return whether this node is alone but knows of others.
+async fn join_missing(
+    core: &Core,
+    seeds: &Seeds,
+    remembered: &BTreeSet<SocketAddr>,
+    named: &mut Option<Instant>,
+    first: bool,
+) -> bool {
+    if core.left.load(Relaxed) {
+        return false;
+    }
+    let mut silent = Vec::new();
+    for name in seeds.names() {
+        let mut attempt = Attempt::Silent;
+        match resolve(&core.env, &name).await {
+            Ok(addresses) => {
+                let missing = missing(core, &addresses);
+                if missing.len() < addresses.len() {
+                    attempt = Attempt::Answered;
+                } else if !addresses.is_empty() {
+                    silent.push(name.to_string());
+                }
+                missing.into_iter().for_each(|address| core.input(Input::Join { address }));
+            }
+            Err(error) => silent.push(format!("{name} ({error})")),
+        }
+        if seeds.tried(&name, attempt) {
+            core.saves.ask();
+        }
+    }
+    for address in missing(core, remembered) {
+        core.input(Input::Join { address });
+    }
+    let view = core.view();
+    let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
+    let alone = alive.count() <= 1;
+    let hopes = !silent.is_empty() || !remembered.is_empty();
+    let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
+    if alone && !silent.is_empty() && !first && due {
+        *named = Some(Instant::now());
+        tracing::warn!(
+            "no answer yet from {}; still trying. Is that UDP port open, and are --cluster-name and the secret the \
+             same there? If they are not, the log of that node says so",
+            silent.join(", ")
+        );
+    }
+    alone && hopes
+}
+
+/// The `addresses` without a live member.
+fn missing<'a>(core: &Core, addresses: impl IntoIterator<Item = &'a SocketAddr>) -> Vec<SocketAddr> {
+    let view = core.view();
+    let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
+    let present: BTreeSet<SocketAddr> =
+        alive.map(|member| member.peer.gossip).chain([core.me.gossip]).collect();
+    addresses.into_iter().copied().filter(|address| !present.contains(address)).collect()
+}
+
+/// Resolve a seed to its addresses.
+pub(super) async fn resolve(env: &Env, peer: &Endpoint) -> std::io::Result<Vec<SocketAddr>> {
+    if let Ok(ip) = peer.host().parse() {
+        return Ok(vec![SocketAddr::new(ip, peer.port())]);
+    }
+    let resolved = timeout(RESOLVE, env.net.resolve(peer.host(), peer.port())).await;
+    let mut addresses = resolved.map_err(|_| std::io::Error::other("the resolver does not answer"))??;
+    addresses.truncate(ADDRESSES_MAX);
+    Ok(addresses)
+}
+
+/// Vary `pause` by up to a quarter, so that nodes that started together spread out.
+fn jittered(core: &Core, pause: Duration) -> Duration {
+    let mut random = [0];
+    core.env.entropy.fill(&mut random);
+    pause.mul_f64(0.75 + f64::from(random[0]) / 512.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_too_many_is_joined_in_place_of_one_that_is_silent() {
+        let at = |host: &str| Endpoint::new(host, GOSSIP_PORT).unwrap();
+        let seeds = Seeds::new(&[at("configured")], BTreeSet::new());
+        for number in 0..SEEDS_MAX {
+            seeds.keep(at(&format!("node{number}"))).unwrap();
+        }
+        assert!(matches!(seeds.keep(at("late")), Err(JoinError::TooMany)));
+        seeds.tried(&at("configured"), Attempt::Silent);
+        seeds.tried(&at("node7"), Attempt::Silent);
+        seeds.keep(at("late")).unwrap();
+        let names = seeds.names();
+        assert!(
+            names.contains(&at("late")) && names.contains(&at("configured")) && !names.contains(&at("node7"))
+        );
+        assert!(matches!(seeds.keep(at("later")), Err(JoinError::TooMany)));
+    }
+}

@@ -1,0 +1,89 @@
+//! Registration between this node and the classic nsqd and nsqlookupd, in both directions, by protocol V1.
+//!
+//! [`registry`] is nsqlookupd's TCP side: classic nsqds register here, and every node of the mesh shows them.
+//! [`registrar`] registers this node at classic nsqlookupds ([`lookups`]), as nsqd does, and [`ask`] learns from
+//! them which channels a new topic begins with. Everything runs on the background runtime.
+//!
+//! **Invariant:** the broker knows nothing of this, except that a new topic may have to wait for an answer.
+
+mod ask;
+mod lookups;
+mod registrar;
+mod registry;
+
+use std::sync::Arc;
+
+use bruit_broker::{Beginnings, Broker, Topic};
+use bruit_cluster::MeshHandle;
+use bruit_config::{Config, NSQ_VERSION, Ports};
+use bruit_env::{Env, exit::Exiting};
+use bruit_gossip::View;
+use bruit_wire::{ChannelName, TopicName, registration::Description};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+
+use self::registrar::Registrar;
+
+pub use self::ask::{FOR_A_NODE, known_channels};
+pub use self::{
+    lookups::{LOOKUPDS_MAX, Lookups},
+    registry::Registry,
+};
+
+/// Register this node at the nsqlookupds that `config` names, and at those that are set later.
+pub fn start(
+    config: &Config,
+    env: &Env,
+    broker: &Arc<Broker>,
+    mesh: &MeshHandle,
+    ports: Ports,
+    exit: &Exiting,
+) -> Arc<Lookups> {
+    let lookups =
+        Arc::new(Lookups { wanted: Mutex::new(config.classic.lookupds.clone()), ..Lookups::default() });
+    let description = Description {
+        broadcast_address: config.broadcast_address().to_owned(),
+        hostname: config.hostname.clone(),
+        http_port: config.broadcast_http_port.unwrap_or(ports.http),
+        tcp_port: config.broadcast_tcp_port.unwrap_or(ports.tcp),
+        version: NSQ_VERSION.to_owned(),
+        topology_zone: config.topology_zone.clone(),
+        topology_region: config.topology_region.clone(),
+    };
+    let (asking, asked) = mpsc::unbounded_channel();
+    // Set only once per `Lookups`, so this cannot fail.
+    let _ = lookups.asking.set(asking);
+    broker.begin_topics_by(Box::new(Elsewhere { mesh: mesh.views(), lookups: Arc::clone(&lookups) }));
+    env.background.spawn(Box::pin(ask::run(
+        env.clone(),
+        Arc::clone(&lookups),
+        mesh.clone(),
+        asked,
+        exit.clone(),
+    )));
+    let registrar = Registrar {
+        lookups: Arc::clone(&lookups),
+        env: env.clone(),
+        broker: Arc::clone(broker),
+        mesh: mesh.clone(),
+        description,
+    };
+    env.background.spawn(Box::pin(Arc::new(registrar).supervise(exit.clone())));
+    lookups
+}
+
+/// Tells the broker which channels of a new topic are known elsewhere.
+struct Elsewhere {
+    mesh: watch::Receiver<Arc<View>>,
+    lookups: Arc<Lookups>,
+}
+
+impl Beginnings for Elsewhere {
+    fn channels(&self, topic: &TopicName) -> Vec<ChannelName> {
+        self.mesh.borrow().lasting_channels(topic.as_str())
+    }
+
+    fn must_ask(&self, topic: &Arc<Topic>) -> bool {
+        self.lookups.is_to_ask(topic)
+    }
+}

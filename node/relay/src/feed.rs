@@ -1,0 +1,450 @@
+//! One channel's messages from other nodes, for the consumers connected here.
+//!
+//! Consumers hand their capacity to the feed. The feed divides it over the owners ([`credit`]), the node's own
+//! channel among them, and hands out the messages that arrive. Two bounds hold at any time. First, the messages
+//! that owners may send, those that have arrived and those that consumers hold never total more than the
+//! consumers' RDY when credit was granted. Second, no consumer is given more than its RDY.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use bruit_broker::{Client, NotYours, Output, Signal, Want};
+use bruit_gossip::NodeId;
+use bruit_wire::{
+    ChannelName, MessageId, TopicName,
+    relay::{InvalidRelay, Tell},
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{
+    credit::{self, Owner},
+    inbound::Inbound,
+};
+
+/// Maximum number of owners whose alias is remembered, beyond those with a link.
+const ALIASES_MAX: usize = 1_024;
+
+/// A channel's consumers here, and the links to its other owners.
+#[derive(Debug)]
+pub struct Feed {
+    pub(super) topic: TopicName,
+    pub(super) channel: ChannelName,
+    /// 16 bits of this node's id. No link uses them as its alias.
+    tag: u16,
+    /// The number of open links, readable without the lock.
+    links: AtomicUsize,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    consumers: Vec<Arc<Client>>,
+    links: BTreeMap<NodeId, Link>,
+    /// What each owner's message ids begin with here. An alias outlives its link: a late FIN must not finish
+    /// another owner's message.
+    aliases: BTreeMap<NodeId, u16>,
+    /// Counts deliveries, to tell which owner was served last.
+    turns: u64,
+    /// Whether messages wait in the node's own channel, and when that channel was served last.
+    own_waits: bool,
+    own_turn: u64,
+}
+
+#[derive(Debug)]
+struct Link {
+    inbound: Inbound,
+    /// Wakes the task that talks to the owner.
+    signal: Arc<Signal>,
+    /// When that task next checks for time-outs, in ms of node time.
+    scheduled: u64,
+}
+
+/// A link as `/stats` shows it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LinkStats {
+    /// Messages that the owner may still send.
+    pub credit: u64,
+    /// Messages received and not yet answered.
+    pub in_flight: u64,
+    /// Messages received.
+    pub received: u64,
+    /// Messages finished here.
+    pub finished: u64,
+    /// Messages that wait at the owner for credit, as it last said.
+    pub waiting: u64,
+}
+
+/// What a consumer was given, and what it may take next.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Handed {
+    /// Messages that the consumer was given from other nodes.
+    pub messages: u64,
+    /// Messages that the consumer may take from the node's own channel.
+    pub own: u64,
+}
+
+impl Feed {
+    pub(super) fn new(topic: TopicName, channel: ChannelName, tag: u16) -> Self {
+        Self { topic, channel, tag, links: AtomicUsize::new(0), state: Mutex::default() }
+    }
+
+    /// Whether any link is open. If none is, there is no need to ask the feed.
+    pub fn is_linked(&self) -> bool {
+        self.links.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn join(&self, client: &Arc<Client>) {
+        self.state.lock().consumers.push(Arc::clone(client));
+    }
+
+    /// Remove a consumer, and give its messages back to their owners. Return whether no consumer is left.
+    pub(super) fn leave(&self, client: &Client) -> bool {
+        let mut state = self.state.lock();
+        state.consumers.retain(|other| other.id != client.id);
+        state.links.values_mut().for_each(|link| link.inbound.release(client.id));
+        state.balance();
+        state.consumers.is_empty()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.state.lock().consumers.is_empty()
+    }
+
+    /// Give a consumer messages from other nodes, appended to `out`. Return how many, and how many it may also
+    /// take from the node's own channel.
+    pub fn hand_over(&self, now: u64, client: &Client, want: &mut Want<'_>, out: &mut Output) -> Handed {
+        let mut state = self.state.lock();
+        let mut messages = 0;
+        // The owner served longest ago comes first, as with credit.
+        let mut due: Vec<(u64, NodeId)> = state
+            .links
+            .iter()
+            .filter(|(_, link)| link.inbound.arrived() > 0)
+            .map(|(owner, link)| (link.inbound.turn, *owner))
+            .collect();
+        due.sort_unstable();
+        for (_, owner) in due {
+            let Some(link) = state.links.get_mut(&owner) else { continue };
+            let (given, lost) = link.inbound.hand_over(now, want, out);
+            messages += given;
+            if let Some(at) = link.inbound.next_deadline().filter(|at| *at < link.scheduled) {
+                link.scheduled = at;
+                link.signal.wake();
+            }
+            state.lose(&lost);
+        }
+        client.in_flight.fetch_add(messages, Ordering::Relaxed);
+        client.message_count.fetch_add(messages, Ordering::Relaxed);
+        if state.owes_a_turn() {
+            // Now, while there is room: the node's own messages would fill it at once, each time.
+            state.balance();
+        }
+        Handed { messages, own: state.own_share() }
+    }
+
+    /// Divide the consumers' free capacity anew. `own_waits` says whether messages wait in the node's own channel,
+    /// `taken` how many were just taken from it.
+    pub fn balance(&self, own_waits: bool, taken: u64) {
+        let mut state = self.state.lock();
+        state.own_waits = own_waits;
+        if taken > 0 {
+            state.turns += 1;
+            state.own_turn = state.turns;
+        }
+        state.balance();
+    }
+
+    /// Finish messages. `refused` gets those that the client does not hold.
+    pub fn finish(&self, client: &Client, ids: &[MessageId], mut refused: impl FnMut(MessageId, NotYours)) {
+        let mut state = self.state.lock();
+        let (mut finished, mut left) = (0, ids);
+        // Look up each link once for all of its messages in a row.
+        while let Some(first) = left.first() {
+            let count = left.iter().take_while(|id| id.node() == first.node()).count();
+            let (run, rest) = left.split_at(count);
+            left = rest;
+            let mut link = state.link_of(*first);
+            for &id in run {
+                let outcome = match &mut link {
+                    Some(link) => link.inbound.finish(id.sequence(), client.id),
+                    None => Err(NotYours::NotInFlight),
+                };
+                match outcome {
+                    Ok(()) => finished += 1,
+                    Err(why) => refused(id, why),
+                }
+            }
+        }
+        client.in_flight.fetch_sub(finished, Ordering::Relaxed);
+        client.finish_count.fetch_add(finished, Ordering::Relaxed);
+    }
+
+    /// Have the owner requeue a message, at once or after `delay` ms.
+    ///
+    /// # Errors
+    /// The client does not hold the message.
+    pub fn requeue(&self, client: &Client, id: MessageId, delay: u64) -> Result<(), NotYours> {
+        let mut state = self.state.lock();
+        let link = state.link_of(id).ok_or(NotYours::NotInFlight)?;
+        link.inbound.requeue(id.sequence(), client.id, delay)?;
+        client.in_flight.fetch_sub(1, Ordering::Relaxed);
+        client.requeue_count.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Give the client more time for a message.
+    ///
+    /// # Errors
+    /// The client does not hold the message.
+    pub fn touch(
+        &self,
+        now: u64,
+        client: &Client,
+        id: MessageId,
+        timeout: u32,
+        max: u32,
+    ) -> Result<(), NotYours> {
+        let mut state = self.state.lock();
+        let link = state.link_of(id).ok_or(NotYours::NotInFlight)?;
+        link.inbound.touch(now, id.sequence(), client.id, timeout, max)
+    }
+
+    /// Add an open link to an owner, whose message ids begin with `tag`.
+    pub(super) fn open(&self, owner: NodeId, tag: u16, signal: Arc<Signal>) {
+        let mut state = self.state.lock();
+        let alias = state.alias(owner, tag, self.tag);
+        state.links.insert(owner, Link { inbound: Inbound::new(tag, alias), signal, scheduled: u64::MAX });
+        self.links.store(state.links.len(), Ordering::Relaxed);
+        state.balance();
+    }
+
+    /// Remove a lost link, and take its messages from the consumers.
+    pub(super) fn close(&self, owner: NodeId) {
+        let mut state = self.state.lock();
+        if let Some(link) = state.links.remove(&owner) {
+            self.links.store(state.links.len(), Ordering::Relaxed);
+            state.lose(&link.inbound.holders());
+            state.balance();
+            state.wake_all();
+        }
+    }
+
+    /// Take messages that arrived over a link.
+    ///
+    /// # Errors
+    /// The messages are invalid. The link is of no further use.
+    pub(super) fn arrive(&self, owner: NodeId, frames: Bytes, count: u32) -> Result<(), InvalidRelay> {
+        let mut state = self.state.lock();
+        state.turns += 1;
+        let turn = state.turns;
+        let link = state.links.get_mut(&owner).ok_or(InvalidRelay)?;
+        link.inbound.arrive(frames, count)?;
+        link.inbound.turn = turn;
+        state.wake_free(u64::from(count));
+        Ok(())
+    }
+
+    /// Take an owner's report of its state.
+    ///
+    /// # Errors
+    /// The report is invalid. The link is of no further use.
+    pub(super) fn told(&self, owner: NodeId, tell: Tell) -> Result<(), InvalidRelay> {
+        let (serial, limit, waiting, served) = match tell {
+            Tell::State { serial, limit, waiting, served } => (serial, limit, waiting, served),
+            Tell::Later => return Ok(()),
+            _ => return Err(InvalidRelay),
+        };
+        let mut state = self.state.lock();
+        let link = state.links.get_mut(&owner).ok_or(InvalidRelay)?;
+        let was_lowering = link.inbound.grant.is_lowering();
+        link.inbound.grant.confirm(serial, limit)?;
+        (link.inbound.waiting, link.inbound.served) = (waiting, served);
+        let freed = was_lowering && !link.inbound.grant.is_lowering();
+        state.balance();
+        if freed && state.own_waits {
+            state.wake_all();
+        }
+        Ok(())
+    }
+
+    /// Give back what has timed out, and take the requests to send to an owner. Return them, if there are any, and
+    /// when to call again, in ms of node time.
+    pub(super) fn take_asks(&self, now: u64, owner: NodeId) -> (Option<Vec<u8>>, Option<u64>) {
+        let mut state = self.state.lock();
+        let Some(link) = state.links.get_mut(&owner) else { return (None, None) };
+        let lost = link.inbound.expire(now);
+        let asks = link.inbound.has_asks().then(|| link.inbound.take_asks());
+        let next = link.inbound.next_deadline();
+        link.scheduled = next.unwrap_or(u64::MAX);
+        if !lost.is_empty() {
+            state.lose(&lost);
+            state.balance();
+        }
+        (asks, next)
+    }
+
+    /// Whether there are requests to send to an owner, and when the next time-out is, in ms of node time.
+    pub(super) fn pending(&self, owner: NodeId) -> (bool, u64) {
+        let state = self.state.lock();
+        let link = state.links.get(&owner);
+        link.map_or((false, u64::MAX), |link| (link.inbound.has_asks(), link.scheduled))
+    }
+
+    /// A link's figures, if it is open.
+    pub(super) fn link_stats(&self, owner: NodeId) -> Option<LinkStats> {
+        let state = self.state.lock();
+        let inbound = &state.links.get(&owner)?.inbound;
+        Some(LinkStats {
+            credit: inbound.grant.outstanding(),
+            in_flight: inbound.in_flight() + inbound.arrived(),
+            received: inbound.grant.received(),
+            finished: inbound.finished,
+            waiting: inbound.waiting,
+        })
+    }
+}
+
+impl State {
+    /// Choose what an owner's message ids begin with here, given that they begin with `tag` there. Never `own`.
+    fn alias(&mut self, owner: NodeId, tag: u16, own: u16) -> u16 {
+        if self.aliases.len() >= ALIASES_MAX {
+            let links = &self.links;
+            self.aliases.retain(|owner, _| links.contains_key(owner));
+        }
+        let others = || self.aliases.iter().filter(|(other, _)| **other != owner);
+        let is_free = |alias: &u16| *alias != own && others().all(|(_, taken)| taken != alias);
+        let known = self.aliases.get(&owner).copied();
+        let wanted = known.into_iter().chain((0..=u16::MAX).map(|step| tag.wrapping_add(step)));
+        // One is always free: there are fewer links than 16-bit numbers.
+        let alias = wanted.into_iter().find(is_free).unwrap_or(tag);
+        self.aliases.insert(owner, alias);
+        alias
+    }
+
+    fn link_of(&mut self, id: MessageId) -> Option<&mut Link> {
+        self.links.values_mut().find(|link| link.inbound.alias() == id.node())
+    }
+
+    /// How many more messages the consumers are ready for.
+    fn free(&self) -> u64 {
+        self.consumers.iter().map(|client| client.free()).sum()
+    }
+
+    fn arrived(&self) -> u64 {
+        self.links.values().map(|link| link.inbound.arrived()).sum()
+    }
+
+    fn outstanding(&self) -> u64 {
+        self.links.values().map(|link| link.inbound.grant.outstanding()).sum()
+    }
+
+    /// Whether the node's own channel has just had its turn while messages wait at an owner that nobody else helps.
+    fn owes_a_turn(&self) -> bool {
+        let is_due = |link: &Link| link.inbound.is_due() && link.inbound.turn < self.own_turn;
+        self.own_waits && self.links.values().any(is_due)
+    }
+
+    /// The capacity left for the node's own channel.
+    fn own_share(&self) -> u64 {
+        self.free().saturating_sub(self.arrived() + self.outstanding())
+    }
+
+    /// Give back what no consumer can take, and change what owners may send.
+    fn balance(&mut self) {
+        let free = self.free();
+        let mut surplus = self.arrived().saturating_sub(free);
+        for link in self.links.values_mut().filter(|link| link.inbound.arrived() > 0) {
+            surplus -= link.inbound.give_back(surplus);
+        }
+        let capacity = free.saturating_sub(self.arrived());
+        let owners: Vec<Owner> = self
+            .links
+            .values()
+            .map(|link| Owner {
+                waiting: link.inbound.waiting,
+                served: link.inbound.served,
+                held: link.inbound.grant.outstanding(),
+                turn: link.inbound.turn,
+            })
+            .collect();
+        let ready = self.consumers.iter().map(|client| client.ready.load(Ordering::Relaxed)).sum();
+        let own = self.own_waits.then_some(self.own_turn);
+        let shares = credit::divide(capacity, credit::chunk(ready), own, &owners);
+        self.grant(capacity, &shares);
+        self.links.values().filter(|link| link.inbound.has_asks()).for_each(|link| link.signal.wake());
+    }
+
+    /// Raise the owners' credit as far as possible. If that is not enough, ask others to accept less.
+    fn grant(&mut self, capacity: u64, shares: &[u64]) {
+        let timeout = self.consumers.iter().map(|client| client.msg_timeout.load(Ordering::Relaxed)).max();
+        let timeout = timeout.unwrap_or_default();
+        let outstanding = self.outstanding();
+        let mut pool = capacity.saturating_sub(outstanding);
+        let mut missing = outstanding.saturating_sub(capacity);
+        let own = capacity - shares.iter().sum::<u64>();
+        for (link, &share) in self.links.values_mut().zip(shares) {
+            let now = link.inbound.grant.outstanding();
+            // While more than half of the share is outstanding, raising it is not worth a message.
+            let raised = if now > share / 2 { now } else { share.min(now + pool) };
+            pool -= raised.saturating_sub(now);
+            if link.inbound.waiting > 0 {
+                missing += share.saturating_sub(raised.max(now));
+            }
+            if let Some(ask) = link.inbound.grant.raise(raised, timeout) {
+                link.inbound.put(ask);
+            }
+        }
+        if self.own_waits {
+            missing += own.saturating_sub(pool);
+        }
+        if missing == 0 {
+            return;
+        }
+        for (link, &share) in self.links.values_mut().zip(shares) {
+            if let Some(ask) = link.inbound.grant.lower(share, timeout) {
+                link.inbound.put(ask);
+            }
+        }
+    }
+
+    /// Take lost messages off what consumers have in flight, and wake these consumers: they may take more.
+    fn lose(&self, lost: &BTreeMap<u64, u64>) {
+        for client in self.consumers.iter().filter(|_| !lost.is_empty()) {
+            if let Some(count) = lost.get(&client.id) {
+                client.lost(*count);
+            }
+        }
+    }
+
+    /// Wake consumers that together have room for `count` messages, the one with the most room first.
+    fn wake_free(&self, count: u64) {
+        let mut free: Vec<(u64, &Arc<Client>)> = self
+            .consumers
+            .iter()
+            .map(|client| (client.free(), client))
+            .filter(|(free, _)| *free > 0)
+            .collect();
+        free.sort_by_key(|(free, _)| std::cmp::Reverse(*free));
+        let mut left = count;
+        for (room, client) in free {
+            client.signal.wake();
+            left = left.saturating_sub(room);
+            if left == 0 {
+                return;
+            }
+        }
+    }
+
+    fn wake_all(&self) {
+        self.consumers.iter().for_each(|client| client.signal.wake());
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,344 @@
+//! Subscribe anywhere: a consumer connected here gets its channel's messages from every node of the mesh.
+//!
+//! A [`feed`] is one channel with consumers here. It has a [`link`] to every other node that holds the topic. At
+//! the other end of a link, the [`owner`] treats this node as one more consumer. [`inbound`] is what a link has
+//! brought, [`grant`] the credit that it has, [`credit`] how credit is divided, [`pulse`] whether its connection
+//! still works, [`report`] what is shown of all this. This module keeps the wanted links: it compares them with
+//! the existing ones whenever the view of the mesh changes, a consumer comes or goes, or a pause is over.
+//!
+//! **Invariants:** a message stays with its owner until the consumer's FIN has reached it. A relay creates no
+//! topic, and creates a channel on another node only if the channel or its topic is `#ephemeral`. Consumers of
+//! other nodes cause no links, so no message goes in circles. Nothing here is stored.
+
+mod credit;
+mod feed;
+mod grant;
+mod inbound;
+mod link;
+mod owner;
+mod pulse;
+mod report;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, SystemTime},
+};
+
+use bruit_cluster::MeshHandle;
+use bruit_config::{Config, Relay};
+use bruit_gossip::{NodeId, Peer, View, rank};
+use bruit_wire::{ChannelName, TopicName};
+use parking_lot::Mutex;
+use tokio::{
+    select,
+    sync::Notify,
+    time::{Instant, sleep_until},
+};
+
+pub use self::{
+    feed::{Feed, Handed},
+    report::{LinkReport, PeerReport, RelayReport},
+};
+use self::{
+    link::{Ended, Stop},
+    pulse::Pulses,
+    report::Totals,
+};
+use bruit_broker::{Broker, Client, Limits, Place};
+use bruit_env::{Env, exit::Exiting};
+
+/// Shortest and longest pause before a failed or lost link is tried again.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// Compare the wanted links with the existing ones at least this often.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+type Key = (TopicName, ChannelName);
+
+/// All relaying of a node, in both directions.
+pub struct Relays {
+    env: Env,
+    broker: Arc<Broker>,
+    mesh: MeshHandle,
+    limits: Limits,
+    place: Place,
+    host: String,
+    tag: u16,
+    opens_links: bool,
+    channels: Mutex<BTreeMap<Key, Fed>>,
+    woken: Notify,
+    /// Consumers here that stand for other nodes, by client id.
+    guests: Mutex<BTreeMap<u64, Standing>>,
+    pulses: Pulses,
+    /// Missing links for which there was no room at the last look.
+    missing: AtomicUsize,
+    totals: Mutex<BTreeMap<NodeId, Totals>>,
+}
+
+/// A consumer that stands for another node.
+struct Standing {
+    node: NodeId,
+    generation: u64,
+    client: Arc<Client>,
+}
+
+/// A channel with consumers here.
+struct Fed {
+    feed: Arc<Feed>,
+    links: BTreeMap<NodeId, Attempt>,
+}
+
+/// Whose messages a link brings, and the node that hands them out: the owner itself, unless it is away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Origin {
+    owner: NodeId,
+    at: Peer,
+}
+
+impl Origin {
+    /// Whether both are the same node in the same life.
+    fn is_same(&self, other: &Self) -> bool {
+        (self.at.id, self.at.generation) == (other.at.id, other.at.generation)
+    }
+
+    /// The name under which the node that hands out the messages has the topic.
+    fn name_of(&self, topic: &TopicName) -> String {
+        let copy = TopicName::of_copy(self.owner.bits(), topic.as_str()).filter(|_| self.owner != self.at.id);
+        copy.as_ref().unwrap_or(topic).as_str().to_owned()
+    }
+}
+
+/// A link to an owner, or an attempt to open one.
+struct Attempt {
+    origin: Origin,
+    stop: Arc<Stop>,
+    state: LinkState,
+    pause: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LinkState {
+    Opening,
+    Open,
+    /// To be tried again at this time.
+    Waiting(Instant),
+}
+
+impl Relays {
+    /// Begin to serve the links of other nodes, and to open links for consumers here unless that is off.
+    pub fn start(
+        config: &Config,
+        env: &Env,
+        broker: &Arc<Broker>,
+        mesh: &MeshHandle,
+        exit: Exiting,
+    ) -> Arc<Self> {
+        let place = Place { region: config.topology_region.clone(), zone: config.topology_zone.clone() };
+        let relays = Arc::new(Self {
+            env: env.clone(),
+            broker: Arc::clone(broker),
+            mesh: mesh.clone(),
+            limits: config.limits.clone(),
+            place,
+            host: config.hostname.clone(),
+            tag: broker.tag(),
+            opens_links: config.relay == Relay::Auto,
+            channels: Mutex::default(),
+            woken: Notify::new(),
+            guests: Mutex::default(),
+            pulses: Pulses::default(),
+            missing: AtomicUsize::new(0),
+            totals: Mutex::default(),
+        });
+        // The relays keep the mesh alive, so the mesh must not keep them alive: a node that has ended releases its
+        // sockets.
+        let serving = Arc::downgrade(&relays);
+        relays.mesh.serve_relays(Arc::new(move |from, stream| {
+            let Some(relays) = serving.upgrade() else { return };
+            // Serve the link on the channels' thread.
+            let spawn = Arc::clone(&relays.env.spawn);
+            spawn.spawn(Box::pin(async move {
+                if let Err(error) = owner::serve(&relays, from, stream).await {
+                    tracing::debug!("a link of {from} has ended: {error}");
+                }
+            }));
+        }));
+        // In the background, because a look takes a while with many channels in a large mesh.
+        relays.env.background.spawn(Box::pin(Arc::clone(&relays).run(exit)));
+        relays
+    }
+
+    /// Add a consumer to the feed of its channel.
+    pub fn join(&self, topic: &TopicName, channel: &ChannelName, client: &Arc<Client>) -> Arc<Feed> {
+        let mut channels = self.channels.lock();
+        let fed = channels.entry((topic.clone(), channel.clone())).or_insert_with(|| Fed {
+            feed: Arc::new(Feed::new(topic.clone(), channel.clone(), self.tag)),
+            links: BTreeMap::new(),
+        });
+        fed.feed.join(client);
+        self.woken.notify_one();
+        Arc::clone(&fed.feed)
+    }
+
+    /// Remove a consumer from its feed.
+    pub fn leave(&self, feed: &Feed, client: &Client) {
+        if feed.leave(client) {
+            self.woken.notify_one();
+        }
+    }
+
+    fn wall_now(&self) -> SystemTime {
+        self.env.wall.now()
+    }
+
+    /// This node's generation, as the mesh knows it.
+    fn generation(&self) -> u64 {
+        let view = self.mesh.view();
+        view.member(view.me()).map_or(0, |member| member.peer.generation)
+    }
+
+    async fn run(self: Arc<Self>, exit: Exiting) {
+        loop {
+            // Read the count before the view, so that no newer view is missed.
+            let shown = self.mesh.views_shown();
+            let view = self.mesh.view();
+            let next = self.reconcile(&view);
+            self.expel(&view);
+            self.feel_pulses(Instant::now());
+            self.forget_strangers(&view);
+            select! {
+                biased;
+                () = exit.told() => break,
+                () = self.mesh.view_after(shown) => {}
+                () = self.woken.notified() => {}
+                () = sleep_until(next) => {}
+            }
+        }
+        let channels = self.channels.lock();
+        channels.values().flat_map(|fed| fed.links.values()).for_each(|attempt| attempt.stop.stop());
+    }
+
+    /// Open missing links and end unwanted ones. Return when to look again.
+    fn reconcile(self: &Arc<Self>, view: &View) -> Instant {
+        let now = Instant::now();
+        let mut next = now + LOOK_EVERY;
+        // Look up the owners without the lock: consumers that come and go wait for it.
+        let topics: BTreeSet<TopicName> =
+            self.channels.lock().keys().map(|(topic, _)| topic.clone()).collect();
+        let owners: BTreeMap<TopicName, BTreeMap<NodeId, Origin>> =
+            topics.into_iter().map(|topic| (topic.clone(), self.owners(view, &topic))).collect();
+        let mut channels = self.channels.lock();
+        let mut count: usize = channels.values().map(|fed| fed.links.len()).sum();
+        let mut missing = 0;
+        for (key, fed) in channels.iter_mut() {
+            // A channel that was added meanwhile has asked for another look.
+            let known = owners.get(&key.0).filter(|_| !fed.feed.is_idle());
+            let wanted = known.cloned().unwrap_or_default();
+            for (owner, attempt) in &fed.links {
+                if wanted.get(owner).is_none_or(|origin| !origin.is_same(&attempt.origin)) {
+                    attempt.stop.stop();
+                }
+            }
+            fed.links.retain(|owner, attempt| {
+                !matches!(attempt.state, LinkState::Waiting(_)) || wanted.contains_key(owner)
+            });
+            for (owner, origin) in wanted {
+                match fed.links.get(&owner).map(|attempt| attempt.state) {
+                    Some(LinkState::Waiting(until)) if until > now => next = next.min(until),
+                    Some(LinkState::Opening | LinkState::Open) => {}
+                    None if count >= self.limits.max_links => missing += 1,
+                    known => {
+                        count += usize::from(known.is_none());
+                        let pause = fed.links.get(&owner).map_or(PAUSE.0, |attempt| attempt.pause);
+                        let attempt =
+                            Attempt { origin, stop: Arc::default(), state: LinkState::Opening, pause };
+                        self.open(key.clone(), owner, Arc::clone(&fed.feed), &attempt);
+                        fed.links.insert(owner, attempt);
+                    }
+                }
+            }
+        }
+        channels.retain(|_, fed| !fed.links.is_empty() || !fed.feed.is_idle());
+        if missing > 0 && self.missing.swap(missing, Ordering::Relaxed) == 0 {
+            let most = self.limits.max_links;
+            tracing::warn!(
+                "there are {most} links to other nodes, and no more are opened: {missing} are missing"
+            );
+        } else if missing == 0 {
+            self.missing.store(0, Ordering::Relaxed);
+        }
+        next
+    }
+
+    /// Start the task of a link.
+    fn open(self: &Arc<Self>, key: Key, link: NodeId, feed: Arc<Feed>, attempt: &Attempt) {
+        let (relays, origin, stop) = (Arc::clone(self), attempt.origin, Arc::clone(&attempt.stop));
+        // Run the link on the consumers' thread.
+        self.env.spawn.spawn(Box::pin(async move {
+            let stood = || {
+                relays.with_attempt(&key, &stop, |attempt| {
+                    attempt.state = LinkState::Open;
+                    attempt.pause = PAUSE.0;
+                })
+            };
+            let ended = link::run(&relays, &feed, (link, &origin), &stop, stood).await;
+            if let Ended::Lost(error) = &ended {
+                tracing::debug!("the link to {} for {}/{} is lost: {error}", origin.at.id, key.0, key.1);
+            }
+            relays.with_attempt(&key, &stop, |attempt| {
+                attempt.state = LinkState::Waiting(Instant::now() + attempt.pause);
+                attempt.pause = (attempt.pause * 2).min(PAUSE.1);
+            });
+            relays.woken.notify_one();
+        }));
+    }
+
+    /// Change the attempt with this `stop`, if it still exists.
+    fn with_attempt(&self, key: &Key, stop: &Arc<Stop>, change: impl FnOnce(&mut Attempt)) {
+        let mut channels = self.channels.lock();
+        let attempts = channels.get_mut(key).into_iter().flat_map(|fed| fed.links.values_mut());
+        if let Some(attempt) = attempts.into_iter().find(|attempt| Arc::ptr_eq(&attempt.stop, stop)) {
+            change(attempt);
+        }
+    }
+
+    /// The owners whose messages of a topic consumers here are to get, each with the node that hands them out.
+    fn owners(&self, view: &View, topic: &TopicName) -> BTreeMap<NodeId, Origin> {
+        let producers = view.producers(topic.as_str());
+        let others =
+            producers.iter().map(|producer| producer.member.peer).filter(|peer| peer.id != view.me());
+        let live = others.map(|peer| (peer.id, Origin { owner: peer.id, at: peer }));
+        let adopted = view.adopted(topic.as_str()).flat_map(|owner| {
+            let nodes = (0..).zip(view.adopters(owner));
+            nodes.map(move |(place, member)| {
+                // Messages of the first one keep their ids. What a second one hands out may be the same messages.
+                let key = if place == 0 { owner } else { NodeId::new(rank(owner, member.peer.id)) };
+                (key, Origin { owner, at: member.peer })
+            })
+        });
+        // What this node has adopted belongs to its own messages.
+        let wanted = live.chain(adopted);
+        wanted.filter(|(_, origin)| self.opens_links || origin.at.id == view.me()).collect()
+    }
+
+    /// End the links of nodes that are gone or have restarted. Their messages are delivered again.
+    fn expel(&self, view: &View) {
+        let guests = self.guests.lock();
+        for Standing { node, generation, client } in guests.values() {
+            let Some(member) = view.member(*node) else { continue };
+            let known = member.peer.generation;
+            if known > *generation || (known == *generation && !member.is_live()) {
+                client.close();
+            }
+        }
+    }
+}
+
+impl std::fmt::Debug for Relays {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Relays").field("opens_links", &self.opens_links).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,193 @@
+//! The task at this end of a link to an owner. It sends the feed's requests to the owner, and hands the owner's
+//! messages to the feed.
+
+use std::{
+    future::poll_fn,
+    io,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
+    time::Duration,
+};
+
+use bruit_broker::Signal;
+use bruit_cluster::read_more;
+use bruit_gossip::NodeId;
+use bruit_wire::relay::{Open, Tell};
+use bytes::{Buf, BytesMut};
+use quinn::{RecvStream, SendStream};
+use tokio::{
+    select,
+    time::{sleep_until, timeout},
+};
+
+use super::{Origin, Relays, feed::Feed, pulse::Watch};
+
+/// How long the owner may take to say whether it has the channel.
+const STEP: Duration = Duration::from_secs(5);
+
+/// How a link ended.
+#[derive(Debug)]
+pub(super) enum Ended {
+    /// No consumer here wants the link any more.
+    Unwanted,
+    /// The owner does not have the channel.
+    Absent,
+    /// The link could not be opened, or was lost.
+    Lost(io::Error),
+}
+
+/// Tells a link's task to stop.
+#[derive(Debug, Default)]
+pub(super) struct Stop {
+    asked: AtomicBool,
+    /// Wakes the link's task, to stop or to send the feed's requests.
+    signal: Arc<Signal>,
+}
+
+impl Stop {
+    /// Stop the link after sending what is pending.
+    pub(super) fn stop(&self) {
+        self.asked.store(true, Ordering::Relaxed);
+        self.signal.wake();
+    }
+
+    fn is_asked(&self) -> bool {
+        self.asked.load(Ordering::Relaxed)
+    }
+
+    async fn asked(&self) {
+        poll_fn(|cx| {
+            self.signal.register(cx);
+            if self.is_asked() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}
+
+/// Open a link and keep it until it is lost or stopped. Call `stood` once it is open.
+pub(super) async fn run(
+    relays: &Relays,
+    feed: &Feed,
+    (link, origin): (NodeId, &Origin),
+    stop: &Stop,
+    stood: impl FnOnce(),
+) -> Ended {
+    // Stop at once if the owner has restarted, instead of waiting for its earlier generation to time out.
+    let opened = select! {
+        biased;
+        () = stop.asked() => return Ended::Unwanted,
+        opened = open(relays, feed, origin) => opened,
+    };
+    let (mut send, recv, tag, input, _watch) = match opened {
+        Ok(Some(opened)) => opened,
+        Ok(None) => return Ended::Absent,
+        Err(error) => return Ended::Lost(error),
+    };
+    feed.open(link, tag, Arc::clone(&stop.signal));
+    stood();
+    let outcome = select! {
+        biased;
+        outcome = hear(relays, feed, link, recv, input) => outcome,
+        outcome = speak(relays, feed, link, &mut send, stop) => outcome,
+    };
+    feed.close(link);
+    match outcome {
+        Ok(()) => Ended::Unwanted,
+        Err(error) => Ended::Lost(error),
+    }
+}
+
+type Opened<'r> = (SendStream, RecvStream, u16, BytesMut, Watch<'r>);
+
+async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Result<Option<Opened<'r>>> {
+    let mut stream = relays.mesh.open_relay(&origin.at).await?;
+    let open = Open {
+        generation: relays.generation(),
+        topic: origin.name_of(&feed.topic),
+        channel: feed.channel.as_str().to_owned(),
+        host: relays.host.clone(),
+        region: relays.place.region.clone(),
+        zone: relays.place.zone.clone(),
+    };
+    stream.send(&open.to_bytes()).await?;
+    let (send, mut recv, connection) = stream.into_halves();
+    let watch = relays.pulses.watch(&connection);
+    let mut input = BytesMut::new();
+    let answer = async {
+        loop {
+            if let Some((tell, len)) = Tell::decode(&input).map_err(io::Error::other)? {
+                input.advance(len);
+                return Ok(tell);
+            }
+            read_more(&mut recv, &mut input).await?;
+        }
+    };
+    let answer: io::Result<Tell> = timeout(STEP, answer).await.map_err(|_| io::ErrorKind::TimedOut)?;
+    match answer? {
+        Tell::Opened { tag } => Ok(Some((send, recv, tag, input, watch))),
+        Tell::Absent => Ok(None),
+        _ => Err(io::Error::other("the owner does not answer what it was asked")),
+    }
+}
+
+/// Receive what the owner sends, and hand it to the feed.
+async fn hear(
+    relays: &Relays,
+    feed: &Feed,
+    link: NodeId,
+    mut recv: RecvStream,
+    mut input: BytesMut,
+) -> io::Result<()> {
+    loop {
+        while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
+            let Tell::Messages { count, len } = tell else {
+                input.advance(head);
+                feed.told(link, tell).map_err(io::Error::other)?;
+                continue;
+            };
+            if input.len() < head + len as usize {
+                break;
+            }
+            input.advance(head);
+            let frames = input.split_to(len as usize).freeze();
+            feed.arrive(link, frames, count).map_err(io::Error::other)?;
+            relays.count_in(link, u64::from(count));
+        }
+        read_more(&mut recv, &mut input).await?;
+    }
+}
+
+/// Send the feed's requests and handle time-outs, until the link is stopped and nothing is left to send.
+async fn speak(
+    relays: &Relays,
+    feed: &Feed,
+    link: NodeId,
+    send: &mut SendStream,
+    stop: &Stop,
+) -> io::Result<()> {
+    let clock = relays.broker.clock();
+    loop {
+        let (asks, next) = feed.take_asks(clock.now(), link);
+        if let Some(asks) = asks {
+            send.write_all(&asks).await?;
+            continue;
+        }
+        if stop.is_asked() {
+            return Ok(());
+        }
+        let mut due = pin!(sleep_until(clock.instant(next.unwrap_or_default())));
+        poll_fn(|cx| {
+            stop.signal.register(cx);
+            let (has_asks, now_next) = feed.pending(link);
+            let is_due = next.is_some() && due.as_mut().poll(cx).is_ready();
+            let is_earlier = now_next < next.unwrap_or(u64::MAX);
+            let wakes = has_asks || is_due || is_earlier || stop.is_asked();
+            if wakes { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}

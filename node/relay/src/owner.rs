@@ -1,0 +1,250 @@
+//! The task at the owner's end of a link. To the channel, the link is one more consumer, with credit instead of
+//! RDY.
+
+use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
+
+use bruit_broker::{Channel, Client, Output, SubscribeError, Topic, Want, millis};
+use bruit_cluster::{PeerStream, read_more};
+use bruit_gossip::NodeId;
+use bruit_wire::{
+    ChannelName, copied_from,
+    relay::{Ask, FINISH_MAX, GiveBack, OPEN_MAX, Open, Tell},
+};
+use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::Mutex;
+use quinn::{RecvStream, SendStream};
+use tokio::{select, time::timeout};
+
+use super::{Relays, Standing};
+
+/// Maximum bytes of messages taken from the channel at once.
+const BATCH: usize = 256 * 1024;
+/// The node with the consumer ends a delivery that takes too long. If it fails to, the owner does so this much
+/// later, in ms.
+const GRACE: u32 = 2_000;
+
+/// How long to wait for the last requests of a peer that has stopped reading.
+const FAREWELL: Duration = Duration::from_secs(1);
+
+/// The link's credit, and what the peer was last told.
+#[derive(Debug, Default)]
+struct Account {
+    limit: u64,
+    sent: u64,
+    serial: u32,
+    timeout: u32,
+    /// Whether a lower limit has yet to be confirmed.
+    owes: bool,
+    /// How many messages the peer was told are waiting, and whether other consumers take them.
+    told: u64,
+    told_served: bool,
+}
+
+/// Another node as a consumer of a channel here.
+struct Guest<'a> {
+    relays: &'a Relays,
+    topic: Arc<Topic>,
+    channel: Arc<Channel>,
+    client: Arc<Client>,
+    account: Mutex<Account>,
+}
+
+/// Serve a link that another node has opened, until it ends.
+///
+/// # Errors
+/// The link broke, or the peer sent something invalid.
+pub(super) async fn serve(relays: &Relays, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
+    let open = Open::parse(&stream.recv(OPEN_MAX).await?).map_err(io::Error::other)?;
+    let (mut send, recv, connection) = stream.into_halves();
+    let _watch = relays.pulses.watch(&connection);
+    let Some(guest) = Guest::admit(relays, from, &open) else {
+        send.write_all(&bytes_of(Tell::Absent)).await?;
+        // Dropping the stream ends it. What was written is still sent.
+        return Ok(());
+    };
+    let standing = Standing { node: from, generation: open.generation, client: Arc::clone(&guest.client) };
+    relays.guests.lock().insert(guest.client.id, standing);
+    let owner = copied_from(&open.topic).map(|(owner, _)| NodeId::new(owner).tag());
+    let opened = bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) });
+    let outcome = async {
+        send.write_all(&opened).await?;
+        let mut hearing = pin!(guest.hear(recv));
+        let spoken = select! {
+            biased;
+            outcome = &mut hearing => return outcome,
+            outcome = guest.speak(from, &mut send) => outcome,
+        };
+        // The peer wants no more messages. Its last answers may still be on their way.
+        match spoken {
+            Err(_) => timeout(FAREWELL, hearing).await.unwrap_or(Ok(())),
+            Ok(()) => Ok(()),
+        }
+    };
+    let outcome = outcome.await;
+    relays.guests.lock().remove(&guest.client.id);
+    guest.leave();
+    outcome
+}
+
+fn bytes_of(tell: Tell) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    tell.put(&mut bytes);
+    bytes
+}
+
+impl<'a> Guest<'a> {
+    /// Make the peer a consumer of a channel, without creating a topic. `None` if there is no such channel, or no
+    /// room.
+    fn admit(relays: &'a Relays, from: NodeId, open: &Open) -> Option<Self> {
+        if relays.guests.lock().len() >= relays.limits.max_links {
+            return None;
+        }
+        let name = ChannelName::new(&open.channel).ok()?;
+        let bare = copied_from(&open.topic).map_or(open.topic.as_str(), |(_, bare)| bare);
+        let mesh_knows = || relays.mesh.view().knows_channel(bare, &open.channel);
+        let topic = relays.broker.topic_here(&open.topic)?;
+        let channel = topic.channel_for_relay(&name, mesh_knows)?;
+        let view = relays.mesh.view();
+        let address =
+            view.member(from).map_or_else(|| from.to_string(), |member| member.peer.mesh().to_string());
+        let client = relays.broker.connect(address, open.host.clone(), relays.wall_now());
+        client.relays_for(&open.host, &open.region, &open.zone);
+        client.locate(&relays.place, &open.region, &open.zone, true);
+        client.state.store(3, std::sync::atomic::Ordering::Relaxed);
+        match channel.subscribe(&client) {
+            Ok(()) => Some(Self { relays, topic, channel, client, account: Mutex::default() }),
+            Err(SubscribeError::Deleted | SubscribeError::TooManyConsumers) => {
+                relays.broker.disconnect(&client);
+                None
+            }
+        }
+    }
+
+    fn leave(&self) {
+        self.relays.broker.leave(&self.topic, &self.channel, &self.client);
+        self.relays.broker.disconnect(&self.client);
+    }
+
+    /// Receive and carry out the peer's requests.
+    async fn hear(&self, mut recv: RecvStream) -> io::Result<()> {
+        let mut input = BytesMut::new();
+        let mut finished = Vec::new();
+        loop {
+            read_more(&mut recv, &mut input).await?;
+            while let Some((ask, len)) = Ask::decode(&input).map_err(io::Error::other)? {
+                input.advance(len);
+                match ask {
+                    Ask::Finish { first, count } => {
+                        finished.extend(first..first + u64::from(count));
+                        if finished.len() >= FINISH_MAX as usize {
+                            self.finish(&mut finished);
+                        }
+                    }
+                    other => self.apply(other),
+                }
+            }
+            self.finish(&mut finished);
+            self.client.signal.wake();
+        }
+    }
+
+    /// Finish messages. A refused one took too long, and has been given to another consumer.
+    fn finish(&self, finished: &mut Vec<u64>) {
+        self.channel.finish(&self.client, finished, |_, _| {});
+        finished.clear();
+    }
+
+    /// Carry out a request. A late answer for a message that the peer no longer holds is not an error.
+    fn apply(&self, ask: Ask) {
+        let client = &self.client;
+        match ask {
+            Ask::Credit { serial, limit, timeout } => {
+                let mut account = self.account.lock();
+                account.owes |= limit < account.limit;
+                account.limit = limit.max(account.sent);
+                account.serial = serial;
+                account.timeout = timeout;
+            }
+            Ask::Requeue { sequence, delay } => {
+                let delay = delay.min(millis(self.relays.limits.max_req_timeout));
+                if self.channel.requeue(client, sequence, delay).is_err() {
+                    // Too many messages are deferred already: deliver this one again at once.
+                    let _ = self.channel.give_back(client, sequence, GiveBack::Lost);
+                }
+            }
+            Ask::Touch { sequence, timeout } => {
+                let max = u32::try_from(millis(self.relays.limits.max_msg_timeout)).unwrap_or(u32::MAX);
+                let (timeout, max) = (timeout.saturating_add(GRACE), max.saturating_add(GRACE));
+                let _ = self.channel.touch(client, sequence, timeout, max);
+            }
+            Ask::GiveBack { sequence, how } => {
+                let _ = self.channel.give_back(client, sequence, how);
+            }
+            Ask::Finish { .. } | Ask::Later => {}
+        }
+    }
+
+    /// Send messages while there is credit. When there is none, say how many wait.
+    async fn speak(&self, from: NodeId, send: &mut SendStream) -> io::Result<()> {
+        let mut frames = Output::new();
+        loop {
+            let next = poll_fn(|cx| {
+                self.client.signal.register(cx);
+                if self.client.is_closing() {
+                    return Poll::Ready(None);
+                }
+                let (count, state) = self.step(&mut frames);
+                if count > 0 || state.is_some() { Poll::Ready(Some((count, state))) } else { Poll::Pending }
+            });
+            let Some((count, state)) = next.await else { return Ok(()) };
+            let mut chunks: Vec<Bytes> = Vec::with_capacity(frames.len() + 2);
+            if count > 0 {
+                let len = frames.iter().map(Bytes::len).sum::<usize>();
+                let (count, len) = (u32::try_from(count), u32::try_from(len));
+                let (Ok(count), Ok(len)) = (count, len) else {
+                    return Err(io::ErrorKind::InvalidData.into());
+                };
+                chunks.push(bytes_of(Tell::Messages { count, len }).into());
+                chunks.extend(frames.drain(..));
+                self.relays.count_out(from, u64::from(count));
+            }
+            chunks.extend(state.map(|state| bytes_of(state).into()));
+            send.write_all_chunks(&mut chunks).await?;
+        }
+    }
+
+    /// Take messages for which there is credit. Return how many, and the state of this end if the peer must be
+    /// told.
+    fn step(&self, frames: &mut Output) -> (u64, Option<Tell>) {
+        let client = &self.client;
+        let mut account = self.account.lock();
+        let account = &mut *account;
+        let timeout = account.timeout.saturating_add(GRACE);
+        let messages = account.limit - account.sent;
+        let want = Want { client: client.id, messages, bytes: BATCH, timeout, sample: None };
+        let taken = self.channel.take(client, want, frames);
+        let credit = messages - taken;
+        account.sent += taken;
+        // Count down as the peer does. Otherwise a new backlog of the same length would not be reported, although
+        // the peer believes that the old one is gone.
+        account.told = account.told.saturating_sub(taken);
+        let (waiting, served) = match client.seat() {
+            seat if credit == 0 && !seat.is_watching() => self.channel.await_more(client),
+            // With credit left, either nothing waits, or the next batch takes it.
+            seat if seat.is_queued() => (0, account.told_served),
+            _ => (account.told, account.told_served),
+        };
+        let in_flight = client.in_flight.load(std::sync::atomic::Ordering::Relaxed);
+        client.ready.store(in_flight + credit, std::sync::atomic::Ordering::Relaxed);
+        // Report a backlog that has more than doubled or halved, and one that appears or disappears.
+        let differs =
+            (waiting == 0) != (account.told == 0) || waiting / 2 > account.told || waiting < account.told / 2;
+        let differs = differs || (waiting > 0 && served != account.told_served);
+        let tells = std::mem::take(&mut account.owes) || differs;
+        let state = tells.then(|| {
+            (account.told, account.told_served) = (waiting, served);
+            Tell::State { serial: account.serial, limit: account.limit, waiting, served }
+        });
+        (taken, state)
+    }
+}
