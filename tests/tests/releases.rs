@@ -21,7 +21,7 @@ fn unpack(release: &str, path: &Path) {
     for entry in fs::read_dir(tree::root().join(format!("tests/releases/{release}/data"))).unwrap() {
         let packed = entry.unwrap().path();
         let mut bytes = Vec::new();
-        GzDecoder::new(fs::File::open(&packed).unwrap()).read_to_end(&mut bytes).unwrap();
+        GzDecoder::new(&fs::read(&packed).unwrap()[..]).read_to_end(&mut bytes).unwrap();
         fs::write(path.join(packed.file_stem().unwrap()), bytes).unwrap();
     }
 }

@@ -306,8 +306,8 @@ mod tests {
             let mut words = line.split(' ');
             let Some(kind @ ("command" | "flag")) = words.next() else { continue };
             let words: Vec<&str> = words.collect();
-            let path = words.iter().filter(|word| !word.starts_with("--"));
-            let command = path.fold(Some(&root), |command, word| command?.find_subcommand(word));
+            let mut path = words.iter().filter(|word| !word.starts_with("--"));
+            let command = path.try_fold(&root, |command, word| command.find_subcommand(word));
             let flag = words.last().and_then(|word| word.strip_prefix("--"));
             let is_known = |command: &clap::Command| {
                 kind == "command"

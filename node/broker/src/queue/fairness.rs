@@ -19,7 +19,6 @@ use super::{
     choosing::Rules,
     delivery::{Stop, Want},
     ranges::Pace,
-    requeued::Requeued,
     turns::{FRONT, Turns},
 };
 
@@ -128,7 +127,7 @@ impl World {
 
     fn take(&mut self, client: u64, messages: u64) -> Vec<u64> {
         if self.channel.is_greedy {
-            let before = std::mem::replace(&mut self.queue.requeued, Requeued::default());
+            let before = std::mem::take(&mut self.queue.requeued);
             before
                 .iter()
                 .for_each(|held| self.queue.requeued.put(FRONT, held.first, held.count, held.attempts));
