@@ -6,8 +6,8 @@
 pub mod figures;
 pub mod http;
 pub mod listen;
-mod moment;
 pub mod selection;
 pub mod statsd;
+mod time;
 pub mod watch;
 pub mod words;

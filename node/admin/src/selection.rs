@@ -4,11 +4,11 @@ use bruit_access::http_client::escaped;
 use bruit_wire::MessageId;
 use jiff::tz::TimeZone;
 
-use crate::moment;
+use crate::time;
 
 /// A selection as somebody has written it. What is `None` was not given.
 #[derive(Debug, Clone, Default)]
-pub struct Written {
+pub struct SelectionInput {
     /// Published at this time or later.
     pub from: Option<String>,
     /// Published before this time.
@@ -32,7 +32,7 @@ pub struct Selection {
     pub contains: Option<String>,
 }
 
-impl Written {
+impl SelectionInput {
     /// Understand what was written at `now_ms`, in milliseconds since 1970. Times without a zone are those of `zone`.
     ///
     /// # Errors
@@ -51,13 +51,13 @@ impl Written {
             }
         }
         let time =
-            |text: &Option<String>| text.as_ref().map(|text| moment::parse(text, now_ms, zone)).transpose();
+            |text: &Option<String>| text.as_ref().map(|text| time::parse(text, now_ms, zone)).transpose();
         let (from, to) = (time(from)?, time(to)?);
         let from_ms = from.map(|from| from.ms);
         // At 11:00, from 10:00 to 12:00 is today, although 12:00 alone was yesterday.
         let to_ms = to.map(|to| to.next_ms.filter(|_| Some(to.ms) < from_ms).unwrap_or(to.ms));
         if let Some((from, to)) = from_ms.zip(to_ms).filter(|(from, to)| from >= to) {
-            let shown = |ms| moment::shown(ms, zone);
+            let shown = |ms| time::shown(ms, zone);
             return Err(format!("from, which is {}, is not before to, which is {}", shown(from), shown(to)));
         }
         let ids =
@@ -92,7 +92,7 @@ impl Selection {
     /// that does not matter.
     #[must_use]
     pub fn period(&self, zone: &TimeZone) -> String {
-        let shown = |ms| moment::shown(ms, zone);
+        let shown = |ms| time::shown(ms, zone);
         match (self.from_ms.filter(|from| *from > 0), self.to_ms) {
             (None, None) => String::new(),
             (Some(from), None) => format!(" published since {}", shown(from)),
@@ -118,9 +118,9 @@ mod tests {
     const MINUTE: u64 = 60_000;
     const DAY: u64 = 24 * 60 * MINUTE;
 
-    fn written(from: &str, to: &str) -> Written {
+    fn written(from: &str, to: &str) -> SelectionInput {
         let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        Written { from: given(from), to: given(to), ..Written::default() }
+        SelectionInput { from: given(from), to: given(to), ..SelectionInput::default() }
     }
 
     fn period(from: &str, to: &str) -> Result<(Option<u64>, Option<u64>), String> {
@@ -143,22 +143,25 @@ mod tests {
 
     #[test]
     fn an_empty_part_is_refused() {
-        let read = |written: Written| written.read(NOW, &TimeZone::UTC);
+        let read = |written: SelectionInput| written.read(NOW, &TimeZone::UTC);
         let given = |text: &str| Some(text.to_owned());
         for (name, empty) in [
             ("from", written(" ", "now")),
-            ("to", Written { to: given(""), ..Written::default() }),
-            ("id", Written { id: given(""), ..Written::default() }),
-            ("id", Written { id: given(" , "), ..Written::default() }),
-            ("contains", Written { contains: given(""), ..written("", "now") }),
+            ("to", SelectionInput { to: given(""), ..SelectionInput::default() }),
+            ("id", SelectionInput { id: given(""), ..SelectionInput::default() }),
+            ("id", SelectionInput { id: given(" , "), ..SelectionInput::default() }),
+            ("contains", SelectionInput { contains: given(""), ..written("", "now") }),
         ] {
             assert!(read(empty).unwrap_err().starts_with(&format!("{name} is empty")), "{name}");
         }
-        assert!(read(Written::default()).unwrap().is_everything());
-        let ids = read(Written { id: given("00010000000000FF, 0001000000000001"), ..Written::default() });
+        assert!(read(SelectionInput::default()).unwrap().is_everything());
+        let ids = read(SelectionInput {
+            id: given("00010000000000FF, 0001000000000001"),
+            ..SelectionInput::default()
+        });
         let ids = ids.unwrap().ids.unwrap();
         assert_eq!(ids, [MessageId::new(1, 255), MessageId::new(1, 1)]);
-        assert!(read(Written { id: given("12"), ..Written::default() }).is_err());
+        assert!(read(SelectionInput { id: given("12"), ..SelectionInput::default() }).is_err());
     }
 
     /// Ways to write a time that was `ago` minutes before `now`.
@@ -205,7 +208,7 @@ mod tests {
             let to = if to_ms <= now { forms(to_ms, now, &zone) } else { forms(to_ms - DAY, now, &zone)[9..].to_vec() };
             let to = if to_ms > now { to[..3].to_vec() } else { to };
             let (from, to) = (one.get(&from), other.get(&to));
-            let written = Written { contains: Some(contains.clone()), ..written(from, to) };
+            let written = SelectionInput { contains: Some(contains.clone()), ..written(from, to) };
             let read = written.read(now, &zone).unwrap();
             prop_assert_eq!((read.from_ms, read.to_ms), (Some(from_ms), Some(to_ms)), "{} to {}", from, to);
             prop_assert_eq!(read.contains, Some(contains));

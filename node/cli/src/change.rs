@@ -15,7 +15,7 @@ use super::{
     IN_PART, consent,
     http::{Http, encoded},
     node::NodeArgs,
-    queues::{self, Holder, Queues, counted},
+    queues::{self, NodeName, Queues, counted},
     table::{self, Output},
     topics::{self, Order, Rows},
 };
@@ -94,14 +94,14 @@ struct Queue<'a> {
 #[serde(default)]
 struct Report {
     done: Vec<Done>,
-    missing: Vec<Holder>,
+    missing: Vec<NodeName>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Done {
     #[serde(flatten)]
-    holder: Holder,
+    at: NodeName,
     /// How many messages the node dropped.
     messages: u64,
 }
@@ -249,14 +249,14 @@ impl Report {
         }
         let dropped = self.done.iter().filter(|part| part.messages > 0);
         let dropped: Vec<String> = dropped
-            .map(|Done { holder, messages }| format!("{} on {holder}", counted(*messages, "message")))
+            .map(|Done { at, messages }| format!("{} on {at}", counted(*messages, "message")))
             .collect();
-        let holders: Vec<&Holder> = self.done.iter().map(|part| &part.holder).collect();
+        let nodes: Vec<&NodeName> = self.done.iter().map(|part| &part.at).collect();
         match (action, dropped.is_empty()) {
             (Action::Empty, false) => format!("{done} {}", enumerated(&dropped)),
             (Action::Empty, true) => format!("{queue} was empty already"),
             (_, false) => format!("{done} {queue} with {}", enumerated(&dropped)),
-            (_, true) => format!("{done} {queue} on {}", enumerated(&holders)),
+            (_, true) => format!("{done} {queue} on {}", enumerated(&nodes)),
         }
     }
 }

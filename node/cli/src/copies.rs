@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::{
     http::Http,
-    queues::{Holder, counted},
+    queues::{NodeName, counted},
 };
 
 /// An answer to `GET /mesh/copies`.
@@ -21,11 +21,11 @@ pub(super) struct Copies {
 #[serde(default)]
 struct Kept {
     #[serde(flatten)]
-    node: Holder,
+    node: NodeName,
     wanted: u64,
     have: u64,
     at_risk: u64,
-    holders: Vec<Holder>,
+    holders: Vec<NodeName>,
     owners: Vec<Owner>,
 }
 
@@ -69,7 +69,7 @@ impl Kept {
             false => self.have.to_string(),
         };
         if !self.holders.is_empty() {
-            let holders: Vec<String> = self.holders.iter().map(Holder::to_string).collect();
+            let holders: Vec<String> = self.holders.iter().map(NodeName::to_string).collect();
             text.push_str(&format!(", also on {}", holders.join(" and ")));
         }
         if self.at_risk > 0 {

@@ -86,7 +86,7 @@ pub(super) fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
             let target = into.clone().unwrap_or(own);
             let target = ChannelPath { topic: channel.topic.clone(), channel: target };
             let more = format!("&create=true&out_of={}", encoded(letters.as_str()));
-            runtime.block_on(history::give(&http, &target, &selection, *rate, *dry_run, &more))
+            runtime.block_on(history::redeliver(&http, &target, &selection, *rate, *dry_run, &more))
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
@@ -117,7 +117,7 @@ async fn both(http: &Http, named: &ChannelPath) -> anyhow::Result<(ChannelName, 
 
 async fn list(args: &DeadArgs) -> anyhow::Result<ExitCode> {
     let mut queues = queues::all(&args.node.http()).await?;
-    queues.keep_letters();
+    queues.keep_dead_letters();
     table::print(&match Output::or_suitable(args.output) {
         Output::Json => format!("{:#}\n", json(&queues)),
         Output::Table | Output::Wide if !queues.has_channels() => "no dead letters\n".to_owned(),

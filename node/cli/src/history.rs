@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_admin::selection::{Selection, Written};
+use bruit_admin::selection::{Selection, SelectionInput};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
@@ -19,7 +19,7 @@ use super::{
     IN_PART, consent,
     http::{Http, encoded},
     node::NodeArgs,
-    queues::{self, Holder, counted},
+    queues::{self, NodeName, counted},
     table::{self, Output, Table},
 };
 
@@ -134,7 +134,7 @@ pub(super) struct ReplayArgs {
 #[serde(default)]
 pub(super) struct Report {
     done: Vec<Done>,
-    missing: Vec<Holder>,
+    missing: Vec<NodeName>,
     next_ms: Option<u64>,
 }
 
@@ -148,7 +148,7 @@ struct Done {
 #[serde(default)]
 struct Message {
     #[serde(flatten)]
-    holder: Holder,
+    at: NodeName,
     id: String,
     timestamp: i64,
     state: Option<String>,
@@ -163,7 +163,7 @@ struct Message {
 #[serde(default)]
 struct Messages {
     messages: Vec<Message>,
-    missing: Vec<Holder>,
+    missing: Vec<NodeName>,
 }
 
 impl FromStr for QueueName {
@@ -209,7 +209,7 @@ impl SelectorArgs {
         let id = (!id.is_empty()).then(|| id.join(","));
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let selection = Written { from, to, id, contains }.read(now_ms, &TimeZone::system());
+        let selection = SelectionInput { from, to, id, contains }.read(now_ms, &TimeZone::system());
         selection.map_err(anyhow::Error::msg)
     }
 
@@ -270,7 +270,7 @@ fn shown(messages: &[Message], whole: bool) -> String {
             message.id.clone(),
             state,
             message.attempts.to_string(),
-            message.holder.to_string(),
+            message.at.to_string(),
             format!("{shown}{more}"),
         ]);
     }
@@ -307,7 +307,7 @@ pub(super) async fn drop_selected(
     yes: bool,
 ) -> anyhow::Result<ExitCode> {
     let target = format!("/messages/finish?{}", parameters(channel));
-    let Some(counted) = put(http, &format!("{target}&dry=true"), selection).await? else {
+    let Some(counted) = send(http, &format!("{target}&dry=true"), selection).await? else {
         return Ok(queues::report_unknown(http, &channel.topic, Some(&channel.channel)).await);
     };
     let messages = counted.sentence(channel, selection);
@@ -318,7 +318,7 @@ pub(super) async fn drop_selected(
     if let Some(code) = consent::refusal(&format!("{messages} will be skipped"), yes)? {
         return Ok(code);
     }
-    report(http, channel, put(http, &target, selection).await?, "skipped", &Selection::default()).await
+    report(http, channel, send(http, &target, selection).await?, "skipped", &Selection::default()).await
 }
 
 /// Have a channel deliver messages again.
@@ -329,14 +329,14 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let more = if args.create { "&create=true" } else { "" };
     let http = args.node.http();
-    runtime.block_on(give(&http, &args.channel, &args.selector.read()?, args.rate, args.dry_run, more))
+    runtime.block_on(redeliver(&http, &args.channel, &args.selector.read()?, args.rate, args.dry_run, more))
 }
 
 /// Have a channel deliver messages. `more` are further parameters.
 ///
 /// # Errors
 /// As [`peek`].
-pub(super) async fn give(
+pub(super) async fn redeliver(
     http: &Http,
     channel: &ChannelPath,
     selection: &Selection,
@@ -346,7 +346,7 @@ pub(super) async fn give(
 ) -> anyhow::Result<ExitCode> {
     let (dry, done) = if dry_run { ("&dry=true", "would deliver") } else { ("", "delivering") };
     let target = format!("/messages/give?{}&rate={}{more}{dry}", parameters(channel), rate.unwrap_or(0));
-    report(http, channel, put(http, &target, selection).await?, done, selection).await
+    report(http, channel, send(http, &target, selection).await?, done, selection).await
 }
 
 fn parameters(ChannelPath { topic, channel }: &ChannelPath) -> String {
@@ -354,7 +354,7 @@ fn parameters(ChannelPath { topic, channel }: &ChannelPath) -> String {
 }
 
 /// Put a request to the node until no part of the messages is left. `None` if the mesh does not know the queue.
-async fn put(http: &Http, target: &str, selection: &Selection) -> anyhow::Result<Option<Report>> {
+async fn send(http: &Http, target: &str, selection: &Selection) -> anyhow::Result<Option<Report>> {
     let mut whole = Report::default();
     let mut selection = selection.clone();
     loop {
@@ -395,7 +395,7 @@ fn is_unknown(status: u16, message: &str) -> bool {
     status == 404 && ["TOPIC_NOT_FOUND", "CHANNEL_NOT_FOUND"].contains(&message)
 }
 
-fn code(missing: &[Holder]) -> ExitCode {
+fn code(missing: &[NodeName]) -> ExitCode {
     if missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
 }
 

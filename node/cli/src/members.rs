@@ -71,7 +71,7 @@ pub(super) fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
 
 fn forget(runtime: &Runtime, http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> {
     let queues = runtime.block_on(queues::all(http)).unwrap_or_default();
-    let held = queues.missing.iter().find(|missing| missing.holder.is_called(node));
+    let held = queues.missing.iter().find(|missing| missing.at.is_called(node));
     if let Some(held) = held.filter(|held| !held.unread().is_empty())
         && let Some(code) =
             consent::refusal(&format!("{held}. They are lost unless that node comes back"), yes)?

@@ -14,7 +14,7 @@ use super::{
     history::QueueName,
     http::{Http, encoded},
     node::NodeArgs,
-    queues::{Holder, counted},
+    queues::{NodeName, counted},
     table::{self, Output, Table},
 };
 
@@ -97,7 +97,7 @@ pub(super) struct Careful {
 #[serde(default)]
 struct Losses {
     losses: Vec<Lost>,
-    missing: Vec<Holder>,
+    missing: Vec<NodeName>,
     only: Option<Sifted>,
     notes: Vec<String>,
 }

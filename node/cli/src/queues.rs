@@ -73,7 +73,7 @@ pub(super) struct Channel {
 #[serde(default)]
 pub(super) struct Part {
     #[serde(flatten)]
-    pub(super) holder: Holder,
+    pub(super) at: NodeName,
     #[serde(flatten)]
     pub(super) load: Load,
 }
@@ -95,7 +95,7 @@ pub(super) struct Load {
 #[serde(default)]
 pub(super) struct Missing {
     #[serde(flatten)]
-    pub(super) holder: Holder,
+    pub(super) at: NodeName,
     why: String,
     /// What the node was last known to hold.
     topics: Vec<Topic>,
@@ -104,7 +104,7 @@ pub(super) struct Missing {
 /// A node. It is displayed as the name of its host, or as its id if that is unknown.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
-pub(super) struct Holder {
+pub(super) struct NodeName {
     pub(super) node: String,
     host: String,
 }
@@ -189,7 +189,7 @@ impl Queues {
     }
 
     /// Keep only the dead letters of channels.
-    pub(super) fn keep_letters(&mut self) {
+    pub(super) fn keep_dead_letters(&mut self) {
         let missing = self.missing.iter_mut().map(|missing| &mut missing.topics);
         for topic in [&mut self.topics].into_iter().chain(missing).flatten() {
             topic.load.depth = 0;
@@ -224,7 +224,7 @@ impl Queues {
     /// Unread messages that the answering node holds itself.
     pub(super) fn unread_here(&self) -> Unread {
         Unread::of(self.topics.iter(), |_, parts| {
-            let own = parts.iter().filter(|part| part.holder.node == self.node);
+            let own = parts.iter().filter(|part| part.at.node == self.node);
             own.map(|part| part.load.unread()).sum()
         })
     }
@@ -303,18 +303,18 @@ impl Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unread = self.unread();
         let held = if unread.is_empty() { "no known messages".to_owned() } else { unread.list("message") };
-        write!(f, "{}, {}: {held}", self.holder, table::printable(&self.why))
+        write!(f, "{}, {}: {held}", self.at, table::printable(&self.why))
     }
 }
 
-impl Holder {
+impl NodeName {
     /// Whether users may mean this node by `name`.
     pub(super) fn is_called(&self, name: &str) -> bool {
         self.node == name || self.host == name
     }
 }
 
-impl Display for Holder {
+impl Display for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = if self.host.is_empty() { &self.node } else { &self.host };
         f.write_str(&table::printable(name))

@@ -142,7 +142,7 @@ fn of_mesh(
     let mut queues = Queues::read(document)?;
     queues.keep(args.topic.as_str(), Some(args.channel.as_str()));
     for missing in queues.missing.iter().filter(|missing| !missing.unread().is_empty()) {
-        if named.insert(missing.holder.node.clone()) {
+        if named.insert(missing.at.node.clone()) {
             eprintln!("bruit: {missing}");
         }
     }

@@ -167,9 +167,9 @@ fn table(of: Rows, rows: &[Row], wide: bool) -> String {
     for row in rows {
         let rates = [row.in_per_s, row.out_per_s].map(rate);
         table.row(cells(row.name.clone(), &row.load, rates, row.nodes.len().to_string(), &row.why));
-        for Part { holder, load } in row.nodes.iter().filter(|_| wide) {
+        for Part { at, load } in row.nodes.iter().filter(|_| wide) {
             let why = if load.paused { "paused" } else { "" };
-            table.row(cells(format!("  {holder}"), load, Default::default(), String::new(), why));
+            table.row(cells(format!("  {at}"), load, Default::default(), String::new(), why));
         }
     }
     table.render()
@@ -261,7 +261,7 @@ impl Row {
 fn part_of_topic(topic: &Topic, own: &Part) -> Part {
     let mut sum = own.clone();
     let parts = topic.channels.iter().flat_map(|channel| &channel.nodes);
-    parts.filter(|part| part.holder.node == own.holder.node).for_each(|part| sum.load.add(&part.load));
+    parts.filter(|part| part.at.node == own.at.node).for_each(|part| sum.load.add(&part.load));
     sum
 }
 
@@ -288,7 +288,7 @@ fn obstacles(channel: &Channel) -> Vec<String> {
 /// Say that a queue is paused, and where if that is not on all nodes.
 fn pause(load: &Load, parts: &[Part]) -> Option<String> {
     let paused: Vec<String> =
-        parts.iter().filter(|part| part.load.paused).map(|part| part.holder.to_string()).collect();
+        parts.iter().filter(|part| part.load.paused).map(|part| part.at.to_string()).collect();
     if paused.is_empty() || paused.len() == parts.len() {
         return (load.paused || !paused.is_empty()).then(|| "paused".to_owned());
     }

@@ -12,7 +12,7 @@ use super::{
     IN_PART,
     http::encoded,
     node::NodeArgs,
-    queues::Holder,
+    queues::NodeName,
     table::{self, Output, Table},
 };
 
@@ -39,7 +39,7 @@ pub(super) struct UsageArgs {
 #[serde(default)]
 struct Document {
     usage: Vec<Row>,
-    missing: Vec<Holder>,
+    missing: Vec<NodeName>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -127,8 +127,8 @@ impl Bodies {
 /// The next piece of `body`; `None` at its end. Trailers are skipped.
 async fn next_data(body: &mut Body, deadline: Instant) -> Result<Option<Bytes>, BodyError> {
     loop {
-        let patience = deadline.min(Instant::now() + STALL_MAX);
-        let frame = timeout_at(patience, body.frame()).await.map_err(|_| BodyError::Slow)?;
+        let stalled = deadline.min(Instant::now() + STALL_MAX);
+        let frame = timeout_at(stalled, body.frame()).await.map_err(|_| BodyError::Slow)?;
         match frame {
             None => return Ok(None),
             Some(Err(_)) => return Err(BodyError::Broken),

@@ -9,14 +9,14 @@ use serde::Serialize;
 
 use super::{
     HttpState,
-    everywhere::{Missing, Place, ask_others},
-    overview::Overview,
+    directory::Directory,
+    everywhere::{Missing, NodeName, ask_others},
     query::Query,
     reply::{self, ApiError},
 };
 
 /// How long other nodes may take: somebody looks at the screen.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
 struct Copies {
@@ -29,7 +29,7 @@ struct Copies {
 #[derive(Serialize)]
 struct At {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     #[serde(flatten)]
     report: CopiesReport,
 }
@@ -40,10 +40,10 @@ pub(super) async fn copies(State(state): State<HttpState>, uri: Uri) -> Result<R
     if Query::of(&uri)?.first("nodes").as_deref() == Some("here") {
         return Ok(reply::json(&mine));
     }
-    let overview = Overview::now(&state).await;
+    let overview = Directory::now(&state).await;
     let view = overview.view();
-    let (answers, late) = ask_others(&state, &overview, &uri, PATIENCE).await;
-    let mine = view.member(view.me()).map(|me| (Place::of(me), mine));
+    let (answers, late) = ask_others(&state, &overview, &uri, TIMEOUT).await;
+    let mine = view.member(view.me()).map(|me| (NodeName::of(me), mine));
     let nodes = mine.into_iter().chain(answers).map(|(place, report)| At { place, report });
     let away = view.members().iter().filter(|member| member.peer.id != view.me() && !member.is_live());
     let away = away.map(|member| Missing::away(member, overview.now_ms()));

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::{
     HttpState,
-    overview::Overview,
+    directory::Directory,
     query::Query,
     reply::{self, ApiError},
 };
@@ -25,7 +25,7 @@ use super::{
 const WALK: Duration = Duration::from_secs(2);
 
 /// How long a node may take that is to do something for another.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Have the node that `at` names do what the request asks. `None` if that is this one.
 ///
@@ -44,7 +44,7 @@ pub(super) async fn elsewhere(
         return Ok(None);
     }
     let question = format!("{method} {}?nodes=here&{}", uri.path(), uri.query().unwrap_or_default());
-    let mut answers = state.mesh.ask(vec![member.peer], &question, PATIENCE).await;
+    let mut answers = state.mesh.ask(vec![member.peer], &question, TIMEOUT).await;
     let answer = answers.remove(&member.peer.id).unwrap_or_else(|| Err("did not answer".to_owned()));
     Ok(Some(match answer {
         Ok((status, body)) => {
@@ -52,13 +52,15 @@ pub(super) async fn elsewhere(
             *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
             response
         }
-        Err(why) => reply::message(StatusCode::GATEWAY_TIMEOUT, &format!("{} {why}", Place::of(member).host)),
+        Err(why) => {
+            reply::message(StatusCode::GATEWAY_TIMEOUT, &format!("{} {why}", NodeName::of(member).host))
+        }
     }))
 }
 
 /// A node as answers name it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct NodeName {
     pub(super) node: NodeId,
     pub(super) host: String,
 }
@@ -67,11 +69,11 @@ pub(super) struct Place {
 #[derive(Debug, Serialize)]
 pub(super) struct Missing {
     #[serde(flatten)]
-    pub(super) place: Place,
+    pub(super) place: NodeName,
     pub(super) why: String,
 }
 
-impl Place {
+impl NodeName {
     pub(super) fn of(member: &Member) -> Self {
         let host = member.about.as_ref().map(|about| about.hostname.clone()).filter(|host| !host.is_empty());
         Self { node: member.peer.id, host: host.unwrap_or_else(|| member.peer.gossip.ip().to_string()) }
@@ -83,7 +85,7 @@ impl Missing {
     pub(super) fn away(member: &Member, now_ms: u64) -> Self {
         let state = if member.state == MemberState::Left { "away" } else { "down" };
         let since = Duration::from_millis(now_ms.saturating_sub(member.since_ms));
-        Self { place: Place::of(member), why: format!("{state} for {}", rough(since)) }
+        Self { place: NodeName::of(member), why: format!("{state} for {}", rough(since)) }
     }
 }
 
@@ -91,18 +93,18 @@ impl Missing {
 /// and the nodes that did not do it.
 pub(super) async fn ask_holders(
     state: &HttpState,
-    overview: &Overview,
+    overview: &Directory,
     (topic, channel): &(&str, Option<&str>),
     question: &str,
-    patience: Duration,
-) -> (Vec<(Place, Bytes)>, Vec<Missing>) {
+    timeout: Duration,
+) -> (Vec<(NodeName, Bytes)>, Vec<Missing>) {
     let view = overview.view();
     let holders = view.producers(topic).into_iter().map(|producer| producer.member);
     let holders = holders.filter(|member| member.peer.id != view.me());
     let holders: Vec<&Member> = holders
         .filter(|member| channel.is_none_or(|one| view.holds_channel(member.peer.id, topic, one)))
         .collect();
-    let (done, mut missing) = ask(state, holders, question, patience).await;
+    let (done, mut missing) = ask(state, holders, question, timeout).await;
     missing.extend(view.absent(topic, *channel).map(|member| Missing::away(member, overview.now_ms())));
     (done, missing)
 }
@@ -112,15 +114,15 @@ pub(super) async fn ask(
     state: &HttpState,
     members: Vec<&Member>,
     question: &str,
-    patience: Duration,
-) -> (Vec<(Place, Bytes)>, Vec<Missing>) {
+    timeout: Duration,
+) -> (Vec<(NodeName, Bytes)>, Vec<Missing>) {
     let peers: Vec<Peer> = members.iter().map(|member| member.peer).collect();
-    let mut answers = state.mesh.ask(peers, question, patience).await;
+    let mut answers = state.mesh.ask(peers, question, timeout).await;
     let (mut done, mut missing) = (Vec::new(), Vec::new());
     for member in members {
         let why = match answers.remove(&member.peer.id) {
             Some(Ok((200, body))) => {
-                done.push((Place::of(member), body));
+                done.push((NodeName::of(member), body));
                 continue;
             }
             // The name went meanwhile.
@@ -128,7 +130,7 @@ pub(super) async fn ask(
             Some(Ok((status, _))) => format!("answered {status}"),
             Some(Err(why)) => why,
         };
-        missing.push(Missing { place: Place::of(member), why });
+        missing.push(Missing { place: NodeName::of(member), why });
     }
     (done, missing)
 }
@@ -136,15 +138,15 @@ pub(super) async fn ask(
 /// Put a request to all other live nodes. Return what they answered, and those that did not.
 pub(super) async fn ask_others<T: DeserializeOwned>(
     state: &HttpState,
-    overview: &Overview,
+    overview: &Directory,
     uri: &Uri,
-    patience: Duration,
-) -> (Vec<(Place, T)>, Vec<Missing>) {
+    timeout: Duration,
+) -> (Vec<(NodeName, T)>, Vec<Missing>) {
     let view = overview.view();
     let others = view.members().iter().filter(|member| member.peer.id != view.me() && member.is_live());
     // First, because the first value counts: a client may have named `nodes` too.
     let question = format!("GET {}?nodes=here&{}", uri.path(), uri.query().unwrap_or_default());
-    let (answers, mut missing) = ask(state, others.collect(), &question, patience).await;
+    let (answers, mut missing) = ask(state, others.collect(), &question, timeout).await;
     let mut found = Vec::new();
     for (place, body) in answers {
         match serde_json::from_slice(&body) {
@@ -170,9 +172,9 @@ fn rough(time: Duration) -> String {
 
 /// What other nodes have just had done here: the last thing for each name.
 #[derive(Debug, Clone, Default)]
-pub(super) struct DoneForPeers(Arc<Mutex<BTreeMap<Name, (&'static str, Instant)>>>);
+pub(super) struct RecentChanges(Arc<Mutex<BTreeMap<Name, (&'static str, Instant)>>>);
 
-impl DoneForPeers {
+impl RecentChanges {
     pub(super) fn note(&self, name: &Name, what: &'static str) {
         let now = Instant::now();
         let mut done = self.0.lock();
@@ -202,7 +204,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_walks_over_the_nodes_is_noticed_once() {
         let name = |channel| Name::channel(TopicName::new("t").unwrap(), ChannelName::new(channel).unwrap());
-        let done = DoneForPeers::default();
+        let done = RecentChanges::default();
         assert!(!done.take(&name("c"), "paused"));
         done.note(&name("c"), "paused");
         assert!(!done.take(&name("d"), "paused") && !done.take(&name("c"), "resumed"));

@@ -24,7 +24,7 @@ use bruit_wire::auth::{Grant, Scope};
 use parking_lot::Mutex;
 use ring::digest;
 
-use super::{cookie::Cookies, query::Query, reply::ApiError, serve::Asker};
+use super::{cookie::Cookies, query::Query, reply::ApiError, serve::ClientAddress};
 
 /// Most decisions of servers that are remembered. Each is a grant, and most are small.
 const REMEMBERED: usize = 1024;
@@ -42,7 +42,7 @@ pub(super) struct Guard {
 
 /// What a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
+enum Right {
     Nothing,
     /// A token, whatever it allows.
     Token,
@@ -75,9 +75,9 @@ impl Guard {
     /// The answer to send instead.
     pub(super) async fn admit(&self, request: &Parts) -> Result<Option<Arc<Grant>>, Response> {
         let need = need(&request.method, request.uri.path());
-        let looks = matches!(need, Need::Token | Need::LookUp | Need::Scope(Scope::Read));
+        let looks = matches!(need, Right::Token | Right::LookUp | Right::Scope(Scope::Read));
         let secret = bearer(request).map(<[u8]>::to_vec).or_else(|| self.cookies.token(&request.headers));
-        if need == Need::Nothing || (looks && !self.all) {
+        if need == Right::Nothing || (looks && !self.all) {
             // The page tells what somebody may do who has signed in.
             let shown = secret.filter(|_| request.uri.path() == "/ui/data");
             let Some(secret) = shown else { return Ok(None) };
@@ -111,7 +111,9 @@ impl Guard {
         if let Some(decision) = self.auth.decide_alone(secret) {
             return Ok(decision);
         }
-        let Some(Asker(peer)) = request.extensions.get::<Asker>().copied() else { return Err(Undecided) };
+        let Some(ClientAddress(peer)) = request.extensions.get::<ClientAddress>().copied() else {
+            return Err(Undecided);
+        };
         let session = request.extensions.get::<Layered>().and_then(Layered::session);
         let tls = session.is_some();
         let common_name = session.map(|session| session.common_name).unwrap_or_default();
@@ -139,31 +141,31 @@ impl Guard {
     }
 }
 
-fn need(method: &Method, path: &str) -> Need {
+fn need(method: &Method, path: &str) -> Right {
     match (method, path) {
-        (_, "/ping") => Need::Nothing,
+        (_, "/ping") => Right::Nothing,
         // Who may publish or consume needs to know the port for that.
-        (&Method::GET, "/info") => Need::Token,
-        (&Method::POST, "/pub" | "/mpub") => Need::Publish,
-        (&Method::GET, "/mesh/messages" | "/messages") => Need::Consume,
-        (&Method::GET, "/lookup") => Need::LookUp,
-        (&Method::GET, "/ui/data") => Need::Scope(Scope::Read),
-        (&Method::GET, "/") | (&Method::POST, "/ui/login" | "/ui/logout") => Need::Nothing,
-        (&Method::GET, path) if path.starts_with("/ui/") => Need::Nothing,
-        (&Method::GET, _) => Need::Scope(Scope::Read),
-        _ => Need::Scope(Scope::Admin),
+        (&Method::GET, "/info") => Right::Token,
+        (&Method::POST, "/pub" | "/mpub") => Right::Publish,
+        (&Method::GET, "/mesh/messages" | "/messages") => Right::Consume,
+        (&Method::GET, "/lookup") => Right::LookUp,
+        (&Method::GET, "/ui/data") => Right::Scope(Scope::Read),
+        (&Method::GET, "/") | (&Method::POST, "/ui/login" | "/ui/logout") => Right::Nothing,
+        (&Method::GET, path) if path.starts_with("/ui/") => Right::Nothing,
+        (&Method::GET, _) => Right::Scope(Scope::Read),
+        _ => Right::Scope(Scope::Admin),
     }
 }
 
 /// Whether `grant` covers `need`. A publish or lookup without a topic passes: its handler only reports what is
 /// missing.
-fn allows(grant: &Grant, need: Need, topic: Option<&str>) -> bool {
+fn allows(grant: &Grant, need: Right, topic: Option<&str>) -> bool {
     match (need, topic) {
-        (Need::Nothing | Need::Token, _) | (Need::Publish | Need::Consume | Need::LookUp, None) => true,
-        (Need::Publish, Some(topic)) => grant.may_publish(topic),
-        (Need::Consume, Some(topic)) => grant.may_consume(topic),
-        (Need::LookUp, Some(topic)) => grant.may_look_up(topic),
-        (Need::Scope(scope), _) => grant.may(scope),
+        (Right::Nothing | Right::Token, _) | (Right::Publish | Right::Consume | Right::LookUp, None) => true,
+        (Right::Publish, Some(topic)) => grant.may_publish(topic),
+        (Right::Consume, Some(topic)) => grant.may_consume(topic),
+        (Right::LookUp, Some(topic)) => grant.may_look_up(topic),
+        (Right::Scope(scope), _) => grant.may(scope),
     }
 }
 
@@ -191,23 +193,23 @@ mod tests {
     #[test]
     fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
         for (method, path, expected) in [
-            ("GET", "/ping", Need::Nothing),
-            ("GET", "/info", Need::Token),
-            ("POST", "/pub", Need::Publish),
-            ("POST", "/mpub", Need::Publish),
-            ("GET", "/lookup", Need::LookUp),
-            ("GET", "/mesh/messages", Need::Consume),
-            ("GET", "/ui/", Need::Nothing),
-            ("GET", "/ui/0123/app.js", Need::Nothing),
-            ("GET", "/ui/data", Need::Scope(Scope::Read)),
-            ("POST", "/ui/login", Need::Nothing),
-            ("POST", "/ui/anything", Need::Scope(Scope::Admin)),
-            ("GET", "/stats", Need::Scope(Scope::Read)),
-            ("GET", "/config/log_level", Need::Scope(Scope::Read)),
-            ("PUT", "/config/log_level", Need::Scope(Scope::Admin)),
-            ("POST", "/topic/delete", Need::Scope(Scope::Admin)),
-            ("POST", "/anything", Need::Scope(Scope::Admin)),
-            ("DELETE", "/anything", Need::Scope(Scope::Admin)),
+            ("GET", "/ping", Right::Nothing),
+            ("GET", "/info", Right::Token),
+            ("POST", "/pub", Right::Publish),
+            ("POST", "/mpub", Right::Publish),
+            ("GET", "/lookup", Right::LookUp),
+            ("GET", "/mesh/messages", Right::Consume),
+            ("GET", "/ui/", Right::Nothing),
+            ("GET", "/ui/0123/app.js", Right::Nothing),
+            ("GET", "/ui/data", Right::Scope(Scope::Read)),
+            ("POST", "/ui/login", Right::Nothing),
+            ("POST", "/ui/anything", Right::Scope(Scope::Admin)),
+            ("GET", "/stats", Right::Scope(Scope::Read)),
+            ("GET", "/config/log_level", Right::Scope(Scope::Read)),
+            ("PUT", "/config/log_level", Right::Scope(Scope::Admin)),
+            ("POST", "/topic/delete", Right::Scope(Scope::Admin)),
+            ("POST", "/anything", Right::Scope(Scope::Admin)),
+            ("DELETE", "/anything", Right::Scope(Scope::Admin)),
         ] {
             assert_eq!(
                 need(&Method::from_bytes(method.as_bytes()).unwrap(), path),

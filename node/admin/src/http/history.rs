@@ -17,22 +17,22 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     HttpState,
-    everywhere::{Missing, Place, ask_holders},
+    directory::Directory,
+    everywhere::{Missing, NodeName, ask_holders},
     lookup::{TOPIC_NOT_FOUND, named_topic},
     messages::{BYTES_MAX, MESSAGES_MAX, readable},
-    overview::Overview,
     query::Query,
     reply::{self, ApiError},
-    route::OfPeer,
+    route::FromPeer,
 };
 use crate::{
-    moment,
-    selection::{Selection, Written},
+    selection::{Selection, SelectionInput},
+    time,
 };
 
 const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
 /// How long other nodes may take. They may have to look into many bodies.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 /// Messages to show if nobody says how many.
 const SHOWN: usize = 20;
 /// Longest body that is looked at, bytes. It should be empty.
@@ -58,7 +58,7 @@ struct Wanted {
     create: bool,
     /// The channel that hands the messages over, if they are not from the topic's past.
     out_of: Option<ChannelName>,
-    is_for_here: bool,
+    is_local: bool,
     /// The parameters for other nodes, with times that mean the same there.
     parameters: String,
 }
@@ -66,7 +66,7 @@ struct Wanted {
 #[derive(Debug, Serialize, Deserialize)]
 struct Message {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     id: String,
     timestamp: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -125,23 +125,23 @@ struct Report {
 #[derive(Debug, Serialize, Deserialize)]
 struct Done {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     messages: u64,
 }
 
 /// `GET /messages?topic=&channel=&from=&to=&zone=&id=&contains=&state=&n=`
 pub(super) async fn look(
     Shared(state): Shared<HttpState>,
-    of_peer: Option<Extension<OfPeer>>,
+    from_peer: Option<Extension<FromPeer>>,
     uri: Uri,
 ) -> Answer {
     // Too many messages do no harm here, so an empty field of a form is one that was not filled in.
-    let wanted = match Wanted::of(&state, &uri, (of_peer.is_some(), true))? {
+    let wanted = match Wanted::of(&state, &uri, (from_peer.is_some(), true))? {
         Ok(wanted) => wanted,
         Err(why) => return Ok(wrong(&why)),
     };
-    let overview = Overview::now(&state).await;
-    let me = overview.view().member(overview.view().me()).map(Place::of);
+    let overview = Directory::now(&state).await;
+    let me = overview.view().member(overview.view().me()).map(NodeName::of);
     let mut found = Messages { period: wanted.period.clone(), ..Messages::default() };
     let mut is_known = false;
     if let (Some((topic, channel)), Some(me)) = (wanted.here(&state)?, me) {
@@ -151,9 +151,9 @@ pub(super) async fn look(
         let seen = seen.map_err(|error| unreadable(&topic, &error))?;
         found.messages = seen.iter().filter_map(|seen| shown(&me, seen)).collect();
     }
-    if !wanted.is_for_here {
+    if !wanted.is_local {
         let asked = format!("GET /messages?{}", wanted.parameters);
-        let (answers, missing) = ask_holders(&state, &overview, &wanted.name(), &asked, PATIENCE).await;
+        let (answers, missing) = ask_holders(&state, &overview, &wanted.name(), &asked, TIMEOUT).await;
         found.missing = missing;
         for (_, body) in answers {
             is_known = true;
@@ -181,10 +181,10 @@ pub(super) async fn give(Shared(state): Shared<HttpState>, request: Request) -> 
 
 async fn pick(state: HttpState, request: Request, verb: &'static str) -> Answer {
     let (parts, body) = request.into_parts();
-    let is_of_peer = parts.extensions.get::<OfPeer>().is_some();
-    let wanted = match Wanted::of(&state, &parts.uri, (is_of_peer, false))? {
+    let is_from_peer = parts.extensions.get::<FromPeer>().is_some();
+    let wanted = match Wanted::of(&state, &parts.uri, (is_from_peer, false))? {
         Ok(wanted) if wanted.channel.is_none() => return Err(ApiError::bad("MISSING_ARG_CHANNEL")),
-        Ok(wanted) if verb == "finish" && !is_of_peer && wanted.means_all_by_accident() => {
+        Ok(wanted) if verb == "finish" && !is_from_peer && wanted.means_all_by_accident() => {
             return Ok(wrong("say which messages, by from, to, id or contains: to=now means all that wait"));
         }
         Ok(wanted) => wanted,
@@ -202,7 +202,7 @@ async fn pick(state: HttpState, request: Request, verb: &'static str) -> Answer 
 }
 
 async fn pick_now(state: &HttpState, wanted: &Wanted, verb: &str) -> Answer {
-    let overview = Overview::now(state).await;
+    let overview = Directory::now(state).await;
     let mut report = Report { dry: wanted.dry, period: wanted.period.clone(), ..Report::default() };
     if let Some((topic, channel)) = wanted.here(state)? {
         let Wanted { selector, rate, dry, .. } = wanted;
@@ -228,12 +228,12 @@ async fn pick_now(state: &HttpState, wanted: &Wanted, verb: &str) -> Answer {
             tracing::info!(topic = %topic.name(), channel, "{done} {messages} messages, as a user wants");
         }
         report.next_ms = next_ms;
-        let me = overview.view().member(overview.view().me()).map(Place::of);
+        let me = overview.view().member(overview.view().me()).map(NodeName::of);
         report.done.extend(me.map(|place| Done { place, messages }));
     }
-    if !wanted.is_for_here {
+    if !wanted.is_local {
         let asked = format!("POST /messages/{verb}?{}", wanted.parameters);
-        let (answers, missing) = ask_holders(state, &overview, &wanted.name(), &asked, PATIENCE).await;
+        let (answers, missing) = ask_holders(state, &overview, &wanted.name(), &asked, TIMEOUT).await;
         report.missing = missing;
         for (_, body) in answers {
             let theirs: Report = serde_json::from_slice(&body).unwrap_or_default();
@@ -253,7 +253,7 @@ impl Wanted {
     fn of(
         state: &HttpState,
         uri: &Uri,
-        (is_of_peer, looks): (bool, bool),
+        (is_from_peer, looks): (bool, bool),
     ) -> Result<Result<Self, String>, ApiError> {
         let query = Query::of(uri)?;
         let topic = TopicName::new(&named_topic(&query)?).map_err(|_| ApiError::bad("INVALID_TOPIC"))?;
@@ -261,7 +261,7 @@ impl Wanted {
         let channel = channel.map(|channel| ChannelName::new(&channel)).transpose();
         let channel = channel.map_err(|_| ApiError::bad("INVALID_CHANNEL"))?;
         let now_ms = state.broker.clock().wall();
-        Ok(selected(&query, now_ms, (is_of_peer, looks))
+        Ok(selected(&query, now_ms, (is_from_peer, looks))
             .and_then(|selected| Self::read(state, &query, (topic, channel), selected)))
     }
 
@@ -308,7 +308,7 @@ impl Wanted {
             dry: query.flag("dry", false),
             create: query.flag("create", false),
             out_of,
-            is_for_here: value("nodes").as_deref() == Some("here"),
+            is_local: value("nodes").as_deref() == Some("here"),
             parameters,
         })
     }
@@ -337,7 +337,7 @@ impl Wanted {
         }
     }
 
-    fn unknown(&self, overview: &Overview) -> ApiError {
+    fn unknown(&self, overview: &Directory) -> ApiError {
         let is_known = self.channel.is_some() && overview.view().knows(self.topic.as_str());
         if is_known { CHANNEL_NOT_FOUND } else { TOPIC_NOT_FOUND }
     }
@@ -347,21 +347,22 @@ impl Wanted {
 fn selected(
     query: &Query,
     now_ms: u64,
-    (is_of_peer, looks): (bool, bool),
+    (is_from_peer, looks): (bool, bool),
 ) -> Result<(Selection, Period), String> {
     let given = |key: &str| query.first(key).filter(|value| !looks || !value.is_empty());
-    let zone = given("zone").map_or(Ok(TimeZone::UTC), |zone| moment::zone(&zone))?;
+    let zone = given("zone").map_or(Ok(TimeZone::UTC), |zone| time::zone(&zone))?;
     let [from, to] = ["from", "to"].map(given);
-    let written = Written { id: given("id"), contains: given("contains"), ..Written::default() };
-    if is_of_peer {
+    let written =
+        SelectionInput { id: given("id"), contains: given("contains"), ..SelectionInput::default() };
+    if is_from_peer {
         // The clock of a node may be far behind, so any number is one of milliseconds.
         let ms =
             |text: Option<String>| text.map(|text| text.parse().map_err(|_| format!("{text:?} is no time")));
         let (from_ms, to_ms) = (ms(from).transpose()?, ms(to).transpose()?);
         return Ok((Selection { from_ms, to_ms, ..written.read(now_ms, &zone)? }, Period::default()));
     }
-    let selection = Written { from, to, ..written }.read(now_ms, &zone)?;
-    let exact = |ms| moment::exact(ms, &zone);
+    let selection = SelectionInput { from, to, ..written }.read(now_ms, &zone)?;
+    let exact = |ms| time::exact(ms, &zone);
     let from = selection.from_ms.filter(|from| *from > 0).map(exact);
     let period = Period { from, to: selection.to_ms.map(exact) };
     Ok((selection, period))
@@ -377,7 +378,7 @@ fn state_of(text: &str) -> Result<State, String> {
     })
 }
 
-fn shown(place: &Place, seen: &Seen) -> Option<Message> {
+fn shown(place: &NodeName, seen: &Seen) -> Option<Message> {
     let MessageView { timestamp, id, body, .. } = MessageView::parse_frame(&seen.frame)?;
     let (body, body_base64) = readable(body);
     let (state, due_ms, client) = match &seen.whereabouts {
@@ -546,8 +547,8 @@ mod tests {
                 contains,
             };
             let uri = format!("/messages?topic=t{}", meant.query()).parse().unwrap();
-            for asker in [(false, false), (false, true), (true, false)] {
-                let read = selected(&Query::of(&uri).unwrap(), 0, asker);
+            for client in [(false, false), (false, true), (true, false)] {
+                let read = selected(&Query::of(&uri).unwrap(), 0, client);
                 prop_assert_eq!(&read.unwrap().0, &meant);
             }
         }

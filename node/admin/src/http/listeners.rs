@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{
     HttpState,
-    serve::{Face, serve},
+    serve::{ListenerKind, serve},
 };
 use crate::listen::{ListenError, listen_in_background};
 
@@ -55,17 +55,17 @@ impl Listeners {
     /// Serve all listeners. Each receiver resolves when one of them has ended.
     pub fn serve(self, state: &HttpState, exiting: &Exiting) -> Vec<oneshot::Receiver<()>> {
         let plain = match state.config.tls.required {
-            TlsRequired::Everywhere => {
-                Face::Refusing { https_port: self.https_address().map_or(0, |address| address.port()) }
-            }
-            TlsRequired::No | TlsRequired::TcpOnly => Face::Node,
+            TlsRequired::Everywhere => ListenerKind::Refusing {
+                https_port: self.https_address().map_or(0, |address| address.port()),
+            },
+            TlsRequired::No | TlsRequired::TcpOnly => ListenerKind::Node,
         };
         let http = self.http.map(|listener| (listener, plain));
-        let https = self.https.map(|(listener, doorkeeper)| (listener, Face::Secure(doorkeeper)));
-        let lookup_http = self.lookup_http.map(|listener| (listener, Face::Lookup));
-        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, face)| {
+        let https = self.https.map(|(listener, doorkeeper)| (listener, ListenerKind::Secure(doorkeeper)));
+        let lookup_http = self.lookup_http.map(|listener| (listener, ListenerKind::Lookup));
+        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, kind)| {
             let (done, ended) = oneshot::channel();
-            let served = serve(listener, state.clone(), face, exiting.clone());
+            let served = serve(listener, state.clone(), kind, exiting.clone());
             state.env.background.spawn(Box::pin(async move {
                 served.await;
                 // The receiver is gone if stopping took too long.

@@ -16,11 +16,11 @@ use serde::Serialize;
 
 use super::{
     HttpState,
+    directory::Directory,
     document::{document, item},
-    overview::Overview,
     query::Query,
     reply::{self, ApiError},
-    serve::Asker,
+    serve::ClientAddress,
 };
 
 pub(super) const TOPIC_NOT_FOUND: ApiError = ApiError::absent("TOPIC_NOT_FOUND");
@@ -29,35 +29,35 @@ pub(super) const TOPIC_NOT_FOUND: ApiError = ApiError::absent("TOPIC_NOT_FOUND")
 /// producers; an unknown topic is not found.
 pub(super) async fn lookup(
     State(state): State<HttpState>,
-    asker: Option<Extension<Asker>>,
+    client: Option<Extension<ClientAddress>>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let topic = named_topic(&Query::of(&uri)?)?;
-    let known = Overview::now(&state).await;
+    let known = Directory::now(&state).await;
     if !known.view().knows(&topic) {
         return Err(TOPIC_NOT_FOUND);
     }
     let mut head = b"{\"channels\":".to_vec();
     head.extend_from_slice(&item(&known.view().channels(&topic)));
     head.extend_from_slice(b",\"producers\":[");
-    let asker = asker.map(|Extension(asker)| asker.0);
-    let holders = known.holders(&topic);
-    let shown = holders.iter().filter(|holder| !holder.tombstoned);
+    let client = client.map(|Extension(client)| client.0);
+    let owners = known.owners(&topic);
+    let shown = owners.iter().filter(|owner| !owner.tombstoned);
     let mut producers: Vec<_> =
-        shown.map(|holder| item(&known.producer(holder.member, holder.about, asker))).collect();
+        shown.map(|owner| item(&known.producer(owner.member, owner.about, client))).collect();
     // If nobody holds the topic any more, consumers go to those who hand out what is left. Otherwise relays bring it.
-    let adopters = if holders.is_empty() { known.view().adopters_of(&topic) } else { Vec::new() };
+    let adopters = if owners.is_empty() { known.view().adopters_of(&topic) } else { Vec::new() };
     let adopters = adopters.into_iter();
     producers.extend(adopters.filter_map(|member| {
         let about = member.about.as_deref()?;
-        Some(item(&known.producer(member, about, asker)))
+        Some(item(&known.producer(member, about, client)))
     }));
     Ok(document(head, producers.into_iter(), "]}"))
 }
 
 /// `GET /topics`: every name, including topics that no node holds any more.
 pub(super) async fn topics(State(state): State<HttpState>) -> Response {
-    let topics = Overview::now(&state).await.view().topics();
+    let topics = Directory::now(&state).await.view().topics();
     document(b"{\"topics\":[".to_vec(), topics.into_iter().map(|topic| item(&topic)), "]}")
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn channels(State(state): State<HttpState>, uri: Uri) -> Result
     let query = Query::of(&uri)?;
     let topic = named_topic(&query)?;
     let mut channels: BTreeSet<ChannelName> =
-        Overview::now(&state).await.view().channels(&topic).into_iter().collect();
+        Directory::now(&state).await.view().channels(&topic).into_iter().collect();
     if let Ok(topic) = TopicName::new(&topic)
         && query.first(FOR_A_NODE).is_none()
     {

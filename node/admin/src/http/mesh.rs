@@ -16,16 +16,16 @@ use serde::Serialize;
 
 use super::{
     HttpState,
+    directory::Directory,
     document::{document, item},
     everywhere::elsewhere,
-    overview::Overview,
     query::Query,
     reply::{self, ApiError},
 };
 
 /// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.
 pub(super) async fn members(State(state): State<HttpState>) -> Response {
-    let known = Overview::now(&state).await;
+    let known = Directory::now(&state).await;
     let me = known.view().me();
     let mut head = b"{\"node\":".to_vec();
     head.extend_from_slice(&item(&me));
@@ -36,9 +36,9 @@ pub(super) async fn members(State(state): State<HttpState>) -> Response {
 
 /// `GET /mesh/topics`: every topic with its channels and the nodes that hold it.
 pub(super) async fn topics(State(state): State<HttpState>) -> Response {
-    let known = Overview::now(&state).await;
+    let known = Directory::now(&state).await;
     let topics = known.view().topics().into_iter().map(move |topic| {
-        let producers = known.holders(topic.as_str()).iter().map(|holder| holder.id).collect();
+        let producers = known.owners(topic.as_str()).iter().map(|owner| owner.id).collect();
         let channels = known.view().channels(topic.as_str());
         item(&Topic { topic, channels, producers, deleted: false })
     });

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     HttpState,
-    everywhere::{Missing, Place},
+    directory::Directory,
+    everywhere::{Missing, NodeName},
     filter::Filter,
     lookup::{TOPIC_NOT_FOUND, named_topic},
-    overview::Overview,
     query::Query,
     reply::{self, ApiError},
 };
@@ -22,7 +22,7 @@ use super::{
 /// Most messages in an answer, and about the most bytes of them that one node gives.
 pub(super) const MESSAGES_MAX: usize = 1000;
 pub(super) const BYTES_MAX: usize = 2 << 20;
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What one node shows.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -89,7 +89,7 @@ pub(super) async fn messages(State(state): State<HttpState>, uri: Uri) -> Result
     if query.first("nodes").as_deref() == Some("here") {
         return mine.map(|mine| reply::json(&mine)).ok_or(TOPIC_NOT_FOUND);
     }
-    let overview = Overview::now(&state).await;
+    let overview = Directory::now(&state).await;
     let view = overview.view();
     let others = view.producers(&topic).into_iter().map(|producer| producer.member);
     let others: Vec<&Member> = others.filter(|member| member.peer.id != me).collect();
@@ -99,7 +99,7 @@ pub(super) async fn messages(State(state): State<HttpState>, uri: Uri) -> Result
     let peers: Vec<Peer> = others.iter().map(|member| member.peer).collect();
     // First, because the first value counts: a client may have named `nodes` too.
     let question = format!("GET /mesh/messages?nodes=here&{}", uri.query().unwrap_or_default());
-    let mut answers = state.mesh.ask(peers, &question, PATIENCE).await;
+    let mut answers = state.mesh.ask(peers, &question, TIMEOUT).await;
     let mut cursor = after.unwrap_or_default();
     let mut found = Messages { messages: Vec::new(), after: String::new(), skipped: 0, missing: Vec::new() };
     found.add(&mut cursor, me, mine.unwrap_or_default());
@@ -108,11 +108,13 @@ pub(super) async fn messages(State(state): State<HttpState>, uri: Uri) -> Result
             Some(Ok((200, body))) => {
                 found.add(&mut cursor, member.peer.id, serde_json::from_slice(&body).unwrap_or_default());
             }
-            Some(Err(why)) => found.missing.push(Missing { place: Place::of(member), why }),
+            Some(Err(why)) => found.missing.push(Missing { place: NodeName::of(member), why }),
             // The topic went meanwhile.
             Some(Ok((404, _))) | None => {}
             Some(Ok((status, _))) => {
-                found.missing.push(Missing { place: Place::of(member), why: format!("answered {status}") });
+                found
+                    .missing
+                    .push(Missing { place: NodeName::of(member), why: format!("answered {status}") });
             }
         }
     }

@@ -10,11 +10,13 @@
 //! **Invariant:** nothing a client sends makes this module hold more than its named limits: connections and header
 //! sizes in `serve`, bodies in `body`, pieces of long answers in `document`.
 
-mod act;
-mod admin;
+mod audit;
 mod body;
+mod change;
 mod cookie;
 mod copies;
+mod create;
+mod directory;
 mod document;
 mod door;
 mod everywhere;
@@ -32,12 +34,9 @@ mod messages;
 mod metrics;
 mod names;
 mod nodes;
-mod notify;
 mod options;
 mod origin;
-mod overview;
 mod parameters;
-mod patience;
 mod policies;
 mod publish;
 mod query;
@@ -48,6 +47,7 @@ mod serve;
 #[cfg(test)]
 mod states;
 mod stats;
+mod timeouts;
 mod ui;
 mod usage;
 
@@ -65,7 +65,7 @@ use tokio::sync::oneshot;
 pub use self::door::{Door, serve_door};
 use self::{
     body::Bodies,
-    everywhere::DoneForPeers,
+    everywhere::RecentChanges,
     guard::Guard,
     options::LiveOptions,
     parameters::{Parameter, flag, number, text},
@@ -90,7 +90,7 @@ pub struct HttpState {
     refusals: Arc<Seldom>,
     guard: Option<Arc<Guard>>,
     watch: Arc<Watch>,
-    done_for_peers: DoneForPeers,
+    recent_changes: RecentChanges,
     answers: ui::Answers,
 }
 
@@ -115,7 +115,7 @@ impl HttpState {
             config,
             refusals: Arc::default(),
             watch,
-            done_for_peers: DoneForPeers::default(),
+            recent_changes: RecentChanges::default(),
             answers: ui::Answers::default(),
         }
     }
@@ -162,16 +162,16 @@ fn app(state: HttpState) -> App {
         .get("/stats", stats::stats)
         .post("/pub", publish::publish)
         .post("/mpub", publish::multi_publish)
-        .post("/topic/create", admin::create_topic)
-        .post("/topic/delete", act::delete_topic)
-        .post("/topic/empty", act::empty_topic)
-        .post("/topic/pause", act::pause_topic)
-        .post("/topic/unpause", act::unpause_topic)
-        .post("/channel/create", admin::create_channel)
-        .post("/channel/delete", act::delete_channel)
-        .post("/channel/empty", act::empty_channel)
-        .post("/channel/pause", act::pause_channel)
-        .post("/channel/unpause", act::unpause_channel)
+        .post("/topic/create", create::create_topic)
+        .post("/topic/delete", change::delete_topic)
+        .post("/topic/empty", change::empty_topic)
+        .post("/topic/pause", change::pause_topic)
+        .post("/topic/unpause", change::unpause_topic)
+        .post("/channel/create", create::create_channel)
+        .post("/channel/delete", change::delete_channel)
+        .post("/channel/empty", change::empty_channel)
+        .post("/channel/pause", change::pause_channel)
+        .post("/channel/unpause", change::unpause_channel)
         .get("/config/{option}", options::read)
         .put("/config/{option}", options::write)
         .put("/debug/setblockrate", info::set_block_rate)

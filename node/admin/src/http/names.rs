@@ -12,8 +12,8 @@ use bruit_wire::{ChannelName, TopicName};
 
 use super::{
     HttpState,
+    directory::Directory,
     lookup::named_topic,
-    overview::Overview,
     query::Query,
     reply::{self, ApiError},
 };
@@ -66,7 +66,7 @@ pub(super) async fn remove_topic(
     was_elsewhere: bool,
 ) -> Result<bool, ApiError> {
     let Ok(topic) = TopicName::new(topic) else { return Ok(false) };
-    let known = Overview::now(state).await;
+    let known = Directory::now(state).await;
     let held = state.broker.topic(topic.as_str());
     let was_deleted = known.view().was_deleted(topic.as_str());
     if held.is_none() && !was_elsewhere && !known.view().knows(topic.as_str()) {
@@ -96,7 +96,7 @@ pub(super) async fn remove_channel(
     channel: &ChannelName,
     was_elsewhere: bool,
 ) -> Result<bool, ApiError> {
-    let known = Overview::now(state).await;
+    let known = Directory::now(state).await;
     let view = known.view();
     // No channel of a deleted topic can be deleted, as in nsqd.
     let was_deleted =
@@ -123,7 +123,7 @@ pub(super) async fn remove_channel(
 
 /// Whether deleting the topic, or a channel of it, applies to this node only. A repeated delete applies to no more
 /// nodes than the first.
-pub(super) fn is_local(state: &HttpState, known: &Overview, topic: &TopicName) -> bool {
+pub(super) fn is_local(state: &HttpState, known: &Directory, topic: &TopicName) -> bool {
     let (view, topic) = (known.view(), topic.as_str());
     let held = state.broker.topic(topic).is_some();
     view.is_tombstoned(topic, view.me()) || (!held && view.was_tombstoned(topic, view.me()))

@@ -11,32 +11,38 @@ use bruit_wire::{TopicName, lookup};
 
 use super::{
     HttpState,
+    directory::{Directory, version},
     document::{document, item},
     lookup::named_topic,
-    overview::{Overview, version},
     query::Query,
     reply::{self, ApiError},
-    serve::Asker,
+    serve::ClientAddress,
 };
 
 /// `GET /nodes`: every live node, with its topics.
-pub(super) async fn nodes(State(state): State<HttpState>, asker: Option<Extension<Asker>>) -> Response {
-    let asker = asker.map(|Extension(asker)| asker.0);
-    let known = Overview::now(&state).await;
+pub(super) async fn nodes(
+    State(state): State<HttpState>,
+    client: Option<Extension<ClientAddress>>,
+) -> Response {
+    let client = client.map(|Extension(client)| client.0);
+    let known = Directory::now(&state).await;
     let ids = live_ids(&known);
     let nodes = ids.into_iter().filter_map(move |id| {
         let (member, about) = known.find(id)?;
         let topics = known.holdings(id).into_iter().map(|held| (held.topic, held.tombstoned));
-        Some(item(&lookup::Node::new(known.producer(member, about, asker), topics)))
+        Some(item(&lookup::Node::new(known.producer(member, about, client), topics)))
     });
     document(b"{\"producers\":[".to_vec(), nodes, "]}")
 }
 
 /// `GET /debug`: every registration, in nsqlookupd's format.
-pub(super) async fn debug(State(state): State<HttpState>, asker: Option<Extension<Asker>>) -> Response {
+pub(super) async fn debug(
+    State(state): State<HttpState>,
+    client: Option<Extension<ClientAddress>>,
+) -> Response {
     let rows = Rows {
-        known: Overview::now(&state).await,
-        asker: asker.map(|Extension(asker)| asker.0),
+        known: Directory::now(&state).await,
+        client: client.map(|Extension(client)| client.0),
         now: nanoseconds(state.env.wall.now()),
     };
     let mut categories = vec![None];
@@ -55,17 +61,17 @@ pub(super) async fn tombstone(State(state): State<HttpState>, uri: Uri) -> Resul
     let topic = named_topic(&query)?;
     let node = query.first("node").ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
     let Ok(topic) = TopicName::new(&topic) else { return Ok(reply::empty()) };
-    let known = Overview::now(&state).await;
-    let holders = known.registrations(topic.as_str());
+    let known = Directory::now(&state).await;
+    let owners = known.registrations(topic.as_str());
     let named: Vec<NodeId> =
-        holders.iter().filter(|holder| is_named(holder.about, &node)).map(|holder| holder.id).collect();
+        owners.iter().filter(|owner| is_named(owner.about, &node)).map(|owner| owner.id).collect();
     for id in named {
         state.mesh.tombstone(topic.clone(), id).await;
     }
     Ok(reply::empty())
 }
 
-fn live_ids(known: &Overview) -> Vec<NodeId> {
+fn live_ids(known: &Directory) -> Vec<NodeId> {
     known.live().map(|(member, _)| member.peer.id).collect()
 }
 
@@ -80,8 +86,8 @@ fn is_named(about: &About, node: &str) -> bool {
 
 /// Makes the entries of `/debug`.
 struct Rows {
-    known: Overview,
-    asker: Option<SocketAddr>,
+    known: Directory,
+    client: Option<SocketAddr>,
     now: u64,
 }
 
@@ -94,14 +100,14 @@ impl Rows {
 
     /// A topic, and each of its channels.
     fn topic(&self, topic: &str) -> Option<Vec<u8>> {
-        let holders = self.known.holders(topic);
-        let rows = holders.iter().map(|holder| self.row(holder.member, holder.about, holder.tombstoned));
+        let owners = self.known.owners(topic);
+        let rows = owners.iter().map(|owner| self.row(owner.member, owner.about, owner.tombstoned));
         let mut entries = vec![entry(&format!("topic:{topic}:"), &rows.collect::<Vec<_>>())?];
         for channel in self.known.view().channels(topic) {
-            let with_it = holders
+            let with_it = owners
                 .iter()
-                .filter(|holder| self.known.view().holds_channel(holder.id, topic, channel.as_str()));
-            let rows = with_it.map(|holder| self.row(holder.member, holder.about, false));
+                .filter(|owner| self.known.view().holds_channel(owner.id, topic, channel.as_str()));
+            let rows = with_it.map(|owner| self.row(owner.member, owner.about, false));
             entries.extend(entry(&format!("channel:{topic}:{channel}"), &rows.collect::<Vec<_>>()));
         }
         Some(entries.join(&b','))
@@ -114,7 +120,7 @@ impl Rows {
             _ => member.since_ms.saturating_mul(1_000_000),
         };
         lookup::Registration {
-            broadcast_address: self.known.address(member, about, self.asker),
+            broadcast_address: self.known.address(member, about, self.client),
             hostname: &about.hostname,
             http_port: about.http_port,
             id: member.peer.id.to_string(),

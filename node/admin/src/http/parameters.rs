@@ -46,11 +46,11 @@ const fn one_of(name: &'static str, words: &'static [&'static str]) -> Parameter
 /// Check the query of a request. Return it with `1` or `0` for each yes or no, as handlers and nodes of any version
 /// understand them. `None` stands for a query that can stay as it is.
 ///
-/// Other nodes hand on what their clients wrote, and may know more parameters: `is_of_peer` allows for that.
+/// Other nodes hand on what their clients wrote, and may know more parameters: `is_from_peer` allows for that.
 ///
 /// # Errors
 /// A sentence about the first thing that is wrong.
-pub(super) fn check(known: &[Parameter], raw: &str, is_of_peer: bool) -> Result<Option<String>, String> {
+pub(super) fn check(known: &[Parameter], raw: &str, is_from_peer: bool) -> Result<Option<String>, String> {
     let mut seen: Vec<&str> = Vec::new();
     let mut read = Vec::new();
     let mut is_changed = false;
@@ -60,18 +60,18 @@ pub(super) fn check(known: &[Parameter], raw: &str, is_of_peer: bool) -> Result<
             return Ok(None);
         };
         let Some(parameter) = known.iter().chain(&COMMON).find(|parameter| parameter.name == name) else {
-            if is_of_peer {
+            if is_from_peer {
                 read.push((escaped_name, escaped_value.to_owned()));
                 continue;
             }
             return Err(unknown(&name, known));
         };
-        if seen.contains(&parameter.name) && !is_of_peer {
+        if seen.contains(&parameter.name) && !is_from_peer {
             return Err(format!("{name} is given twice, and only the first would count"));
         }
         seen.push(parameter.name);
         let understood = match parameter.read(&value) {
-            Err(_) if is_of_peer && !matches!(parameter.value, Value::Flag) => None,
+            Err(_) if is_from_peer && !matches!(parameter.value, Value::Flag) => None,
             read => read?,
         };
         is_changed |= understood.is_some();

@@ -16,18 +16,18 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     HttpState,
-    everywhere::{Missing, Place, ask_others},
-    notify::author,
-    overview::Overview,
+    audit::author,
+    directory::Directory,
+    everywhere::{Missing, NodeName, ask_others},
     query::Query,
     reply::{self, ApiError},
-    serve::Asker,
+    serve::ClientAddress,
 };
 
 /// Longest name of a user who sets a policy.
 const BY_MAX: usize = 40;
 /// How long other nodes may take to count what a change would cost.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 type Answer = Result<Response, ApiError>;
 
@@ -65,7 +65,7 @@ struct Losses {
 #[derive(Serialize, Deserialize)]
 struct Lost {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     topic: String,
     /// None for what the topic keeps although everybody is done with it.
     channel: Option<String>,
@@ -129,7 +129,7 @@ pub(super) async fn losses(State(state): State<HttpState>, uri: Uri) -> Answer {
         Ok(changed) => changed,
         Err(wrong) => return Ok(reply::message(StatusCode::BAD_REQUEST, &wrong)),
     };
-    let overview = Overview::now(&state).await;
+    let overview = Directory::now(&state).await;
     let view = overview.view();
     let others = policies::of(view, &state.config.policies);
     let others = others.filter(|policy| policy.pattern != pattern || policy.key != key);
@@ -140,7 +140,7 @@ pub(super) async fn losses(State(state): State<HttpState>, uri: Uri) -> Answer {
         report.notes = notes(&policy, view);
         report.value = Some(policy.value);
     }
-    if let Some(me) = view.member(view.me()).map(Place::of) {
+    if let Some(me) = view.member(view.me()).map(NodeName::of) {
         let lost = |Loss { topic, channel, messages, dead }| Lost {
             place: me.clone(),
             topic,
@@ -151,7 +151,7 @@ pub(super) async fn losses(State(state): State<HttpState>, uri: Uri) -> Answer {
         report.losses.extend(found.into_iter().map(lost));
     }
     if query.first("nodes").as_deref() != Some("here") {
-        let (answers, missing) = ask_others::<Losses>(&state, &overview, &uri, PATIENCE).await;
+        let (answers, missing) = ask_others::<Losses>(&state, &overview, &uri, TIMEOUT).await;
         for (_, theirs) in answers {
             if let (Some(all), Some(theirs)) = (&mut report.only, theirs.only) {
                 all.messages += theirs.messages;
@@ -200,7 +200,7 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
 /// `POST /policies/set?pattern=&key=&value=&by=`
 pub(super) async fn set(
     State(state): State<HttpState>,
-    from: Option<Extension<Asker>>,
+    from: Option<Extension<ClientAddress>>,
     grant: Option<Extension<Arc<Grant>>>,
     uri: Uri,
 ) -> Answer {
@@ -212,7 +212,7 @@ pub(super) async fn set(
 /// `POST /policies/unset?pattern=&key=&by=`
 pub(super) async fn unset(
     State(state): State<HttpState>,
-    from: Option<Extension<Asker>>,
+    from: Option<Extension<ClientAddress>>,
     grant: Option<Extension<Arc<Grant>>>,
     uri: Uri,
 ) -> Answer {
@@ -221,9 +221,9 @@ pub(super) async fn unset(
 }
 
 /// Who changes a policy: as the activity list has it, or else the address.
-fn by(from: Option<Extension<Asker>>, grant: Option<Extension<Arc<Grant>>>, query: &Query) -> String {
+fn by(from: Option<Extension<ClientAddress>>, grant: Option<Extension<Arc<Grant>>>, query: &Query) -> String {
     let author = author(grant.as_ref().map(|Extension(grant)| &**grant), query);
-    let address = || from.map(|Extension(Asker(peer))| peer.ip().to_string()).unwrap_or_default();
+    let address = || from.map(|Extension(ClientAddress(peer))| peer.ip().to_string()).unwrap_or_default();
     let by = if author.is_empty() { address() } else { author };
     by.chars().filter(char::is_ascii_graphic).take(BY_MAX).collect()
 }

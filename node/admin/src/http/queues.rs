@@ -9,17 +9,17 @@ use serde::Serialize;
 
 use super::{
     HttpState,
-    everywhere::{Missing, Place, ask_others},
+    directory::Directory,
+    everywhere::{Missing, NodeName, ask_others},
     lookup::TOPIC_NOT_FOUND,
-    overview::Overview,
     query::Query,
     reply::{self, ApiError},
 };
 use crate::watch::rules::Rules;
-use crate::watch::{ChannelRow, Held, Remembered, TopicRow, rules::Trouble};
+use crate::watch::{ChannelRow, LastKnown, QueueReport, TopicRow, rules::Trouble};
 
 /// How long other nodes may take: somebody looks at the screen.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `GET /mesh/queues?topic=`
 pub(super) async fn queues(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
@@ -32,12 +32,12 @@ pub(super) async fn queues(State(state): State<HttpState>, uri: Uri) -> Result<R
     if query.first("nodes").as_deref() == Some("here") {
         return Ok(reply::json(&mine));
     }
-    let overview = Overview::now(&state).await;
+    let overview = Directory::now(&state).await;
     let view = overview.view();
-    let (answers, late) = ask_others(&state, &overview, &uri, PATIENCE).await;
+    let (answers, late) = ask_others(&state, &overview, &uri, TIMEOUT).await;
     let mut merged = Merged::default();
     if let Some(me) = view.member(view.me()) {
-        merged.add(&Place::of(me), mine);
+        merged.add(&NodeName::of(me), mine);
     }
     answers.into_iter().for_each(|(place, held)| merged.add(&place, held));
     let gone = view.members().iter().filter(|member| member.state == MemberState::Down);
@@ -79,7 +79,7 @@ struct Topic {
 #[derive(Serialize)]
 struct TopicAt {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     depth: u64,
     message_count: u64,
     paused: bool,
@@ -97,7 +97,7 @@ struct Channel {
 #[derive(Serialize)]
 struct ChannelAt {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     #[serde(flatten)]
     row: ChannelRow,
 }
@@ -115,11 +115,11 @@ struct Absent {
 #[derive(Default)]
 struct Merged {
     topics: BTreeMap<String, Topic>,
-    remembered: BTreeMap<NodeId, Remembered>,
+    remembered: BTreeMap<NodeId, LastKnown>,
 }
 
 impl Topic {
-    fn add_channel(&mut self, place: &Place, row: ChannelRow) {
+    fn add_channel(&mut self, place: &NodeName, row: ChannelRow) {
         let channels = &mut self.sum.channels;
         let place = place.clone();
         match channels.binary_search_by(|channel| channel.sum.channel.cmp(&row.channel)) {
@@ -144,7 +144,7 @@ impl Topic {
 }
 
 impl Merged {
-    fn add(&mut self, place: &Place, held: Held) {
+    fn add(&mut self, place: &NodeName, held: QueueReport) {
         for row in held.topics {
             let TopicRow { topic, paused, depth, message_count, in_per_s, oldest_ms, channels, copied: _ } =
                 row;
@@ -186,10 +186,10 @@ mod tests {
         let channel =
             |depth, oldest_ms| ChannelRow { channel: "c".into(), depth, oldest_ms, ..ChannelRow::default() };
         let row = |channels| TopicRow { topic: "t".into(), depth: 1, channels, ..TopicRow::default() };
-        let remembered = |as_of_ms| Remembered { node: NodeId::new(9), as_of_ms, topics: Vec::new() };
-        let place = |id| Place { node: NodeId::new(id), host: "h".into() };
+        let remembered = |as_of_ms| LastKnown { node: NodeId::new(9), as_of_ms, topics: Vec::new() };
+        let place = |id| NodeName { node: NodeId::new(id), host: "h".into() };
         let mut merged = Merged::default();
-        let held = |depth, age, as_of| Held {
+        let held = |depth, age, as_of| QueueReport {
             topics: vec![row(vec![channel(depth, age)])],
             remembered: vec![remembered(as_of)],
             now_ms: 0,

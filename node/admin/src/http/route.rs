@@ -25,8 +25,8 @@ use tower::ServiceExt;
 
 use super::{
     HttpState,
+    audit::AuditLog,
     guard::Guard,
-    notify::Notary,
     origin::Origins,
     parameters::{self, Parameter},
     query::Query,
@@ -68,9 +68,9 @@ impl Routes {
     pub(super) fn into_app(self, state: HttpState) -> App {
         let (wall, guard) = (Arc::clone(&state.env.wall), state.guard.clone());
         let origins = Origins::new(&state.config);
-        let notary = Some(Notary::new(&state.env, &state.config, &state.watch));
+        let audit_log = Some(AuditLog::new(&state.env, &state.config, &state.watch));
         let router = self.router.with_state(state);
-        App { router, table: self.table, wall, guard, origins, notary, refusing: None }
+        App { router, table: self.table, wall, guard, origins, audit_log, refusing: None }
     }
 
     fn on<H, T>(mut self, method: Method, filter: MethodFilter, path: &'static str, handler: H) -> Self
@@ -94,7 +94,7 @@ pub struct App {
     guard: Option<Arc<Guard>>,
     origins: Origins,
     /// Notes what clients change. What other nodes have done here was noted there.
-    notary: Option<Notary>,
+    audit_log: Option<AuditLog>,
 }
 
 impl App {
@@ -107,18 +107,18 @@ impl App {
     /// Answer nodes of the mesh, which have asked their own clients for tokens.
     pub(super) fn for_peers(mut self) -> Self {
         self.guard = None;
-        self.notary = None;
+        self.audit_log = None;
         self
     }
 
     /// Answer another node, for this node alone.
     pub(super) async fn answer_peer(&self, method: &str, target: &str) -> (u16, Bytes) {
-        let request = Request::builder().method(method).uri(target).extension(OfPeer).body(Body::empty());
+        let request = Request::builder().method(method).uri(target).extension(FromPeer).body(Body::empty());
         // Whatever a peer asks, this node must not ask all others in turn.
-        let is_for_here = |request: &Request| {
+        let is_local = |request: &Request| {
             Query::of(request.uri()).is_ok_and(|query| query.first("nodes").as_deref() == Some("here"))
         };
-        let Some(request) = request.ok().filter(is_for_here) else {
+        let Some(request) = request.ok().filter(is_local) else {
             return (StatusCode::BAD_REQUEST.as_u16(), Bytes::new());
         };
         let response = self.answer(request).await;
@@ -178,15 +178,16 @@ impl App {
             return reply::message(StatusCode::BAD_REQUEST, &wrong);
         }
         let is_of_page = parts.uri.path().starts_with("/ui/");
-        let notary = self.notary.as_ref();
-        let deed = notary.and_then(|notary| Some((notary, notary.describe(&parts)?, parts.clone())));
+        let audit_log = self.audit_log.as_ref();
+        let event =
+            audit_log.and_then(|audit_log| Some((audit_log, audit_log.describe(&parts)?, parts.clone())));
         let request = Request::from_parts(parts, body);
         let mut response = match self.router.clone().oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},
         };
-        if let Some((notary, deed, request)) = deed.filter(|_| response.status().is_success()) {
-            notary.note(deed, &request);
+        if let Some((audit_log, event, request)) = event.filter(|_| response.status().is_success()) {
+            audit_log.note(event, &request);
         }
         if is_of_page {
             ui::protect(&mut response);
@@ -242,7 +243,7 @@ struct Route {
 
 /// The mark of a request that another node has put.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct OfPeer;
+pub(super) struct FromPeer;
 
 /// What to do with a request.
 #[derive(Debug, PartialEq, Eq)]
@@ -278,8 +279,8 @@ impl Table {
         let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
         let route = self.0.iter().find(|route| route.method == request.method && route.matches(path));
         let Some(known) = route.and_then(|route| route.parameters.as_ref()) else { return Ok(()) };
-        let is_of_peer = request.extensions.get::<OfPeer>().is_some();
-        if let Some(query) = parameters::check(known, query, is_of_peer)? {
+        let is_from_peer = request.extensions.get::<FromPeer>().is_some();
+        if let Some(query) = parameters::check(known, query, is_from_peer)? {
             request.uri = format!("{path}?{query}").parse().map_err(|_| "the URL is too long".to_owned())?;
         }
         Ok(())

@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     HttpState, app, lookup_app,
-    patience::{Impatient, Phase},
+    timeouts::{Phase, TimedConn},
 };
 
 /// How long a connection may be idle between two requests. The limit is long because closing races with the next
@@ -34,7 +34,7 @@ const FAREWELL_MAX: Duration = Duration::from_secs(5);
 
 /// Which API a listener serves.
 #[derive(Debug, Clone)]
-pub(crate) enum Face {
+pub(crate) enum ListenerKind {
     /// All of it.
     Node,
     /// None of it. Every request is refused with the port of HTTPS, where all of it is served.
@@ -50,24 +50,29 @@ pub(crate) enum Face {
 
 /// The address that a request came from. Handlers find it among the request's extensions.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Asker(pub(super) SocketAddr);
+pub(super) struct ClientAddress(pub(super) SocketAddr);
 
 /// Serve HTTP on `listener` until `shutdown` is told. Return when the last request in progress has been answered,
 /// or a few seconds later.
 ///
 /// Connections become tasks of the background runtime. Poll this function there too, so that their sockets belong
 /// to that runtime.
-pub(crate) async fn serve(listener: Box<dyn Listener>, state: HttpState, face: Face, shutdown: Exiting) {
+pub(crate) async fn serve(
+    listener: Box<dyn Listener>,
+    state: HttpState,
+    kind: ListenerKind,
+    shutdown: Exiting,
+) {
     let background = Arc::clone(&state.env.background);
-    let doorkeeper = match &face {
-        Face::Secure(doorkeeper) => Some(Arc::clone(doorkeeper)),
-        Face::Node | Face::Refusing { .. } | Face::Lookup => None,
+    let doorkeeper = match &kind {
+        ListenerKind::Secure(doorkeeper) => Some(Arc::clone(doorkeeper)),
+        ListenerKind::Node | ListenerKind::Refusing { .. } | ListenerKind::Lookup => None,
     };
     let max = state.config.limits.max_http_connections;
-    let app = Arc::new(match face {
-        Face::Node | Face::Secure(_) => app(state),
-        Face::Refusing { https_port } => app(state).refusing(https_port),
-        Face::Lookup => lookup_app(state),
+    let app = Arc::new(match kind {
+        ListenerKind::Node | ListenerKind::Secure(_) => app(state),
+        ListenerKind::Refusing { https_port } => app(state).refusing(https_port),
+        ListenerKind::Lookup => lookup_app(state),
     });
     let service = service_fn(move |request: Request<Incoming>| {
         let app = Arc::clone(&app);
@@ -151,9 +156,9 @@ where
     F: Future<Output = Result<Response, Infallible>>,
 {
     let phase = Phase::default();
-    let io = TokioIo::new(Impatient::new(conn, phase.clone(), shutdown.clone()));
+    let io = TokioIo::new(TimedConn::new(conn, phase.clone(), shutdown.clone()));
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(Asker(peer));
+        request.extensions_mut().insert(ClientAddress(peer));
         if let Some(layered) = &layered {
             request.extensions_mut().insert(layered.clone());
         }

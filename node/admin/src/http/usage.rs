@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     HttpState,
-    everywhere::{Missing, Place, ask},
-    overview::Overview,
+    directory::Directory,
+    everywhere::{Missing, NodeName, ask},
     query::Query,
     reply::{self, ApiError},
 };
 
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Document {
@@ -27,7 +27,7 @@ struct Document {
 #[derive(Debug, Serialize, Deserialize)]
 struct Row {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     topic: String,
     /// `channel`, `waiting` for messages that no channel has received yet, or `history`.
     why: String,
@@ -41,12 +41,12 @@ struct Row {
 pub(super) async fn usage(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
     let query = Query::of(&uri)?;
     let wanted = query.first("topic").filter(|topic| !topic.is_empty());
-    let overview = Overview::now(&state).await;
+    let overview = Directory::now(&state).await;
     let view = overview.view();
     let mut document = Document::default();
     let topics =
         state.broker.topics().filter(|topic| wanted.as_ref().is_none_or(|one| one == topic.name().as_str()));
-    if let Some(me) = view.member(view.me()).map(Place::of) {
+    if let Some(me) = view.member(view.me()).map(NodeName::of) {
         for topic in topics {
             for usage in topic.usage().await {
                 let (why, channel) = match usage.why {
@@ -68,7 +68,7 @@ pub(super) async fn usage(State(state): State<HttpState>, uri: Uri) -> Result<Re
     if query.first("nodes").as_deref() != Some("here") {
         let others = view.members().iter().filter(|member| member.peer.id != view.me() && member.is_live());
         let question = format!("GET /usage?nodes=here&topic={}", escaped(wanted.unwrap_or_default()));
-        let (answers, missing) = ask(&state, others.collect(), &question, PATIENCE).await;
+        let (answers, missing) = ask(&state, others.collect(), &question, TIMEOUT).await;
         let theirs = answers.iter().map(|(_, body)| serde_json::from_slice(body).unwrap_or_default());
         document.usage.extend(theirs.flat_map(|theirs: Document| theirs.usage));
         document.missing = missing;

@@ -24,7 +24,7 @@ use crate::figures::{Sources, Wanted};
 /// The datagrams of a pass are spread over the interval minus this, so that a pass ends before the next.
 const REST: Duration = Duration::from_secs(1);
 /// How long resolving statsd's address may take, and sending a datagram.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Send the figures until the node stops. Their names contain the node's address and `port`.
 pub async fn run(figures: Sources, port: u16, exit: Exiting) {
@@ -76,7 +76,7 @@ async fn send(env: &Env, target: &Endpoint, datagrams: &[String], time: Duration
 }
 
 async fn resolve(env: &Env, target: &Endpoint) -> io::Result<SocketAddr> {
-    let found = timeout(PATIENCE, env.net.resolve(target.host(), target.port())).await;
+    let found = timeout(TIMEOUT, env.net.resolve(target.host(), target.port())).await;
     let found = found.map_err(|_| io::Error::other("its address cannot be found in time"))??;
     found.first().copied().ok_or_else(|| io::Error::other("its name has no address"))
 }
@@ -94,5 +94,5 @@ async fn send_one(socket: &Arc<dyn AsyncUdpSocket>, to: SocketAddr, contents: &[
             }
         }
     };
-    timeout(PATIENCE, sending).await.map_err(|_| io::Error::other("no room to send"))?
+    timeout(TIMEOUT, sending).await.map_err(|_| io::Error::other("no room to send"))?
 }

@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// Most deeds that are kept.
+/// Most events that are kept.
 const KEPT_MAX: usize = 200;
 
 /// Something that somebody did.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Deed {
+pub(crate) struct AuditEvent {
     pub(crate) at_ms: u64,
     /// The owner of the token; empty where none is asked for.
     pub(crate) who: String,
@@ -27,18 +27,18 @@ pub(crate) struct Deed {
     pub(crate) node: String,
 }
 
-/// The latest deeds, the newest first.
+/// The latest events, the newest first.
 #[derive(Debug, Default)]
-pub(crate) struct Activity(Mutex<VecDeque<Deed>>);
+pub(crate) struct Activity(Mutex<VecDeque<AuditEvent>>);
 
 impl Activity {
-    pub(crate) fn note(&self, deed: Deed) {
-        let mut deeds = self.0.lock();
-        deeds.push_front(deed);
-        deeds.truncate(KEPT_MAX);
+    pub(crate) fn note(&self, event: AuditEvent) {
+        let mut events = self.0.lock();
+        events.push_front(event);
+        events.truncate(KEPT_MAX);
     }
 
-    pub(super) fn latest(&self) -> Vec<Deed> {
+    pub(super) fn latest(&self) -> Vec<AuditEvent> {
         self.0.lock().iter().cloned().collect()
     }
 }

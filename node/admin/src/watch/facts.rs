@@ -7,7 +7,7 @@ use bruit_wire::ChannelName;
 
 use super::{
     Watch,
-    history::{Histories, Measure, STEP_MS},
+    charts::{Charts, Measure, STEP_MS},
     rates::Rates,
     rows::{ChannelRow, TopicRow},
     rules::{Trouble, ms},
@@ -17,7 +17,7 @@ use crate::watch::rules::Rules;
 /// How far back growth and failures are judged.
 pub(super) const WINDOW: Duration = Duration::from_secs(300);
 /// Consumers that have failed nothing for this long are mended.
-const MENDED: Duration = Duration::from_secs(60);
+const RECOVERED: Duration = Duration::from_secs(60);
 /// Part of a number that its history does not keep.
 const ROUGH: f64 = 0.01;
 
@@ -77,8 +77,8 @@ impl Watch {
             // Those that it had before the start may be on their way back.
             None => (up < self.config.alarms.settled).then_some(ms(up)),
         };
-        let histories = self.histories.lock();
-        let (finished_lately, failed_lately) = self.answered(&histories, &rates, number);
+        let charts = self.charts.lock();
+        let (finished_lately, failed_lately) = self.answered(&charts, &rates, number);
         ChannelRow {
             channel: channel.name().as_str().to_owned(),
             depth: stats.depth,
@@ -93,7 +93,7 @@ impl Watch {
             oldest_ms: None,
             idle_ms,
             served_ms: is_consumed.then_some(lasts),
-            change_per_s: self.growth(&histories, number, stats.depth as f64, is_consumed.then_some(lasts)),
+            change_per_s: self.growth(&charts, number, stats.depth as f64, is_consumed.then_some(lasts)),
             finished_lately,
             failed_lately,
             died: died.into_iter().map(|cause| cause.name().to_owned()).collect(),
@@ -102,17 +102,17 @@ impl Watch {
     }
 
     /// Messages that consumers of a channel have finished and failed lately.
-    fn answered(&self, histories: &Histories, rates: &Rates, number: u64) -> (u64, u64) {
+    fn answered(&self, charts: &Charts, rates: &Rates, number: u64) -> (u64, u64) {
         let now = self.now_ms() / STEP_MS;
         let sum = |measure, time: Duration| {
-            histories.sum(number, measure, now.saturating_sub(ms(time) / STEP_MS), now).round() as u64
+            charts.sum(number, measure, now.saturating_sub(ms(time) / STEP_MS), now).round() as u64
         };
         let failed = sum(Measure::Failed, WINDOW);
         // Whoever finishes nothing any more is judged by that alone: libraries wait longer after each failure.
         if rates.failed.contains(&number) && rates.counts.rate(number) == 0.0 {
             return (0, failed.max(1));
         }
-        let still_fails = sum(Measure::Failed, MENDED) > 0;
+        let still_fails = sum(Measure::Failed, RECOVERED) > 0;
         (sum(Measure::Finished, WINDOW), if still_fails { failed } else { 0 })
     }
 
@@ -120,18 +120,18 @@ impl Watch {
     /// that is too short to tell.
     pub(super) fn growth(
         &self,
-        histories: &Histories,
+        charts: &Charts,
         number: u64,
         value: f64,
         served_ms: Option<u64>,
     ) -> Option<f64> {
         let (now_ms, settled) = (self.now_ms(), ms(self.config.alarms.settled).max(STEP_MS));
-        let known_ms = histories.age_ms(now_ms).min(served_ms.unwrap_or(u64::MAX));
+        let known_ms = charts.age_ms(now_ms).min(served_ms.unwrap_or(u64::MAX));
         if known_ms < settled {
             return None;
         }
         let known_ms = known_ms.min(ms(WINDOW).max(settled));
-        let before = f64::from(histories.at(number, Measure::Waiting, (now_ms - known_ms) / STEP_MS)?);
+        let before = f64::from(charts.at(number, Measure::Waiting, (now_ms - known_ms) / STEP_MS)?);
         let grown = value - before;
         Some(if grown.abs() <= ROUGH * before { 0.0 } else { grown / (known_ms as f64 / 1000.0) })
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    gather::{Finding, Gathered, Gravity, NodeRow},
+    report::{ChannelShare, ClientRow, DeadLetters, TopicShare},
     rules::Trouble,
-    share::{ChannelShare, ClientRow, Letters, TopicShare},
+    snapshot::{Finding, NodeRow, Severity, Snapshot},
 };
 use crate::watch::rules::Rules;
 use crate::words::{bytes, count, rate, span};
@@ -19,7 +19,7 @@ const UPGRADE_MS: u64 = 86_400_000;
 
 impl Rules {
     /// Judge what was gathered, and name the nodes that cannot know yet.
-    pub(crate) fn judge(&self, mesh: &mut Gathered) {
+    pub(crate) fn judge(&self, mesh: &mut Snapshot) {
         mesh.findings = findings(self, mesh);
         let answered = mesh.nodes.iter().filter(|node| node.has_answered());
         let unsettled = answered.filter(|node| node.figures.uptime_s < self.0.settled.as_secs());
@@ -28,18 +28,18 @@ impl Rules {
 }
 
 /// The worst first, then the newest.
-fn findings(rules: &Rules, mesh: &Gathered) -> Vec<Finding> {
+fn findings(rules: &Rules, mesh: &Snapshot) -> Vec<Finding> {
     let mut found: Vec<Finding> = mesh.nodes.iter().flat_map(|node| of_node(mesh, node)).collect();
     found.extend(other_versions(mesh));
     found.extend(mesh.topics.iter().flat_map(|topic| of_topic(rules, topic)));
-    found.extend(mesh.letters.iter().filter(|letters| letters.count > letters.before).map(of_letters));
-    found.sort_by_key(|finding| (finding.gravity, finding.for_ms.unwrap_or(u64::MAX)));
+    found.extend(mesh.letters.iter().filter(|letters| letters.count > letters.before).map(of_dead_letters));
+    found.sort_by_key(|finding| (finding.severity, finding.for_ms.unwrap_or(u64::MAX)));
     found
 }
 
-fn of_node(mesh: &Gathered, node: &NodeRow) -> Vec<Finding> {
-    let finding = |gravity, says: String, for_ms| Finding {
-        gravity,
+fn of_node(mesh: &Snapshot, node: &NodeRow) -> Vec<Finding> {
+    let finding = |severity, says: String, for_ms| Finding {
+        severity,
         trouble: None,
         at: vec!["mesh".to_owned(), node.id.clone()],
         what: node.host.clone(),
@@ -54,7 +54,7 @@ fn of_node(mesh: &Gathered, node: &NodeRow) -> Vec<Finding> {
         if node.lost > 0 {
             says.push_str(&format!(" At least {} unread messages come back with it.", count(node.lost)));
         }
-        return vec![finding(Gravity::Bad, says, Some(mesh.now_ms.saturating_sub(node.since_ms)))];
+        return vec![finding(Severity::Bad, says, Some(mesh.now_ms.saturating_sub(node.since_ms)))];
     }
     if !node.has_answered() {
         return Vec::new();
@@ -62,24 +62,24 @@ fn of_node(mesh: &Gathered, node: &NodeRow) -> Vec<Finding> {
     let mut found = Vec::new();
     let figures = &node.figures;
     if let Some(why) = &figures.refusing {
-        found.push(finding(Gravity::Bad, format!("refuses publishes: {why}."), None));
+        found.push(finding(Severity::Bad, format!("refuses publishes: {why}."), None));
     } else if let Some(free) = figures.free_bytes.filter(|free| *free < 2 * figures.min_free_bytes) {
         let least = bytes(figures.min_free_bytes);
         let says = format!("has {} left on its disk. It refuses publishes below {least}.", bytes(free));
-        found.push(finding(Gravity::Warn, says, None));
+        found.push(finding(Severity::Warn, says, None));
     }
     let apart = mesh.now_ms.abs_diff(figures.now_ms);
     if figures.now_ms > 0 && apart > SKEW_MS {
         let way = if figures.now_ms > mesh.now_ms { "ahead of" } else { "behind" };
         let says =
             format!("has a clock {} {way} this node's. Delayed messages come early or late.", span(apart));
-        found.push(finding(Gravity::Warn, says, None));
+        found.push(finding(Severity::Warn, says, None));
     }
     found
 }
 
 /// Who hands out the messages of a node that is away, and how many there are. Several may; the copies of some are not whole.
-fn serving<'a>(mesh: &'a Gathered, id: &str) -> Option<(&'a str, u64)> {
+fn serving<'a>(mesh: &'a Snapshot, id: &str) -> Option<(&'a str, u64)> {
     let owners = mesh.nodes.iter().flat_map(|node| node.copies.owners.iter().map(move |owner| (node, owner)));
     let served = owners.filter(|(_, owner)| owner.handed_out && owner.messages > 0);
     let served = served.filter(|(_, owner)| owner.node.to_string() == id);
@@ -87,7 +87,7 @@ fn serving<'a>(mesh: &'a Gathered, id: &str) -> Option<(&'a str, u64)> {
 }
 
 /// Nodes that were left out of an upgrade.
-fn other_versions(mesh: &Gathered) -> Option<Finding> {
+fn other_versions(mesh: &Snapshot) -> Option<Finding> {
     let mut versions: BTreeMap<&str, Vec<&NodeRow>> = BTreeMap::new();
     for node in mesh.nodes.iter().filter(|node| node.has_answered() && !node.version.is_empty()) {
         versions.entry(&node.version).or_default().push(node);
@@ -97,7 +97,7 @@ fn other_versions(mesh: &Gathered) -> Option<Finding> {
     let node = nodes.first()?;
     let youngest = mesh.nodes.iter().map(|node| mesh.now_ms.saturating_sub(node.since_ms)).min()?;
     (youngest > UPGRADE_MS).then(|| Finding {
-        gravity: Gravity::Warn,
+        severity: Severity::Warn,
         trouble: None,
         at: vec!["mesh".to_owned(), node.id.clone()],
         what: node.host.clone(),
@@ -107,12 +107,12 @@ fn other_versions(mesh: &Gathered) -> Option<Finding> {
 }
 
 /// Dead letters that came in the last hour. Older ones wait until somebody has time for them.
-fn of_letters(letters: &Letters) -> Finding {
-    let Letters { topic, channel, count: all, before, .. } = letters;
+fn of_dead_letters(letters: &DeadLetters) -> Finding {
+    let DeadLetters { topic, channel, count: all, before, .. } = letters;
     let noun = if *all == 1 { "dead letter" } else { "dead letters" };
     let new = if *before > 0 { format!(", {} of them new", count(all - before)) } else { String::new() };
     Finding {
-        gravity: Gravity::Warn,
+        severity: Severity::Warn,
         trouble: None,
         at: vec!["letters".to_owned(), topic.clone(), channel.clone()],
         what: format!("{topic} / {channel}"),
@@ -123,7 +123,7 @@ fn of_letters(letters: &Letters) -> Finding {
 
 fn of_topic(rules: &Rules, topic: &TopicShare) -> Vec<Finding> {
     let finding = |channel: Option<&str>, trouble, says, for_ms| Finding {
-        gravity: Gravity::Warn,
+        severity: Severity::Warn,
         trouble: Some(trouble),
         at: ["topics", &topic.topic].into_iter().chain(channel).map(str::to_owned).collect(),
         what: [&*topic.topic].into_iter().chain(channel).collect::<Vec<_>>().join(" / "),
@@ -216,8 +216,8 @@ mod tests {
     use super::{super::rows::ChannelRow, *};
     use bruit_replication::{CopiesReport, Owner};
 
-    fn told(gathered: &Gathered) -> Vec<String> {
-        findings(&Rules::default(), gathered)
+    fn told(snapshot: &Snapshot) -> Vec<String> {
+        findings(&Rules::default(), snapshot)
             .into_iter()
             .map(|finding| format!("{} {}", finding.what, finding.says))
             .collect()
@@ -239,7 +239,7 @@ mod tests {
         ChannelShare { row, ..ChannelShare::default() }
     }
 
-    fn with(channel: ChannelShare) -> Gathered {
+    fn with(channel: ChannelShare) -> Snapshot {
         let topic = TopicShare {
             topic: "orders".into(),
             published_per_s: 45.0,
@@ -247,12 +247,12 @@ mod tests {
             channels: vec![channel],
             ..TopicShare::default()
         };
-        Gathered { topics: vec![topic], now_ms: 2 * UPGRADE_MS, ..Gathered::default() }
+        Snapshot { topics: vec![topic], now_ms: 2 * UPGRADE_MS, ..Snapshot::default() }
     }
 
     #[test]
     fn a_mesh_that_is_well_has_no_findings() {
-        assert!(told(&Gathered::default()).is_empty());
+        assert!(told(&Snapshot::default()).is_empty());
         assert!(told(&with(ChannelShare::default())).is_empty());
         let mut paused = falling();
         paused.row.paused = true;
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn nodes_that_have_just_started_are_named_as_not_knowing_yet() {
         let mut mesh =
-            Gathered { nodes: vec![NodeRow::default(), NodeRow::default()], ..Gathered::default() };
+            Snapshot { nodes: vec![NodeRow::default(), NodeRow::default()], ..Snapshot::default() };
         mesh.nodes[0].figures.uptime_s = 60;
         mesh.nodes[1].host = "h2".into();
         Rules::default().judge(&mut mesh);
@@ -319,14 +319,14 @@ mod tests {
 
     #[test]
     fn dead_letters_are_told_while_they_are_new() {
-        let letters = |count, before| Letters {
+        let letters = |count, before| DeadLetters {
             topic: "orders".into(),
             channel: "mail".into(),
             count,
             before,
-            ..Letters::default()
+            ..DeadLetters::default()
         };
-        let told = |letters| told(&Gathered { letters: vec![letters], ..Gathered::default() });
+        let told = |letters| told(&Snapshot { letters: vec![letters], ..Snapshot::default() });
         assert_eq!(told(letters(312, 0)), ["orders / mail has 312 dead letters."]);
         assert_eq!(told(letters(2, 1)), ["orders / mail has 2 dead letters, 1 of them new."]);
         assert!(told(letters(312, 312)).is_empty());
@@ -343,7 +343,7 @@ mod tests {
         let down =
             NodeRow { id: id.to_string(), host: "h3".into(), state: "down".into(), ..NodeRow::default() };
         let mesh =
-            Gathered { nodes: vec![server("h1", 5), server("h2", 4_113), down], ..Gathered::default() };
+            Snapshot { nodes: vec![server("h1", 5), server("h2", 4_113), down], ..Snapshot::default() };
         assert_eq!(told(&mesh), ["h3 is down. h2 hands out its 4,113 unread messages."]);
     }
 

@@ -8,50 +8,50 @@ use tokio::time::Instant;
 
 use super::{
     Watch,
-    history::Measure,
-    rates::{Look, Rates},
+    charts::Measure,
+    rates::{Rates, Sample},
 };
 
-/// Values for the histories, by the number of the queue.
+/// Values for the charts, by the number of the queue.
 type Noted = Vec<(u64, Measure, f64)>;
 
 impl Watch {
     /// Count what topics took and channels finished since the last time, find the oldest messages, and note it all in the
-    /// histories. Topics that have not moved cost nothing but a glance.
+    /// charts. Topics that have not moved cost nothing but a glance.
     pub(crate) async fn measure(&self) {
         let old = Arc::clone(&self.rates.lock());
-        let is_whole = self.histories.lock().begin(self.now_ms());
+        let is_whole = self.charts.lock().begin(self.now_ms());
         let mut next = old.next(Instant::now(), is_whole);
         next.free_bytes = self.env.disk.free_bytes(&self.config.data_path).await.ok();
         let (mut noted, mut waiting) = (Vec::new(), 0);
         for topic in self.broker.topics().chain(self.broker.adopted_topics()) {
             // First this: what moves meanwhile is looked at again.
             let (number, moves) = (topic.number(), topic.moves());
-            let last = old.looks.get(&number).filter(|last| last.moves == moves);
+            let last = old.samples.get(&number).filter(|last| last.moves == moves);
             match last.filter(|last| last.is_settled && !is_whole) {
                 Some(last) => waiting += last.waiting,
                 None => {
-                    let found = self.look(&topic, &old, &mut next, &mut noted).await;
-                    next.looks.insert(number, Look { moves, is_settled: last.is_some(), waiting: found });
+                    let found = self.sample(&topic, &old, &mut next, &mut noted).await;
+                    next.samples.insert(number, Sample { moves, is_settled: last.is_some(), waiting: found });
                     waiting += found;
                 }
             }
         }
-        let mut histories = self.histories.lock();
+        let mut charts = self.charts.lock();
         let sums = [
             (Measure::Published, next.published_per_s),
             (Measure::Finished, next.finished_per_s),
             (Measure::Waiting, waiting as f64),
         ];
         noted.extend(sums.map(|(measure, sum)| (0, measure, sum)));
-        noted.into_iter().for_each(|(number, measure, value)| histories.note(number, measure, value));
-        histories.end();
-        drop(histories);
+        noted.into_iter().for_each(|(number, measure, value)| charts.note(number, measure, value));
+        charts.end();
+        drop(charts);
         *self.rates.lock() = Arc::new(next);
     }
 
     /// Measure a topic and its channels. Return how many messages wait in these, and for the first one.
-    async fn look(&self, topic: &Topic, old: &Rates, next: &mut Rates, noted: &mut Noted) -> u64 {
+    async fn sample(&self, topic: &Topic, old: &Rates, next: &mut Rates, noted: &mut Noted) -> u64 {
         let is_adopted = copied_from(topic.name().as_str()).is_some();
         let published = next.count(old, topic.number(), topic.stats().message_count, is_adopted);
         noted.push((topic.number(), Measure::Published, published));
@@ -64,12 +64,12 @@ impl Watch {
             let done = next.count(old, number, finished(&stats), is_adopted);
             noted.push((number, Measure::Finished, done));
             noted.push((number, Measure::Waiting, stats.depth as f64));
-            let returned = next.return_of(old, number, stats.requeue_count + stats.timeout_count);
+            let returned = next.count_failures(old, number, stats.requeue_count + stats.timeout_count);
             noted.push((number, Measure::Failed, returned));
             next.finished_per_s += done;
             waiting += stats.depth;
             if holds_letters(channel.name()) {
-                next.arrive(old, number, stats.message_count);
+                next.count_dead_letters(old, number, stats.message_count);
             }
             next.answers(old, number, &channel.answer_counts(), self.config.alarms.failing);
             next.consume(old, number, stats.client_count + stats.relay_client_count > 0);

@@ -5,16 +5,16 @@
 //! node, and `survey` gathers that here. `facts` are what is known of a channel, and `rules` judge them.
 
 pub(crate) mod activity;
+pub(crate) mod charts;
+mod collect;
 mod facts;
 pub(crate) mod findings;
-pub(crate) mod gather;
-pub(crate) mod history;
 mod measure;
 mod rates;
+pub(crate) mod report;
 mod rows;
 pub(crate) mod rules;
-pub(crate) mod share;
-mod survey;
+pub(crate) mod snapshot;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,19 +27,19 @@ use bruit_replication::Copies;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use self::rows::{ChannelRow, Held, Remembered, TopicRow};
+pub(crate) use self::rows::{ChannelRow, LastKnown, QueueReport, TopicRow};
 use self::{
     activity::Activity,
-    history::{Histories, STEP_MS},
+    charts::{Charts, STEP_MS},
+    collect::Survey,
     rates::Rates,
-    survey::Survey,
 };
 
 /// Time over which rates are measured, and after which neighbours are asked again.
 const EVERY: Duration = Duration::from_millis(STEP_MS);
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const NEIGHBOURS: usize = 2;
-/// Clocks that are further apart are worth a warning: an answer takes no longer than `PATIENCE`.
+/// Clocks that are further apart are worth a warning: an answer takes no longer than `TIMEOUT`.
 const SKEW_MAX: Duration = Duration::from_secs(5);
 /// Most channels that are remembered of a neighbour: those with most messages.
 const REMEMBERED_MAX: usize = 100;
@@ -53,7 +53,7 @@ pub struct Watch {
     started: Instant,
     copies: Arc<Copies>,
     rates: Mutex<Arc<Rates>>,
-    histories: Mutex<Histories>,
+    charts: Mutex<Charts>,
     survey: Mutex<Option<Arc<Survey>>>,
     /// Who changed what here.
     pub(crate) activity: Activity,
@@ -65,7 +65,7 @@ struct Neighbour {
     asked: Instant,
     topics: Vec<TopicRow>,
     /// The log says that it is down.
-    is_mourned: bool,
+    is_logged: bool,
 }
 
 impl std::fmt::Debug for Watch {
@@ -92,7 +92,7 @@ impl Watch {
             started: Instant::now(),
             copies: Arc::clone(copies),
             rates: Mutex::default(),
-            histories: Mutex::default(),
+            charts: Mutex::default(),
             survey: Mutex::default(),
             activity: Activity::default(),
             neighbours: Mutex::default(),
@@ -107,7 +107,7 @@ impl Watch {
         let mut next = self.next_step();
         loop {
             let shown = self.mesh.views_shown();
-            self.mourn(&self.mesh.view());
+            self.log_lost_backlogs(&self.mesh.view());
             tokio::select! {
                 biased;
                 () = exit.told() => return,
@@ -125,14 +125,14 @@ impl Watch {
         }
     }
 
-    /// When to measure next: on the grid of the wall clock, so that the histories of all nodes have the same steps.
+    /// When to measure next: on the grid of the wall clock, so that the charts of all nodes have the same steps.
     fn next_step(&self) -> Instant {
         Instant::now() + EVERY - Duration::from_millis(self.now_ms() % STEP_MS)
     }
 
     /// The figures of this node: of one topic, or of all. What is left of an owner that is away counts here, where it is
     /// handed out.
-    pub(crate) async fn held(&self, topic: Option<&str>) -> Held {
+    pub(crate) async fn held(&self, topic: Option<&str>) -> QueueReport {
         let mut backlogs = self.copies.backlogs();
         backlogs.retain(|name, _| topic.is_none_or(|topic| topic == name));
         let own: Vec<Arc<Topic>> = match topic {
@@ -154,11 +154,11 @@ impl Watch {
             }
         }
         let topics = topics.into_values().collect();
-        Held { topics, remembered: self.remembered(topic), now_ms: self.now_ms() }
+        QueueReport { topics, remembered: self.remembered(topic), now_ms: self.now_ms() }
     }
 
     /// What waits here, for a neighbour that remembers it.
-    pub(crate) fn waiting(&self) -> Held {
+    pub(crate) fn waiting(&self) -> QueueReport {
         let is_copied = self.copies.is_whole_elsewhere();
         // Neighbours ask all the time, and most queues are empty.
         let topics = self.broker.topics().filter_map(|topic| {
@@ -170,7 +170,8 @@ impl Watch {
             let row = self.topic(&topic, channels.iter().map(row).collect());
             Some(TopicRow { copied: is_copied && topic.is_copied(), ..row })
         });
-        let mut held = Held { topics: topics.collect(), remembered: Vec::new(), now_ms: self.now_ms() };
+        let mut held =
+            QueueReport { topics: topics.collect(), remembered: Vec::new(), now_ms: self.now_ms() };
         let mut sizes: Vec<u64> =
             held.topics.iter().flat_map(|topic| topic.channels.iter().map(ChannelRow::held)).collect();
         sizes.sort_unstable_by(|one, other| other.cmp(one));
@@ -195,16 +196,16 @@ impl Watch {
             return;
         }
         let ids: Vec<NodeId> = neighbours.iter().map(|peer| peer.id).collect();
-        let answers = self.mesh.ask(neighbours, "GET /mesh/queues?nodes=here&waiting=1", PATIENCE).await;
+        let answers = self.mesh.ask(neighbours, "GET /mesh/queues?nodes=here&waiting=1", TIMEOUT).await;
         let mut known = self.neighbours.lock();
         // Forget who is a neighbour no more, unless it is the one that died.
         let is_down = |id| view.member(id).is_some_and(|member| member.state == MemberState::Down);
         known.retain(|id, _| ids.contains(id) || is_down(*id));
         for (id, answer) in answers {
             let Ok((200, body)) = answer else { continue };
-            let Ok(Held { topics, now_ms, .. }) = serde_json::from_slice(&body) else { continue };
+            let Ok(QueueReport { topics, now_ms, .. }) = serde_json::from_slice(&body) else { continue };
             self.compare_clocks(&view, id, now_ms);
-            known.insert(id, Neighbour { asked: Instant::now(), topics, is_mourned: false });
+            known.insert(id, Neighbour { asked: Instant::now(), topics, is_logged: false });
         }
     }
 
@@ -227,11 +228,11 @@ impl Watch {
     }
 
     /// What neighbours that are gone were last known to hold.
-    fn remembered(&self, topic: Option<&str>) -> Vec<Remembered> {
+    fn remembered(&self, topic: Option<&str>) -> Vec<LastKnown> {
         let view = self.mesh.view();
         let neighbours = self.neighbours.lock();
         let gone = neighbours.iter().filter(|(id, _)| !view.member(**id).is_some_and(Member::is_live));
-        let remembered = gone.map(|(id, neighbour)| Remembered {
+        let remembered = gone.map(|(id, neighbour)| LastKnown {
             node: *id,
             as_of_ms: neighbour.asked.elapsed().as_millis() as u64,
             topics: neighbour
@@ -245,11 +246,11 @@ impl Watch {
     }
 
     /// Say in the log what a neighbour held that has just died.
-    fn mourn(&self, view: &View) {
+    fn log_lost_backlogs(&self, view: &View) {
         for (id, neighbour) in &mut *self.neighbours.lock() {
             let member = view.member(*id).filter(|member| member.state == MemberState::Down);
-            let Some(member) = member.filter(|_| !neighbour.is_mourned) else { continue };
-            neighbour.is_mourned = true;
+            let Some(member) = member.filter(|_| !neighbour.is_logged) else { continue };
+            neighbour.is_logged = true;
             // Other nodes hand out the rest.
             let lacking: Vec<&TopicRow> = neighbour.topics.iter().filter(|topic| !topic.copied).collect();
             let held = summary(&lacking);

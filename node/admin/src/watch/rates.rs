@@ -10,7 +10,7 @@ pub(super) struct Rates {
     measured: Option<Instant>,
     /// Time since the measurement before; `None` for the first one.
     seconds: Option<f64>,
-    pub(super) looks: BTreeMap<u64, Look>,
+    pub(super) samples: BTreeMap<u64, Sample>,
     pub(super) counts: Counts,
     /// Of all queues.
     pub(super) published_per_s: f64,
@@ -41,7 +41,7 @@ pub(super) struct Presence {
 
 /// When a topic was last looked at.
 #[derive(Clone, Copy)]
-pub(super) struct Look {
+pub(super) struct Sample {
     /// `Topic::moves` at that time.
     pub(super) moves: u64,
     /// It had not moved since the look before, so all its rates are 0.
@@ -72,12 +72,12 @@ impl Rates {
     }
 
     /// Note how many messages a channel has had back from its consumers, and return the rate.
-    pub(super) fn return_of(&mut self, before: &Self, channel: u64, total: u64) -> f64 {
+    pub(super) fn count_failures(&mut self, before: &Self, channel: u64, total: u64) -> f64 {
         self.returned.note(&before.returned, self.seconds, channel, total)
     }
 
     /// Note how many dead letters a channel was given.
-    pub(super) fn arrive(&mut self, before: &Self, channel: u64, total: u64) {
+    pub(super) fn count_dead_letters(&mut self, before: &Self, channel: u64, total: u64) {
         self.arrived.note(&before.arrived, self.seconds, channel, total);
     }
 

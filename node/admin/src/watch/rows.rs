@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 /// The figures of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct QueueReport {
     pub(crate) topics: Vec<TopicRow>,
     #[serde(default)]
-    pub(crate) remembered: Vec<Remembered>,
+    pub(crate) remembered: Vec<LastKnown>,
     /// The node's wall clock, in milliseconds since 1970; 0 if it does not say.
     #[serde(default)]
     pub(crate) now_ms: u64,
@@ -87,7 +87,7 @@ pub(super) fn sum(one: Option<f64>, other: Option<f64>) -> Option<f64> {
 
 /// What a node that is gone was last known to hold.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Remembered {
+pub(crate) struct LastKnown {
     pub(crate) node: NodeId,
     pub(crate) as_of_ms: u64,
     pub(crate) topics: Vec<TopicRow>,
@@ -135,7 +135,7 @@ impl ChannelRow {
     }
 }
 
-impl Remembered {
+impl LastKnown {
     /// Messages that wait there; each counts once, whatever the number of channels.
     pub(super) fn held(&self) -> u64 {
         let channels =

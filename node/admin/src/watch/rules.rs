@@ -55,8 +55,8 @@ impl Rules {
     /// Judge a channel, as one node or all of them hold it.
     pub(crate) fn of_channel(&self, is_topic_paused: bool, row: &ChannelRow) -> Option<Trouble> {
         // Dead letters wait until somebody has time for them.
-        let is_for_letters = ChannelName::new(&row.channel).is_ok_and(|name| holds_letters(&name));
-        if is_topic_paused || row.paused || is_for_letters || row.held() == 0 {
+        let is_dead_letter_queue = ChannelName::new(&row.channel).is_ok_and(|name| holds_letters(&name));
+        if is_topic_paused || row.paused || is_dead_letter_queue || row.held() == 0 {
             return None;
         }
         let waits_ms = row.oldest_ms.unwrap_or_default();

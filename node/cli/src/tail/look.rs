@@ -17,7 +17,7 @@ use super::{
     super::{
         IN_PART,
         http::{Http, encoded},
-        queues::{self, Holder},
+        queues::{self, NodeName},
         table,
     },
     TailArgs,
@@ -61,7 +61,7 @@ struct Message {
 #[derive(Debug, Deserialize)]
 struct Missing {
     #[serde(flatten)]
-    holder: Holder,
+    at: NodeName,
     #[serde(default)]
     why: String,
 }
@@ -145,9 +145,9 @@ fn report(topic: &TopicName, answer: &Answer, missing: &mut BTreeSet<String>) {
     if answer.skipped > 0 {
         eprintln!("bruit: {} messages of {topic} came too fast to be shown", answer.skipped);
     }
-    for Missing { holder, why } in &answer.missing {
-        if missing.insert(holder.node.clone()) {
-            eprintln!("bruit: messages on {holder} are missing: {}", table::printable(why));
+    for Missing { at, why } in &answer.missing {
+        if missing.insert(at.node.clone()) {
+            eprintln!("bruit: messages on {at} are missing: {}", table::printable(why));
         }
     }
 }

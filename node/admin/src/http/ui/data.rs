@@ -19,23 +19,23 @@ use crate::watch::rules::Rules;
 use crate::{
     http::{
         HttpState,
-        everywhere::Place,
-        overview::Overview,
+        directory::Directory,
+        everywhere::NodeName,
         query::Query,
         reply::{self, ApiError},
     },
     watch::{
-        gather::{Gathered, NodeRow},
-        history::Range,
-        share::{Share, Wish, lead},
+        charts::ChartRange,
+        report::{NodeReport, ReportQuery, lead},
+        snapshot::{NodeRow, Snapshot},
     },
 };
 
 /// How long other nodes may take when a screen is opened, and when it is kept up to date.
-const PATIENCE: Duration = Duration::from_millis(300);
-const PATIENCE_LATER: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_millis(300);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for those that have not even answered an earlier question.
-const PATIENCE_LOST: Duration = Duration::from_millis(20);
+const SILENT_TIMEOUT: Duration = Duration::from_millis(20);
 /// Most topics on a screen.
 const ROWS_MAX: usize = 500;
 /// Topics that the overview judges.
@@ -49,7 +49,7 @@ struct Answer<'a> {
     cluster: &'a str,
     who: Who,
     #[serde(flatten)]
-    gathered: &'a Gathered,
+    snapshot: &'a Snapshot,
 }
 
 #[derive(Serialize)]
@@ -71,16 +71,16 @@ const KEPT_MAX: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub(in crate::http) struct Answers(Arc<Mutex<BTreeMap<String, Kept>>>);
 
-type Kept = (Instant, Arc<OnceCell<Arc<Gathered>>>);
+type Kept = (Instant, Arc<OnceCell<Arc<Snapshot>>>);
 
 impl Answers {
-    async fn share(&self, question: String, gather: impl Future<Output = Gathered>) -> Arc<Gathered> {
+    async fn share(&self, question: String, gather: impl Future<Output = Snapshot>) -> Arc<Snapshot> {
         let answer = self.find(question);
         Arc::clone(answer.get_or_init(|| async { Arc::new(gather.await) }).await)
     }
 
     /// The answer to a question, which may still be gathered.
-    fn find(&self, question: String) -> Arc<OnceCell<Arc<Gathered>>> {
+    fn find(&self, question: String) -> Arc<OnceCell<Arc<Snapshot>>> {
         let now = Instant::now();
         let mut answers = self.0.lock();
         answers.retain(|_, (asked, _)| now < *asked + HOLDS);
@@ -110,14 +110,14 @@ pub(in crate::http) async fn data(
 ) -> Result<Response, ApiError> {
     let query = Query::of(&uri)?;
     if query.first("nodes").as_deref() == Some("here") {
-        let wish = query.first("wish").unwrap_or_default();
-        let wish = serde_json::from_str(&wish).map_err(|_| ApiError::bad("INVALID_WISH"))?;
-        return Ok(reply::json(&state.watch.share(&wish).await));
+        let wanted = query.first("wish").unwrap_or_default();
+        let wanted = serde_json::from_str(&wanted).map_err(|_| ApiError::bad("INVALID_WISH"))?;
+        return Ok(reply::json(&state.watch.report(&wanted).await));
     }
     // Whoever has just changed something wants to see that.
     let is_fresh = query.flag("fresh", false);
     let key = uri.query().unwrap_or_default().replace("&again=1", "");
-    let gathered = match is_fresh {
+    let snapshot = match is_fresh {
         true => Arc::new(gather(&state, &query).await),
         false => state.answers.share(key, gather(&state, &query)).await,
     };
@@ -133,12 +133,12 @@ pub(in crate::http) async fn data(
         host: &state.config.hostname,
         cluster: &state.config.mesh.cluster_name,
         who,
-        gathered: &gathered,
+        snapshot: &snapshot,
     }))
 }
 
-async fn gather(state: &HttpState, query: &Query) -> Gathered {
-    let overview = Overview::now(state).await;
+async fn gather(state: &HttpState, query: &Query) -> Snapshot {
+    let overview = Directory::now(state).await;
     let known = overview.view().topics();
     let text = |key| query.first(key).filter(|text| !text.is_empty());
     let rows = text("rows").and_then(|rows| rows.parse().ok()).unwrap_or(0).min(ROWS_MAX);
@@ -148,60 +148,61 @@ async fn gather(state: &HttpState, query: &Query) -> Gathered {
         Some("both") => Order::Both,
         _ => Order::Name,
     };
-    let mut wish = Wish {
+    let mut wanted = ReportQuery {
         topics: text("topic").into_iter().collect(),
         channel: text("channel"),
         find: text("find").unwrap_or_default(),
         clients: query.flag("clients", false),
         trips: query.flag("trips", false),
         activity: query.flag("activity", false),
-        range: text("range").and_then(|range| Range::parse(&range)).unwrap_or_default(),
-        until: Wish::last_step(overview.now_ms()),
+        range: text("range").and_then(|range| ChartRange::parse(&range)).unwrap_or_default(),
+        until: ReportQuery::last_step(overview.now_ms()),
         sums: query.first("topic").is_none(),
         leaders: 0,
     };
-    let patience = if query.flag("again", false) { PATIENCE_LATER } else { PATIENCE };
-    let mut round = Round::new(state, &overview, patience);
+    let timeout = if query.flag("again", false) { REFRESH_TIMEOUT } else { TIMEOUT };
+    let mut round = Round::new(state, &overview, timeout);
     let mut found = known.len();
-    if wish.topics.is_empty() && rows > 0 {
+    if wanted.topics.is_empty() && rows > 0 {
         let matches = |topic: &str| {
             let channels = || overview.view().channels(topic);
-            wish.find.is_empty()
-                || topic.contains(&wish.find)
-                || channels().iter().any(|channel| channel.as_str().contains(&wish.find))
+            wanted.find.is_empty()
+                || topic.contains(&wanted.find)
+                || channels().iter().any(|channel| channel.as_str().contains(&wanted.find))
         };
         let names: Vec<&str> =
             known.iter().map(|topic| topic.as_str()).filter(|topic| matches(topic)).collect();
         found = names.len();
         if order != Order::Name && names.len() > rows {
-            wish.topics = round.leaders(&wish, order, rows).await;
+            wanted.topics = round.leaders(&wanted, order, rows).await;
         }
         // Where less moves than there is room for.
-        let room = rows.saturating_sub(wish.topics.len());
-        let others = names.into_iter().filter(|name| !wish.topics.iter().any(|topic| topic == name));
+        let room = rows.saturating_sub(wanted.topics.len());
+        let others = names.into_iter().filter(|name| !wanted.topics.iter().any(|topic| topic == name));
         let others: Vec<String> = others.take(room).map(str::to_owned).collect();
-        wish.topics.extend(others);
+        wanted.topics.extend(others);
     }
-    wish.sums &= round.surveys.is_empty();
-    let mut shares = round.ask(&wish).await;
+    wanted.sums &= round.surveys.is_empty();
+    let mut reports = round.ask(&wanted).await;
     for (id, survey) in std::mem::take(&mut round.surveys) {
-        let Some(share) = shares.get_mut(&id) else {
+        let Some(share) = reports.get_mut(&id) else {
             if !round.late.contains_key(&id) {
-                shares.insert(id, survey);
+                reports.insert(id, survey);
             }
             continue;
         };
         (share.sums, share.letters, share.copies) = (survey.sums, survey.letters, survey.copies);
     }
-    let mut gathered = Gathered::of(&wish, text("node").as_deref(), overview.now_ms(), round.rows(), shares);
-    gathered.topic_count = known.len() as u64;
-    gathered.found = found as u64;
-    Rules(state.config.alarms).judge(&mut gathered);
-    gathered
+    let mut snapshot =
+        Snapshot::of(&wanted, text("node").as_deref(), overview.now_ms(), round.rows(), reports);
+    snapshot.topic_count = known.len() as u64;
+    snapshot.found = found as u64;
+    Rules(state.config.alarms).judge(&mut snapshot);
+    snapshot
 }
 
 /// Read what a node has answered, which may run another version.
-fn read((status, body): (u16, Bytes)) -> Result<Share, String> {
+fn read((status, body): (u16, Bytes)) -> Result<NodeReport, String> {
     match (status, serde_json::from_slice(&body)) {
         (200, Ok(share)) => Ok(share),
         (200, Err(_)) => Err("gave an answer that this version cannot read".to_owned()),
@@ -216,23 +217,23 @@ struct Round<'a> {
     view: &'a View,
     members: Vec<&'a Member>,
     me: NodeId,
-    patience: Duration,
+    timeout: Duration,
     /// Why nodes have not answered.
     late: BTreeMap<NodeId, String>,
     /// The sums, dead letters and copies that came with the leaders.
-    surveys: BTreeMap<NodeId, Share>,
+    surveys: BTreeMap<NodeId, NodeReport>,
 }
 
 impl<'a> Round<'a> {
-    fn new(state: &'a HttpState, overview: &'a Overview, patience: Duration) -> Self {
+    fn new(state: &'a HttpState, overview: &'a Directory, timeout: Duration) -> Self {
         let view = overview.view();
         let (me, members) = (view.me(), view.members().iter().collect());
-        Self { state, view, members, me, patience, late: BTreeMap::new(), surveys: BTreeMap::new() }
+        Self { state, view, members, me, timeout, late: BTreeMap::new(), surveys: BTreeMap::new() }
     }
 
-    async fn ask(&mut self, wish: &Wish) -> BTreeMap<NodeId, Share> {
+    async fn ask(&mut self, wanted: &ReportQuery) -> BTreeMap<NodeId, NodeReport> {
         // Whoever has told its sums and its leaders is only asked for topics that it has.
-        let holders = wish.topics.iter().flat_map(|topic| self.view.producers(topic));
+        let holders = wanted.topics.iter().flat_map(|topic| self.view.producers(topic));
         let holders: BTreeSet<NodeId> = match self.surveys.is_empty() {
             true => BTreeSet::new(),
             false => holders.map(|producer| producer.member.peer.id).collect(),
@@ -245,29 +246,29 @@ impl<'a> Round<'a> {
         let (silent, peers): (Vec<Peer>, Vec<Peer>) =
             others.map(|member| member.peer).partition(|peer| self.state.mesh.is_silent(peer.id));
         // A wish is made of texts and numbers, which always serialise.
-        let wished = serde_json::to_string(wish).unwrap_or_default();
+        let wished = serde_json::to_string(wanted).unwrap_or_default();
         let question = format!("GET /ui/data?nodes=here&wish={}", escaped(&wished));
         let (mine, answers, rest) = tokio::join!(
-            self.state.watch.share(wish),
-            self.state.mesh.ask(peers, &question, self.patience),
-            self.state.mesh.ask(silent, &question, PATIENCE_LOST)
+            self.state.watch.report(wanted),
+            self.state.mesh.ask(peers, &question, self.timeout),
+            self.state.mesh.ask(silent, &question, SILENT_TIMEOUT)
         );
-        let mut shares = BTreeMap::from([(self.me, mine)]);
+        let mut reports = BTreeMap::from([(self.me, mine)]);
         for (id, answer) in answers.into_iter().chain(rest) {
             match answer.and_then(read) {
-                Ok(share) => drop(shares.insert(id, share)),
+                Ok(share) => drop(reports.insert(id, share)),
                 Err(why) => drop(self.late.insert(id, why)),
             }
         }
-        shares
+        reports
     }
 
     /// The topics of the mesh with the largest sums. Every node names twice as many as are shown, so one that is missing here
     /// is far from the first places of all nodes.
-    async fn leaders(&mut self, wish: &Wish, order: Order, rows: usize) -> Vec<String> {
-        let shares = self.ask(&Wish { leaders: 2 * rows, ..wish.clone() }).await;
-        let busiest = shares.values().flat_map(|share| share.busiest.iter().cloned());
-        let fullest = shares.values().flat_map(|share| share.fullest.iter().cloned());
+    async fn leaders(&mut self, wanted: &ReportQuery, order: Order, rows: usize) -> Vec<String> {
+        let reports = self.ask(&ReportQuery { leaders: 2 * rows, ..wanted.clone() }).await;
+        let busiest = reports.values().flat_map(|share| share.busiest.iter().cloned());
+        let fullest = reports.values().flat_map(|share| share.fullest.iter().cloned());
         let names = match order {
             Order::Published => lead(busiest, rows),
             Order::Waiting => lead(fullest, rows),
@@ -279,7 +280,7 @@ impl<'a> Round<'a> {
                 both
             }
         };
-        self.surveys = shares;
+        self.surveys = reports;
         names
     }
 
@@ -289,7 +290,7 @@ impl<'a> Round<'a> {
             member.is_live() || member.peer.id == self.me || member.state == bruit_gossip::MemberState::Down
         });
         let rows = members.map(|member| {
-            let mut row = NodeRow::of(member, Place::of(member).host);
+            let mut row = NodeRow::of(member, NodeName::of(member).host);
             row.why = match self.late.get(&member.peer.id) {
                 Some(why) => why.clone(),
                 None if member.is_live() || member.peer.id == self.me => String::new(),
@@ -366,7 +367,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn those_who_ask_the_same_share_an_answer_for_a_moment() {
         let answers = Answers::default();
-        let found = |count| async move { Gathered { found: count, ..Gathered::default() } };
+        let found = |count| async move { Snapshot { found: count, ..Snapshot::default() } };
         assert_eq!(answers.share("a".into(), found(1)).await.found, 1);
         assert_eq!(answers.share("a".into(), found(2)).await.found, 1);
         assert_eq!(answers.share("b".into(), found(3)).await.found, 3);

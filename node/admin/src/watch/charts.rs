@@ -32,7 +32,7 @@ pub(crate) enum Measure {
 
 /// How far back a chart goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) enum Range {
+pub(crate) enum ChartRange {
     #[default]
     #[serde(rename = "10m")]
     Minutes,
@@ -42,9 +42,9 @@ pub(crate) enum Range {
     Day,
 }
 
-/// The histories of one node, by the number of the queue; those of the node as a whole have number 0.
+/// The charts of one node, by the number of the queue; those of the node as a whole have number 0.
 #[derive(Debug, Default)]
-pub(crate) struct Histories {
+pub(crate) struct Charts {
     series: BTreeMap<(u64, Measure), Series>,
     /// The step that is being noted.
     step: u64,
@@ -66,7 +66,7 @@ struct Series {
     coarse: Box<[u16; COARSE as usize]>,
 }
 
-impl Range {
+impl ChartRange {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         match text {
             "10m" => Some(Self::Minutes),
@@ -91,7 +91,7 @@ impl Range {
     }
 }
 
-impl Histories {
+impl Charts {
     /// Begin the step at `now_ms`. If the clock jumped, all series begin anew. Return whether all queues have to be noted, and
     /// not only those that have moved.
     pub(crate) fn begin(&mut self, now_ms: u64) -> bool {
@@ -138,7 +138,7 @@ impl Histories {
     }
 
     /// The points of a chart that ends with the step `until`. Empty if nothing is known.
-    pub(crate) fn read(&self, number: u64, measure: Measure, range: Range, until: u64) -> Vec<f32> {
+    pub(crate) fn read(&self, number: u64, measure: Measure, range: ChartRange, until: u64) -> Vec<f32> {
         let Some(series) = self.series.get(&(number, measure)) else { return Vec::new() };
         let (count, width) = range.points();
         let last = until / width;
@@ -197,15 +197,15 @@ impl Series {
     }
 
     /// A point of a chart. One that has not ended yet is the latest value.
-    fn point(&self, range: Range, point: u64) -> f32 {
+    fn point(&self, range: ChartRange, point: u64) -> f32 {
         let (_, width) = range.points();
         let (from, to) = (point * width, point * width + width - 1);
         if to > self.end {
             return self.fine(self.end);
         }
         match range {
-            Range::Day if to < self.began => 0.0,
-            Range::Day => unpack(self.coarse[(point % COARSE) as usize]),
+            ChartRange::Day if to < self.began => 0.0,
+            ChartRange::Day => unpack(self.coarse[(point % COARSE) as usize]),
             _ => (from..=to).map(|step| self.fine(step)).sum::<f32>() / width as f32,
         }
     }
@@ -226,14 +226,14 @@ mod tests {
 
     const NOON: u64 = 1_795_262_400_000;
 
-    fn noted(values: impl IntoIterator<Item = (u64, f64)>) -> Histories {
-        let mut histories = Histories::default();
+    fn noted(values: impl IntoIterator<Item = (u64, f64)>) -> Charts {
+        let mut charts = Charts::default();
         for (step, value) in values {
-            histories.begin(NOON + step * STEP_MS);
-            histories.note(7, Measure::Waiting, value);
-            histories.end();
+            charts.begin(NOON + step * STEP_MS);
+            charts.note(7, Measure::Waiting, value);
+            charts.end();
         }
-        histories
+        charts
     }
 
     fn near(found: f32, wanted: f32) -> bool {
@@ -242,47 +242,47 @@ mod tests {
 
     #[test]
     fn a_chart_ends_with_the_step_that_was_asked_for() {
-        let histories = noted((0..100).map(|step| (step, step as f64)));
-        let chart = histories.read(7, Measure::Waiting, Range::Minutes, NOON / STEP_MS + 99);
+        let charts = noted((0..100).map(|step| (step, step as f64)));
+        let chart = charts.read(7, Measure::Waiting, ChartRange::Minutes, NOON / STEP_MS + 99);
         assert_eq!(chart.len(), 60);
         assert!(near(chart[59], 99.0) && near(chart[0], 40.0), "{chart:?}");
         // A node that has not measured yet shows its latest value.
-        let ahead = histories.read(7, Measure::Waiting, Range::Minutes, NOON / STEP_MS + 100);
+        let ahead = charts.read(7, Measure::Waiting, ChartRange::Minutes, NOON / STEP_MS + 100);
         assert!(near(ahead[59], 99.0) && near(ahead[58], 99.0), "{ahead:?}");
     }
 
     #[test]
     fn a_day_is_told_in_means_of_five_minutes() {
-        let histories = noted((0..8_640).map(|step| (step, if step < 4_320 { 100.0 } else { 300.0 })));
-        let chart = histories.read(7, Measure::Waiting, Range::Day, NOON / STEP_MS + 8_639);
+        let charts = noted((0..8_640).map(|step| (step, if step < 4_320 { 100.0 } else { 300.0 })));
+        let chart = charts.read(7, Measure::Waiting, ChartRange::Day, NOON / STEP_MS + 8_639);
         assert_eq!(chart.len(), 288);
         assert!(near(chart[1], 100.0) && near(chart[143], 100.0), "{chart:?}");
         assert!(near(chart[144], 300.0) && near(chart[287], 300.0), "{chart:?}");
-        let hour = histories.read(7, Measure::Waiting, Range::Hour, NOON / STEP_MS + 8_639);
+        let hour = charts.read(7, Measure::Waiting, ChartRange::Hour, NOON / STEP_MS + 8_639);
         assert!(hour.len() == 120 && hour.iter().all(|value| near(*value, 300.0)));
     }
 
     #[test]
     fn idle_queues_cost_nothing_and_deleted_ones_are_forgotten() {
-        let mut histories = noted([(0, 0.0)]);
-        assert!(histories.series.is_empty());
-        assert!(!histories.begin(NOON + STEP_MS));
-        histories.note(7, Measure::Waiting, 5.0);
-        histories.end();
+        let mut charts = noted([(0, 0.0)]);
+        assert!(charts.series.is_empty());
+        assert!(!charts.begin(NOON + STEP_MS));
+        charts.note(7, Measure::Waiting, 5.0);
+        charts.end();
         // Nobody notes what does not move.
         for step in 2..FOLD {
-            assert!(!histories.begin(NOON + step * STEP_MS));
-            histories.end();
+            assert!(!charts.begin(NOON + step * STEP_MS));
+            charts.end();
         }
         let step = NOON / STEP_MS + FOLD - 1;
-        assert_eq!(histories.at(7, Measure::Waiting, step), Some(5.0));
+        assert_eq!(charts.at(7, Measure::Waiting, step), Some(5.0));
         assert_eq!(
-            histories.read(7, Measure::Waiting, Range::Minutes, step)[30..],
+            charts.read(7, Measure::Waiting, ChartRange::Minutes, step)[30..],
             [&[0.0][..], &[5.0; 29]].concat()
         );
-        assert!(histories.begin(NOON + FOLD * STEP_MS));
-        histories.end();
-        assert!(histories.series.is_empty());
+        assert!(charts.begin(NOON + FOLD * STEP_MS));
+        charts.end();
+        assert!(charts.series.is_empty());
     }
 
     #[test]
@@ -291,26 +291,26 @@ mod tests {
         assert_eq!(gap.at(7, Measure::Waiting, NOON / STEP_MS + 3), Some(8.0));
         assert_eq!(gap.at(7, Measure::Waiting, NOON / STEP_MS - 1), None);
         for jump in [-1, 1_000_000] {
-            let mut histories = noted([(2, 8.0)]);
-            histories.begin(NOON.saturating_add_signed((2 + jump) * STEP_MS as i64));
-            assert!(histories.series.is_empty(), "{jump}");
+            let mut charts = noted([(2, 8.0)]);
+            charts.begin(NOON.saturating_add_signed((2 + jump) * STEP_MS as i64));
+            assert!(charts.series.is_empty(), "{jump}");
         }
     }
 
     #[test]
     fn the_number_of_series_has_a_limit_and_the_least_moved_go_first() {
-        let mut histories = Histories::default();
+        let mut charts = Charts::default();
         for step in 0..2 {
-            histories.begin(NOON + step * STEP_MS);
+            charts.begin(NOON + step * STEP_MS);
             for number in 0..SERIES_MAX as u64 + 10 {
                 let moves = number < 100 && step == 1;
-                histories.note(number, Measure::Finished, if moves { 2.0 } else { 1.0 });
+                charts.note(number, Measure::Finished, if moves { 2.0 } else { 1.0 });
             }
             if step == 1 {
-                histories.end();
+                charts.end();
             }
         }
-        assert!(histories.series.len() <= SERIES_MAX, "{}", histories.series.len());
-        assert!((0..100).all(|number| histories.series.contains_key(&(number, Measure::Finished))));
+        assert!(charts.series.len() <= SERIES_MAX, "{}", charts.series.len());
+        assert!((0..100).all(|number| charts.series.contains_key(&(number, Measure::Finished))));
     }
 }

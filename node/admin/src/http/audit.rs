@@ -13,10 +13,10 @@ use bytes::Bytes;
 use http::{Request, header::CONTENT_TYPE};
 use serde::Serialize;
 
-use super::{query::Query, serve::Asker};
-use crate::watch::{Watch, activity::Deed};
+use super::{query::Query, serve::ClientAddress};
+use crate::watch::{Watch, activity::AuditEvent};
 
-const PATIENCE: Bounds =
+const TIMEOUT: Bounds =
     Bounds { connect: Duration::from_secs(2), answer: Duration::from_secs(5), body_max: 64 << 10 };
 
 /// Longest name that somebody may give himself.
@@ -26,7 +26,7 @@ const UNNOTED: [&str; 4] = ["/pub", "/mpub", "/ui/login", "/ui/logout"];
 
 /// Notes changes.
 #[derive(Debug, Clone)]
-pub(super) struct Notary {
+pub(super) struct AuditLog {
     watch: Arc<Watch>,
     env: Env,
     host: String,
@@ -59,7 +59,7 @@ pub(super) fn author(grant: Option<&Grant>, query: &Query) -> String {
     owner.unwrap_or_else(named)
 }
 
-impl Notary {
+impl AuditLog {
     pub(super) fn new(env: &Env, config: &Config, watch: &Arc<Watch>) -> Self {
         let authorities = config.tls.root_ca.clone();
         let trust = Trust {
@@ -72,7 +72,7 @@ impl Notary {
     }
 
     /// What a request is about to do; `None` if it changes nothing.
-    pub(super) fn describe(&self, request: &Parts) -> Option<Deed> {
+    pub(super) fn describe(&self, request: &Parts) -> Option<AuditEvent> {
         let path = request.uri.path();
         if [Method::GET, Method::HEAD, Method::OPTIONS].contains(&request.method) || UNNOTED.contains(&path) {
             return None;
@@ -83,13 +83,13 @@ impl Notary {
         }
         let named = |name| query.first(name).unwrap_or_default();
         let on = ["node", "peer", "client", "at", "pattern"].into_iter().find_map(|name| query.first(name));
-        Some(Deed {
+        Some(AuditEvent {
             at_ms: self.watch.now_ms(),
             who: author(request.extensions.get::<Arc<Grant>>().map(|grant| &**grant), &query),
             from: request
                 .extensions
-                .get::<Asker>()
-                .map(|Asker(from)| from.ip().to_string())
+                .get::<ClientAddress>()
+                .map(|ClientAddress(from)| from.ip().to_string())
                 .unwrap_or_default(),
             what: path.trim_matches('/').replace('/', " "),
             topic: named("topic"),
@@ -100,15 +100,15 @@ impl Notary {
     }
 
     /// Note that it was done.
-    pub(super) fn note(&self, deed: Deed, request: &Parts) {
+    pub(super) fn note(&self, event: AuditEvent, request: &Parts) {
         if let Some((webhook, client)) = &self.webhook
-            && let Some(body) = self.action(&deed, request)
+            && let Some(body) = self.action(&event, request)
         {
             let (Webhook { server, target, .. }, client) = (webhook.clone(), Arc::clone(client));
             self.env.background.spawn(Box::pin(async move {
                 let request = Request::post(&target).header(CONTENT_TYPE, "application/json").body(body);
                 let Ok(request) = request else { return };
-                match client.ask(&server, request, PATIENCE).await {
+                match client.ask(&server, request, TIMEOUT).await {
                     Ok(answer) if answer.status().is_success() => {}
                     Ok(answer) => {
                         tracing::warn!("{server}{target} answers a notification with {}", answer.status())
@@ -117,13 +117,13 @@ impl Notary {
                 }
             }));
         }
-        self.watch.activity.note(deed);
+        self.watch.activity.note(event);
     }
 
-    /// The deed as nsqadmin tells it; `None` for what nsqadmin cannot do.
-    fn action(&self, deed: &Deed, request: &Parts) -> Option<Bytes> {
+    /// The event as nsqadmin tells it; `None` for what nsqadmin cannot do.
+    fn action(&self, event: &AuditEvent, request: &Parts) -> Option<Bytes> {
         let (kind, verb) =
-            deed.what.split_once(' ').filter(|(kind, _)| ["topic", "channel"].contains(kind))?;
+            event.what.split_once(' ').filter(|(kind, _)| ["topic", "channel"].contains(kind))?;
         let action = if verb == "tombstone" {
             "tombstone_topic_producer".to_owned()
         } else {
@@ -135,12 +135,12 @@ impl Notary {
             .map(|agent| String::from_utf8_lossy(agent.as_bytes()).into_owned());
         let action = AdminAction {
             action,
-            topic: &deed.topic,
-            channel: &deed.channel,
-            node: &deed.on,
-            timestamp: deed.at_ms / 1000,
-            user: &deed.who,
-            remote_ip: &deed.from,
+            topic: &event.topic,
+            channel: &event.channel,
+            node: &event.on,
+            timestamp: event.at_ms / 1000,
+            user: &event.who,
+            remote_ip: &event.from,
             user_agent: agent.unwrap_or_default(),
             url: request.uri.to_string(),
             via: &self.host,

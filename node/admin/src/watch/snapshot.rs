@@ -7,20 +7,20 @@ use bruit_replication::CopiesReport;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    activity::Deed,
-    history::Range,
+    activity::AuditEvent,
+    charts::ChartRange,
+    collect::DEAD_LETTER_QUEUES_MAX,
+    report::{ClientRow, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums, TopicShare, merge},
     rules::Trouble,
-    share::{ClientRow, HostFigures, Letters, Share, Sums, TopicShare, Wish, merge},
-    survey::LETTERS_MAX,
 };
 
 /// What a screen shows, and `/ui/data` answers.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Gathered {
+pub(crate) struct Snapshot {
     /// When it was gathered, in milliseconds since 1970.
     pub(crate) now_ms: u64,
-    pub(crate) chart: Chart,
+    pub(crate) chart: TimeAxis,
     pub(crate) sums: Sums,
     /// By host.
     pub(crate) nodes: Vec<NodeRow>,
@@ -30,9 +30,9 @@ pub(crate) struct Gathered {
     pub(crate) topics: Vec<TopicShare>,
     pub(crate) clients: Vec<ClientRow>,
     /// Channels with dead letters, those with most of them first.
-    pub(crate) letters: Vec<Letters>,
+    pub(crate) letters: Vec<DeadLetters>,
     /// Who did what, the latest first.
-    pub(crate) activity: Vec<Deed>,
+    pub(crate) activity: Vec<AuditEvent>,
     /// What is wrong. `findings` judges that.
     pub(crate) findings: Vec<Finding>,
     /// Nodes that have not run for long enough to know whether something is wrong.
@@ -43,7 +43,8 @@ pub(crate) struct Gathered {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Finding {
-    pub(crate) gravity: Gravity,
+    #[serde(rename = "gravity")]
+    pub(crate) severity: Severity,
     /// What is wrong with a queue, if it is about one.
     pub(crate) trouble: Option<Trouble>,
     /// The screen that mends it: `["topics", "orders", "invoices"]`.
@@ -58,18 +59,18 @@ pub(crate) struct Finding {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Gravity {
+pub(crate) enum Severity {
     /// Messages cannot be reached, or are refused.
     Bad,
     #[default]
     Warn,
 }
 
-/// The time axis that all series share.
+/// The time axis that all series report.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Chart {
-    range: Range,
+pub(crate) struct TimeAxis {
+    range: ChartRange,
     /// Time between two points.
     pace_ms: u64,
     /// Time of the last point.
@@ -152,8 +153,8 @@ impl ClientRow {
     }
 }
 
-/// Nodes that share a host are named with their ports.
-fn tell_apart(nodes: &mut [NodeRow]) {
+/// Nodes that report a host are named with their ports.
+fn disambiguate(nodes: &mut [NodeRow]) {
     let mut hosts: BTreeMap<String, usize> = BTreeMap::new();
     nodes.iter().for_each(|node| *hosts.entry(node.host.clone()).or_default() += 1);
     for node in nodes.iter_mut().filter(|node| hosts.get(&node.host) > Some(&1)) {
@@ -162,47 +163,47 @@ fn tell_apart(nodes: &mut [NodeRow]) {
     }
 }
 
-impl Gathered {
+impl Snapshot {
     /// Add up the shares of `nodes`; those without one say why. The node `shown` keeps its own charts.
     pub(crate) fn of(
-        wish: &Wish,
+        wanted: &ReportQuery,
         shown: Option<&str>,
         now_ms: u64,
         mut nodes: Vec<NodeRow>,
-        mut shares: BTreeMap<NodeId, Share>,
+        mut reports: BTreeMap<NodeId, NodeReport>,
     ) -> Self {
-        tell_apart(&mut nodes);
+        disambiguate(&mut nodes);
         let (mut sums, mut topics) = (Sums { change_per_s: Some(0.0), ..Sums::default() }, Vec::new());
         let (mut clients, mut activity, mut letters) = (Vec::new(), Vec::new(), Vec::new());
         let mut lost: BTreeMap<String, (u64, u64)> = BTreeMap::new();
         for node in &mut nodes {
             let Some(id) = node.id.parse().ok() else { continue };
-            let Some(mut share) = shares.remove(&id) else { continue };
-            sums.add(&share.sums);
-            node.sums = share.sums;
+            let Some(mut report) = reports.remove(&id) else { continue };
+            sums.add(&report.sums);
+            node.sums = report.sums;
             if shown != Some(&*node.id) {
                 node.sums.forget_series();
             }
-            node.trips = share.trips;
-            node.copies = share.copies;
-            letters.append(&mut share.letters);
-            share.activity.iter_mut().for_each(|deed| deed.node.clone_from(&node.host));
-            activity.append(&mut share.activity);
-            node.figures = share.host;
-            for (gone, asked_ms, held) in share.lost {
+            node.trips = report.trips;
+            node.copies = report.copies;
+            letters.append(&mut report.letters);
+            report.activity.iter_mut().for_each(|event| event.node.clone_from(&node.host));
+            activity.append(&mut report.activity);
+            node.figures = report.host;
+            for (gone, asked_ms, held) in report.lost {
                 let known = lost.entry(gone.to_string()).or_insert((asked_ms, held));
                 *known = (*known).min((asked_ms, held));
             }
-            share.topics.iter_mut().flat_map(|topic| &mut topic.channels).for_each(|channel| {
+            report.topics.iter_mut().flat_map(|topic| &mut topic.channels).for_each(|channel| {
                 channel.clients.iter_mut().for_each(|client| client.connected_to(node));
             });
-            share.clients.iter_mut().for_each(|client| client.connected_to(node));
-            clients.append(&mut share.clients);
-            if wish.topics.len() == 1 {
-                let own = share.topics.first().cloned();
+            report.clients.iter_mut().for_each(|client| client.connected_to(node));
+            clients.append(&mut report.clients);
+            if wanted.topics.len() == 1 {
+                let own = report.topics.first().cloned();
                 node.topic = own.map(|own| TopicShare { channels: Vec::new(), published: Vec::new(), ..own });
             }
-            topics.append(&mut share.topics);
+            topics.append(&mut report.topics);
         }
         for node in &mut nodes {
             node.lost = lost.get(&node.id).filter(|_| node.state == "down").map_or(0, |(_, held)| *held);
@@ -211,17 +212,17 @@ impl Gathered {
             (&one.zone, &one.host, &one.id).cmp(&(&other.zone, &other.host, &other.id))
         });
         clients.sort_by_key(|client: &ClientRow| Reverse(client.in_flight));
-        activity.sort_by_key(|deed: &Deed| Reverse(deed.at_ms));
+        activity.sort_by_key(|event: &AuditEvent| Reverse(event.at_ms));
         let mut merged = merge(topics.into_iter());
         // In the order in which they were asked for.
-        let topics: Vec<TopicShare> = wish.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
-        let (pace_ms, until_ms) = Wish::chart(wish.range, wish.until);
+        let topics: Vec<TopicShare> = wanted.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
+        let (pace_ms, until_ms) = ReportQuery::chart(wanted.range, wanted.until);
         let measuring = nodes.iter().filter(|node| shown.is_none_or(|shown| shown == node.id));
         let up_s = measuring.map(|node| node.figures.uptime_s).max().unwrap_or_default();
         Self {
             now_ms,
-            chart: Chart {
-                range: wish.range,
+            chart: TimeAxis {
+                range: wanted.range,
                 pace_ms,
                 until_ms,
                 since_ms: now_ms.saturating_sub(up_s * 1000),
@@ -230,7 +231,7 @@ impl Gathered {
             nodes,
             topics,
             clients,
-            letters: Letters::merge(letters, LETTERS_MAX),
+            letters: DeadLetters::merge(letters, DEAD_LETTER_QUEUES_MAX),
             activity,
             ..Self::default()
         }
@@ -239,16 +240,21 @@ impl Gathered {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::share::ChannelShare, *};
+    use super::{super::report::ChannelShare, *};
 
-    fn share(topic: &str, waiting: u64) -> Share {
+    fn report(topic: &str, waiting: u64) -> NodeReport {
         let mut channel = ChannelShare::default();
         channel.row.channel = "c".to_owned();
         channel.row.depth = waiting;
         let sums = Sums { waiting, waited: vec![1.0, 2.0], ..Sums::default() };
         let topic =
             TopicShare { topic: topic.into(), waiting, channels: vec![channel], ..TopicShare::default() };
-        Share { sums, topics: vec![topic], lost: vec![(NodeId::new(3), 10, waiting)], ..Share::default() }
+        NodeReport {
+            sums,
+            topics: vec![topic],
+            lost: vec![(NodeId::new(3), 10, waiting)],
+            ..NodeReport::default()
+        }
     }
 
     fn node(id: u64, state: &str) -> NodeRow {
@@ -261,16 +267,16 @@ mod tests {
         let mut nodes = vec![node(1, "alive"), node(2, "alive"), node(3, "down")];
         nodes[1].http = "h:4153".into();
         nodes[2].why = "is down".into();
-        let shares = BTreeMap::from([(NodeId::new(1), share("t", 5)), (NodeId::new(2), share("t", 7))]);
-        let wish = Wish { topics: vec!["t".into()], ..Wish::default() };
-        let gathered = Gathered::of(&wish, None, 0, nodes, shares);
-        assert_eq!((gathered.sums.waiting, &gathered.sums.waited[..]), (12, &[2.0, 4.0][..]));
-        let topic = &gathered.topics[0];
-        assert_eq!((gathered.topics.len(), topic.channels.len(), topic.channels[0].row.depth), (1, 1, 12));
+        let reports = BTreeMap::from([(NodeId::new(1), report("t", 5)), (NodeId::new(2), report("t", 7))]);
+        let wanted = ReportQuery { topics: vec!["t".into()], ..ReportQuery::default() };
+        let snapshot = Snapshot::of(&wanted, None, 0, nodes, reports);
+        assert_eq!((snapshot.sums.waiting, &snapshot.sums.waited[..]), (12, &[2.0, 4.0][..]));
+        let topic = &snapshot.topics[0];
+        assert_eq!((snapshot.topics.len(), topic.channels.len(), topic.channels[0].row.depth), (1, 1, 12));
         let held: Vec<_> =
-            gathered.nodes.iter().map(|node| node.topic.as_ref().map(|topic| topic.waiting)).collect();
+            snapshot.nodes.iter().map(|node| node.topic.as_ref().map(|topic| topic.waiting)).collect();
         assert_eq!(held, [Some(5), None, Some(7)]);
-        assert_eq!(gathered.nodes[1].lost, 5);
-        assert_eq!(gathered.nodes[2].host, "h:4153");
+        assert_eq!(snapshot.nodes[1].lost, 5);
+        assert_eq!(snapshot.nodes[2].host, "h:4153");
     }
 }

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use super::{
     Watch,
+    charts::{ChartRange, Measure, STEP_MS},
     facts::WINDOW,
-    history::{Measure, Range, STEP_MS},
+    report::{ChannelShare, ClientRow, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums, TopicShare},
     rules::ms,
-    share::{ChannelShare, ClientRow, HostFigures, Letters, Share, Sums, TopicShare, Wish},
 };
 
 /// Most channels of a topic that are told: those with most messages waiting.
@@ -31,7 +31,7 @@ const SLOWEST: usize = 3;
 /// Dead letters that came within this time are new.
 const NEW: Duration = Duration::from_secs(3600 - 10);
 /// Most channels whose dead letters are told.
-pub(super) const LETTERS_MAX: usize = 200;
+pub(super) const DEAD_LETTER_QUEUES_MAX: usize = 200;
 
 /// How long a survey holds.
 const FRESH: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(super) struct Survey {
     made: Instant,
     sums: Sums,
     loads: Vec<Load>,
-    letters: Vec<Letters>,
+    letters: Vec<DeadLetters>,
     copies: CopiesReport,
 }
 
@@ -63,29 +63,29 @@ struct Load {
 
 impl Watch {
     /// This node's part of a screen.
-    pub(crate) async fn share(&self, wish: &Wish) -> Share {
-        let mut share = Share { host: self.host(), lost: self.lost(), ..Share::default() };
-        if wish.sums {
-            self.survey(wish, &mut share);
+    pub(crate) async fn report(&self, wanted: &ReportQuery) -> NodeReport {
+        let mut report = NodeReport { host: self.host(), lost: self.lost(), ..NodeReport::default() };
+        if wanted.sums {
+            self.survey(wanted, &mut report);
         } else {
-            share.copies.holders = self.copies.holders();
+            report.copies.holders = self.copies.holders();
         }
-        for topic in wish.topics.iter().filter_map(|name| self.broker.topic(name)) {
-            share.topics.push(self.topic_share(&topic, wish).await);
+        for topic in wanted.topics.iter().filter_map(|name| self.broker.topic(name)) {
+            report.topics.push(self.topic_share(&topic, wanted).await);
         }
-        if wish.clients {
-            share.clients = self.connections();
+        if wanted.clients {
+            report.clients = self.connections();
         }
-        if wish.trips {
+        if wanted.trips {
             let view = self.mesh.view();
             let trips = view.members().iter().filter(|member| member.is_live());
-            share.trips =
+            report.trips =
                 trips.filter_map(|member| Some((member.peer.id, member.rtt?.as_micros() as u64))).collect();
         }
-        if wish.activity {
-            share.activity = self.activity.latest();
+        if wanted.activity {
+            report.activity = self.activity.latest();
         }
-        share
+        report
     }
 
     /// What nodes that are gone were last known to hold, and nobody hands out for them.
@@ -112,23 +112,23 @@ impl Watch {
     }
 
     /// Add up all queues, and find those that lead.
-    fn survey(&self, wish: &Wish, share: &mut Share) {
+    fn survey(&self, wanted: &ReportQuery, report: &mut NodeReport) {
         let survey = self.surveyed();
-        share.sums = survey.sums.clone();
-        share.sums.connections = self.broker.connections() as u64;
-        let histories = self.histories.lock();
-        let read = |measure| histories.read(0, measure, wish.range, wish.until);
-        share.sums.published = read(Measure::Published);
-        share.sums.finished = read(Measure::Finished);
-        share.sums.waited = read(Measure::Waiting);
-        let waiting = histories.at(0, Measure::Waiting, self.now_ms() / STEP_MS).unwrap_or_default();
-        share.sums.change_per_s = self.growth(&histories, 0, f64::from(waiting), None);
-        drop(histories);
-        share.letters.clone_from(&survey.letters);
-        share.copies = survey.copies.clone();
-        if wish.leaders > 0 {
-            share.busiest = survey.leaders(wish, |load| load.published);
-            share.fullest = survey.leaders(wish, |load| load.waiting as f64);
+        report.sums = survey.sums.clone();
+        report.sums.connections = self.broker.connections() as u64;
+        let charts = self.charts.lock();
+        let read = |measure| charts.read(0, measure, wanted.range, wanted.until);
+        report.sums.published = read(Measure::Published);
+        report.sums.finished = read(Measure::Finished);
+        report.sums.waited = read(Measure::Waiting);
+        let waiting = charts.at(0, Measure::Waiting, self.now_ms() / STEP_MS).unwrap_or_default();
+        report.sums.change_per_s = self.growth(&charts, 0, f64::from(waiting), None);
+        drop(charts);
+        report.letters.clone_from(&survey.letters);
+        report.copies = survey.copies.clone();
+        if wanted.leaders > 0 {
+            report.busiest = survey.leaders(wanted, |load| load.published);
+            report.fullest = survey.leaders(wanted, |load| load.waiting as f64);
         }
     }
 
@@ -155,7 +155,7 @@ impl Watch {
             sums.deferred += load.deferred;
             loads.push(load);
         }
-        let letters = Letters::merge(letters, LETTERS_MAX);
+        let letters = DeadLetters::merge(letters, DEAD_LETTER_QUEUES_MAX);
         let copies = self.copies.report_with(|| to_copy);
         let survey = Survey { made: Instant::now(), sums, loads, letters, copies };
         let survey = Arc::new(survey);
@@ -164,7 +164,7 @@ impl Watch {
     }
 
     /// Look at a topic and its channels.
-    fn load(&self, topic: &Arc<Topic>, letters: &mut Vec<Letters>) -> Load {
+    fn load(&self, topic: &Arc<Topic>, letters: &mut Vec<DeadLetters>) -> Load {
         let mut load = Load::of(topic);
         let depth = topic.stats().depth;
         load.waiting = depth;
@@ -183,12 +183,12 @@ impl Watch {
     }
 
     /// The dead letters in a channel, if it is for such. `channels` are all of the topic.
-    fn letters(&self, topic: &Topic, channel: &Channel, channels: &[Arc<Channel>]) -> Option<Letters> {
+    fn letters(&self, topic: &Topic, channel: &Channel, channels: &[Arc<Channel>]) -> Option<DeadLetters> {
         let of = held_for(channel.name(), channels.iter().map(|channel| channel.name()))?;
         let row = self.told_lately(channel);
         let then = self.now_ms().saturating_sub(ms(NEW)) / STEP_MS;
-        let before = self.histories.lock().at(channel.number(), Measure::Waiting, then);
-        (row.held() > 0).then(|| Letters {
+        let before = self.charts.lock().at(channel.number(), Measure::Waiting, then);
+        (row.held() > 0).then(|| DeadLetters {
             topic: topic.name().as_str().to_owned(),
             channel: of.to_owned(),
             held_in: channel.name().as_str().to_owned(),
@@ -198,13 +198,13 @@ impl Watch {
         })
     }
 
-    async fn topic_share(&self, topic: &Topic, wish: &Wish) -> TopicShare {
-        let is_alone = wish.topics.len() == 1;
+    async fn topic_share(&self, topic: &Topic, wanted: &ReportQuery) -> TopicShare {
+        let is_alone = wanted.topics.len() == 1;
         let stats = topic.stats();
         let mut channels = topic.channels();
         let channel_count = channels.len() as u64;
         let waiting = stats.depth + channels.iter().map(|channel| channel.stats().depth).sum::<u64>();
-        match &wish.channel {
+        match &wanted.channel {
             // With its dead letters.
             Some(name) => {
                 let letters = ChannelName::new(name).ok().and_then(|own| letters_of(topic.name(), &own));
@@ -212,7 +212,7 @@ impl Watch {
                     channel.name().as_str() == name || Some(channel.name()) == letters.as_ref()
                 });
             }
-            None if is_alone => channels.retain(|channel| channel.name().as_str().contains(&wish.find)),
+            None if is_alone => channels.retain(|channel| channel.name().as_str().contains(&wanted.find)),
             None => {}
         }
         let most = if is_alone { CHANNELS_MAX } else { CHANNELS_AMONG_MANY };
@@ -222,7 +222,7 @@ impl Watch {
         }
         let mut shown = Vec::with_capacity(channels.len());
         for channel in channels {
-            shown.push(self.channel_share(topic, &channel, wish, is_alone).await);
+            shown.push(self.channel_share(topic, &channel, wanted, is_alone).await);
         }
         TopicShare {
             topic: topic.name().as_str().to_owned(),
@@ -235,7 +235,12 @@ impl Watch {
             published_per_s: self.rate(topic.number()),
             waiting,
             channel_count,
-            published: self.histories.lock().read(topic.number(), Measure::Published, wish.range, wish.until),
+            published: self.charts.lock().read(
+                topic.number(),
+                Measure::Published,
+                wanted.range,
+                wanted.until,
+            ),
             channels: shown,
         }
     }
@@ -244,28 +249,28 @@ impl Watch {
         &self,
         topic: &Topic,
         channel: &Channel,
-        wish: &Wish,
+        wanted: &ReportQuery,
         in_full: bool,
     ) -> ChannelShare {
         let row = if in_full { self.channel(topic, channel).await } else { self.told_lately(channel) };
         let number = channel.number();
         let is_burdened = row.in_flight > 0 || self.rates.lock().failed.contains(&number);
-        let clients = if is_burdened || wish.channel.is_some() { channel.clients() } else { Vec::new() };
+        let clients = if is_burdened || wanted.channel.is_some() { channel.clients() } else { Vec::new() };
         let clients = clients.iter().filter(|client| !client.is_relay);
         let mut clients: Vec<ClientRow> =
             clients.map(|client| self.client(client, topic.name().as_str(), &row.channel)).collect();
         clients.sort_by_key(|client| Reverse((client.fails, client.takes_ms.unwrap_or(u64::MAX))));
-        clients.truncate(if wish.channel.is_some() { CLIENTS_MAX } else { SLOWEST });
-        let histories = self.histories.lock();
+        clients.truncate(if wanted.channel.is_some() { CLIENTS_MAX } else { SLOWEST });
+        let charts = self.charts.lock();
         let read = |measure| match in_full {
-            true => histories.read(number, measure, wish.range, wish.until),
+            true => charts.read(number, measure, wanted.range, wanted.until),
             false => Vec::new(),
         };
         let before = self.now_ms().saturating_sub(ms(WINDOW)) / STEP_MS;
         ChannelShare {
             finished: read(Measure::Finished),
             waited: read(Measure::Waiting),
-            waited_before: histories.at(number, Measure::Waiting, before).map(|waited| waited as u64),
+            waited_before: charts.at(number, Measure::Waiting, before).map(|waited| waited as u64),
             clients,
             row,
         }
@@ -350,19 +355,19 @@ impl Load {
 
 impl Survey {
     /// The names of the wanted topics with the largest values that are not 0.
-    fn leaders(&self, wish: &Wish, value: impl Fn(&Load) -> f64) -> Vec<(String, f64)> {
-        let has = |name: &str| name.contains(&wish.find);
+    fn leaders(&self, wanted: &ReportQuery, value: impl Fn(&Load) -> f64) -> Vec<(String, f64)> {
+        let has = |name: &str| name.contains(&wanted.find);
         let is_wanted = |load: &&Load| {
-            wish.find.is_empty()
+            wanted.find.is_empty()
                 || has(load.topic.name().as_str())
                 || load.topic.channels().iter().any(|channel| has(channel.name().as_str()))
         };
         let mut leaders: Vec<&Load> =
             self.loads.iter().filter(|load| value(load) > 0.0).filter(is_wanted).collect();
         let falling = |one: &&Load, other: &&Load| value(other).total_cmp(&value(one));
-        if leaders.len() > wish.leaders {
-            leaders.select_nth_unstable_by(wish.leaders, falling);
-            leaders.truncate(wish.leaders);
+        if leaders.len() > wanted.leaders {
+            leaders.select_nth_unstable_by(wanted.leaders, falling);
+            leaders.truncate(wanted.leaders);
         }
         leaders.iter().map(|load| (load.topic.name().as_str().to_owned(), value(load))).collect()
     }
@@ -376,14 +381,14 @@ fn since_1970(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-impl Wish {
+impl ReportQuery {
     /// The last step of charts that everybody has measured at `now_ms`.
     pub(crate) const fn last_step(now_ms: u64) -> u64 {
         (now_ms / STEP_MS).saturating_sub(1)
     }
 
     /// Length of a point of the charts, and the time of the last one, ms.
-    pub(crate) const fn chart(range: Range, until: u64) -> (u64, u64) {
+    pub(crate) const fn chart(range: ChartRange, until: u64) -> (u64, u64) {
         (range.pace_ms(), (until + 1) * STEP_MS)
     }
 }

@@ -13,7 +13,7 @@ use bruit_wire::lookup;
 
 use super::HttpState;
 
-pub(super) struct Overview {
+pub(super) struct Directory {
     view: Arc<View>,
     /// The addresses of this host that the mesh knows.
     here: Vec<IpAddr>,
@@ -22,7 +22,7 @@ pub(super) struct Overview {
 }
 
 /// A node that holds a topic.
-pub(super) struct Holder<'a> {
+pub(super) struct TopicOwner<'a> {
     pub(super) id: NodeId,
     pub(super) member: &'a Member,
     pub(super) about: &'a About,
@@ -33,7 +33,7 @@ pub(super) struct Holder<'a> {
 /// A member or a registered nsqd, with what is known about it.
 type Shown<'a> = (&'a Member, &'a About);
 
-impl Overview {
+impl Directory {
     /// Take the current view of the mesh, including everything that this node has done so far.
     pub(super) async fn now(state: &HttpState) -> Self {
         let view = state.mesh.current_view().await;
@@ -79,23 +79,23 @@ impl Overview {
 
     /// The nodes that hold the topic, by id, then the registrations of nsqds that hold it. An nsqd registered at
     /// several nodes appears once for each of them.
-    pub(super) fn registrations(&self, topic: &str) -> Vec<Holder<'_>> {
+    pub(super) fn registrations(&self, topic: &str) -> Vec<TopicOwner<'_>> {
         let producers = self.view.producers(topic).into_iter().chain(self.view.registered_producers(topic));
-        let holders = producers.filter_map(|producer| {
+        let owners = producers.filter_map(|producer| {
             let (member, about) = shown(producer.member)?;
-            Some(Holder { id: member.peer.id, member, about, tombstoned: producer.tombstoned })
+            Some(TopicOwner { id: member.peer.id, member, about, tombstoned: producer.tombstoned })
         });
-        holders.collect()
+        owners.collect()
     }
 
     /// Like [`registrations`](Self::registrations), with each nsqd only once.
-    pub(super) fn holders(&self, topic: &str) -> Vec<Holder<'_>> {
+    pub(super) fn owners(&self, topic: &str) -> Vec<TopicOwner<'_>> {
         let mut seen = BTreeSet::new();
-        let mut holders = self.registrations(topic);
-        holders.retain(|holder| {
-            holder.about.registered_from.is_none() || seen.insert(holder.about.endpoints().next())
+        let mut owners = self.registrations(topic);
+        owners.retain(|owner| {
+            owner.about.registered_from.is_none() || seen.insert(owner.about.endpoints().next())
         });
-        holders
+        owners
     }
 
     /// The topics of a node, or of an nsqd at all nodes where it has registered, by name.
@@ -109,17 +109,17 @@ impl Overview {
         holdings
     }
 
-    /// Describe a node to `asker`.
+    /// Describe a node to `client`.
     pub(super) fn producer<'a>(
         &self,
         member: &Member,
         about: &'a About,
-        asker: Option<SocketAddr>,
+        client: Option<SocketAddr>,
     ) -> lookup::Producer<'a> {
         lookup::Producer {
             remote_address: member.peer.gossip.to_string(),
             hostname: &about.hostname,
-            broadcast_address: self.address(member, about, asker),
+            broadcast_address: self.address(member, about, client),
             tcp_port: about.tcp_port,
             http_port: about.http_port,
             version: version(about),
@@ -128,14 +128,14 @@ impl Overview {
         }
     }
 
-    /// The name or address under which `asker` should reach a node.
+    /// The name or address under which `client` should reach a node.
     pub(super) fn address<'a>(
         &self,
         member: &Member,
         about: &'a About,
-        asker: Option<SocketAddr>,
+        client: Option<SocketAddr>,
     ) -> &'a str {
-        let vantage = Vantage::new(asker, &self.here);
+        let vantage = Vantage::new(client, &self.here);
         vantage.choose(&about.broadcast_addresses, member.peer.gossip.ip()).unwrap_or(&about.hostname)
     }
 }

@@ -7,15 +7,15 @@ use bruit_replication::CopiesReport;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeSeq};
 
 use super::{
-    activity::Deed,
-    history::Range,
+    activity::AuditEvent,
+    charts::ChartRange,
     rows::{ChannelRow, sum, unchanged},
 };
 
 /// What is asked of a node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Wish {
+pub(crate) struct ReportQuery {
     /// Topics of which every figure is wanted.
     pub(crate) topics: Vec<String>,
     /// Only this channel of them, with its consumers.
@@ -32,7 +32,7 @@ pub(crate) struct Wish {
     pub(crate) trips: bool,
     /// Whether it is wanted who did what.
     pub(crate) activity: bool,
-    pub(crate) range: Range,
+    pub(crate) range: ChartRange,
     /// The last step of the charts.
     pub(crate) until: u64,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Wish {
 /// What a node answers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Share {
+pub(crate) struct NodeReport {
     pub(crate) sums: Sums,
     pub(crate) host: HostFigures,
     /// Nodes that are gone: how long ago this one last asked them, in ms, and how many messages they held then.
@@ -49,19 +49,19 @@ pub(crate) struct Share {
     pub(crate) busiest: Vec<(String, f64)>,
     pub(crate) fullest: Vec<(String, f64)>,
     /// Channels with dead letters, those with most of them.
-    pub(crate) letters: Vec<Letters>,
+    pub(crate) letters: Vec<DeadLetters>,
     pub(crate) copies: CopiesReport,
     pub(crate) topics: Vec<TopicShare>,
     pub(crate) clients: Vec<ClientRow>,
     /// Round trips to other nodes, µs.
     pub(crate) trips: BTreeMap<NodeId, u64>,
-    pub(crate) activity: Vec<Deed>,
+    pub(crate) activity: Vec<AuditEvent>,
 }
 
 /// Dead letters of a channel, on one node or on all of them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Letters {
+pub(crate) struct DeadLetters {
     pub(crate) topic: String,
     /// The channel that gave them up.
     pub(crate) channel: String,
@@ -236,7 +236,7 @@ impl ChannelShare {
     }
 }
 
-impl Letters {
+impl DeadLetters {
     /// Add up the letters of each channel, and put those with most in front.
     pub(crate) fn merge(all: Vec<Self>, most: usize) -> Vec<Self> {
         let mut merged: BTreeMap<(String, String), Self> = BTreeMap::new();

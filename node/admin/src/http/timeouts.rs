@@ -51,7 +51,7 @@ impl Phase {
 type Timer = Pin<Box<Sleep>>;
 
 /// See the module documentation.
-pub(super) struct Impatient {
+pub(super) struct TimedConn {
     conn: Conn,
     phase: Phase,
     stopping: Exiting,
@@ -63,7 +63,7 @@ pub(super) struct Impatient {
     linger: Option<(usize, Timer)>,
 }
 
-impl Impatient {
+impl TimedConn {
     /// Apply the limits to `conn`. Closing does not linger if the node is `stopping`.
     pub(super) fn new(conn: Conn, phase: Phase, stopping: Exiting) -> Self {
         Self { conn, phase, stopping, head: None, stall: None, linger: None }
@@ -94,7 +94,7 @@ impl Impatient {
     }
 }
 
-impl AsyncRead for Impatient {
+impl AsyncRead for TimedConn {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -118,7 +118,7 @@ impl AsyncRead for Impatient {
     }
 }
 
-impl AsyncWrite for Impatient {
+impl AsyncWrite for TimedConn {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.conn.writer).poll_write(cx, buf);
         self.watch_write(cx, written)

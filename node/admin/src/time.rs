@@ -13,7 +13,7 @@ use jiff::{
 /// A point in time that somebody has written. They speak of messages, which were published in the past: at 00:10, `23:45` was
 /// yesterday.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct ParsedTime {
     /// Milliseconds since 1970.
     pub(crate) ms: u64,
     /// The same time of day or day of the week once more, if that is still to come.
@@ -24,7 +24,7 @@ pub(crate) struct Moment {
 ///
 /// # Errors
 /// The text is not a time. The error says what to write.
-pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<Moment, String> {
+pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<ParsedTime, String> {
     let text = text.trim();
     let found = match text {
         // Scripts write 0 for the first message.
@@ -79,12 +79,12 @@ fn before(now_ms: u64, ago: Duration) -> u64 {
     now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))
 }
 
-const fn fixed(ms: u64) -> Moment {
-    Moment { ms, next_ms: None }
+const fn fixed(ms: u64) -> ParsedTime {
+    ParsedTime { ms, next_ms: None }
 }
 
 /// Other programs write times as numbers, whose length tells the unit. Messages have theirs in nanoseconds.
-fn of_digits(text: &str, zone: &TimeZone) -> Option<Moment> {
+fn of_digits(text: &str, zone: &TimeZone) -> Option<ParsedTime> {
     let number: u64 = text.parse().ok()?;
     Some(fixed(match text.len() {
         8 => at(text.parse::<Date>().ok()?.to_datetime(Time::midnight()), zone)?,
@@ -97,7 +97,7 @@ fn of_digits(text: &str, zone: &TimeZone) -> Option<Moment> {
 }
 
 /// A date or a day, a time, or both.
-fn of_calendar(text: &str, now_ms: u64, zone: &TimeZone) -> Option<Moment> {
+fn of_calendar(text: &str, now_ms: u64, zone: &TimeZone) -> Option<ParsedTime> {
     // An unescaped plus sign is a space in a URL.
     let with_plus = || text.rsplit_once(' ').map(|(time, offset)| format!("{time}+{offset}"));
     let exact = text.parse::<Timestamp>().ok().or_else(|| with_plus()?.parse().ok());
@@ -131,7 +131,7 @@ fn of_calendar(text: &str, now_ms: u64, zone: &TimeZone) -> Option<Moment> {
         None => Some(fixed(ms)),
         Some(days) => {
             let earlier = last.checked_sub(jiff::Span::new().days(days)).ok()?;
-            Some(Moment { ms: at(earlier.to_datetime(time), zone)?, next_ms: Some(ms) })
+            Some(ParsedTime { ms: at(earlier.to_datetime(time), zone)?, next_ms: Some(ms) })
         }
     }
 }

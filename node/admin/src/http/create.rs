@@ -9,7 +9,7 @@ use bruit_gossip::Name;
 
 use super::{
     HttpState,
-    act::Report,
+    change::Report,
     lookup::TOPIC_NOT_FOUND,
     names,
     publish::topic_name,

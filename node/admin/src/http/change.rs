@@ -15,26 +15,26 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     HttpState,
-    everywhere::{Missing, Place},
+    directory::Directory,
+    everywhere::{Missing, NodeName},
     lookup::{TOPIC_NOT_FOUND, named_topic},
     names,
-    overview::Overview,
     publish::topic_name,
     query::Query,
     reply::{self, ApiError},
-    serve::Asker,
+    serve::ClientAddress,
 };
 
 const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
 /// How long other nodes may take. nsqadmin waits for 5 s.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 type Answer = Result<Response, ApiError>;
-type From = Option<Extension<Asker>>;
+type From = Option<Extension<ClientAddress>>;
 
 /// What to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Act {
+enum Action {
     Pause,
     Resume,
     Empty,
@@ -43,42 +43,42 @@ enum Act {
 
 /// `POST /topic/pause?topic=`
 pub(super) async fn pause_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, existing_topic(&uri)?, Act::Pause).await
+    act(&state, from, &uri, existing_topic(&uri)?, Action::Pause).await
 }
 
 /// `POST /topic/unpause?topic=`
 pub(super) async fn unpause_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, existing_topic(&uri)?, Act::Resume).await
+    act(&state, from, &uri, existing_topic(&uri)?, Action::Resume).await
 }
 
 /// `POST /topic/empty?topic=`: drops messages that wait in the topic itself, not those in its channels.
 pub(super) async fn empty_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, Name::topic(topic_name(&Query::of(&uri)?)?), Act::Empty).await
+    act(&state, from, &uri, Name::topic(topic_name(&Query::of(&uri)?)?), Action::Empty).await
 }
 
 /// `POST /topic/delete?topic=`
 pub(super) async fn delete_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, existing_topic(&uri)?, Act::Delete).await
+    act(&state, from, &uri, existing_topic(&uri)?, Action::Delete).await
 }
 
 /// `POST /channel/pause?topic=&channel=`
 pub(super) async fn pause_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Act::Pause).await
+    act(&state, from, &uri, channel(&uri)?, Action::Pause).await
 }
 
 /// `POST /channel/unpause?topic=&channel=`
 pub(super) async fn unpause_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Act::Resume).await
+    act(&state, from, &uri, channel(&uri)?, Action::Resume).await
 }
 
 /// `POST /channel/empty?topic=&channel=`: drops waiting, deferred and in-flight messages.
 pub(super) async fn empty_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Act::Empty).await
+    act(&state, from, &uri, channel(&uri)?, Action::Empty).await
 }
 
 /// `POST /channel/delete?topic=&channel=`
 pub(super) async fn delete_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Act::Delete).await
+    act(&state, from, &uri, channel(&uri)?, Action::Delete).await
 }
 
 /// nsqd looks an invalid topic up like any other, and finds none.
@@ -101,7 +101,7 @@ pub(super) struct Report {
 #[derive(Debug, Serialize)]
 struct Done {
     #[serde(flatten)]
-    place: Place,
+    place: NodeName,
     /// Messages that were dropped.
     messages: u64,
 }
@@ -117,52 +117,52 @@ struct Dropped {
     messages: u64,
 }
 
-async fn act(state: &HttpState, from: From, uri: &Uri, name: Name, act: Act) -> Answer {
+async fn act(state: &HttpState, from: From, uri: &Uri, name: Name, action: Action) -> Answer {
     let (owned, uri) = (state.clone(), uri.clone());
     // Otherwise a client that gives up would leave the queue changed on the other nodes only.
-    state.finish(async move { act_now(&owned, from, &uri, name, act).await }).await
+    state.finish(async move { act_now(&owned, from, &uri, name, action).await }).await
 }
 
-async fn act_now(state: &HttpState, from: From, uri: &Uri, name: Name, act: Act) -> Answer {
+async fn act_now(state: &HttpState, from: From, uri: &Uri, name: Name, action: Action) -> Answer {
     let query = Query::of(uri)?;
     let asked_by =
-        query.first("asked_by").or_else(|| from.map(|Extension(Asker(peer))| peer.ip().to_string()));
+        query.first("asked_by").or_else(|| from.map(|Extension(ClientAddress(peer))| peer.ip().to_string()));
     let asked_by = asked_by.unwrap_or_else(|| "a client".to_owned());
     let what = format!("{}?{}", uri.path(), parameters(&name));
     let as_json = query.first("format").as_deref() == Some("json");
-    let overview = Overview::now(state).await;
-    let is_for_here = query.first("nodes").as_deref() == Some("here");
-    if is_for_here {
-        state.done_for_peers.note(&name, act.past());
+    let overview = Directory::now(state).await;
+    let is_local = query.first("nodes").as_deref() == Some("here");
+    if is_local {
+        state.recent_changes.note(&name, action.past());
     }
     // nsqadmin puts its request to each node, and the first one has put it to all.
-    let is_repeated = !is_for_here && state.done_for_peers.take(&name, act.past());
-    let alone = match act {
-        Act::Pause | Act::Resume => is_for_here || is_repeated,
+    let is_repeated = !is_local && state.recent_changes.take(&name, action.past());
+    let alone = match action {
+        Action::Pause | Action::Resume => is_local || is_repeated,
         // Messages may have come since.
-        Act::Empty => is_for_here,
-        Act::Delete => is_for_here || names::is_local(state, &overview, &name.topic),
+        Action::Empty => is_local,
+        Action::Delete => is_local || names::is_local(state, &overview, &name.topic),
     };
     let mut report = Report::default();
     if !alone {
-        report = others(state, &overview, &what, &asked_by, &name, act).await;
+        report = others(state, &overview, &what, &asked_by, &name, action).await;
     }
     // Each node that another one asks remembers the delete as well: who was asked first may be gone before it tells others.
     let is_of_mesh =
         !alone || (query.first("asked_by").is_some() && !names::is_local(state, &overview, &name.topic));
-    let dropped = match act {
-        Act::Delete if is_of_mesh => delete_everywhere(state, &name, !report.done.is_empty()).await?,
-        _ => here(state, &name, act).await?,
+    let dropped = match action {
+        Action::Delete if is_of_mesh => delete_everywhere(state, &name, !report.done.is_empty()).await?,
+        _ => here(state, &name, action).await?,
     };
-    if dropped.is_none() && report.done.is_empty() && act == Act::Delete && is_repeated {
+    if dropped.is_none() && report.done.is_empty() && action == Action::Delete && is_repeated {
         return Ok(reply::empty());
     }
     if let (Some(messages), Some(me)) = (dropped, overview.view().member(overview.view().me())) {
-        report.done.insert(0, Done { place: Place::of(me), messages });
-        if matches!(act, Act::Empty | Act::Delete) {
+        report.done.insert(0, Done { place: NodeName::of(me), messages });
+        if matches!(action, Action::Empty | Action::Delete) {
             tracing::info!(
                 "{} {}: {messages} messages dropped, asked by {asked_by}",
-                act.past(),
+                action.past(),
                 shown(&name)
             );
         }
@@ -183,16 +183,16 @@ async fn act_now(state: &HttpState, from: From, uri: &Uri, name: Name, act: Act)
     Ok(match (as_json, is_mine_alone) {
         (true, _) => reply::json(&report),
         (false, true) => reply::empty(),
-        (false, false) => reply::text(report.sentence(act)),
+        (false, false) => reply::text(report.sentence(action)),
     })
 }
 
-/// Act on this node. Return how many messages were dropped; `None` if the node does not have the name.
-async fn here(state: &HttpState, name: &Name, act: Act) -> Result<Option<u64>, ApiError> {
+/// Action on this node. Return how many messages were dropped; `None` if the node does not have the name.
+async fn here(state: &HttpState, name: &Name, action: Action) -> Result<Option<u64>, ApiError> {
     let mut dropped = None;
     // This node's own topic comes last: deleting it deletes what absent owners have left, which is counted before.
     for topic in state.broker.topics_named(name.topic.as_str()).iter().rev() {
-        if let Some(messages) = act_in(state, topic, name, act) {
+        if let Some(messages) = act_in(state, topic, name, action) {
             *dropped.get_or_insert(0) += messages;
         }
     }
@@ -207,20 +207,20 @@ async fn here(state: &HttpState, name: &Name, act: Act) -> Result<Option<u64>, A
 }
 
 /// The same in one topic: this node's own, or what an absent owner has left.
-fn act_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, act: Act) -> Option<u64> {
-    let pauses = act == Act::Pause;
+fn act_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, action: Action) -> Option<u64> {
+    let pauses = action == Action::Pause;
     let Some(channel) = &name.channel else {
         let waiting = topic.stats().depth;
-        return Some(match act {
-            Act::Pause | Act::Resume => {
+        return Some(match action {
+            Action::Pause | Action::Resume => {
                 topic.set_paused(pauses);
                 0
             }
-            Act::Empty => {
+            Action::Empty => {
                 topic.empty();
                 waiting
             }
-            Act::Delete => {
+            Action::Delete => {
                 let held: u64 = topic.channels().iter().map(|channel| held(channel)).sum();
                 state.broker.delete_topic(name.topic.as_str(), topic.number());
                 waiting + held
@@ -229,13 +229,13 @@ fn act_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, act: Act) -> Optio
     };
     let channel = topic.channel(channel.as_str())?;
     let held = held(&channel);
-    match act {
-        Act::Pause | Act::Resume => {
+    match action {
+        Action::Pause | Action::Resume => {
             topic.set_channel_paused(&channel, pauses);
             return Some(0);
         }
-        Act::Empty => drop(topic.empty_channel(&channel)),
-        Act::Delete => drop(state.broker.delete_channel(topic, channel.name().as_str(), channel.number())),
+        Action::Empty => drop(topic.empty_channel(&channel)),
+        Action::Delete => drop(state.broker.delete_channel(topic, channel.name().as_str(), channel.number())),
     }
     Some(held)
 }
@@ -268,11 +268,11 @@ async fn delete_everywhere(
 /// Have all other nodes act that hold the name.
 async fn others(
     state: &HttpState,
-    overview: &Overview,
+    overview: &Directory,
     what: &str,
     asked_by: &str,
     name: &Name,
-    act: Act,
+    action: Action,
 ) -> Report {
     let (view, now_ms) = (overview.view(), overview.now_ms());
     let (topic, channel) = (name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
@@ -285,12 +285,13 @@ async fn others(
     report.missing.extend(view.absent(topic, channel).map(|member| Missing::away(member, now_ms)));
     let peers: Vec<Peer> = holders.iter().map(|member| member.peer).collect();
     let question = format!("POST {what}&nodes=here&format=json&asked_by={}", escaped(asked_by));
-    let answers = state.mesh.ask(peers, &question, PATIENCE).await;
+    let answers = state.mesh.ask(peers, &question, TIMEOUT).await;
     // Also for nodes that hold the name and are not known for it yet. Only now: whoever obeys the order first would have
     // nothing left to count. A node that knows no other one may have just started; but if it has always been alone, it
     // must not empty what later members bring.
     let is_alone = view.members().len() < 2;
-    if let Some(order) = act.order(now_ms).filter(|order| !is_alone || !matches!(order, Order::Empty { .. }))
+    if let Some(order) =
+        action.order(now_ms).filter(|order| !is_alone || !matches!(order, Order::Empty { .. }))
     {
         state.mesh.order(name.clone(), order).await;
     }
@@ -299,14 +300,16 @@ async fn others(
             Some(Ok((200, body))) => {
                 let messages = serde_json::from_slice(body)
                     .map_or(0, |theirs: Theirs| theirs.done.iter().map(|done| done.messages).sum());
-                report.done.push(Done { place: Place::of(member), messages });
+                report.done.push(Done { place: NodeName::of(member), messages });
             }
             // The name went meanwhile.
             Some(Ok((404, _))) => {}
             Some(Ok((status, _))) => {
-                report.missing.push(Missing { place: Place::of(member), why: format!("answered {status}") });
+                report
+                    .missing
+                    .push(Missing { place: NodeName::of(member), why: format!("answered {status}") });
             }
-            Some(Err(why)) => report.missing.push(Missing { place: Place::of(member), why: why.clone() }),
+            Some(Err(why)) => report.missing.push(Missing { place: NodeName::of(member), why: why.clone() }),
             None => {}
         }
     }
@@ -329,7 +332,7 @@ fn shown(name: &Name) -> String {
     }
 }
 
-impl Act {
+impl Action {
     /// The order for nodes that are away. A deleted name is remembered as such.
     const fn order(self, now_ms: u64) -> Option<Order> {
         match self {
@@ -353,15 +356,15 @@ impl Act {
 impl Report {
     /// Done on this node, and no other one is concerned.
     pub(super) fn here(me: &Member, messages: u64) -> Self {
-        Self { done: vec![Done { place: Place::of(me), messages }], missing: Vec::new() }
+        Self { done: vec![Done { place: NodeName::of(me), messages }], missing: Vec::new() }
     }
 
     /// The report for people: `emptied 9860 messages on h1; h4 is down for 2 min and does it when it is back`.
-    fn sentence(&self, act: Act) -> String {
-        let drops = matches!(act, Act::Empty | Act::Delete);
+    fn sentence(&self, action: Action) -> String {
+        let drops = matches!(action, Action::Empty | Action::Delete);
         let mut text = String::new();
         for (place, done) in self.done.iter().enumerate() {
-            let (before, host) = (if place == 0 { act.past() } else { "," }, &done.place.host);
+            let (before, host) = (if place == 0 { action.past() } else { "," }, &done.place.host);
             // Writing to a string cannot fail.
             let _ = match drops {
                 true => write!(text, "{before} {} messages on {host}", done.messages),
