@@ -10,6 +10,7 @@
 //! - [`MessageId`]: 64 bits in memory, 16 hex characters on the wire.
 //! - [`Endpoint`], [`Listening`]: a host and its port, as people write them.
 //! - [`parse_duration`], [`parse_size`]: `1h30m` and `64KiB`.
+//! - [`human`]: counts, rates, durations and sizes, formatted for people.
 //! - [`decode_text`]: the content of a text file, however it was saved.
 //! - [`go_quote`]: Go's `%q`, which NSQ's error texts use.
 //! - [`nsq`]: the V2 protocol between a node and its clients.
@@ -32,6 +33,7 @@ pub mod compress;
 pub mod copy;
 mod duration;
 mod endpoint;
+pub mod human;
 mod id;
 pub mod lookup;
 mod name;

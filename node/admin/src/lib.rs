@@ -10,4 +10,3 @@ pub mod selection;
 pub mod statsd;
 mod time;
 pub mod watch;
-pub mod words;

@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use bruit_env::{ALIGNMENT, AlignedBuf};
+use bruit_wire::human::grouped;
 use bruit_wire::nsq::MESSAGE_OVERHEAD;
 use clap::Args;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
@@ -20,7 +21,6 @@ use super::{
     clock,
     latency::{Latencies, LatencySummary},
     process::{Usage, load_average},
-    report::grouped,
 };
 
 /// Largest file to write, bytes; a longer run starts again at the front.

@@ -37,8 +37,6 @@ use anyhow::{Result, anyhow};
 use bruit_wire::{InvalidSize, parse_size};
 use clap::{Args, Subcommand};
 
-pub use self::report::grouped;
-
 /// Measures a server, or what this machine could do at best.
 #[derive(Debug, Args)]
 pub struct BenchArgs {

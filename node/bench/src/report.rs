@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Result;
+use bruit_wire::human::grouped;
 use serde::Serialize;
 
 use super::{
@@ -167,20 +168,6 @@ impl Display for Verdict {
     }
 }
 
-/// Format a whole number with commas between its thousands.
-#[must_use]
-pub fn grouped(number: f64) -> String {
-    let digits = format!("{number:.0}");
-    let mut text = String::new();
-    for (i, digit) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -188,13 +175,6 @@ mod tests {
     fn report() -> Report {
         let meter = Meter::start(&[std::process::id()]).unwrap();
         Report::new("pub", "a test".to_owned(), (1_234_567, "message"), 0.5, &meter).unwrap()
-    }
-
-    #[test]
-    fn thousands_are_set_apart() {
-        for (number, text) in [(0.0, "0"), (999.4, "999"), (1000.0, "1,000"), (1_234_567.0, "1,234,567")] {
-            assert_eq!(grouped(number), text);
-        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 use serde_json::Value;
@@ -15,7 +15,7 @@ use super::{
     IN_PART, consent,
     http::{Http, encoded},
     node::NodeArgs,
-    queues::{self, NodeName, Queues, counted},
+    queues::{self, NodeName, Queues},
     table::{self, Output},
     topics::{self, Order, Rows},
 };

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bruit_wire::human::counted;
 use serde::Deserialize;
 
-use super::{
-    http::Http,
-    queues::{NodeName, counted},
-};
+use super::{http::Http, queues::NodeName};
 
 /// An answer to `GET /mesh/copies`.
 #[derive(Debug, Default, Deserialize)]

@@ -1,17 +1,18 @@
 //! `bruit dead`: messages that failed too often, on all nodes of the mesh.
 
-use std::{process::ExitCode, time::Duration};
+use std::process::ExitCode;
 
-use bruit_bench::grouped;
 use bruit_broker::{held_for, holds_letters, letters_of};
-use bruit_wire::ChannelName;
+use bruit_wire::{
+    ChannelName,
+    human::{age, grouped},
+};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::{
     history::{self, ChannelPath, SelectorArgs},
     http::{Http, encoded},
-    members,
     node::NodeArgs,
     queues::{self, Queues},
     table::{self, Output, Table},
@@ -147,7 +148,7 @@ fn shown(queues: &Queues) -> String {
         table.row([
             format!("{}/{}", topic.name, channel.name),
             grouped(channel.load.unread() as f64),
-            channel.dead_ms.map(|age| members::ago(Duration::from_millis(age))).unwrap_or_default(),
+            channel.dead_ms.map(age).unwrap_or_default(),
             why.join(", "),
             channel.nodes.len().to_string(),
             channel.load.consumers.to_string(),

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use bruit_admin::words::{count, rate, span};
+use bruit_wire::human::{count, counted, rate, span};
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
@@ -216,11 +216,6 @@ impl Mesh {
         }
         format!("{text}\n{}\n{}", topics.render(), waiting.render())
     }
-}
-
-/// A number with what it counts, such as `1 topic` or `12 topics`.
-fn counted(number: u64, what: &str) -> String {
-    format!("{} {what}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

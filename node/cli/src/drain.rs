@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::parse_duration;
+use bruit_wire::{human::counted, parse_duration};
 use clap::Args;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -16,7 +16,7 @@ use super::{
     IN_PART,
     http::Http,
     node::NodeArgs,
-    queues::{self, Queues, Unread, counted},
+    queues::{self, Queues, Unread},
 };
 
 /// How often `--wait` looks at what is left.

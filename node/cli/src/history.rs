@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context;
 use bruit_admin::selection::{Selection, SelectionInput};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use super::{
     IN_PART, consent,
     http::{Http, encoded},
     node::NodeArgs,
-    queues::{self, NodeName, counted},
+    queues::{self, NodeName},
     table::{self, Output, Table},
 };
 

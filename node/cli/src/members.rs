@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use bruit_wire::human::age;
 use clap::Args;
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -180,7 +181,7 @@ fn row(member: &Value, copies: String, wide: bool, now_ms: u64) -> Vec<String> {
     let text = |key: &str| member[key].as_str().unwrap_or_default().to_owned();
     let mark = if member["self"] == true { "*" } else { "" };
     let draining = if member["draining"] == true { ", draining" } else { "" };
-    let since = member["since_ms"].as_u64().map(|since| Duration::from_millis(now_ms.saturating_sub(since)));
+    let since = member["since_ms"].as_u64().map(|since| now_ms.saturating_sub(since));
     let mut row = vec![
         text("id") + mark,
         text("state") + draining,
@@ -189,7 +190,7 @@ fn row(member: &Value, copies: String, wide: bool, now_ms: u64) -> Vec<String> {
         text("topology_zone"),
         text("version"),
         member["rtt_us"].as_f64().map(|micros| format!("{:.1} ms", micros / 1000.0)).unwrap_or_default(),
-        since.map(ago).unwrap_or_default(),
+        since.map(age).unwrap_or_default(),
         copies,
     ];
     if wide {
@@ -202,17 +203,6 @@ fn row(member: &Value, copies: String, wide: bool, now_ms: u64) -> Vec<String> {
         row.extend([at("tcp_port"), at("http_port"), text("mesh_address"), text("topology_region"), starts]);
     }
     row
-}
-
-/// A time span in its largest unit.
-pub(super) fn ago(span: Duration) -> String {
-    let seconds = span.as_secs();
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} d", seconds / 86_400),
-    }
 }
 
 #[cfg(test)]

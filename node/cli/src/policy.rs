@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
-use bruit_bench::grouped;
 use bruit_broker::{KEYS, Sifted};
+use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use super::{
     history::QueueName,
     http::{Http, encoded},
     node::NodeArgs,
-    queues::{NodeName, counted},
+    queues::NodeName,
     table::{self, Output, Table},
 };
 

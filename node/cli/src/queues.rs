@@ -8,8 +8,10 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_bench::grouped;
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{
+    ChannelName, TopicName,
+    human::{counted, grouped},
+};
 use serde::Deserialize;
 use serde_json::Value;
 use strsim::damerau_levenshtein;
@@ -365,12 +367,6 @@ impl Unread {
         }
         table::printable(&parts.join(", "))
     }
-}
-
-/// Write a number before its noun, which is given in the singular.
-pub(super) fn counted(count: u64, noun: &str) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("{} {noun}{plural}", grouped(count as f64))
 }
 
 /// An answer to [`document`]: `orders/billing` with two consumers, and `h4`, which is down.

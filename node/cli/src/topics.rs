@@ -1,9 +1,11 @@
 //! `bruit topics` and `bruit channels`: show the queues of the mesh, those that need attention first.
 
-use std::{cmp::Reverse, process::ExitCode, time::Duration};
+use std::{cmp::Reverse, process::ExitCode};
 
-use bruit_bench::grouped;
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{
+    ChannelName, TopicName,
+    human::{age, grouped},
+};
 use clap::{Args, ValueEnum};
 
 use super::{
@@ -184,7 +186,7 @@ fn cells(
 ) -> [String; 9] {
     let [depth, in_flight, deferred] =
         [load.depth, load.in_flight, load.deferred].map(|count| grouped(count as f64));
-    let oldest = load.oldest_ms.map(|age| members::ago(Duration::from_millis(age))).unwrap_or_default();
+    let oldest = load.oldest_ms.map(age).unwrap_or_default();
     // The reason has no column of its own, which keeps the table narrow.
     let consumers = format!("{:<2} {why}", load.consumers).trim_end().to_owned();
     [name, depth, in_flight, deferred, in_rate, out_rate, oldest, nodes, consumers]

@@ -84,8 +84,8 @@ impl Missing {
     /// A member that is down, or has left.
     pub(super) fn away(member: &Member, now_ms: u64) -> Self {
         let state = if member.state == MemberState::Left { "away" } else { "down" };
-        let since = Duration::from_millis(now_ms.saturating_sub(member.since_ms));
-        Self { place: NodeName::of(member), why: format!("{state} for {}", rough(since)) }
+        let since = now_ms.saturating_sub(member.since_ms);
+        Self { place: NodeName::of(member), why: format!("{state} for {}", bruit_wire::human::age(since)) }
     }
 }
 
@@ -160,16 +160,6 @@ pub(super) async fn ask_others<T: DeserializeOwned>(
     (found, missing)
 }
 
-/// The first two hours in minutes, as people say it.
-fn rough(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
-}
-
 /// What other nodes have just had done here: the last thing for each name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RecentChanges(Arc<Mutex<BTreeMap<Name, (&'static str, Instant)>>>);
@@ -215,11 +205,5 @@ mod tests {
         done.note(&name("c"), "paused");
         tokio::time::advance(WALK).await;
         assert!(!done.take(&name("c"), "paused"));
-    }
-
-    #[test]
-    fn times_are_told_in_the_unit_that_fits() {
-        let told = [5, 130, 7_300, 200_000].map(|seconds| rough(Duration::from_secs(seconds)));
-        assert_eq!(told, ["5 s", "2 min", "2 h", "2 days"]);
     }
 }

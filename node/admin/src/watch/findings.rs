@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use bruit_wire::human::{bytes, count, rate, span};
+
 use super::{
     report::{ChannelShare, ClientRow, DeadLetters, TopicShare},
     rules::Trouble,
     snapshot::{Finding, NodeRow, Severity, Snapshot},
 };
 use crate::watch::rules::Rules;
-use crate::words::{bytes, count, rate, span};
 
 /// A consumer is slow if it holds a message for longer than this, and ten times longer than the others.
 const SLOW_MS: u64 = 1_000;

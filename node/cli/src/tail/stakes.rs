@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, human::counted};
 
 use super::{
     super::{
         consent,
         http::Http,
-        queues::{self, Queues, counted},
+        queues::{self, Queues},
     },
     TailArgs,
 };
