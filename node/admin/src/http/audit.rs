@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::http::{Method, header::USER_AGENT, request::Parts};
+use axum::http::{header::USER_AGENT, request::Parts};
 use bruit_access::http_client::{Bounds, HttpClient};
 use bruit_config::{Config, Webhook};
 use bruit_env::Env;
@@ -21,8 +21,6 @@ const TIMEOUT: Bounds =
 
 /// Longest name that somebody may give himself.
 const NAME_MAX: usize = 40;
-/// Publishing is no change, and signing in changes nothing.
-const UNNOTED: [&str; 4] = ["/pub", "/mpub", "/ui/login", "/ui/logout"];
 
 /// Notes changes.
 #[derive(Debug, Clone)]
@@ -74,9 +72,6 @@ impl AuditLog {
     /// What a request is about to do; `None` if it changes nothing.
     pub(super) fn describe(&self, request: &Parts) -> Option<AuditEvent> {
         let path = request.uri.path();
-        if [Method::GET, Method::HEAD, Method::OPTIONS].contains(&request.method) || UNNOTED.contains(&path) {
-            return None;
-        }
         let query = Query::of(&request.uri).ok()?;
         if query.flag("dry", false) {
             return None;

@@ -1,15 +1,13 @@
 //! Authorisation of HTTP requests, if the API is guarded: a token in `Authorization: Bearer`, checked like the
 //! secret of AUTH.
 //!
-//! Publishing and reading messages need the same rights as over TCP, and looking up a topic needs the right to consume it. Any
-//! other GET needs the scope for reading. Everything else needs the highest scope, so that no path is forgotten. Browsers keep
-//! the token in a `cookie`.
+//! `endpoints` says which [`Right`] each path requires. Browsers keep the token in a `cookie`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     http::{
-        HeaderValue, Method, StatusCode,
+        HeaderValue, StatusCode,
         header::{AUTHORIZATION, WWW_AUTHENTICATE},
         request::Parts,
     },
@@ -42,9 +40,9 @@ pub(super) struct Guard {
 
 /// What a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Right {
-    Nothing,
-    /// A token, whatever it allows.
+pub(super) enum Right {
+    Anyone,
+    /// Any valid token: producers and consumers need to find the TCP port.
     Token,
     /// The right to publish to the requested topic.
     Publish,
@@ -52,7 +50,10 @@ enum Right {
     Consume,
     /// The right to consume the requested topic, or the scope for reading.
     LookUp,
-    Scope(Scope),
+    Read,
+    /// Like `Read`, and the handler learns who is signed in even where reading needs no token.
+    Screen,
+    Admin,
 }
 
 impl Guard {
@@ -73,13 +74,11 @@ impl Guard {
     ///
     /// # Errors
     /// The answer to send instead.
-    pub(super) async fn admit(&self, request: &Parts) -> Result<Option<Arc<Grant>>, Response> {
-        let need = need(&request.method, request.uri.path());
-        let looks = matches!(need, Right::Token | Right::LookUp | Right::Scope(Scope::Read));
+    pub(super) async fn admit(&self, request: &Parts, right: Right) -> Result<Option<Arc<Grant>>, Response> {
+        let only_reads = matches!(right, Right::Token | Right::LookUp | Right::Read | Right::Screen);
         let secret = bearer(request).map(<[u8]>::to_vec).or_else(|| self.cookies.token(&request.headers));
-        if need == Right::Nothing || (looks && !self.all) {
-            // The page tells what somebody may do who has signed in.
-            let shown = secret.filter(|_| request.uri.path() == "/ui/data");
+        if right == Right::Anyone || (only_reads && !self.all) {
+            let shown = secret.filter(|_| right == Right::Screen);
             let Some(secret) = shown else { return Ok(None) };
             return Ok(self.decide(request, &secret).await.ok().map(|decision| decision.grant));
         }
@@ -89,7 +88,7 @@ impl Guard {
             _ => error.into_response(),
         })?;
         let topic = Query::of(&request.uri).ok().and_then(|query| query.first("topic"));
-        if allows(&grant, need, topic.as_deref()) {
+        if allows(&grant, right, topic.as_deref()) {
             return Ok(Some(grant));
         }
         Err(ApiError { status: StatusCode::FORBIDDEN, code: "FORBIDDEN" }.into_response())
@@ -141,31 +140,16 @@ impl Guard {
     }
 }
 
-fn need(method: &Method, path: &str) -> Right {
-    match (method, path) {
-        (_, "/ping") => Right::Nothing,
-        // Who may publish or consume needs to know the port for that.
-        (&Method::GET, "/info") => Right::Token,
-        (&Method::POST, "/pub" | "/mpub") => Right::Publish,
-        (&Method::GET, "/mesh/messages" | "/messages") => Right::Consume,
-        (&Method::GET, "/lookup") => Right::LookUp,
-        (&Method::GET, "/ui/data") => Right::Scope(Scope::Read),
-        (&Method::GET, "/") | (&Method::POST, "/ui/login" | "/ui/logout") => Right::Nothing,
-        (&Method::GET, path) if path.starts_with("/ui/") => Right::Nothing,
-        (&Method::GET, _) => Right::Scope(Scope::Read),
-        _ => Right::Scope(Scope::Admin),
-    }
-}
-
-/// Whether `grant` covers `need`. A publish or lookup without a topic passes: its handler only reports what is
+/// Whether `grant` covers `right`. A publish or lookup without a topic passes: its handler only reports what is
 /// missing.
-fn allows(grant: &Grant, need: Right, topic: Option<&str>) -> bool {
-    match (need, topic) {
-        (Right::Nothing | Right::Token, _) | (Right::Publish | Right::Consume | Right::LookUp, None) => true,
+fn allows(grant: &Grant, right: Right, topic: Option<&str>) -> bool {
+    match (right, topic) {
+        (Right::Anyone | Right::Token, _) | (Right::Publish | Right::Consume | Right::LookUp, None) => true,
         (Right::Publish, Some(topic)) => grant.may_publish(topic),
         (Right::Consume, Some(topic)) => grant.may_consume(topic),
         (Right::LookUp, Some(topic)) => grant.may_look_up(topic),
-        (Right::Scope(scope), _) => grant.may(scope),
+        (Right::Read | Right::Screen, _) => grant.may(Scope::Read),
+        (Right::Admin, _) => grant.may(Scope::Admin),
     }
 }
 
@@ -189,35 +173,6 @@ mod tests {
     use axum::http::Request;
 
     use super::*;
-
-    #[test]
-    fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
-        for (method, path, expected) in [
-            ("GET", "/ping", Right::Nothing),
-            ("GET", "/info", Right::Token),
-            ("POST", "/pub", Right::Publish),
-            ("POST", "/mpub", Right::Publish),
-            ("GET", "/lookup", Right::LookUp),
-            ("GET", "/mesh/messages", Right::Consume),
-            ("GET", "/ui/", Right::Nothing),
-            ("GET", "/ui/0123/app.js", Right::Nothing),
-            ("GET", "/ui/data", Right::Scope(Scope::Read)),
-            ("POST", "/ui/login", Right::Nothing),
-            ("POST", "/ui/anything", Right::Scope(Scope::Admin)),
-            ("GET", "/stats", Right::Scope(Scope::Read)),
-            ("GET", "/config/log_level", Right::Scope(Scope::Read)),
-            ("PUT", "/config/log_level", Right::Scope(Scope::Admin)),
-            ("POST", "/topic/delete", Right::Scope(Scope::Admin)),
-            ("POST", "/anything", Right::Scope(Scope::Admin)),
-            ("DELETE", "/anything", Right::Scope(Scope::Admin)),
-        ] {
-            assert_eq!(
-                need(&Method::from_bytes(method.as_bytes()).unwrap(), path),
-                expected,
-                "{method} {path}"
-            );
-        }
-    }
 
     #[test]
     fn a_token_follows_the_word_bearer() {

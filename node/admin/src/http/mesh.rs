@@ -18,7 +18,6 @@ use super::{
     HttpState,
     directory::Directory,
     document::{document, item},
-    everywhere::elsewhere,
     query::Query,
     reply::{self, ApiError},
 };
@@ -84,54 +83,40 @@ pub(super) async fn leave(State(state): State<HttpState>, uri: Uri) -> Result<Re
 /// `POST /mesh/disconnect?client=&at=`: closes the connection of the client at an address. Its messages go to other consumers.
 pub(super) async fn disconnect(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
     let address = Query::of(&uri)?.first("client").ok_or(ApiError::bad("MISSING_ARG_CLIENT"))?;
-    match elsewhere(&state, "POST", &uri).await? {
-        Some(answer) => Ok(answer),
-        None if state.broker.close_client(&address) => Ok(reply::empty()),
-        None => Err(ApiError::absent("CLIENT_NOT_FOUND")),
-    }
+    state.broker.close_client(&address).then(reply::empty).ok_or(ApiError::absent("CLIENT_NOT_FOUND"))
 }
 
 /// `POST /mesh/drain?cancel=&at=`: takes no more publishes, so that the node is empty once consumers have what it holds; or
 /// takes them again.
 pub(super) async fn drain(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
     let cancels = Query::of(&uri)?.flag("cancel", false);
-    if let Some(answer) = elsewhere(&state, "POST", &uri).await? {
-        return Ok(answer);
-    }
     let of_work = state.clone();
     state.finish(async move { Ok(set_draining(&of_work, !cancels).await) }).await
 }
 
 /// `GET /mesh/drain?at=`: what would be lost with the node's disk, and how many others have the rest.
-pub(super) async fn handover(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let answer = elsewhere(&state, "GET", &uri).await?;
-    Ok(answer.unwrap_or_else(|| reply::json(&state.figures.copies.handover())))
+pub(super) async fn handover(State(state): State<HttpState>) -> Response {
+    reply::json(&state.figures.copies.handover())
 }
 
 /// `GET /mesh/settings?at=`: each setting of a node, with where it was given.
-pub(super) async fn settings(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let answer = elsewhere(&state, "GET", &uri).await?;
-    Ok(answer.unwrap_or_else(|| reply::json_bytes(state.config.settings.clone().into())))
+pub(super) async fn settings(State(state): State<HttpState>) -> Response {
+    reply::json_bytes(state.config.settings.clone().into())
 }
 
 /// `GET /mesh/log?at=`: the latest lines of a node's log, and from which level on it has them.
-pub(super) async fn log(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+pub(super) async fn log(State(state): State<HttpState>) -> Response {
     #[derive(Serialize)]
     struct Log {
         level: String,
         lines: Vec<String>,
     }
-    let answer = elsewhere(&state, "GET", &uri).await?;
-    let here = || Log { level: state.options.log_level(), lines: (state.config.log.latest)() };
-    Ok(answer.unwrap_or_else(|| reply::json(&here())))
+    reply::json(&Log { level: state.options.log_level(), lines: (state.config.log.latest)() })
 }
 
 /// `POST /mesh/log_level?level=&at=`: what `PUT /config/log_level` does, at any node.
 pub(super) async fn log_level(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
     let level = Query::of(&uri)?.first("level").ok_or(ApiError::bad("MISSING_ARG_LEVEL"))?;
-    if let Some(answer) = elsewhere(&state, "POST", &uri).await? {
-        return Ok(answer);
-    }
     state.options.set("log_level", level.as_bytes())?;
     Ok(reply::empty())
 }

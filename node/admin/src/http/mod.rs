@@ -1,11 +1,9 @@
 //! The HTTP API of nsqd and nsqlookupd on one port, with figures, and endpoints for bruit's own tools.
 //!
-//! A request passes `serve` (connections and their limits), `route` (paths and methods), possibly a `guard`, and
-//! one handler (nsqd's: `publish`, `admin`, `stats`, `options`, `info`; nsqlookupd's: `lookup`, `nodes`, `names`;
-//! bruit's: `mesh`, `history`, `policies`, `usage`, `metrics`, and the web `ui`). The handler reads its `query` and
-//! possibly its `body`, and makes a `reply`. Where
-//! both daemons have a path, the answer is nsqd's; `lookup_app` gives nsqlookupd's. Everything runs on the
-//! background runtime, so slow HTTP requests do not slow messages.
+//! Start at `endpoints`, the table of all paths. A request passes through `serve` (connection limits), `route`, `guard`
+//! (authorisation) and one handler, and ends in `audit` if it changed something. Handlers that cover the whole mesh take a
+//! `call::Call`, which asks the other nodes. Everything runs on the background runtime, so a slow request never delays
+//! messages.
 //!
 //! **Invariant:** nothing a client sends makes this module hold more than its named limits: connections and header
 //! sizes in `serve`, bodies in `body`, pieces of long answers in `document`.
@@ -19,6 +17,7 @@ mod create;
 mod directory;
 mod document;
 mod door;
+mod endpoints;
 mod everywhere;
 mod filter;
 #[cfg(test)]
@@ -65,12 +64,11 @@ use tokio::sync::oneshot;
 pub use self::door::{Door, serve_door};
 use self::{
     body::Bodies,
+    endpoints::{app, lookup_app},
     everywhere::RecentChanges,
     guard::Guard,
     options::LiveOptions,
-    parameters::{Parameter, flag, number, text},
     reply::ApiError,
-    route::Routes,
 };
 pub use self::{listeners::Listeners, route::App};
 use crate::{figures::Sources, watch::Watch};
@@ -119,10 +117,8 @@ impl HttpState {
             answers: ui::Answers::default(),
         }
     }
-}
 
-impl HttpState {
-    /// Do `work` to its end, even if the client goes meanwhile.
+    /// Run `work` to completion even if the client disconnects.
     async fn finish(
         &self,
         work: impl Future<Output = Result<Response, ApiError>> + Send + 'static,
@@ -135,7 +131,7 @@ impl HttpState {
 
 /// Answer other nodes from now on, for as long as the result is kept.
 pub fn answer_peers(state: &HttpState) -> Arc<App> {
-    let app = Arc::new(app(state.clone()).for_peers());
+    let app = Arc::new(app(state.clone()));
     // The handlers keep the mesh alive, so the mesh must not keep them alive.
     let answering = Arc::downgrade(&app);
     state.mesh.answer_by(Arc::new(move |method, target| {
@@ -148,125 +144,6 @@ pub fn answer_peers(state: &HttpState) -> Arc<App> {
         })
     }));
     app
-}
-
-/// Which messages are meant.
-const SELECTION: [Parameter; 7] =
-    [text("topic"), text("channel"), text("from"), text("to"), text("zone"), text("id"), text("contains")];
-
-/// All endpoints, for the HTTP port.
-fn app(state: HttpState) -> App {
-    let routes = Routes::new()
-        .get("/ping", info::ping)
-        .get("/info", info::info)
-        .get("/stats", stats::stats)
-        .post("/pub", publish::publish)
-        .post("/mpub", publish::multi_publish)
-        .post("/topic/create", create::create_topic)
-        .post("/topic/delete", change::delete_topic)
-        .post("/topic/empty", change::empty_topic)
-        .post("/topic/pause", change::pause_topic)
-        .post("/topic/unpause", change::unpause_topic)
-        .post("/channel/create", create::create_channel)
-        .post("/channel/delete", change::delete_channel)
-        .post("/channel/empty", change::empty_channel)
-        .post("/channel/pause", change::pause_channel)
-        .post("/channel/unpause", change::unpause_channel)
-        .get("/config/{option}", options::read)
-        .put("/config/{option}", options::write)
-        .put("/debug/setblockrate", info::set_block_rate)
-        .post("/debug/freememory", info::free_memory)
-        .get("/lookup", lookup::lookup)
-        .get("/topics", lookup::topics)
-        .get("/channels", lookup::channels)
-        .get("/nodes", nodes::nodes)
-        .get("/debug", nodes::debug)
-        .post("/topic/tombstone", nodes::tombstone)
-        .get("/metrics", metrics::metrics)
-        .get("/ui/", ui::page)
-        .get("/ui/data", ui::data)
-        .post("/ui/login", ui::login)
-        .post("/ui/logout", ui::logout)
-        .get("/ui/{*file}", ui::file);
-    own(routes).into_app(state)
-}
-
-/// Endpoints that NSQ does not have. `takes` is the table of an endpoint's parameters; all others are refused. The rest of the
-/// endpoints have none: NSQ's ignore what they do not know. So do `/metrics`, for which monitoring has one address for many
-/// programs, and what the page reads, which may be open since another version.
-fn own(routes: Routes) -> Routes {
-    routes
-        .get("/mesh/keys", keys::offer)
-        .takes(&[])
-        .post("/mesh/keys", keys::change)
-        .takes(&[])
-        .get("/mesh/members", mesh::members)
-        .takes(&[])
-        .get("/mesh/topics", mesh::topics)
-        .takes(&[])
-        .get("/mesh/queues", queues::queues)
-        .takes(&[text("topic"), flag("waiting")])
-        .get("/mesh/messages", messages::messages)
-        .takes(&[text("topic"), number("last"), text("after"), text("filter"), number("cut")])
-        .get("/messages", history::look)
-        .takes(&SELECTION)
-        .takes(&[text("state"), number("n")])
-        .post("/messages/finish", history::finish)
-        .takes(&SELECTION)
-        .takes(&[flag("dry")])
-        .post("/messages/give", history::give)
-        .takes(&SELECTION)
-        .takes(&[text("out_of"), number("rate"), flag("create"), flag("dry")])
-        .get("/usage", usage::usage)
-        .takes(&[text("topic")])
-        .get("/policies", policies::list)
-        .takes(&[text("topic"), text("channel")])
-        .get("/policies/losses", policies::losses)
-        .takes(&[text("pattern"), text("key"), text("value")])
-        .post("/policies/set", policies::set)
-        .takes(&[text("pattern"), text("key"), text("value"), text("by")])
-        .post("/policies/unset", policies::unset)
-        .takes(&[text("pattern"), text("key"), text("by")])
-        .get("/mesh/copies", copies::copies)
-        .takes(&[])
-        .get("/mesh/stats", mesh::stats)
-        .takes(&[])
-        .post("/mesh/join", mesh::join)
-        .takes(&[text("peer")])
-        .post("/mesh/leave", mesh::leave)
-        .takes(&[flag("for_good")])
-        .get("/mesh/drain", mesh::handover)
-        .takes(&[text("at")])
-        .post("/mesh/drain", mesh::drain)
-        .takes(&[flag("cancel"), text("at")])
-        .get("/mesh/settings", mesh::settings)
-        .takes(&[text("at")])
-        .get("/mesh/log", mesh::log)
-        .takes(&[text("at")])
-        .post("/mesh/log_level", mesh::log_level)
-        .takes(&[text("level"), text("at")])
-        .post("/mesh/disconnect", mesh::disconnect)
-        .takes(&[text("client"), text("at")])
-        .post("/mesh/forget", mesh::forget)
-        .takes(&[text("node")])
-}
-
-/// nsqlookupd's endpoints with its own rules, for a separate port.
-fn lookup_app(state: HttpState) -> App {
-    Routes::new()
-        .get("/ping", lookup::ping)
-        .get("/info", lookup::info)
-        .get("/lookup", lookup::lookup)
-        .get("/topics", lookup::topics)
-        .get("/channels", lookup::channels)
-        .get("/nodes", nodes::nodes)
-        .get("/debug", nodes::debug)
-        .post("/topic/create", names::create_topic)
-        .post("/topic/delete", names::delete_topic)
-        .post("/topic/tombstone", nodes::tombstone)
-        .post("/channel/create", names::create_channel)
-        .post("/channel/delete", names::delete_channel)
-        .into_app(state)
 }
 
 #[cfg(test)]

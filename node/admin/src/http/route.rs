@@ -3,8 +3,6 @@
 //! axum serves the routes. Its answers to a wrong method, HEAD, OPTIONS and a sloppy path differ from NSQ's, so a
 //! table of the same routes is consulted first.
 
-use std::sync::Arc;
-
 use axum::{
     Router,
     body::Body,
@@ -16,9 +14,9 @@ use axum::{
         request::Parts,
     },
     response::{IntoResponse, Response},
-    routing::{MethodFilter, on},
+    routing::{self, MethodRouter},
 };
-use bruit_env::WallClock;
+
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use tower::ServiceExt;
@@ -26,7 +24,8 @@ use tower::ServiceExt;
 use super::{
     HttpState,
     audit::AuditLog,
-    guard::Guard,
+    everywhere::elsewhere,
+    guard::Right,
     origin::Origins,
     parameters::{self, Parameter},
     query::Query,
@@ -34,80 +33,67 @@ use super::{
     ui,
 };
 
-/// Collects routes for both axum and the table, so that the two cannot differ.
-pub(super) struct Routes {
-    router: Router<HttpState>,
-    table: Table,
+/// A row of the table in `endpoints`.
+pub(super) struct Route {
+    pub(super) method: Method,
+    /// The last segment may be a placeholder for one segment (`/config/{opt}`) or for several (`/ui/{*file}`).
+    pub(super) path: &'static str,
+    pub(super) right: Right,
+    handler: MethodRouter<HttpState>,
+    /// `None` ignores unknown parameters, as NSQ does.
+    parameters: Option<Vec<Parameter>>,
+    is_audited: bool,
+    is_forwarded: bool,
 }
 
-impl Routes {
-    pub(super) fn new() -> Self {
-        Self { router: Router::new(), table: Table(Vec::new()) }
-    }
+pub(super) fn get<T: 'static>(
+    path: &'static str,
+    right: Right,
+    handler: impl Handler<T, HttpState>,
+) -> Route {
+    Route::new(Method::GET, path, right, routing::get(handler))
+}
 
-    pub(super) fn get<H: Handler<T, HttpState>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.on(Method::GET, MethodFilter::GET, path, handler)
-    }
+pub(super) fn post<T: 'static>(
+    path: &'static str,
+    right: Right,
+    handler: impl Handler<T, HttpState>,
+) -> Route {
+    Route::new(Method::POST, path, right, routing::post(handler))
+}
 
-    pub(super) fn post<H: Handler<T, HttpState>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.on(Method::POST, MethodFilter::POST, path, handler)
-    }
-
-    pub(super) fn put<H: Handler<T, HttpState>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.on(Method::PUT, MethodFilter::PUT, path, handler)
-    }
-
-    /// Have the last route refuse all but these parameters. Its table may come in parts.
-    pub(super) fn takes(mut self, parameters: &[Parameter]) -> Self {
-        if let Some(route) = self.table.0.last_mut() {
-            route.parameters.get_or_insert_default().extend_from_slice(parameters);
-        }
-        self
-    }
-
-    pub(super) fn into_app(self, state: HttpState) -> App {
-        let (wall, guard) = (Arc::clone(&state.env.wall), state.guard.clone());
-        let origins = Origins::new(&state.config);
-        let audit_log = Some(AuditLog::new(&state.env, &state.config, &state.watch));
-        let router = self.router.with_state(state);
-        App { router, table: self.table, wall, guard, origins, audit_log, refusing: None }
-    }
-
-    fn on<H, T>(mut self, method: Method, filter: MethodFilter, path: &'static str, handler: H) -> Self
-    where
-        H: Handler<T, HttpState>,
-        T: 'static,
-    {
-        self.router = self.router.route(path, on(filter, handler));
-        self.table.0.push(Route { method, path, parameters: None });
-        self
-    }
+pub(super) fn put<T: 'static>(
+    path: &'static str,
+    right: Right,
+    handler: impl Handler<T, HttpState>,
+) -> Route {
+    Route::new(Method::PUT, path, right, routing::put(handler))
 }
 
 /// Answers requests.
 pub struct App {
+    state: HttpState,
     router: Router,
     table: Table,
-    wall: Arc<dyn WallClock>,
     /// If set, every request is refused, with this port for HTTPS.
     refusing: Option<u16>,
-    guard: Option<Arc<Guard>>,
     origins: Origins,
-    /// Notes what clients change. What other nodes have done here was noted there.
-    audit_log: Option<AuditLog>,
+    audit_log: AuditLog,
 }
 
 impl App {
+    pub(super) fn new(state: HttpState, routes: impl IntoIterator<Item = Vec<Route>>) -> Self {
+        let table = Table(routes.into_iter().flatten().collect());
+        let router =
+            table.0.iter().fold(Router::new(), |all, route| all.route(route.path, route.handler.clone()));
+        let audit_log = AuditLog::new(&state.env, &state.config, &state.watch);
+        let origins = Origins::new(&state.config);
+        Self { router: router.with_state(state.clone()), state, table, refusing: None, origins, audit_log }
+    }
+
     /// Refuse every request from now on, and name the port of HTTPS.
     pub(super) fn refusing(mut self, https_port: u16) -> Self {
         self.refusing = Some(https_port);
-        self
-    }
-
-    /// Answer nodes of the mesh, which have asked their own clients for tokens.
-    pub(super) fn for_peers(mut self) -> Self {
-        self.guard = None;
-        self.audit_log = None;
         self
     }
 
@@ -134,7 +120,7 @@ impl App {
             Some(https_port) => tls_required(https_port),
             None => self.route(request).await,
         };
-        if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.wall.now())) {
+        if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.state.env.wall.now())) {
             response.headers_mut().insert(DATE, date);
         }
         response
@@ -168,28 +154,35 @@ impl App {
             return refusal;
         }
         let (mut parts, body) = request.into_parts();
-        if let Some(guard) = &self.guard {
-            match guard.admit(&parts).await {
+        let Some(route) = self.table.route(&parts.method, parts.uri.path()) else {
+            return ApiError::absent("NOT_FOUND").into_response();
+        };
+        // A peer has already authorised and audited its own client.
+        let is_from_peer = parts.extensions.get::<FromPeer>().is_some();
+        if let Some(guard) = self.state.guard.as_ref().filter(|_| !is_from_peer) {
+            match guard.admit(&parts, route.right).await {
                 Ok(grant) => drop(grant.and_then(|grant| parts.extensions.insert(grant))),
                 Err(refusal) => return refusal,
             }
         }
-        if let Err(wrong) = self.table.check(&mut parts) {
+        if let Err(wrong) = route.check(&mut parts, is_from_peer) {
             return reply::message(StatusCode::BAD_REQUEST, &wrong);
         }
-        let is_of_page = parts.uri.path().starts_with("/ui/");
-        let audit_log = self.audit_log.as_ref();
-        let event =
-            audit_log.and_then(|audit_log| Some((audit_log, audit_log.describe(&parts)?, parts.clone())));
-        let request = Request::from_parts(parts, body);
-        let mut response = match self.router.clone().oneshot(request).await {
-            Ok(response) => response,
-            Err(never) => match never {},
+        let audited = (route.is_audited && !is_from_peer).then(|| parts.clone());
+        let forwarded = match route.is_forwarded {
+            true => elsewhere(&self.state, parts.method.as_str(), &parts.uri).await.transpose(),
+            false => None,
         };
-        if let Some((audit_log, event, request)) = event.filter(|_| response.status().is_success()) {
-            audit_log.note(event, &request);
+        let mut response = match forwarded {
+            Some(answer) => answer.into_response(),
+            None => self.router.clone().oneshot(Request::from_parts(parts, body)).await.into_response(),
+        };
+        if let Some(request) = audited.filter(|_| response.status().is_success())
+            && let Some(event) = self.audit_log.describe(&request)
+        {
+            self.audit_log.note(event, &request);
         }
-        if is_of_page {
+        if route.path.starts_with("/ui/") {
             ui::protect(&mut response);
         }
         response
@@ -233,15 +226,7 @@ fn with_allow(mut response: Response, allow: &str) -> Response {
 
 struct Table(Vec<Route>);
 
-/// A method and a path, whose last segment may be a placeholder (`/config/{opt}`), or stand for several (`/ui/{*file}`).
-struct Route {
-    method: Method,
-    path: &'static str,
-    /// What it may be asked; `None` for NSQ's, which ignore what they do not know.
-    parameters: Option<Vec<Parameter>>,
-}
-
-/// The mark of a request that another node has put.
+/// Marks a request that came from another node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FromPeer;
 
@@ -259,10 +244,10 @@ impl Table {
     /// Match in NSQ's order: a route, then a sloppy spelling of a route **of the same method**, then OPTIONS, then
     /// another method's route.
     fn find(&self, method: &Method, path: &str) -> Match {
-        let mut same_method = self.0.iter().filter(|route| route.method == method);
-        if same_method.clone().any(|route| route.matches(path)) {
+        if self.route(method, path).is_some() {
             return Match::Serve;
         }
+        let mut same_method = self.0.iter().filter(|route| route.method == method);
         let segments = clean_segments(path);
         if let Some(fixed) = same_method.find_map(|route| route.fix(&segments)) {
             return Match::Redirect(fixed);
@@ -274,16 +259,8 @@ impl Table {
         }
     }
 
-    /// Check the parameters of a request that matches a route, and write them as its handler understands them.
-    fn check(&self, request: &mut Parts) -> Result<(), String> {
-        let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
-        let route = self.0.iter().find(|route| route.method == request.method && route.matches(path));
-        let Some(known) = route.and_then(|route| route.parameters.as_ref()) else { return Ok(()) };
-        let is_from_peer = request.extensions.get::<FromPeer>().is_some();
-        if let Some(query) = parameters::check(known, query, is_from_peer)? {
-            request.uri = format!("{path}?{query}").parse().map_err(|_| "the URL is too long".to_owned())?;
-        }
-        Ok(())
+    fn route(&self, method: &Method, path: &str) -> Option<&Route> {
+        self.0.iter().find(|route| route.method == method && route.matches(path))
     }
 
     /// The methods of `path`, sorted, or those of the whole table for `*`. `None` if there are none.
@@ -301,6 +278,36 @@ impl Table {
 }
 
 impl Route {
+    fn new(method: Method, path: &'static str, right: Right, handler: MethodRouter<HttpState>) -> Self {
+        let is_audited = right == Right::Admin;
+        Self { method, path, right, handler, parameters: None, is_audited, is_forwarded: false }
+    }
+
+    /// Accept these parameters, and refuse any that no call of `takes` lists.
+    pub(super) fn takes(mut self, parameters: &[Parameter]) -> Self {
+        self.parameters.get_or_insert_default().extend_from_slice(parameters);
+        self
+    }
+
+    /// Accept `at=NODE_ID`, and forward the request to that node.
+    pub(super) fn at_any_node(self) -> Self {
+        Self { is_forwarded: true, ..self.takes(&[parameters::text("at")]) }
+    }
+
+    pub(super) fn unaudited(self) -> Self {
+        Self { is_audited: false, ..self }
+    }
+
+    /// Validate the request's parameters, and normalise them for the handler.
+    fn check(&self, request: &mut Parts, is_from_peer: bool) -> Result<(), String> {
+        let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
+        let Some(known) = &self.parameters else { return Ok(()) };
+        if let Some(query) = parameters::check(known, query, is_from_peer)? {
+            request.uri = format!("{path}?{query}").parse().map_err(|_| "the URL is too long".to_owned())?;
+        }
+        Ok(())
+    }
+
     fn matches(&self, path: &str) -> bool {
         match self.path.split_once('{') {
             None => path == self.path,
@@ -343,7 +350,7 @@ mod tests {
     use super::*;
 
     fn find(method: &str, path: &str) -> Match {
-        let route = |method, path| Route { method, path, parameters: None };
+        let route = |method, path| Route::new(method, path, Right::Anyone, MethodRouter::new());
         let table = Table(vec![
             route(Method::GET, "/ping"),
             route(Method::POST, "/topic/create"),

@@ -1,0 +1,138 @@
+//! Every HTTP endpoint: its path, the right it requires, its handler and its parameters.
+//!
+//! Whatever requires `Admin` is audited unless its row says otherwise.
+
+use super::{
+    HttpState, change, copies, create,
+    guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
+    history, info, keys, lookup, mesh, messages, metrics, names, nodes, options,
+    parameters::{Parameter, flag, number, text},
+    policies, publish, queues,
+    route::{App, Route, get, post, put},
+    stats, ui, usage,
+};
+
+/// The parameters that select messages.
+const SELECTION: [Parameter; 7] =
+    [text("topic"), text("channel"), text("from"), text("to"), text("zone"), text("id"), text("contains")];
+
+/// The node's HTTP port. Where nsqd and nsqlookupd share a path, it answers as nsqd.
+pub(super) fn app(state: HttpState) -> App {
+    App::new(state, [nsqd(), discovery(), bruit()])
+}
+
+/// A port that answers exactly as nsqlookupd.
+pub(super) fn lookup_app(state: HttpState) -> App {
+    App::new(state, [nsqlookupd(), discovery()])
+}
+
+fn nsqd() -> Vec<Route> {
+    vec![
+        get("/ping", Anyone, info::ping),
+        get("/info", Token, info::info),
+        get("/stats", Read, stats::stats),
+        post("/pub", Publish, publish::publish),
+        post("/mpub", Publish, publish::multi_publish),
+        post("/topic/create", Admin, create::create_topic),
+        post("/topic/delete", Admin, change::delete_topic),
+        post("/topic/empty", Admin, change::empty_topic),
+        post("/topic/pause", Admin, change::pause_topic),
+        post("/topic/unpause", Admin, change::unpause_topic),
+        post("/channel/create", Admin, create::create_channel),
+        post("/channel/delete", Admin, change::delete_channel),
+        post("/channel/empty", Admin, change::empty_channel),
+        post("/channel/pause", Admin, change::pause_channel),
+        post("/channel/unpause", Admin, change::unpause_channel),
+        get("/config/{option}", Read, options::read),
+        put("/config/{option}", Admin, options::write),
+        put("/debug/setblockrate", Admin, info::set_block_rate).unaudited(),
+        post("/debug/freememory", Admin, info::free_memory).unaudited(),
+    ]
+}
+
+fn discovery() -> Vec<Route> {
+    vec![
+        get("/lookup", LookUp, lookup::lookup),
+        get("/topics", Read, lookup::topics),
+        get("/channels", Read, lookup::channels),
+        get("/nodes", Read, nodes::nodes),
+        get("/debug", Read, nodes::debug),
+        post("/topic/tombstone", Admin, nodes::tombstone),
+    ]
+}
+
+fn nsqlookupd() -> Vec<Route> {
+    vec![
+        get("/ping", Anyone, lookup::ping),
+        get("/info", Token, lookup::info),
+        post("/topic/create", Admin, names::create_topic),
+        post("/topic/delete", Admin, names::delete_topic),
+        post("/channel/create", Admin, names::create_channel),
+        post("/channel/delete", Admin, names::delete_channel),
+    ]
+}
+
+/// Endpoints that NSQ lacks. They refuse unknown parameters, except for `/metrics` (scrapers add their own) and the web UI (an
+/// open page may be from another version).
+fn bruit() -> Vec<Route> {
+    vec![
+        get("/metrics", Read, metrics::metrics),
+        get("/ui/", Anyone, ui::page),
+        get("/ui/data", Screen, ui::data),
+        post("/ui/login", Anyone, ui::login),
+        post("/ui/logout", Anyone, ui::logout),
+        get("/ui/{*file}", Anyone, ui::file),
+        get("/messages", Consume, history::look).takes(&SELECTION).takes(&[text("state"), number("n")]),
+        post("/messages/finish", Admin, history::finish).takes(&SELECTION).takes(&[flag("dry")]),
+        post("/messages/give", Admin, history::give)
+            .takes(&SELECTION)
+            .takes(&[text("out_of"), number("rate")])
+            .takes(&[flag("create"), flag("dry")]),
+        get("/mesh/messages", Consume, messages::messages)
+            .takes(&[text("topic"), number("last"), text("after")])
+            .takes(&[text("filter"), number("cut")]),
+        get("/usage", Read, usage::usage).takes(&[text("topic")]),
+        get("/policies", Read, policies::list).takes(&[text("topic"), text("channel")]),
+        get("/policies/losses", Read, policies::losses).takes(&["pattern", "key", "value"].map(text)),
+        post("/policies/set", Admin, policies::set).takes(&["pattern", "key", "value", "by"].map(text)),
+        post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
+        get("/mesh/keys", Read, keys::offer).takes(&[]),
+        post("/mesh/keys", Admin, keys::change).takes(&[]),
+        get("/mesh/members", Read, mesh::members).takes(&[]),
+        get("/mesh/topics", Read, mesh::topics).takes(&[]),
+        get("/mesh/queues", Read, queues::queues).takes(&[text("topic"), flag("waiting")]),
+        get("/mesh/copies", Read, copies::copies).takes(&[]),
+        get("/mesh/stats", Read, mesh::stats).takes(&[]),
+        post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
+        post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good")]),
+        post("/mesh/forget", Admin, mesh::forget).takes(&[text("node")]),
+        get("/mesh/drain", Read, mesh::handover).at_any_node(),
+        post("/mesh/drain", Admin, mesh::drain).takes(&[flag("cancel")]).at_any_node(),
+        get("/mesh/settings", Read, mesh::settings).at_any_node(),
+        get("/mesh/log", Read, mesh::log).at_any_node(),
+        post("/mesh/log_level", Admin, mesh::log_level).takes(&[text("level")]).at_any_node(),
+        post("/mesh/disconnect", Admin, mesh::disconnect).takes(&[text("client")]).at_any_node(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
+        for route in [nsqd(), discovery(), nsqlookupd(), bruit()].iter().flatten() {
+            let expected = match route.path {
+                "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
+                "/info" => Token,
+                "/pub" | "/mpub" => Publish,
+                "/lookup" => LookUp,
+                "/messages" | "/mesh/messages" => Consume,
+                "/ui/data" => Screen,
+                _ if route.method == "GET" => Read,
+                _ => Admin,
+            };
+            assert_eq!(route.right, expected, "{} {}", route.method, route.path);
+        }
+    }
+}
