@@ -92,18 +92,20 @@ struct Queue<'a> {
 /// What a node answers to a change of the whole mesh.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Report {
-    done: Vec<Done>,
-    missing: Vec<NodeName>,
+pub(super) struct Report {
+    pub(super) done: Vec<Done>,
+    pub(super) missing: Vec<NodeName>,
+    /// Where to resume a text search that stopped early.
+    pub(super) next_ms: Option<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Done {
+pub(super) struct Done {
     #[serde(flatten)]
     at: NodeName,
-    /// How many messages the node dropped.
-    messages: u64,
+    /// How many messages were affected there.
+    pub(super) messages: u64,
 }
 
 /// Change or show a topic.
@@ -174,7 +176,7 @@ async fn change(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Resu
     // On a kept connection the request might be sent twice, and the second answer would say that nothing was dropped.
     let http = how.node.http();
     let answer = http.post(&queue.target(action), b"").await?;
-    if answer.status == 404 && ["TOPIC_NOT_FOUND", "CHANNEL_NOT_FOUND"].contains(&answer.message().as_str()) {
+    if answer.is_unknown_queue() {
         return Ok(queues::report_unknown(&http, queue.topic, queue.channel).await);
     }
     let document = answer.json(&http)?;
@@ -184,7 +186,12 @@ async fn change(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Resu
         Some(Output::Json) => format!("{document:#}\n"),
         _ => format!("{}\n", report.sentence(queue, action)),
     })?;
-    Ok(if report.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) })
+    Ok(exit_code(&report.missing))
+}
+
+/// Success, or "partly done" if any node is missing.
+pub(super) fn exit_code<T>(missing: &[T]) -> ExitCode {
+    if missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
 }
 
 impl Action {

@@ -3,6 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
+use bruit_admin::watch::{
+    report::Sums,
+    rows::{ChannelRow, TopicRow},
+    snapshot::{NodeRow, Severity, Snapshot},
+};
 use bruit_wire::human::{count, counted, rate, span};
 use clap::Args;
 use serde::Deserialize;
@@ -41,66 +46,6 @@ pub(super) struct TopArgs {
     node: NodeArgs,
 }
 
-/// The part of `/ui/data` that is shown here.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Mesh {
-    sums: Sums,
-    nodes: Vec<Node>,
-    topic_count: u64,
-    topics: Vec<Topic>,
-    findings: Vec<Finding>,
-    unsettled: Vec<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Sums {
-    published_per_s: f64,
-    finished_per_s: f64,
-    waiting: u64,
-    in_flight: u64,
-    connections: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Node {
-    host: String,
-    why: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Topic {
-    topic: String,
-    paused: bool,
-    published_per_s: f64,
-    waiting: u64,
-    channels: Vec<Channel>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Channel {
-    channel: String,
-    depth: u64,
-    in_flight: u64,
-    consumers: u64,
-    paused: bool,
-    out_per_s: f64,
-    oldest_ms: Option<u64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Finding {
-    gravity: String,
-    what: String,
-    says: String,
-    for_ms: Option<u64>,
-}
-
 /// Say what is wrong.
 ///
 /// # Errors
@@ -112,9 +57,9 @@ pub(super) fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let mesh = read(&document)?;
     match Output::or_suitable(args.output) {
         Output::Json => table::print(&format!("{:#}\n", document["findings"]))?,
-        Output::Table | Output::Wide => table::print(&mesh.diagnosis())?,
+        Output::Table | Output::Wide => table::print(&diagnosis(&mesh))?,
     };
-    Ok(if mesh.is_well() { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
+    Ok(if is_healthy(&mesh) { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
 
 /// Show the mesh until Ctrl-C.
@@ -127,7 +72,7 @@ pub(super) fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     runtime.block_on(async {
         loop {
             let mesh = read(&ask(&http).await?)?;
-            let done = members::repaint(&mesh.screen())?;
+            let done = members::repaint(&screen(&mesh))?;
             if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
                 return Ok(done);
             }
@@ -140,82 +85,79 @@ async fn ask(http: &Http) -> anyhow::Result<Value> {
     http.json("/ui/data?rows=10&sort=both&again=1").await
 }
 
-fn read(document: &Value) -> anyhow::Result<Mesh> {
-    Mesh::deserialize(document).context("the node describes its mesh in a form that this version cannot read")
+fn read(document: &Value) -> anyhow::Result<Snapshot> {
+    Snapshot::deserialize(document)
+        .context("the node describes its mesh in a form that this version cannot read")
 }
 
-impl Mesh {
-    fn missing(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| !node.why.is_empty())
-    }
+fn missing(mesh: &Snapshot) -> impl Iterator<Item = &NodeRow> {
+    mesh.nodes.iter().filter(|node| !node.why.is_empty())
+}
 
-    fn is_well(&self) -> bool {
-        self.findings.is_empty() && self.missing().next().is_none()
-    }
+fn is_healthy(mesh: &Snapshot) -> bool {
+    mesh.findings.is_empty() && missing(mesh).next().is_none()
+}
 
-    fn diagnosis(&self) -> String {
-        if self.is_well() {
-            let (nodes, topics) =
-                (counted(self.nodes.len() as u64, "node"), counted(self.topic_count, "topic"));
-            if self.unsettled.is_empty() {
-                return format!("Nothing is wrong: {nodes}, {topics}.\n");
-            }
-            let started = printable(&self.unsettled.join(", "));
-            return format!(
-                "Nothing is wrong so far: {nodes}, {topics}.\nWhether messages are read in time is not known yet: \
+fn diagnosis(mesh: &Snapshot) -> String {
+    if is_healthy(mesh) {
+        let (nodes, topics) = (counted(mesh.nodes.len() as u64, "node"), counted(mesh.topic_count, "topic"));
+        if mesh.unsettled.is_empty() {
+            return format!("Nothing is wrong: {nodes}, {topics}.\n");
+        }
+        let started = printable(&mesh.unsettled.join(", "));
+        return format!(
+            "Nothing is wrong so far: {nodes}, {topics}.\nWhether messages are read in time is not known yet: \
                  {started} started just now.\n"
-            );
-        }
-        let findings = self.findings.iter().map(|finding| {
-            let since = finding.for_ms.map(|ms| format!(" ({})", span(ms))).unwrap_or_default();
-            let mark = if finding.gravity == "bad" { '!' } else { '-' };
-            printable(&format!("{mark} {} {}{since}", finding.what, finding.says)) + "\n"
-        });
-        // Those that are down have a finding already.
-        let late = self.missing().filter(|node| node.why != "is down");
-        let late = late.map(|node| printable(&format!("- {} {}", node.host, node.why)) + "\n");
-        findings.chain(late).collect()
-    }
-
-    fn screen(&self) -> String {
-        let Sums { published_per_s, finished_per_s, waiting, in_flight, connections } = &self.sums;
-        let answered = self.nodes.len() - self.missing().count();
-        let mut text = format!(
-            "{answered} of {}, {}, {}\n{} published/s, {} finished/s, {} waiting, {} in flight\n\n",
-            counted(self.nodes.len() as u64, "node"),
-            counted(self.topic_count, "topic"),
-            counted(*connections, "connection"),
-            rate(*published_per_s),
-            rate(*finished_per_s),
-            count(*waiting),
-            count(*in_flight),
         );
-        text.push_str(&self.diagnosis());
-        let mut busy: Vec<&Topic> = self.topics.iter().collect();
-        busy.sort_by(|one, other| other.published_per_s.total_cmp(&one.published_per_s));
-        let mut topics = Table::new(&["TOPIC", "IN/S", "WAITING"]);
-        for topic in busy.iter().take(ROWS_MAX) {
-            let name = format!("{}{}", topic.topic, if topic.paused { " (paused)" } else { "" });
-            topics.row([name, rate(topic.published_per_s), count(topic.waiting)]);
-        }
-        let channels =
-            self.topics.iter().flat_map(|topic| topic.channels.iter().map(move |one| (topic, one)));
-        let mut full: Vec<(&Topic, &Channel)> = channels.collect();
-        full.sort_by_key(|(_, channel)| std::cmp::Reverse(channel.depth));
-        let mut waiting = Table::new(&["CHANNEL", "WAITING", "OLDEST", "IN FLIGHT", "OUT/S", "CONSUMERS"]);
-        for (topic, channel) in full.iter().take(ROWS_MAX) {
-            let paused = if channel.paused { " (paused)" } else { "" };
-            waiting.row([
-                format!("{}/{}{paused}", topic.topic, channel.channel),
-                count(channel.depth),
-                channel.oldest_ms.map(span).unwrap_or_default(),
-                count(channel.in_flight),
-                rate(channel.out_per_s),
-                count(channel.consumers),
-            ]);
-        }
-        format!("{text}\n{}\n{}", topics.render(), waiting.render())
     }
+    let findings = mesh.findings.iter().map(|finding| {
+        let since = finding.for_ms.map(|ms| format!(" ({})", span(ms))).unwrap_or_default();
+        let mark = if finding.severity == Severity::Bad { '!' } else { '-' };
+        printable(&format!("{mark} {} {}{since}", finding.what, finding.says)) + "\n"
+    });
+    // Those that are down have a finding already.
+    let late = missing(mesh).filter(|node| node.why != "is down");
+    let late = late.map(|node| printable(&format!("- {} {}", node.host, node.why)) + "\n");
+    findings.chain(late).collect()
+}
+
+fn screen(mesh: &Snapshot) -> String {
+    let Sums { published_per_s, finished_per_s, waiting, in_flight, connections, .. } = &mesh.sums;
+    let answered = mesh.nodes.len() - missing(mesh).count();
+    let mut text = format!(
+        "{answered} of {}, {}, {}\n{} published/s, {} finished/s, {} waiting, {} in flight\n\n",
+        counted(mesh.nodes.len() as u64, "node"),
+        counted(mesh.topic_count, "topic"),
+        counted(*connections, "connection"),
+        rate(*published_per_s),
+        rate(*finished_per_s),
+        count(*waiting),
+        count(*in_flight),
+    );
+    text.push_str(&diagnosis(mesh));
+    let mut busy: Vec<&TopicRow> = mesh.topics.iter().collect();
+    busy.sort_by(|one, other| other.published_per_s.total_cmp(&one.published_per_s));
+    let mut topics = Table::new(&["TOPIC", "IN/S", "WAITING"]);
+    for topic in busy.iter().take(ROWS_MAX) {
+        let name = format!("{}{}", topic.topic, if topic.paused { " (paused)" } else { "" });
+        topics.row([name, rate(topic.published_per_s), count(topic.waiting)]);
+    }
+    let channels = mesh.topics.iter().flat_map(|topic| topic.channels.iter().map(move |one| (topic, one)));
+    let mut full: Vec<(&TopicRow, &ChannelRow)> = channels.collect();
+    full.sort_by_key(|(_, channel)| std::cmp::Reverse(channel.depth));
+    let mut waiting = Table::new(&["CHANNEL", "WAITING", "OLDEST", "IN FLIGHT", "OUT/S", "CONSUMERS"]);
+    for (topic, channel) in full.iter().take(ROWS_MAX) {
+        let paused = if channel.paused { " (paused)" } else { "" };
+        waiting.row([
+            format!("{}/{}{paused}", topic.topic, channel.channel),
+            count(channel.depth),
+            channel.oldest_ms.map(span).unwrap_or_default(),
+            count(channel.in_flight),
+            rate(channel.out_per_s),
+            count(channel.consumers),
+        ]);
+    }
+    format!("{text}\n{}\n{}", topics.render(), waiting.render())
 }
 
 #[cfg(test)]
@@ -227,11 +169,11 @@ mod tests {
     #[test]
     fn findings_are_told_with_their_age_and_a_mesh_that_is_well_says_so() {
         let well = read(&json!({"nodes": [{"host": "h1"}], "topic_count": 7})).unwrap();
-        assert_eq!(well.diagnosis(), "Nothing is wrong: 1 node, 7 topics.\n");
+        assert_eq!(diagnosis(&well), "Nothing is wrong: 1 node, 7 topics.\n");
         let young = read(&json!({"nodes": [{"host": "h1"}], "topic_count": 7, "unsettled": ["h1"]})).unwrap();
-        let told = young.diagnosis();
+        let told = diagnosis(&young);
         assert!(
-            young.is_well() && told.starts_with("Nothing is wrong so far: 1 node, 7 topics.\n"),
+            is_healthy(&young) && told.starts_with("Nothing is wrong so far: 1 node, 7 topics.\n"),
             "{told}"
         );
         assert!(told.ends_with("is not known yet: h1 started just now.\n"), "{told}");
@@ -241,8 +183,8 @@ mod tests {
             "topics": [{"topic": "t", "published_per_s": 4.2, "channels": [{"channel": "c", "depth": 12_345}]}],
         }));
         let ill = ill.unwrap();
-        assert_eq!(ill.diagnosis(), "! h2 is down. (1 min 1 s)\n- h3 did not answer\n");
-        let screen = ill.screen();
+        assert_eq!(diagnosis(&ill), "! h2 is down. (1 min 1 s)\n- h3 did not answer\n");
+        let screen = screen(&ill);
         assert!(screen.starts_with("1 of 3 nodes") && screen.contains("t/c      12.3 k"), "{screen}");
     }
 }

@@ -9,14 +9,18 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_admin::selection::{Selection, SelectionInput};
+use bruit_admin::{
+    http::Message,
+    selection::{Selection, SelectionInput},
+};
 use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Deserialize;
 
 use super::{
-    IN_PART, consent,
+    change::{Report, exit_code},
+    consent,
     http::{Http, encoded},
     node::NodeArgs,
     queues::{self, NodeName},
@@ -129,40 +133,18 @@ pub(super) struct ReplayArgs {
     node: NodeArgs,
 }
 
-/// What a node answers to a change of messages in the whole mesh.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Report {
-    done: Vec<Done>,
-    missing: Vec<NodeName>,
-    next_ms: Option<u64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Done {
-    messages: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Message {
+#[derive(Debug, Deserialize)]
+struct Row {
     #[serde(flatten)]
     at: NodeName,
-    id: String,
-    timestamp: i64,
-    state: Option<String>,
-    attempts: u16,
-    died: Option<String>,
-    died_ms: Option<i64>,
-    body: Option<String>,
-    body_base64: Option<String>,
+    #[serde(flatten)]
+    message: Message,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Messages {
-    messages: Vec<Message>,
+    messages: Vec<Row>,
     missing: Vec<NodeName>,
 }
 
@@ -236,7 +218,7 @@ pub(super) fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     channel.iter().for_each(|channel| target.push_str(&format!("&channel={}", encoded(channel.as_str()))));
     args.state.iter().for_each(|state| target.push_str(&format!("&state={}", encoded(state))));
     let answer = runtime.block_on(http.get(&target))?;
-    if is_unknown(answer.status, &answer.message()) {
+    if answer.is_unknown_queue() {
         return Ok(runtime.block_on(queues::report_unknown(&http, topic, channel.as_ref())));
     }
     let document = answer.json(&http)?;
@@ -246,18 +228,18 @@ pub(super) fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
         Output::Json => format!("{document:#}\n"),
         output => shown(&found.messages, output == Output::Wide),
     })?;
-    Ok(code(&found.missing))
+    Ok(exit_code(&found.missing))
 }
 
-fn shown(messages: &[Message], whole: bool) -> String {
+fn shown(messages: &[Row], whole: bool) -> String {
     let local = |time: Timestamp| time.to_zoned(TimeZone::system());
     let mut table = Table::new(&["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY"]);
-    for message in messages {
+    for Row { at, message } in messages {
         let time = Timestamp::from_nanosecond(message.timestamp.into()).unwrap_or_default();
         let time = local(time).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string();
         let state = match (&message.died, message.died_ms) {
             (Some(why), Some(at)) => {
-                let at = Timestamp::from_millisecond(at).unwrap_or_default();
+                let at = Timestamp::from_millisecond(at as i64).unwrap_or_default();
                 format!("{why} {}", local(at).strftime("%Y-%m-%d %H:%M"))
             }
             _ => message.state.clone().unwrap_or_default(),
@@ -270,7 +252,7 @@ fn shown(messages: &[Message], whole: bool) -> String {
             message.id.clone(),
             state,
             message.attempts.to_string(),
-            message.at.to_string(),
+            at.to_string(),
             format!("{shown}{more}"),
         ]);
     }
@@ -310,10 +292,10 @@ pub(super) async fn drop_selected(
     let Some(counted) = send(http, &format!("{target}&dry=true"), selection).await? else {
         return Ok(queues::report_unknown(http, &channel.topic, Some(&channel.channel)).await);
     };
-    let messages = counted.sentence(channel, selection);
+    let messages = counted.summary(channel, selection);
     if dry_run {
         table::print(&format!("{messages} would be skipped\n"))?;
-        return Ok(code(&counted.missing));
+        return Ok(exit_code(&counted.missing));
     }
     if let Some(code) = consent::refusal(&format!("{messages} will be skipped"), yes)? {
         return Ok(code);
@@ -359,7 +341,7 @@ async fn send(http: &Http, target: &str, selection: &Selection) -> anyhow::Resul
     let mut selection = selection.clone();
     loop {
         let answer = http.post(&format!("{target}{}", selection.query()), b"").await?;
-        if is_unknown(answer.status, &answer.message()) {
+        if answer.is_unknown_queue() {
             return Ok(None);
         }
         let report: Report = Report::deserialize(&answer.json(http)?)
@@ -383,25 +365,17 @@ async fn report(
     let Some(report) = answer else {
         return Ok(queues::report_unknown(http, &channel.topic, Some(&channel.channel)).await);
     };
-    let mut sentence = format!("{done} {}", report.sentence(channel, selection));
+    let mut sentence = format!("{done} {}", report.summary(channel, selection));
     for node in &report.missing {
         sentence.push_str(&format!("; {node} did not respond, so its part is missing"));
     }
     table::print(&format!("{sentence}\n"))?;
-    Ok(code(&report.missing))
-}
-
-fn is_unknown(status: u16, message: &str) -> bool {
-    status == 404 && ["TOPIC_NOT_FOUND", "CHANNEL_NOT_FOUND"].contains(&message)
-}
-
-fn code(missing: &[NodeName]) -> ExitCode {
-    if missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
+    Ok(exit_code(&report.missing))
 }
 
 impl Report {
     /// `3 messages of orders/billing published before 2026-12-22 23:45 +01:00`
-    fn sentence(&self, channel: &ChannelPath, selection: &Selection) -> String {
+    fn summary(&self, channel: &ChannelPath, selection: &Selection) -> String {
         let messages = self.done.iter().map(|part| part.messages).sum();
         format!("{} of {channel}{}", counted(messages, "message"), selection.period(&TimeZone::system()))
     }

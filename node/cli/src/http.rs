@@ -158,6 +158,11 @@ impl Http {
 }
 
 impl Answer {
+    /// Whether the mesh does not know the topic or channel.
+    pub(super) fn is_unknown_queue(&self) -> bool {
+        self.status == 404 && ["TOPIC_NOT_FOUND", "CHANNEL_NOT_FOUND"].contains(&self.message().as_str())
+    }
+
     /// The body as JSON, if the answer is a success.
     ///
     /// # Errors

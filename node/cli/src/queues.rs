@@ -98,7 +98,7 @@ pub(super) struct Load {
 pub(super) struct Missing {
     #[serde(flatten)]
     pub(super) at: NodeName,
-    why: String,
+    pub(super) why: String,
     /// What the node was last known to hold.
     topics: Vec<Topic>,
 }

@@ -1,7 +1,7 @@
 //! `bruit tail`: show the messages of topics beside their channels, or consume a channel and finish each message only
 //! once it is printed.
 
-mod look;
+mod follow;
 mod stakes;
 
 use std::{
@@ -23,7 +23,7 @@ use super::{
 };
 
 /// How often to ask which nodes hold the topic.
-const LOOK: Duration = Duration::from_secs(2);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 /// Bytes to print at once, before the messages are finished.
 const PAGE_SIZE: usize = 256 << 10;
 
@@ -82,7 +82,7 @@ pub(super) fn run(args: &TailArgs) -> anyhow::Result<ExitCode> {
 async fn tail(args: &TailArgs, output: &mut impl Write) -> anyhow::Result<ExitCode> {
     let channel = match (&args.channel, args.from.http()) {
         (None, _) if args.classic => own_channel()?,
-        (None, Some(http)) => return look::look(&http, args, output).await,
+        (None, Some(http)) => return follow::follow(&http, args, output).await,
         (None, None) => bail!(
             "--nsqd-tcp-address names a port for clients, and messages are shown over HTTP: name the node with --node, \
              or a channel to consume with --channel"
@@ -114,7 +114,7 @@ async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write
     if let [lookup] = &args.from.lookups()[..] {
         ask(lookup, &topics).await?;
     }
-    let habits = Habits { look: LOOK, gives_up, turns: false };
+    let habits = Habits { look: LOOKUP_INTERVAL, gives_up, turns: false };
     let mut consumer = Consumer::start(&args.from, channel, "bruit-tail", habits).await?;
     let mut left = if args.count == 0 { u64::MAX } else { args.count };
     consumer.limit(left);
@@ -183,9 +183,9 @@ mod tests {
     use super::{super::fake_node::FakeNode, *};
 
     #[derive(Clone, Default)]
-    struct Paper(Arc<Mutex<Vec<u8>>>);
+    struct Captured(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Paper {
+    impl Write for Captured {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -196,9 +196,9 @@ mod tests {
         }
     }
 
-    struct TornPaper;
+    struct ClosedPipe;
 
-    impl Write for TornPaper {
+    impl Write for ClosedPipe {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::ErrorKind::BrokenPipe.into())
         }
@@ -238,7 +238,7 @@ mod tests {
     #[tokio::test]
     async fn messages_are_finished_once_printed_and_never_more_asked_for_than_wanted() {
         let node = FakeNode::start().await;
-        let paper = Paper::default();
+        let captured = Captured::default();
         let served = async {
             let mut stream = node.accept().await;
             expect(&mut stream, b"SUB t c\n").await;
@@ -246,15 +246,15 @@ mod tests {
             expect(&mut stream, b"RDY 2\n").await;
             stream.write_all(&message(1, b"one")).await.unwrap();
             expect(&mut stream, b"RDY 1\nFIN 0000000000000001\n").await;
-            assert_eq!(*paper.0.lock().unwrap(), b"t | one\n");
+            assert_eq!(*captured.0.lock().unwrap(), b"t | one\n");
             stream.write_all(&message(2, b"two\0")).await.unwrap();
             expect(&mut stream, b"RDY 0\nFIN 0000000000000002\nCLS\n").await;
             stream.write_all(&CLOSE_WAIT_FRAME).await.unwrap();
         };
-        let (args, mut printed) = (args(&node, &["-n", "2", "--print-topic"]), paper.clone());
+        let (args, mut printed) = (args(&node, &["-n", "2", "--print-topic"]), captured.clone());
         let (outcome, ()) = tokio::join!(tail(&args, &mut printed), served);
         outcome.unwrap();
-        assert_eq!(*paper.0.lock().unwrap(), b"t | one\nt | two\0\n");
+        assert_eq!(*captured.0.lock().unwrap(), b"t | one\nt | two\0\n");
     }
 
     #[tokio::test]
@@ -271,8 +271,8 @@ mod tests {
             left.send(rest).await.unwrap();
         };
         let args = args(&node, &[]);
-        let mut paper = TornPaper;
-        let (outcome, ()) = tokio::join!(tail(&args, &mut paper), served);
+        let mut captured = ClosedPipe;
+        let (outcome, ()) = tokio::join!(tail(&args, &mut captured), served);
         outcome.unwrap();
         assert_eq!(leaving.recv().await.unwrap(), b"RDY 200\n");
     }
@@ -286,7 +286,7 @@ mod tests {
             stream.write_all(&OK_FRAME).await.unwrap();
             expect(&mut stream, b"RDY 200\n").await;
         };
-        let (args, mut printed) = (args(&node, &[]), Paper::default());
+        let (args, mut printed) = (args(&node, &[]), Captured::default());
         let (outcome, ()) = tokio::join!(tail(&args, &mut printed), served);
         assert!(outcome.unwrap_err().to_string().contains("the node closed it"));
     }

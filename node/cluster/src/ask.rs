@@ -1,7 +1,8 @@
-//! Questions to other nodes: an HTTP request over QUIC, which the other node answers for itself alone.
+//! The one way to ask other nodes: say [`Who`] should answer a [`Question`], and get their typed [`Answers`] plus the nodes that
+//! are missing.
 //!
-//! HTTP itself would not do: another node may ask for TLS or a token, or listen at an address that this one cannot
-//! reach.
+//! A question travels as an HTTP request line over QUIC, which every version with this mechanism understands. Plain HTTP would
+//! not do: the other node may require TLS or a token, or listen on an address that this one cannot reach.
 
 use std::{
     collections::BTreeMap,
@@ -10,9 +11,10 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{Member, NodeId, Peer};
-use bruit_wire::peer::Purpose;
+use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
+use bruit_wire::{human::age, peer::Purpose};
 use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     sync::mpsc,
     time::{Instant, timeout_at},
@@ -24,12 +26,111 @@ use super::{
     quic::PeerStream,
 };
 
-/// Longest question, in bytes. A place in the messages of 1,000 nodes fits.
+/// Longest question, in bytes. A tail cursor for 1,000 nodes fits.
 const QUESTION_MAX: usize = 64 * 1024;
 /// Longest answer, in bytes.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 
+/// Timeout for figures that a person is waiting for.
+pub const INTERACTIVE: Duration = Duration::from_secs(1);
+/// Timeout for changes and background work. nsqadmin gives up after 5 s.
+pub const NORMAL: Duration = Duration::from_secs(3);
+/// Timeout for questions that may read many messages from disk.
+pub const SCAN: Duration = Duration::from_secs(6);
+
+/// Which of the other nodes to ask.
+#[derive(Debug, Clone, Copy)]
+pub enum Who<'a> {
+    /// Every live node.
+    All,
+    /// Nodes that have this topic, or this channel of it. Those that are away are reported as missing.
+    Queue(&'a str, Option<&'a str>),
+    Only(&'a [NodeId]),
+}
+
+/// An HTTP request that each node answers for itself, in JSON.
+#[derive(Debug, Clone, Copy)]
+pub struct Question<'a> {
+    pub method: &'a str,
+    pub path: &'a str,
+    /// The query string, already escaped.
+    pub query: &'a str,
+    pub timeout: Duration,
+}
+
+/// What the nodes said.
+#[derive(Debug, Serialize)]
+pub struct Answers<T> {
+    pub nodes: Vec<At<T>>,
+    pub missing: Vec<Missing>,
+}
+
+/// A value with the node that it came from. In JSON the fields of both are side by side.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct At<T> {
+    #[serde(flatten)]
+    pub at: NodeName,
+    #[serde(flatten)]
+    pub value: T,
+}
+
+/// How answers name a node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeName {
+    pub node: NodeId,
+    #[serde(default)]
+    pub host: String,
+}
+
+/// A node that is away or did not answer.
+#[derive(Debug, Serialize)]
+pub struct Missing {
+    #[serde(flatten)]
+    pub at: NodeName,
+    pub why: String,
+}
+
+impl NodeName {
+    pub fn of(member: &Member) -> Self {
+        let host = member.about.as_ref().map(|about| about.hostname.clone()).filter(|host| !host.is_empty());
+        Self { node: member.peer.id, host: host.unwrap_or_else(|| member.peer.gossip.ip().to_string()) }
+    }
+}
+
+impl Missing {
+    /// A member that is down or has left.
+    pub fn away(member: &Member, now_ms: u64) -> Self {
+        let state = if member.state == MemberState::Left { "away" } else { "down" };
+        let why = format!("{state} for {}", age(now_ms.saturating_sub(member.since_ms)));
+        Self { at: NodeName::of(member), why }
+    }
+}
+
+impl Who<'_> {
+    /// The members to ask, and those that would be asked if they were not away.
+    fn members(self, view: &View) -> (Vec<&Member>, Vec<&Member>) {
+        match self {
+            Self::All => (view.members().iter().filter(|member| member.is_live()).collect(), Vec::new()),
+            Self::Only(ids) => (ids.iter().filter_map(|id| view.member(*id)).collect(), Vec::new()),
+            Self::Queue(topic, channel) => {
+                let has_channel = |id| channel.is_none_or(|channel| view.holds_channel(id, topic, channel));
+                let owners = view.producers(topic).into_iter().map(|producer| producer.member);
+                (
+                    owners.filter(|owner| has_channel(owner.peer.id)).collect(),
+                    view.absent(topic, channel).collect(),
+                )
+            }
+        }
+    }
+}
+
 impl MeshHandle {
+    /// This node's name in answers.
+    pub fn name(&self) -> NodeName {
+        let view = self.view();
+        view.member(view.me()).map_or(NodeName { node: view.me(), host: String::new() }, NodeName::of)
+    }
+
     /// Whether this node was told to leave the mesh. Others may still answer it.
     pub fn has_left(&self) -> bool {
         self.core.left.load(Ordering::Relaxed)
@@ -41,25 +142,44 @@ impl MeshHandle {
         drop(self.core.answerer.set(answerer));
     }
 
-    /// Whether a peer was late with an answer, and has given none since. Whoever only wants to show something need not wait for
-    /// it again.
+    /// Whether a peer missed its last deadline. A screen refresh need not wait for it again.
     pub fn is_silent(&self, peer: NodeId) -> bool {
         self.core.silent.lock().contains(&peer)
     }
 
-    /// Ask all `peers` at once. Those that have not answered after `patience` are left out with a reason.
-    pub async fn ask(
+    /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
+    pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
+        let view = self.view();
+        let (mut asked, away) = who.members(&view);
+        asked.retain(|member| member.peer.id != view.me());
+        let mut raw = self.ask_raw(asked.iter().map(|member| member.peer).collect(), question).await;
+        let missing = away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms()));
+        let mut answers = Answers { nodes: Vec::new(), missing: missing.collect() };
+        for at in asked.into_iter().map(NodeName::of) {
+            match raw.remove(&at.node).and_then(|answer| answer.and_then(decode).transpose()) {
+                Some(Ok(value)) => answers.nodes.push(At { at, value }),
+                Some(Err(why)) => answers.missing.push(Missing { at, why }),
+                None => {}
+            }
+        }
+        answers
+    }
+
+    /// Return each peer's status and body as they are, or why there are none.
+    pub async fn ask_raw(
         &self,
         peers: Vec<Peer>,
-        question: &str,
-        patience: Duration,
+        question: Question<'_>,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
-        let deadline = Instant::now() + patience;
+        let Question { method, path, query, timeout } = question;
+        // The first value of a parameter wins, and the client may have given `nodes` too.
+        let question = format!("{method} {path}?nodes=here&{query}");
+        let deadline = Instant::now() + timeout;
         let (done, mut answers) = mpsc::unbounded_channel();
-        let late = || Err(format!("did not answer within {} ms", patience.as_millis()));
+        let late = || Err(format!("did not answer within {} ms", timeout.as_millis()));
         let mut found: BTreeMap<_, _> = peers.iter().map(|peer| (peer.id, late())).collect();
         for peer in peers {
-            let (core, done, question) = (Arc::clone(&self.core), done.clone(), question.to_owned());
+            let (core, done, question) = (Arc::clone(&self.core), done.clone(), question.clone());
             // This goes on after the deadline: the connection may lead to an earlier life of the peer, and is only then
             // given up.
             self.core.env.background.spawn(Box::pin(async move {
@@ -80,6 +200,17 @@ impl MeshHandle {
         silent.extend(found.iter().filter(|(_, answer)| answer.is_err()).map(|(id, _)| *id));
         drop(silent);
         found
+    }
+}
+
+/// Decode the answer of a node that may run another version. `None` if it does not have the queue.
+fn decode<T: DeserializeOwned>((status, body): Answer) -> Result<Option<T>, String> {
+    match status {
+        200 => serde_json::from_slice(&body)
+            .map_err(|_| "gave an answer that this version cannot read".to_owned()),
+        404 if body == r#"{"message":"NOT_FOUND"}"# => Err("has a version without this page".to_owned()),
+        404 => Ok(None),
+        _ => Err(format!("answered {status}")),
     }
 }
 
@@ -104,4 +235,18 @@ pub(super) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()>
     stream.send(&[&status.to_le_bytes()[..], &body].concat()).await?;
     stream.finish().await;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_of_another_version_is_named_if_it_cannot_answer() {
+        let read = |status, body: &'static str| decode::<u64>((status, Bytes::from_static(body.as_bytes())));
+        assert_eq!((read(200, "5"), read(404, r#"{"message":"TOPIC_NOT_FOUND"}"#)), (Ok(Some(5)), Ok(None)));
+        assert!(read(200, r#"{"sums":7}"#).unwrap_err().contains("this version cannot read"));
+        assert!(read(404, r#"{"message":"NOT_FOUND"}"#).unwrap_err().contains("without this page"));
+        assert_eq!(read(500, "").unwrap_err(), "answered 500");
+    }
 }

@@ -8,7 +8,7 @@
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
 
 mod address;
-mod ask;
+pub mod ask;
 mod core;
 mod exchange;
 mod gossip;

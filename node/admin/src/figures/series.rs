@@ -10,7 +10,7 @@ use bruit_broker::{ChannelStats, TopicStats};
 use bruit_wire::{ChannelName, TopicName};
 
 use super::{Sources, TopicFigures, Wanted, latency_name};
-use crate::watch::rules::Trouble;
+use crate::watch::rows::Trouble;
 
 /// A figure of a topic or channel: its name, whether it is a counter, its help text, and its value.
 type Figure<S> = (&'static str, bool, &'static str, fn(&S) -> u64);
@@ -53,7 +53,7 @@ pub(super) struct Series {
     /// Whether there is room for what policies have done.
     shows_policies: bool,
     /// What is wrong with topics and channels.
-    troubles: Vec<(TopicName, Option<ChannelName>, Trouble)>,
+    troubles: Vec<(String, String, Trouble)>,
     percentiles: Vec<f64>,
     /// Series left out for lack of room.
     pub(super) omitted: usize,
@@ -75,7 +75,9 @@ impl Series {
             }
             true
         };
-        let rows = sources.topics(&Wanted { topic, ..Wanted::numbers() }, has_room).unwrap_or_default();
+        let rows = sources
+            .topics(&Wanted { topic: topic.clone(), ..Wanted::numbers() }, has_room)
+            .unwrap_or_default();
         let stats = || rows.iter().flat_map(|row| &row.channels).map(|channel| &channel.stats);
         let more: usize =
             POLICIES.iter().map(|(.., value)| stats().filter(|stats| value(stats) > 0).count()).sum();
@@ -83,13 +85,18 @@ impl Series {
         if !shows_policies {
             omitted += more;
         }
-        let topics = rows.iter().filter_map(|row| sources.broker.topic(row.name.as_str()));
-        let mut troubles: Vec<_> = topics
-            .flat_map(|topic| {
-                let found = sources.watch.troubles(&topic).into_iter();
-                found.map(move |(channel, trouble)| (topic.name().clone(), channel, trouble))
-            })
-            .collect();
+        let mut troubles = Vec::new();
+        for row in sources
+            .watch
+            .active()
+            .topics
+            .iter()
+            .filter(|row| topic.as_ref().is_none_or(|one| *one == row.topic))
+        {
+            troubles.extend(
+                row.troubles().map(|(channel, trouble)| (row.topic.clone(), channel.to_owned(), trouble)),
+            );
+        }
         let room = if shows_policies { room - more } else { room };
         omitted += troubles.len().saturating_sub(room);
         troubles.truncate(room);
@@ -138,7 +145,7 @@ impl Series {
             "1 for each queue that `bruit doctor` names; the label trouble is unread, behind or failing.";
         family(out, "bruit_trouble", false, help);
         for (topic, channel, trouble) in &self.troubles {
-            let (channel, trouble) = (channel.as_ref().map_or("", |name| name.as_str()), trouble.name());
+            let trouble = trouble.name();
             // Writing to a string cannot fail.
             let _ = writeln!(
                 out,

@@ -63,7 +63,7 @@ impl BodyError {
     pub(super) const fn reply(self, too_big: &'static str) -> ApiError {
         match self {
             Self::TooBig => ApiError::too_large(too_big),
-            Self::Slow => ApiError { status: StatusCode::REQUEST_TIMEOUT, code: "REQUEST_TIMEOUT" },
+            Self::Slow => ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT"),
             Self::NoRoom => ApiError::unavailable("TOO_BUSY"),
             Self::Broken => ApiError::internal(),
         }

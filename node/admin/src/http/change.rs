@@ -1,155 +1,115 @@
-//! Pausing, resuming, emptying and deleting topics and channels, on every node that has them.
+//! Creating, pausing, resuming, emptying and deleting topics and channels, on every node that has them.
 //!
-//! The node that is asked acts, has all others act at once, and answers what was done where. Nodes that are away do it when
-//! they are back, by an order in gossip. `nodes=here` keeps a request to one node. Where no other node is concerned, the
-//! answer is nsqd's: nothing.
+//! The node that gets the request forwards it to the others and reports what was done where. Absent nodes catch up through an
+//! order in gossip. If no other node is involved, the reply is empty, like nsqd's. It is sent once the change is durable.
 
-use std::{fmt::Write as _, sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use axum::{Extension, extract::State, http::Uri, response::Response};
+use axum::response::Response;
 use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
-use bruit_gossip::{Member, Name, Order, Peer};
+use bruit_cluster::ask::{Answers, At, Missing, NORMAL, Who};
+use bruit_gossip::{Name, Order};
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::{
     HttpState,
+    call::Call,
     directory::Directory,
-    everywhere::{Missing, NodeName},
-    lookup::{TOPIC_NOT_FOUND, named_topic},
+    lookup::named_topic,
     names,
     publish::topic_name,
-    query::Query,
-    reply::{self, ApiError},
-    serve::ClientAddress,
+    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
 };
-
-const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
-/// How long other nodes may take. nsqadmin waits for 5 s.
-const TIMEOUT: Duration = Duration::from_secs(3);
-
-type Answer = Result<Response, ApiError>;
-type From = Option<Extension<ClientAddress>>;
 
 /// What to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Action {
+pub(super) enum Action {
     Pause,
     Resume,
+    /// For a topic, drops only the messages that no channel has received.
     Empty,
     Delete,
 }
 
-/// `POST /topic/pause?topic=`
-pub(super) async fn pause_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, existing_topic(&uri)?, Action::Pause).await
-}
-
-/// `POST /topic/unpause?topic=`
-pub(super) async fn unpause_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, existing_topic(&uri)?, Action::Resume).await
-}
-
-/// `POST /topic/empty?topic=`: drops messages that wait in the topic itself, not those in its channels.
-pub(super) async fn empty_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, Name::topic(topic_name(&Query::of(&uri)?)?), Action::Empty).await
-}
-
-/// `POST /topic/delete?topic=`
-pub(super) async fn delete_topic(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, existing_topic(&uri)?, Action::Delete).await
-}
-
-/// `POST /channel/pause?topic=&channel=`
-pub(super) async fn pause_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Action::Pause).await
-}
-
-/// `POST /channel/unpause?topic=&channel=`
-pub(super) async fn unpause_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Action::Resume).await
-}
-
-/// `POST /channel/empty?topic=&channel=`: drops waiting, deferred and in-flight messages.
-pub(super) async fn empty_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Action::Empty).await
-}
-
-/// `POST /channel/delete?topic=&channel=`
-pub(super) async fn delete_channel(State(state): State<HttpState>, from: From, uri: Uri) -> Answer {
-    act(&state, from, &uri, channel(&uri)?, Action::Delete).await
-}
-
-/// nsqd looks an invalid topic up like any other, and finds none.
-fn existing_topic(uri: &Uri) -> Result<Name, ApiError> {
-    let topic = named_topic(&Query::of(uri)?)?;
-    TopicName::new(&topic).map(Name::topic).map_err(|_| TOPIC_NOT_FOUND)
-}
-
-fn channel(uri: &Uri) -> Result<Name, ApiError> {
-    names::topic_and_channel(&Query::of(uri)?).map(|(topic, channel)| Name::channel(topic, channel))
-}
-
-/// What was done where.
-#[derive(Debug, Default, Serialize)]
+/// How many messages a change affected on each node.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Report {
-    done: Vec<Done>,
-    missing: Vec<Missing>,
+    pub(super) done: Vec<At<Affected>>,
+    #[serde(skip_deserializing)]
+    pub(super) missing: Vec<Missing>,
 }
 
-#[derive(Debug, Serialize)]
-struct Done {
-    #[serde(flatten)]
-    place: NodeName,
-    /// Messages that were dropped.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Affected {
     messages: u64,
 }
 
-/// What another node reports.
-#[derive(Deserialize)]
-struct Theirs {
-    done: Vec<Dropped>,
+/// `POST /topic/create?topic=`
+pub(super) async fn create_topic(call: Call) -> Answer {
+    call.state.broker.topic_or_create(&topic_name(&call.query)?)?;
+    call.state.commit().await?;
+    Ok(created(&call))
 }
 
-#[derive(Deserialize)]
-struct Dropped {
-    messages: u64,
+/// `POST /channel/create?topic=&channel=`: the topic must exist. If only other nodes have it, they create the channel, and
+/// this node follows when it gets the topic.
+pub(super) async fn create_channel(call: Call) -> Answer {
+    let (state, (topic, channel)) = (&call.state, names::topic_and_channel(&call.query)?);
+    match state.broker.topic(topic.as_str()) {
+        Some(topic) => {
+            topic.channel_or_create(&channel)?;
+            state.commit().await?;
+        }
+        None if state.mesh.view().knows(topic.as_str()) => {
+            state.mesh.create(Name::channel(topic, channel)).await
+        }
+        None => return Err(TOPIC_NOT_FOUND),
+    }
+    Ok(created(&call))
 }
 
-async fn act(state: &HttpState, from: From, uri: &Uri, name: Name, action: Action) -> Answer {
-    let (owned, uri) = (state.clone(), uri.clone());
-    // Otherwise a client that gives up would leave the queue changed on the other nodes only.
-    state.finish(async move { act_now(&owned, from, &uri, name, action).await }).await
+fn created(call: &Call) -> Response {
+    if call.query.is("format", "json") { reply::json(&Report::here(call, 0)) } else { reply::empty() }
 }
 
-async fn act_now(state: &HttpState, from: From, uri: &Uri, name: Name, action: Action) -> Answer {
-    let query = Query::of(uri)?;
-    let asked_by =
-        query.first("asked_by").or_else(|| from.map(|Extension(ClientAddress(peer))| peer.ip().to_string()));
+/// `POST /topic/ACTION?topic=` and `POST /channel/ACTION?topic=&channel=`
+pub(super) async fn apply(call: Call, action: Action) -> Answer {
+    let name = if call.request.uri.path().starts_with("/channel/") {
+        let (topic, channel) = names::topic_and_channel(&call.query)?;
+        Name::channel(topic, channel)
+    } else if action == Action::Empty {
+        Name::topic(topic_name(&call.query)?)
+    } else {
+        // nsqd looks up an invalid topic like any other, and does not find it.
+        Name::topic(TopicName::new(&named_topic(&call.query)?).map_err(|_| TOPIC_NOT_FOUND)?)
+    };
+    // A client that disconnects must not leave the queue changed on only some nodes.
+    call.state.clone().finish(apply_everywhere(call, name, action)).await
+}
+
+async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer {
+    let asked_by = call.query.first("asked_by").or_else(|| call.client_ip());
     let asked_by = asked_by.unwrap_or_else(|| "a client".to_owned());
-    let what = format!("{}?{}", uri.path(), parameters(&name));
-    let as_json = query.first("format").as_deref() == Some("json");
-    let overview = Directory::now(state).await;
-    let is_local = query.first("nodes").as_deref() == Some("here");
+    call.peer_query = format!("format=json&asked_by={}&{}", escaped(&asked_by), call.peer_query);
+    let (state, query, is_local) = (&call.state, &call.query, call.is_local());
+    let directory = Directory::now(state).await;
     if is_local {
         state.recent_changes.note(&name, action.past());
     }
-    // nsqadmin puts its request to each node, and the first one has put it to all.
+    // nsqadmin sends its request to each node, but the first one has already forwarded it.
     let is_repeated = !is_local && state.recent_changes.take(&name, action.past());
     let alone = match action {
         Action::Pause | Action::Resume => is_local || is_repeated,
         // Messages may have come since.
         Action::Empty => is_local,
-        Action::Delete => is_local || names::is_local(state, &overview, &name.topic),
+        Action::Delete => is_local || names::is_local(state, &directory, &name.topic),
     };
-    let mut report = Report::default();
-    if !alone {
-        report = others(state, &overview, &what, &asked_by, &name, action).await;
-    }
-    // Each node that another one asks remembers the delete as well: who was asked first may be gone before it tells others.
+    let mut report = if alone { Report::default() } else { others(&call, &name, action).await };
+    // Every node records the delete: the first one may die before its gossip gets out.
     let is_of_mesh =
-        !alone || (query.first("asked_by").is_some() && !names::is_local(state, &overview, &name.topic));
+        !alone || (query.first("asked_by").is_some() && !names::is_local(state, &directory, &name.topic));
     let dropped = match action {
         Action::Delete if is_of_mesh => delete_everywhere(state, &name, !report.done.is_empty()).await?,
         _ => here(state, &name, action).await?,
@@ -157,8 +117,8 @@ async fn act_now(state: &HttpState, from: From, uri: &Uri, name: Name, action: A
     if dropped.is_none() && report.done.is_empty() && action == Action::Delete && is_repeated {
         return Ok(reply::empty());
     }
-    if let (Some(messages), Some(me)) = (dropped, overview.view().member(overview.view().me())) {
-        report.done.insert(0, Done { place: NodeName::of(me), messages });
+    if let Some(messages) = dropped {
+        report.done.insert(0, call.here(Affected { messages }));
         if matches!(action, Action::Empty | Action::Delete) {
             tracing::info!(
                 "{} {}: {messages} messages dropped, asked by {asked_by}",
@@ -168,10 +128,10 @@ async fn act_now(state: &HttpState, from: From, uri: &Uri, name: Name, action: A
         }
     }
     if report.done.is_empty() && report.missing.is_empty() {
-        let (view, topic) = (overview.view(), name.topic.as_str());
+        let (view, topic) = (directory.view(), name.topic.as_str());
         let channel = name.channel.as_ref().map(ChannelName::as_str);
         return match channel {
-            // The order waits for whoever makes the name: its only node may have burnt.
+            // The only node with this queue may be lost. The order applies to whichever node creates it next.
             _ if !alone && channel.map_or(view.knows(topic), |one| view.knows_channel(topic, one)) => {
                 Ok(reply::empty())
             }
@@ -180,7 +140,7 @@ async fn act_now(state: &HttpState, from: From, uri: &Uri, name: Name, action: A
         };
     }
     let is_mine_alone = report.missing.is_empty() && report.done.len() == 1 && dropped.is_some();
-    Ok(match (as_json, is_mine_alone) {
+    Ok(match (query.is("format", "json"), is_mine_alone) {
         (true, _) => reply::json(&report),
         (false, true) => reply::empty(),
         (false, false) => reply::text(report.sentence(action)),
@@ -192,22 +152,18 @@ async fn here(state: &HttpState, name: &Name, action: Action) -> Result<Option<u
     let mut dropped = None;
     // This node's own topic comes last: deleting it deletes what absent owners have left, which is counted before.
     for topic in state.broker.topics_named(name.topic.as_str()).iter().rev() {
-        if let Some(messages) = act_in(state, topic, name, action) {
+        if let Some(messages) = apply_in(state, topic, name, action) {
             *dropped.get_or_insert(0) += messages;
         }
     }
     if dropped.is_some() {
-        state
-            .broker
-            .settled(state.broker.barrier())
-            .await
-            .map_err(|refused| ApiError::of_change(&refused))?;
+        state.commit().await?;
     }
     Ok(dropped)
 }
 
 /// The same in one topic: this node's own, or what an absent owner has left.
-fn act_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, action: Action) -> Option<u64> {
+fn apply_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, action: Action) -> Option<u64> {
     let pauses = action == Action::Pause;
     let Some(channel) = &name.channel else {
         let waiting = topic.stats().depth;
@@ -221,14 +177,14 @@ fn act_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, action: Action) ->
                 waiting
             }
             Action::Delete => {
-                let held: u64 = topic.channels().iter().map(|channel| held(channel)).sum();
+                let unfinished: u64 = topic.channels().iter().map(|channel| unfinished(channel)).sum();
                 state.broker.delete_topic(name.topic.as_str(), topic.number());
-                waiting + held
+                waiting + unfinished
             }
         });
     };
     let channel = topic.channel(channel.as_str())?;
-    let held = held(&channel);
+    let unfinished = unfinished(&channel);
     match action {
         Action::Pause | Action::Resume => {
             topic.set_channel_paused(&channel, pauses);
@@ -237,11 +193,11 @@ fn act_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, action: Action) ->
         Action::Empty => drop(topic.empty_channel(&channel)),
         Action::Delete => drop(state.broker.delete_channel(topic, channel.name().as_str(), channel.number())),
     }
-    Some(held)
+    Some(unfinished)
 }
 
 /// Messages that a channel is not done with.
-fn held(channel: &bruit_broker::Channel) -> u64 {
+fn unfinished(channel: &bruit_broker::Channel) -> u64 {
     let stats = channel.stats();
     stats.depth + stats.in_flight_count + stats.deferred_count
 }
@@ -257,7 +213,7 @@ async fn delete_everywhere(
     let waiting = topics.iter().filter(|_| name.channel.is_none()).map(|topic| topic.stats().depth);
     let channels = topics.iter().flat_map(|topic| topic.channels());
     let concerned = channels.filter(|channel| name.channel.as_ref().is_none_or(|one| one == channel.name()));
-    let dropped = waiting.sum::<u64>() + concerned.map(|channel| held(&channel)).sum::<u64>();
+    let dropped = waiting.sum::<u64>() + concerned.map(|channel| unfinished(&channel)).sum::<u64>();
     let known = match &name.channel {
         None => names::remove_topic(state, name.topic.as_str(), was_elsewhere).await?,
         Some(channel) => names::remove_channel(state, &name.topic, channel, was_elsewhere).await?,
@@ -265,64 +221,20 @@ async fn delete_everywhere(
     Ok(known.then_some(dropped))
 }
 
-/// Have all other nodes act that hold the name.
-async fn others(
-    state: &HttpState,
-    overview: &Directory,
-    what: &str,
-    asked_by: &str,
-    name: &Name,
-    action: Action,
-) -> Report {
-    let (view, now_ms) = (overview.view(), overview.now_ms());
-    let (topic, channel) = (name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
-    let mut report = Report::default();
-    let holders = view.producers(topic).into_iter().map(|producer| producer.member);
-    let holders = holders.filter(|member| member.peer.id != view.me());
-    let holders: Vec<_> = holders
-        .filter(|member| channel.is_none_or(|one| view.holds_channel(member.peer.id, topic, one)))
-        .collect();
-    report.missing.extend(view.absent(topic, channel).map(|member| Missing::away(member, now_ms)));
-    let peers: Vec<Peer> = holders.iter().map(|member| member.peer).collect();
-    let question = format!("POST {what}&nodes=here&format=json&asked_by={}", escaped(asked_by));
-    let answers = state.mesh.ask(peers, &question, TIMEOUT).await;
-    // Also for nodes that hold the name and are not known for it yet. Only now: whoever obeys the order first would have
-    // nothing left to count. A node that knows no other one may have just started; but if it has always been alone, it
-    // must not empty what later members bring.
-    let is_alone = view.members().len() < 2;
-    if let Some(order) =
-        action.order(now_ms).filter(|order| !is_alone || !matches!(order, Order::Empty { .. }))
-    {
-        state.mesh.order(name.clone(), order).await;
+/// Apply the change on the other nodes that have the queue.
+async fn others(call: &Call, name: &Name, action: Action) -> Report {
+    let HttpState { mesh, env, .. } = &call.state;
+    // A node that has always been alone must not empty what later members bring.
+    let order =
+        action.order(env.wall_ms()).filter(|_| action != Action::Empty || mesh.view().members().len() > 1);
+    let who = Who::Queue(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
+    let Answers::<Report> { nodes, missing } = call.ask(who, NORMAL, None).await;
+    // Gossip reaches nodes that are away or not yet known to have the queue. It goes last, or the nodes above would have
+    // nothing left to count.
+    if let Some(order) = order {
+        mesh.order(name.clone(), order).await;
     }
-    for member in holders {
-        match answers.get(&member.peer.id) {
-            Some(Ok((200, body))) => {
-                let messages = serde_json::from_slice(body)
-                    .map_or(0, |theirs: Theirs| theirs.done.iter().map(|done| done.messages).sum());
-                report.done.push(Done { place: NodeName::of(member), messages });
-            }
-            // The name went meanwhile.
-            Some(Ok((404, _))) => {}
-            Some(Ok((status, _))) => {
-                report
-                    .missing
-                    .push(Missing { place: NodeName::of(member), why: format!("answered {status}") });
-            }
-            Some(Err(why)) => report.missing.push(Missing { place: NodeName::of(member), why: why.clone() }),
-            None => {}
-        }
-    }
-    report
-}
-
-fn parameters(name: &Name) -> String {
-    let mut parameters = format!("topic={}", escaped(name.topic.as_str()));
-    if let Some(channel) = &name.channel {
-        parameters.push_str("&channel=");
-        parameters.push_str(&escaped(channel.as_str()));
-    }
-    parameters
+    Report { done: nodes.into_iter().flat_map(|node| node.value.done).collect(), missing }
 }
 
 fn shown(name: &Name) -> String {
@@ -355,27 +267,19 @@ impl Action {
 
 impl Report {
     /// Done on this node, and no other one is concerned.
-    pub(super) fn here(me: &Member, messages: u64) -> Self {
-        Self { done: vec![Done { place: NodeName::of(me), messages }], missing: Vec::new() }
+    pub(super) fn here(call: &Call, messages: u64) -> Self {
+        Self { done: vec![call.here(Affected { messages })], missing: Vec::new() }
     }
 
     /// The report for people: `emptied 9860 messages on h1; h4 is down for 2 min and does it when it is back`.
     fn sentence(&self, action: Action) -> String {
-        let drops = matches!(action, Action::Empty | Action::Delete);
-        let mut text = String::new();
-        for (place, done) in self.done.iter().enumerate() {
-            let (before, host) = (if place == 0 { action.past() } else { "," }, &done.place.host);
-            // Writing to a string cannot fail.
-            let _ = match drops {
-                true => write!(text, "{before} {} messages on {host}", done.messages),
-                false => write!(text, "{before} on {host}"),
-            };
-        }
-        for missing in &self.missing {
-            let separator = if text.is_empty() { "" } else { "; " };
-            let _ =
-                write!(text, "{separator}{} ({}) does it when it is back", missing.place.host, missing.why);
-        }
-        text + "\n"
+        let done = self.done.iter().map(|At { at, value }| match action {
+            Action::Empty | Action::Delete => format!("{} messages on {}", value.messages, at.host),
+            Action::Pause | Action::Resume => format!("on {}", at.host),
+        });
+        let done =
+            done.reduce(|all, one| format!("{all}, {one}")).map(|all| format!("{} {all}", action.past()));
+        let later = |Missing { at, why }: &Missing| format!("{} ({why}) does it when it is back", at.host);
+        done.into_iter().chain(self.missing.iter().map(later)).collect::<Vec<_>>().join("; ") + "\n"
     }
 }

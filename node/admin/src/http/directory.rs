@@ -1,4 +1,4 @@
-//! The mesh as one request sees it.
+//! Which nodes and registered nsqds have which topics, as of one request.
 
 use std::{
     collections::BTreeSet,
@@ -17,8 +17,6 @@ pub(super) struct Directory {
     view: Arc<View>,
     /// The addresses of this host that the mesh knows.
     here: Vec<IpAddr>,
-    /// The time of the request, in milliseconds since 1970.
-    now_ms: u64,
 }
 
 /// A node that holds a topic.
@@ -38,11 +36,7 @@ impl Directory {
     pub(super) async fn now(state: &HttpState) -> Self {
         let view = state.mesh.current_view().await;
         let here = view.member(view.me()).map(addresses).unwrap_or_default();
-        Self { view, here, now_ms: state.env.wall_ms() }
-    }
-
-    pub(super) const fn now_ms(&self) -> u64 {
-        self.now_ms
+        Self { view, here }
     }
 
     pub(super) fn view(&self) -> &View {

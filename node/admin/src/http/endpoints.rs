@@ -3,13 +3,14 @@
 //! Whatever requires `Admin` is audited unless its row says otherwise.
 
 use super::{
-    HttpState, change, copies, create,
+    HttpState,
+    change::{self, Action},
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
-    history, info, keys, lookup, mesh, messages, metrics, names, nodes, options,
+    history, info, keys, lookup, mesh, metrics, names, nodes, options,
     parameters::{Parameter, flag, number, text},
     policies, publish, queues,
     route::{App, Route, get, post, put},
-    stats, ui, usage,
+    stats, tail, ui, usage,
 };
 
 /// The parameters that select messages.
@@ -33,16 +34,16 @@ fn nsqd() -> Vec<Route> {
         get("/stats", Read, stats::stats),
         post("/pub", Publish, publish::publish),
         post("/mpub", Publish, publish::multi_publish),
-        post("/topic/create", Admin, create::create_topic),
-        post("/topic/delete", Admin, change::delete_topic),
-        post("/topic/empty", Admin, change::empty_topic),
-        post("/topic/pause", Admin, change::pause_topic),
-        post("/topic/unpause", Admin, change::unpause_topic),
-        post("/channel/create", Admin, create::create_channel),
-        post("/channel/delete", Admin, change::delete_channel),
-        post("/channel/empty", Admin, change::empty_channel),
-        post("/channel/pause", Admin, change::pause_channel),
-        post("/channel/unpause", Admin, change::unpause_channel),
+        post("/topic/create", Admin, change::create_topic),
+        post("/topic/delete", Admin, |call| change::apply(call, Action::Delete)),
+        post("/topic/empty", Admin, |call| change::apply(call, Action::Empty)),
+        post("/topic/pause", Admin, |call| change::apply(call, Action::Pause)),
+        post("/topic/unpause", Admin, |call| change::apply(call, Action::Resume)),
+        post("/channel/create", Admin, change::create_channel),
+        post("/channel/delete", Admin, |call| change::apply(call, Action::Delete)),
+        post("/channel/empty", Admin, |call| change::apply(call, Action::Empty)),
+        post("/channel/pause", Admin, |call| change::apply(call, Action::Pause)),
+        post("/channel/unpause", Admin, |call| change::apply(call, Action::Resume)),
         get("/config/{option}", Read, options::read),
         put("/config/{option}", Admin, options::write),
         put("/debug/setblockrate", Admin, info::set_block_rate).unaudited(),
@@ -82,13 +83,13 @@ fn bruit() -> Vec<Route> {
         post("/ui/login", Anyone, ui::login),
         post("/ui/logout", Anyone, ui::logout),
         get("/ui/{*file}", Anyone, ui::file),
-        get("/messages", Consume, history::look).takes(&SELECTION).takes(&[text("state"), number("n")]),
-        post("/messages/finish", Admin, history::finish).takes(&SELECTION).takes(&[flag("dry")]),
-        post("/messages/give", Admin, history::give)
+        get("/messages", Consume, history::peek).takes(&SELECTION).takes(&[text("state"), number("n")]),
+        post("/messages/finish", Admin, history::skip).takes(&SELECTION).takes(&[flag("dry")]),
+        post("/messages/give", Admin, history::redeliver)
             .takes(&SELECTION)
             .takes(&[text("out_of"), number("rate")])
             .takes(&[flag("create"), flag("dry")]),
-        get("/mesh/messages", Consume, messages::messages)
+        get("/mesh/messages", Consume, tail::tail)
             .takes(&[text("topic"), number("last"), text("after")])
             .takes(&[text("filter"), number("cut")]),
         get("/usage", Read, usage::usage).takes(&[text("topic")]),
@@ -101,7 +102,7 @@ fn bruit() -> Vec<Route> {
         get("/mesh/members", Read, mesh::members).takes(&[]),
         get("/mesh/topics", Read, mesh::topics).takes(&[]),
         get("/mesh/queues", Read, queues::queues).takes(&[text("topic"), flag("waiting")]),
-        get("/mesh/copies", Read, copies::copies).takes(&[]),
+        get("/mesh/copies", Read, mesh::copies).takes(&[]),
         get("/mesh/stats", Read, mesh::stats).takes(&[]),
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
         post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good")]),

@@ -1,12 +1,18 @@
 //! A broker whose journal has its own directory, with the handlers on top.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, SystemTime},
+};
 
 use axum::{body::Body, extract::Request};
 use bruit_broker::{Broker, Opening};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Ports};
-use bruit_env::{Env, exit, exit::Exit, real};
+use bruit_env::{Env, WallClock, exit, exit::Exit, real};
 use bruit_gossip::Identity;
 use bruit_relay::Relays;
 use bruit_replication::Copies;
@@ -16,6 +22,23 @@ use tokio::{runtime::Handle, time::Instant};
 
 use super::{App, HttpState, app, lookup_app};
 use crate::{figures::Sources, watch::Watch};
+
+/// A wall clock that tests set.
+pub(super) struct Clock(pub(super) AtomicU64);
+
+impl Clock {
+    pub(super) fn start() -> (Arc<Self>, Env) {
+        let clock = Arc::new(Self(AtomicU64::new(1_795_262_400_000)));
+        let env = real::env(Handle::current(), Handle::current());
+        (Arc::clone(&clock), Env { wall: clock, ..env })
+    }
+}
+
+impl WallClock for Clock {
+    fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.0.load(Ordering::Relaxed))
+    }
+}
 
 /// A node without sockets.
 pub(super) struct Fixture {

@@ -91,7 +91,7 @@ impl Guard {
         if allows(&grant, right, topic.as_deref()) {
             return Ok(Some(grant));
         }
-        Err(ApiError { status: StatusCode::FORBIDDEN, code: "FORBIDDEN" }.into_response())
+        Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").into_response())
     }
 
     /// What a token allows.
@@ -160,7 +160,7 @@ fn bearer(request: &Parts) -> Option<&[u8]> {
     (scheme.eq_ignore_ascii_case(b"Bearer ") && !token.is_empty()).then(|| token.trim_ascii())
 }
 
-const UNAUTHORIZED: ApiError = ApiError { status: StatusCode::UNAUTHORIZED, code: "UNAUTHORIZED" };
+const UNAUTHORIZED: ApiError = ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED");
 
 fn unknown() -> Response {
     let mut response = UNAUTHORIZED.into_response();

@@ -1,96 +1,59 @@
-//! Messages of a topic or channel, picked by time, id or what they say: to look at them, to have a channel skip them, or to
-//! have it deliver them again. Each holds for all nodes that have the queue, whichever is asked.
+//! Peeking at, skipping and redelivering messages selected by time, id or content, on every node that has the queue.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use axum::{
-    Extension,
-    extract::{Request, State as Shared},
-    http::{StatusCode, Uri},
-    response::Response,
-};
+use axum::body::Body;
 use bruit_access::http_client::escaped;
-use bruit_broker::{Channel, Picked, Seen, Selector, State, Topic, Whereabouts, holds_letters};
-use bruit_wire::{ChannelName, MessageId, TopicName, nsq::MessageView};
+use bruit_broker::{Channel, Picked, Selector, State, Topic, holds_letters};
+use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
+use bruit_wire::{ChannelName, MessageId, TopicName};
 use jiff::tz::TimeZone;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    HttpState,
-    directory::Directory,
-    everywhere::{Missing, NodeName, ask_holders},
-    lookup::{TOPIC_NOT_FOUND, named_topic},
-    messages::{BYTES_MAX, MESSAGES_MAX, readable},
+    call::Call,
+    change::Report,
+    message::{BYTES_MAX, MESSAGES_MAX, Message},
+    publish::topic_name,
     query::Query,
-    reply::{self, ApiError},
-    route::FromPeer,
+    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
 };
 use crate::{
     selection::{Selection, SelectionInput},
     time,
 };
 
-const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
-/// How long other nodes may take. They may have to look into many bodies.
-const TIMEOUT: Duration = Duration::from_secs(6);
-/// Messages to show if nobody says how many.
+/// How many messages to show by default.
 const SHOWN: usize = 20;
-/// Longest body that is looked at, bytes. It should be empty.
+/// Longest request body, in bytes. It should be empty.
 const BODY_MAX: usize = 4096;
 
-type Answer = Result<Response, ApiError>;
 /// A topic, or one of its channels.
 type Queue = (Arc<Topic>, Option<Arc<Channel>>);
 
-/// A request, as it is put to other nodes too.
-struct Wanted {
-    topic: TopicName,
-    channel: Option<ChannelName>,
-    selector: Selector,
-    /// Whether nothing was said about which messages.
-    is_unselective: bool,
-    period: Period,
-    state: Option<State>,
-    count: usize,
-    rate: u64,
-    dry: bool,
-    /// Whether to make the channel where it is missing.
-    create: bool,
-    /// The channel that hands the messages over, if they are not from the topic's past.
-    out_of: Option<ChannelName>,
-    is_local: bool,
-    /// The parameters for other nodes, with times that mean the same there.
-    parameters: String,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    Peek,
+    Skip,
+    Redeliver,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Message {
-    #[serde(flatten)]
-    place: NodeName,
-    id: String,
-    timestamp: i64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    state: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    due_ms: Option<u64>,
-    /// Who has it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    client: Option<String>,
-    attempts: u16,
-    /// Why it is a dead letter, if it is one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    died: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    died_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    body: Option<String>,
-    /// In place of `body` where the bytes are not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    body_base64: Option<String>,
+/// A request for some messages of a queue.
+struct Wanted {
+    call: Call,
+    topic: TopicName,
+    channel: Option<ChannelName>,
+    /// The channel to move the messages out of, instead of replaying them from the topic.
+    out_of: Option<ChannelName>,
+    selection: Selection,
+    period: Period,
+    dry: bool,
+    /// Whether to create the channel where it is missing.
+    create: bool,
 }
 
 /// How the times of a request were understood, in its zone.
-#[derive(Debug, Default, Clone, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Period {
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
@@ -100,246 +63,178 @@ struct Period {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Messages {
-    messages: Vec<Message>,
-    #[serde(default, skip_deserializing)]
+    messages: Vec<At<Message>>,
+    #[serde(skip_deserializing)]
     missing: Vec<Missing>,
     #[serde(flatten, skip_deserializing)]
     period: Period,
 }
 
-/// What was done where.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Report {
-    done: Vec<Done>,
-    #[serde(default, skip_deserializing)]
-    missing: Vec<Missing>,
+struct Outcome {
+    #[serde(flatten)]
+    report: Report,
     /// Whether the messages were only counted.
     #[serde(default)]
     dry: bool,
     #[serde(flatten, skip_deserializing)]
     period: Period,
-    /// Where a search for a text goes on, if it has not come to the end.
+    /// Where to resume a text search that stopped early.
     next_ms: Option<u64>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Done {
-    #[serde(flatten)]
-    place: NodeName,
-    messages: u64,
-}
-
 /// `GET /messages?topic=&channel=&from=&to=&zone=&id=&contains=&state=&n=`
-pub(super) async fn look(
-    Shared(state): Shared<HttpState>,
-    from_peer: Option<Extension<FromPeer>>,
-    uri: Uri,
-) -> Answer {
-    // Too many messages do no harm here, so an empty field of a form is one that was not filled in.
-    let wanted = match Wanted::of(&state, &uri, (from_peer.is_some(), true))? {
-        Ok(wanted) => wanted,
-        Err(why) => return Ok(wrong(&why)),
-    };
-    let overview = Directory::now(&state).await;
-    let me = overview.view().member(overview.view().me()).map(NodeName::of);
-    let mut found = Messages { period: wanted.period.clone(), ..Messages::default() };
-    let mut is_known = false;
-    if let (Some((topic, channel)), Some(me)) = (wanted.here(&state)?, me) {
-        is_known = true;
-        let channel = channel.as_deref().map(|channel| (channel, wanted.state));
-        let seen = topic.look(channel, &wanted.selector, (wanted.count, BYTES_MAX)).await;
+pub(super) async fn peek(call: Call) -> Answer {
+    let count = call.query.number("n").unwrap_or(SHOWN).min(MESSAGES_MAX);
+    let state = call.query.text("state").as_deref().map(state_of).transpose().map_err(ApiError::invalid)?;
+    let wanted = Wanted::parse(call, Verb::Peek)?;
+    let mut mine = None;
+    if let Some((topic, channel)) = wanted.local_queue()? {
+        let channel = channel.as_deref().map(|channel| (channel, state));
+        let seen = topic.look(channel, &wanted.selector(), (count, BYTES_MAX)).await;
         let seen = seen.map_err(|error| unreadable(&topic, &error))?;
-        found.messages = seen.iter().filter_map(|seen| shown(&me, seen)).collect();
+        let messages = seen.iter().filter_map(Message::with_state).map(|message| wanted.call.here(message));
+        mine = Some(Messages { messages: messages.collect(), ..Messages::default() });
     }
-    if !wanted.is_local {
-        let asked = format!("GET /messages?{}", wanted.parameters);
-        let (answers, missing) = ask_holders(&state, &overview, &wanted.name(), &asked, TIMEOUT).await;
-        found.missing = missing;
-        for (_, body) in answers {
-            is_known = true;
-            let theirs: Messages = serde_json::from_slice(&body).unwrap_or_default();
-            found.messages.extend(theirs.messages);
-        }
-    }
-    if !is_known && found.missing.is_empty() {
-        return Err(wanted.unknown(&overview));
-    }
-    found.messages.sort_by_key(|message| message.timestamp);
-    found.messages.truncate(wanted.count);
-    Ok(reply::json(&found))
+    let Answers { nodes, missing } = wanted.ask(mine).await?;
+    let mut messages: Vec<_> = nodes.into_iter().flat_map(|node| node.value.messages).collect();
+    messages.sort_by_key(|message| message.value.timestamp);
+    messages.truncate(count);
+    Ok(reply::json(&Messages { messages, missing, period: wanted.period }))
 }
 
-/// `POST /messages/finish?topic=&channel=&from=&to=&zone=&id=&contains=&dry=`: what consumers have is left to them.
-pub(super) async fn finish(Shared(state): Shared<HttpState>, request: Request) -> Answer {
-    pick(state, request, "finish").await
+/// `POST /messages/finish?topic=&channel=&from=&to=&zone=&id=&contains=&dry=`: messages in flight are left alone.
+pub(super) async fn skip(call: Call, body: Body) -> Answer {
+    change(call, body, Verb::Skip).await
 }
 
 /// `POST /messages/give?topic=&channel=&from=&to=&zone=&id=&contains=&rate=&create=&out_of=&dry=`
-pub(super) async fn give(Shared(state): Shared<HttpState>, request: Request) -> Answer {
-    pick(state, request, "give").await
+pub(super) async fn redeliver(call: Call, body: Body) -> Answer {
+    change(call, body, Verb::Redeliver).await
 }
 
-async fn pick(state: HttpState, request: Request, verb: &'static str) -> Answer {
-    let (parts, body) = request.into_parts();
-    let is_from_peer = parts.extensions.get::<FromPeer>().is_some();
-    let wanted = match Wanted::of(&state, &parts.uri, (is_from_peer, false))? {
-        Ok(wanted) if wanted.channel.is_none() => return Err(ApiError::bad("MISSING_ARG_CHANNEL")),
-        Ok(wanted) if verb == "finish" && !is_from_peer && wanted.means_all_by_accident() => {
-            return Ok(wrong("say which messages, by from, to, id or contains: to=now means all that wait"));
-        }
-        Ok(wanted) => wanted,
-        Err(why) => return Ok(wrong(&why)),
-    };
-    let body = state.bodies.take(&parts.headers, body, BODY_MAX).await;
+async fn change(call: Call, body: Body, verb: Verb) -> Answer {
+    let (state, wanted) = (call.state.clone(), Wanted::parse(call, verb)?);
+    let channel = wanted.channel.as_ref().ok_or(ApiError::bad("MISSING_ARG_CHANNEL"))?;
+    // Only dead letters may be purged without a selection.
+    if verb == Verb::Skip
+        && wanted.selection.is_everything()
+        && !holds_letters(channel)
+        && !wanted.call.is_from_peer()
+    {
+        return Err(ApiError::bad(
+            "say which messages, by from, to, id or contains: to=now means all that wait",
+        ));
+    }
+    let body = state.bodies.take(&wanted.call.request.headers, body, BODY_MAX).await;
     let body = body.map_err(|error| error.reply("BODY_TOO_BIG"))?;
-    // Some clients cannot send nothing. But a dry run must not get lost there.
+    // Some clients cannot send an empty body. Anything more might be a `dry=true` that would be ignored.
     if ![&b""[..], b"{}", b"null"].contains(&body.trim_ascii()) {
-        return Ok(wrong("write the parameters into the URL: a body is not read here"));
+        return Err(ApiError::bad("write the parameters into the URL: a body is not read here"));
     }
-    let owned = state.clone();
-    // Otherwise a client that gives up would leave it done on some nodes only.
-    state.finish(async move { pick_now(&owned, &wanted, verb).await }).await
+    // A client that disconnects must not leave it done on only some nodes.
+    state.finish(change_everywhere(wanted, verb)).await
 }
 
-async fn pick_now(state: &HttpState, wanted: &Wanted, verb: &str) -> Answer {
-    let overview = Directory::now(state).await;
-    let mut report = Report { dry: wanted.dry, period: wanted.period.clone(), ..Report::default() };
-    if let Some((topic, channel)) = wanted.here(state)? {
-        let Wanted { selector, rate, dry, .. } = wanted;
-        let source = wanted.out_of.as_ref().map(|name| topic.channel(name.as_str()));
-        let picked = match (verb, source, &channel) {
-            // Nothing was handed over here yet.
-            (_, Some(None), _) => Ok(Picked::default()),
-            // The channel is still to be made, so this only counts.
-            (_, Some(Some(source)), None) => topic.skip(&source, selector, true).await,
-            (_, None, None) => topic.count(selector).await,
-            (_, Some(Some(source)), Some(channel)) => {
-                state.broker.redeliver(&topic, (&source, channel), selector, *rate, *dry).await
-            }
-            ("give", None, Some(channel)) => topic.replay(channel, selector, *rate, *dry).await,
-            (_, None, Some(channel)) => topic.skip(channel, selector, *dry).await,
-        };
-        let Picked { messages, next_ms } = picked.map_err(|error| unreadable(&topic, &error))?;
-        if !dry && messages > 0 {
-            let settled = state.broker.settled(state.broker.barrier()).await;
-            settled.map_err(|refused| ApiError::of_change(&refused))?;
-            let done = if verb == "give" { "delivers" } else { "skips" };
-            let channel = wanted.channel.as_ref().map_or("", ChannelName::as_str);
-            tracing::info!(topic = %topic.name(), channel, "{done} {messages} messages, as a user wants");
+async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
+    let mut mine = None;
+    if let Some(queue) = wanted.local_queue()? {
+        let Picked { messages, next_ms } = change_here(&wanted, queue, verb).await?;
+        mine = Some(Outcome { report: Report::here(&wanted.call, messages), next_ms, ..Outcome::default() });
+    }
+    let Answers { nodes, missing } = wanted.ask(mine).await?;
+    let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
+    let report =
+        Report { done: nodes.into_iter().flat_map(|node| node.value.report.done).collect(), missing };
+    Ok(reply::json(&Outcome { report, dry: wanted.dry, period: wanted.period, next_ms }))
+}
+
+async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Result<Picked, ApiError> {
+    let Call { state, query, .. } = &wanted.call;
+    let (selector, rate, dry) = (&wanted.selector(), query.number("rate").unwrap_or(0), wanted.dry);
+    let source = wanted.out_of.as_ref().map(|name| topic.channel(name.as_str()));
+    let picked = match (source, &channel) {
+        // This node does not have the source channel.
+        (Some(None), _) => Ok(Picked::default()),
+        // A dry run for a channel that does not exist yet.
+        (Some(Some(source)), None) => topic.skip(&source, selector, true).await,
+        (None, None) => topic.count(selector).await,
+        (Some(Some(source)), Some(channel)) => {
+            state.broker.redeliver(&topic, (&source, channel), selector, rate, dry).await
         }
-        report.next_ms = next_ms;
-        let me = overview.view().member(overview.view().me()).map(NodeName::of);
-        report.done.extend(me.map(|place| Done { place, messages }));
+        (None, Some(channel)) if verb == Verb::Skip => topic.skip(channel, selector, dry).await,
+        (None, Some(channel)) => topic.replay(channel, selector, rate, dry).await,
+    };
+    let picked = picked.map_err(|error| unreadable(&topic, &error))?;
+    if !dry && picked.messages > 0 {
+        state.commit().await?;
+        let done = if verb == Verb::Skip { "skipped" } else { "redelivering" };
+        let channel = wanted.channel.as_ref().map_or("", ChannelName::as_str);
+        tracing::info!(topic = %topic.name(), channel, "{done} {} messages on request", picked.messages);
     }
-    if !wanted.is_local {
-        let asked = format!("POST /messages/{verb}?{}", wanted.parameters);
-        let (answers, missing) = ask_holders(state, &overview, &wanted.name(), &asked, TIMEOUT).await;
-        report.missing = missing;
-        for (_, body) in answers {
-            let theirs: Report = serde_json::from_slice(&body).unwrap_or_default();
-            report.done.extend(theirs.done);
-            report.next_ms = report.next_ms.into_iter().chain(theirs.next_ms).min();
-        }
-    }
-    if report.done.is_empty() && report.missing.is_empty() {
-        return Err(wanted.unknown(&overview));
-    }
-    Ok(reply::json(&report))
+    Ok(picked)
 }
 
 impl Wanted {
-    /// Read the parameters of a request: of another node, and of somebody who only looks. The inner error is a sentence about a
-    /// value.
-    fn of(
-        state: &HttpState,
-        uri: &Uri,
-        (is_from_peer, looks): (bool, bool),
-    ) -> Result<Result<Self, String>, ApiError> {
-        let query = Query::of(uri)?;
-        let topic = TopicName::new(&named_topic(&query)?).map_err(|_| ApiError::bad("INVALID_TOPIC"))?;
-        let channel = query.first("channel").filter(|channel| !channel.is_empty());
-        let channel = channel.map(|channel| ChannelName::new(&channel)).transpose();
-        let channel = channel.map_err(|_| ApiError::bad("INVALID_CHANNEL"))?;
-        let now_ms = state.broker.clock().wall();
-        Ok(selected(&query, now_ms, (is_from_peer, looks))
-            .and_then(|selected| Self::read(state, &query, (topic, channel), selected)))
-    }
-
-    fn read(
-        state: &HttpState,
-        query: &Query,
-        (topic, channel): (TopicName, Option<ChannelName>),
-        (selection, period): (Selection, Period),
-    ) -> Result<Self, String> {
-        let value = |key: &str| query.first(key).filter(|value| !value.is_empty());
-        let out_of = value("out_of").map(|name| ChannelName::new(&name)).transpose();
-        let out_of = out_of.map_err(|error| format!("out_of: {error}"))?;
+    fn parse(mut call: Call, verb: Verb) -> Result<Self, ApiError> {
+        let query = &call.query;
+        let topic = topic_name(query)?;
+        let named = |key| query.text(key).map(|name| ChannelName::new(&name)).transpose();
+        let channel = named("channel").map_err(|_| ApiError::bad("INVALID_CHANNEL"))?;
+        let out_of = named("out_of").map_err(|error| ApiError::invalid(format!("out_of: {error}")))?;
         if out_of.is_some() && out_of == channel {
-            return Err("a channel cannot hand messages over to itself".to_owned());
+            return Err(ApiError::bad("a channel cannot hand messages over to itself"));
         }
-        let number =
-            |key: &str, default| value(key).and_then(|text| text.parse::<u64>().ok()).unwrap_or(default);
-        let shown = value("state").as_deref().map(state_of).transpose()?;
-        let mut parameters = format!("nodes=here&topic={}{}", escaped(topic.as_str()), selection.query());
-        let mut add = |key: &str, value: &str| parameters.push_str(&format!("&{key}={}", escaped(value)));
-        channel.iter().for_each(|channel| add("channel", channel.as_str()));
-        for key in ["state", "n", "rate", "create", "out_of", "dry"] {
-            value(key).iter().for_each(|value| add(key, value));
+        let selected =
+            selected(query, call.state.broker.clock().wall(), (call.is_from_peer(), verb == Verb::Peek));
+        let (selection, period) = selected.map_err(ApiError::invalid)?;
+        let (dry, create) = (query.flag("dry", false), query.flag("create", false));
+        // Peers get absolute times, so that all nodes select the same period.
+        call.peer_query = format!("topic={}{}", escaped(topic.as_str()), selection.query());
+        for key in ["channel", "state", "n", "rate", "create", "out_of", "dry"] {
+            call.peer_query.extend(query.text(key).map(|value| format!("&{key}={}", escaped(value))));
         }
-        let is_unselective = selection.is_everything();
-        let Selection { from_ms, to_ms, ids, contains } = selection;
-        let mine = |ids: Vec<MessageId>| {
-            ids.iter().filter(|id| id.node() == state.broker.tag()).map(|id| id.sequence()).collect()
-        };
-        Ok(Self {
-            topic,
-            channel,
-            selector: Selector {
-                from_ms: from_ms.unwrap_or(0),
-                to_ms,
-                numbers: ids.map(mine),
-                contains: contains.unwrap_or_default().into_bytes(),
-            },
-            is_unselective,
-            period,
-            state: shown,
-            count: usize::try_from(number("n", SHOWN as u64)).unwrap_or(MESSAGES_MAX).min(MESSAGES_MAX),
-            rate: number("rate", 0),
-            dry: query.flag("dry", false),
-            create: query.flag("create", false),
-            out_of,
-            is_local: value("nodes").as_deref() == Some("here"),
-            parameters,
-        })
+        Ok(Self { call, topic, channel, out_of, selection, period, dry, create })
     }
 
-    /// Whether nothing was said about which messages. For dead letters that is the way to say all.
-    fn means_all_by_accident(&self) -> bool {
-        self.is_unselective && !self.channel.as_ref().is_some_and(holds_letters)
+    /// The selection in terms of this node's sequence numbers.
+    fn selector(&self) -> Selector {
+        let Selection { from_ms, to_ms, ids, contains } = self.selection.clone();
+        let is_mine = |id: &MessageId| id.node() == self.call.state.broker.tag();
+        let numbers = ids.map(|ids| ids.into_iter().filter(is_mine).map(|id| id.sequence()).collect());
+        Selector {
+            from_ms: from_ms.unwrap_or(0),
+            to_ms,
+            numbers,
+            contains: contains.unwrap_or_default().into(),
+        }
     }
 
-    fn name(&self) -> (&str, Option<&str>) {
-        let channel = self.channel.as_ref().filter(|_| !self.create);
-        (self.topic.as_str(), channel.map(ChannelName::as_str))
-    }
-
-    /// This node's part of the queue. A channel that is to be made is missing while messages are only counted.
-    fn here(&self, state: &HttpState) -> Result<Option<Queue>, ApiError> {
-        let Some(topic) = state.broker.topic(self.topic.as_str()) else { return Ok(None) };
+    /// This node's part of the queue. A dry run does not create the channel.
+    fn local_queue(&self) -> Result<Option<Queue>, ApiError> {
+        let Some(topic) = self.call.state.broker.topic(self.topic.as_str()) else { return Ok(None) };
         let Some(name) = &self.channel else { return Ok(Some((topic, None))) };
-        match topic.channel(name.as_str()) {
-            None if self.create && self.dry => Ok(Some((topic, None))),
-            None if self.create => {
-                let made = topic.channel_or_create(name).map_err(|refused| ApiError::of_change(&refused))?;
-                Ok(Some((topic, Some(made))))
-            }
-            found => Ok(found.map(|channel| (topic, Some(channel)))),
-        }
+        let channel = match topic.channel(name.as_str()) {
+            None if !self.create => return Ok(None),
+            None if !self.dry => Some(topic.channel_or_create(name)?),
+            channel => channel,
+        };
+        Ok(Some((topic, channel)))
     }
 
-    fn unknown(&self, overview: &Directory) -> ApiError {
-        let is_known = self.channel.is_some() && overview.view().knows(self.topic.as_str());
-        if is_known { CHANNEL_NOT_FOUND } else { TOPIC_NOT_FOUND }
+    /// Add the other nodes' answers to this one's. Fails if no node has the queue.
+    async fn ask<T: DeserializeOwned>(&self, mine: Option<T>) -> Result<Answers<T>, ApiError> {
+        let channel = self.channel.as_ref().filter(|_| !self.create).map(ChannelName::as_str);
+        let answers = self.call.ask(Who::Queue(self.topic.as_str(), channel), SCAN, mine).await;
+        if answers.nodes.is_empty() && answers.missing.is_empty() {
+            let has_topic = self.call.state.mesh.current_view().await.knows(self.topic.as_str());
+            return Err(if has_topic && self.channel.is_some() {
+                CHANNEL_NOT_FOUND
+            } else {
+                TOPIC_NOT_FOUND
+            });
+        }
+        Ok(answers)
     }
 }
 
@@ -347,15 +242,16 @@ impl Wanted {
 fn selected(
     query: &Query,
     now_ms: u64,
-    (is_from_peer, looks): (bool, bool),
+    (is_from_peer, is_peek): (bool, bool),
 ) -> Result<(Selection, Period), String> {
-    let given = |key: &str| query.first(key).filter(|value| !looks || !value.is_empty());
+    // Showing too many messages is harmless, so a peek treats an empty form field as absent.
+    let given = |key: &str| query.first(key).filter(|value| !is_peek || !value.is_empty());
     let zone = given("zone").map_or(Ok(TimeZone::UTC), |zone| time::zone(&zone))?;
     let [from, to] = ["from", "to"].map(given);
     let written =
         SelectionInput { id: given("id"), contains: given("contains"), ..SelectionInput::default() };
     if is_from_peer {
-        // The clock of a node may be far behind, so any number is one of milliseconds.
+        // A peer always sends milliseconds, however few digits they have.
         let ms =
             |text: Option<String>| text.map(|text| text.parse().map_err(|_| format!("{text:?} is no time")));
         let (from_ms, to_ms) = (ms(from).transpose()?, ms(to).transpose()?);
@@ -376,35 +272,6 @@ fn state_of(text: &str) -> Result<State, String> {
         "done" => State::Done,
         _ => return Err(format!("{text:?} is not a state: write waiting, deferred, in-flight or done")),
     })
-}
-
-fn shown(place: &NodeName, seen: &Seen) -> Option<Message> {
-    let MessageView { timestamp, id, body, .. } = MessageView::parse_frame(&seen.frame)?;
-    let (body, body_base64) = readable(body);
-    let (state, due_ms, client) = match &seen.whereabouts {
-        None => (None, None, None),
-        Some(Whereabouts::Waiting) => (Some("waiting"), None, None),
-        Some(Whereabouts::Deferred(due)) => (Some("deferred"), Some(*due), None),
-        Some(Whereabouts::InFlight(client)) => (Some("in-flight"), None, Some(client.clone())),
-        Some(Whereabouts::Done) => (Some("done"), None, None),
-    };
-    Some(Message {
-        place: place.clone(),
-        id: String::from_utf8_lossy(id).into_owned(),
-        timestamp,
-        state: state.map(str::to_owned),
-        due_ms,
-        client,
-        attempts: seen.attempts,
-        died: seen.died.map(|(cause, _)| cause.name().to_owned()),
-        died_ms: seen.died.map(|(_, at)| at),
-        body,
-        body_base64,
-    })
-}
-
-fn wrong(why: &str) -> Response {
-    reply::message(StatusCode::BAD_REQUEST, why)
 }
 
 fn unreadable(topic: &Topic, error: &std::io::Error) -> ApiError {

@@ -37,5 +37,5 @@ const fn refused(refusal: Refusal) -> ApiError {
         Refusal::Busy => (StatusCode::SERVICE_UNAVAILABLE, "TOO_BUSY"),
         Refusal::Exiting => (StatusCode::SERVICE_UNAVAILABLE, "EXITING"),
     };
-    ApiError { status, code }
+    ApiError::new(status, code)
 }

@@ -19,11 +19,9 @@ use super::{
     directory::Directory,
     document::{document, item},
     query::Query,
-    reply::{self, ApiError},
+    reply::{self, ApiError, TOPIC_NOT_FOUND},
     serve::ClientAddress,
 };
-
-pub(super) const TOPIC_NOT_FOUND: ApiError = ApiError::absent("TOPIC_NOT_FOUND");
 
 /// `GET /lookup?topic=`: the channels, and the nodes to connect to. A known topic that no node holds has no
 /// producers; an unknown topic is not found.

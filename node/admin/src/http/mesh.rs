@@ -7,7 +7,7 @@ use axum::{
     http::{StatusCode, Uri},
     response::Response,
 };
-use bruit_cluster::{GOSSIP_PORT, MeshReport};
+use bruit_cluster::{GOSSIP_PORT, MeshReport, ask::INTERACTIVE};
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_relay::RelayReport;
 use bruit_replication::drain;
@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use super::{
     HttpState,
+    call::Call,
     directory::Directory,
     document::{document, item},
     query::Query,
@@ -55,6 +56,11 @@ pub(super) async fn stats(State(state): State<HttpState>) -> Response {
     reply::json(&Stats { mesh: state.mesh.stats(), relay: state.figures.relays.report() })
 }
 
+/// `GET /mesh/copies`: how well each node's messages are replicated, and who serves those of absent nodes.
+pub(super) async fn copies(call: Call) -> Response {
+    call.reply_per_node(INTERACTIVE, call.state.figures.copies.report()).await
+}
+
 /// `POST /mesh/join?peer=host:port`: contacts every address of the name until it gets an answer or the process
 /// ends.
 pub(super) async fn join(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
@@ -62,16 +68,12 @@ pub(super) async fn join(State(state): State<HttpState>, uri: Uri) -> Result<Res
     struct Joined {
         addresses: Vec<SocketAddr>,
     }
-    let text = Query::of(&uri)?.first("peer").filter(|peer| !peer.is_empty());
+    let text = Query::of(&uri)?.text("peer");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_PEER"))?;
-    let peer = match Endpoint::parse(&text, Some(GOSSIP_PORT)) {
-        Ok(peer) => peer,
-        Err(error) => return Ok(reply::message(StatusCode::BAD_REQUEST, &format!("{text:?} {error}"))),
-    };
-    match state.mesh.join(peer).await {
-        Ok(addresses) => Ok(reply::json(&Joined { addresses })),
-        Err(error) => Ok(reply::message(StatusCode::BAD_REQUEST, &error.to_string())),
-    }
+    let peer = Endpoint::parse(&text, Some(GOSSIP_PORT));
+    let peer = peer.map_err(|error| ApiError::invalid(format!("{text:?} {error}")))?;
+    let addresses = state.mesh.join(peer).await.map_err(|error| ApiError::invalid(error.to_string()))?;
+    Ok(reply::json(&Joined { addresses }))
 }
 
 /// `POST /mesh/leave?for_good=`: tells the other nodes; this node goes on serving by itself.
@@ -140,7 +142,7 @@ async fn set_draining(state: &HttpState, draining: bool) -> Response {
 
 /// `POST /mesh/forget?node=`: a node that is down, by id or host, will not come back.
 pub(super) async fn forget(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let text = Query::of(&uri)?.first("node").filter(|node| !node.is_empty());
+    let text = Query::of(&uri)?.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
     let view = state.mesh.view();
     let is_named = |member: &&Member| {

@@ -10,15 +10,13 @@
 
 mod audit;
 mod body;
+mod call;
 mod change;
 mod cookie;
-mod copies;
-mod create;
 mod directory;
 mod document;
 mod door;
 mod endpoints;
-mod everywhere;
 mod filter;
 #[cfg(test)]
 mod fixture;
@@ -29,7 +27,7 @@ mod keys;
 mod listeners;
 mod lookup;
 mod mesh;
-mod messages;
+mod message;
 mod metrics;
 mod names;
 mod nodes;
@@ -40,12 +38,14 @@ mod policies;
 mod publish;
 mod query;
 mod queues;
+mod repeats;
 mod reply;
 mod route;
 mod serve;
 #[cfg(test)]
 mod states;
 mod stats;
+mod tail;
 mod timeouts;
 mod ui;
 mod usage;
@@ -62,12 +62,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 pub use self::door::{Door, serve_door};
+pub use self::message::Message;
 use self::{
     body::Bodies,
     endpoints::{app, lookup_app},
-    everywhere::RecentChanges,
     guard::Guard,
     options::LiveOptions,
+    repeats::RecentChanges,
     reply::ApiError,
 };
 pub use self::{listeners::Listeners, route::App};
@@ -89,7 +90,7 @@ pub struct HttpState {
     guard: Option<Arc<Guard>>,
     watch: Arc<Watch>,
     recent_changes: RecentChanges,
-    answers: ui::Answers,
+    snapshots: ui::SnapshotCache,
 }
 
 impl HttpState {
@@ -114,8 +115,13 @@ impl HttpState {
             refusals: Arc::default(),
             watch,
             recent_changes: RecentChanges::default(),
-            answers: ui::Answers::default(),
+            snapshots: ui::SnapshotCache::default(),
         }
+    }
+
+    /// Wait until all changes so far are durable.
+    async fn commit(&self) -> Result<(), ApiError> {
+        Ok(self.broker.settled(self.broker.barrier()).await?)
     }
 
     /// Run `work` to completion even if the client disconnects.

@@ -5,7 +5,7 @@
 //! host until gossip brings its channels back. There is one exception. If nsqadmin has hidden a producer of the
 //! topic (its tombstone) and then deletes the topic there, the delete applies to that node only.
 
-use axum::{extract::State, http::Uri, response::Response};
+use axum::{extract::State, http::Uri};
 use bruit_broker::Ticket;
 use bruit_gossip::Name;
 use bruit_wire::{ChannelName, TopicName};
@@ -15,12 +15,8 @@ use super::{
     directory::Directory,
     lookup::named_topic,
     query::Query,
-    reply::{self, ApiError},
+    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND},
 };
-
-const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
-
-type Answer = Result<Response, ApiError>;
 
 /// `POST /topic/create?topic=` where only nsqlookupd's API is served: creates only the name.
 pub(super) async fn create_topic(State(state): State<HttpState>, uri: Uri) -> Answer {
@@ -132,7 +128,7 @@ pub(super) fn is_local(state: &HttpState, known: &Directory, topic: &TopicName) 
 /// Wait until `gone` is durable, or, if the mesh was faster, until its deletion is.
 async fn settled(state: &HttpState, gone: Option<Ticket>) -> Result<(), ApiError> {
     let ticket = gone.unwrap_or_else(|| state.broker.barrier());
-    state.broker.settled(ticket).await.map_err(|refused| ApiError::of_change(&refused))
+    state.broker.settled(ticket).await.map_err(ApiError::from)
 }
 
 /// The names of a topic and a channel, checked as the channel endpoints of both daemons require.

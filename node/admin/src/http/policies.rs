@@ -1,38 +1,24 @@
 //! `/policies`: what users want of all topics and channels whose names match a pattern, in the whole mesh.
 
-use std::{sync::Arc, time::Duration};
-
-use axum::{
-    Extension,
-    extract::State,
-    http::{StatusCode, Uri},
-    response::Response,
-};
 use bruit_broker::{KEYS, Loss, Policies, Policy, Sifted, glob_for, letters_of};
-use bruit_cluster::policies;
+use bruit_cluster::{
+    ask::{At, Missing, SCAN, Who},
+    policies,
+};
 use bruit_gossip::{POLICY_MAX, View};
-use bruit_wire::auth::Grant;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    HttpState,
     audit::author,
-    directory::Directory,
-    everywhere::{Missing, NodeName, ask_others},
-    query::Query,
-    reply::{self, ApiError},
-    serve::ClientAddress,
+    call::Call,
+    reply::{self, Answer, ApiError},
 };
 
 /// Longest name of a user who sets a policy.
 const BY_MAX: usize = 40;
-/// How long other nodes may take to count what a change would cost.
-const TIMEOUT: Duration = Duration::from_secs(6);
-
-type Answer = Result<Response, ApiError>;
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct PolicyRow<'a> {
     pattern: &'a str,
     key: &'a str,
     value: &'a str,
@@ -48,7 +34,7 @@ struct Shown<'a> {
 /// What a change would cost.
 #[derive(Default, Serialize, Deserialize)]
 struct Losses {
-    losses: Vec<Lost>,
+    losses: Vec<At<Lost>>,
     #[serde(default, skip_deserializing)]
     missing: Vec<Missing>,
     /// The value as the mesh will have it.
@@ -64,8 +50,6 @@ struct Losses {
 
 #[derive(Serialize, Deserialize)]
 struct Lost {
-    #[serde(flatten)]
-    place: NodeName,
     topic: String,
     /// None for what the topic keeps although everybody is done with it.
     channel: Option<String>,
@@ -76,7 +60,7 @@ struct Lost {
 
 #[derive(Serialize)]
 struct Document<'a> {
-    policies: Vec<Shown<'a>>,
+    policies: Vec<PolicyRow<'a>>,
     /// What policies there are, with what to write.
     keys: Vec<Key>,
 }
@@ -88,49 +72,44 @@ struct Key {
 }
 
 /// `GET /policies?topic=&channel=`: all policies, or those about a queue, of which the first for each key holds.
-pub(super) async fn list(State(state): State<HttpState>, uri: Uri) -> Answer {
-    let query = Query::of(&uri)?;
+pub(super) async fn list(Call { state, query, .. }: Call) -> Answer {
     let view = state.mesh.view();
     let configured = &state.config.policies;
     let shared = view.policies().map(|policy| {
         let bruit_gossip::Policy { pattern, key, value, by, set_ms } = policy;
-        Shown { pattern, key, value, by, set_ms: Some(*set_ms), holds: None }
+        PolicyRow { pattern, key, value, by, set_ms: Some(*set_ms), holds: None }
     });
     let own = policies::uncovered(&view, configured).map(|policy| {
         let Policy { pattern, key, value } = policy;
-        Shown { pattern, key, value, by: "settings of this node", set_ms: None, holds: None }
+        PolicyRow { pattern, key, value, by: "settings of this node", set_ms: None, holds: None }
     });
-    let mut all: Vec<Shown<'_>> = shared.chain(own).collect();
+    let mut all: Vec<PolicyRow<'_>> = shared.chain(own).collect();
     let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
-    let Some(topic) = query.first("topic").filter(|topic| !topic.is_empty()) else {
+    let Some(topic) = query.text("topic") else {
         return Ok(reply::json(&Document { policies: all, keys }));
     };
-    let channel = query.first("channel").filter(|channel| !channel.is_empty());
+    let channel = query.text("channel");
     let followed = Policies::new(policies::of(&view, configured));
-    let mut policies: Vec<Shown<'_>> = Vec::new();
+    let mut policies: Vec<PolicyRow<'_>> = Vec::new();
     for about in followed.about(&topic, channel.as_deref()) {
         let holds = policies.last().is_none_or(|last| last.key != about.key);
         let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == about.key);
-        policies.extend(at.map(|at| Shown { holds: Some(holds), ..all.swap_remove(at) }));
+        policies.extend(at.map(|at| PolicyRow { holds: Some(holds), ..all.swap_remove(at) }));
     }
     Ok(reply::json(&Document { policies, keys }))
 }
 
 /// `GET /policies/losses?pattern=&key=&value=`: how many messages would go at once, on all nodes, if this policy were set, or
 /// unset if there is no value.
-pub(super) async fn losses(State(state): State<HttpState>, uri: Uri) -> Answer {
-    let query = Query::of(&uri)?;
+pub(super) async fn losses(call: Call) -> Answer {
+    let Call { state, query, .. } = &call;
     let pattern = query.first("pattern").ok_or(ApiError::bad("MISSING_ARG_PATTERN"))?;
     let key = query.first("key").ok_or(ApiError::bad("MISSING_ARG_KEY"))?;
     let changed = query
         .first("value")
         .map(|value| Policy { pattern: pattern.clone(), key: key.clone(), value }.written());
-    let changed = match changed.transpose() {
-        Ok(changed) => changed,
-        Err(wrong) => return Ok(reply::message(StatusCode::BAD_REQUEST, &wrong)),
-    };
-    let overview = Directory::now(&state).await;
-    let view = overview.view();
+    let changed = changed.transpose().map_err(ApiError::invalid)?;
+    let view = &state.mesh.current_view().await;
     let others = policies::of(view, &state.config.policies);
     let others = others.filter(|policy| policy.pattern != pattern || policy.key != key);
     let found = state.broker.losses(&Policies::new(others.chain(changed.clone()))).await;
@@ -140,27 +119,17 @@ pub(super) async fn losses(State(state): State<HttpState>, uri: Uri) -> Answer {
         report.notes = notes(&policy, view);
         report.value = Some(policy.value);
     }
-    if let Some(me) = view.member(view.me()).map(NodeName::of) {
-        let lost = |Loss { topic, channel, messages, dead }| Lost {
-            place: me.clone(),
-            topic,
-            channel,
-            messages,
-            dead,
-        };
-        report.losses.extend(found.into_iter().map(lost));
-    }
-    if query.first("nodes").as_deref() != Some("here") {
-        let (answers, missing) = ask_others::<Losses>(&state, &overview, &uri, TIMEOUT).await;
-        for (_, theirs) in answers {
-            if let (Some(all), Some(theirs)) = (&mut report.only, theirs.only) {
-                all.messages += theirs.messages;
-                all.fit += theirs.fit;
-            }
-            report.losses.extend(theirs.losses);
+    let lost = |Loss { topic, channel, messages, dead }| call.here(Lost { topic, channel, messages, dead });
+    report.losses.extend(found.into_iter().map(lost));
+    let answers = call.ask::<Losses>(Who::All, SCAN, None).await;
+    for At { value: theirs, .. } in answers.nodes {
+        if let (Some(all), Some(theirs)) = (&mut report.only, theirs.only) {
+            all.messages += theirs.messages;
+            all.fit += theirs.fit;
         }
-        report.missing = missing;
+        report.losses.extend(theirs.losses);
     }
+    report.missing = answers.missing;
     Ok(reply::json(&report))
 }
 
@@ -198,37 +167,19 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
 }
 
 /// `POST /policies/set?pattern=&key=&value=&by=`
-pub(super) async fn set(
-    State(state): State<HttpState>,
-    from: Option<Extension<ClientAddress>>,
-    grant: Option<Extension<Arc<Grant>>>,
-    uri: Uri,
-) -> Answer {
-    let query = Query::of(&uri)?;
-    let value = query.first("value").ok_or(ApiError::bad("MISSING_ARG_VALUE"))?;
-    change(&state, by(from, grant, &query), &query, Some(value)).await
+pub(super) async fn set(call: Call) -> Answer {
+    change(&call, Some(call.query.first("value").ok_or(ApiError::bad("MISSING_ARG_VALUE"))?)).await
 }
 
 /// `POST /policies/unset?pattern=&key=&by=`
-pub(super) async fn unset(
-    State(state): State<HttpState>,
-    from: Option<Extension<ClientAddress>>,
-    grant: Option<Extension<Arc<Grant>>>,
-    uri: Uri,
-) -> Answer {
-    let query = Query::of(&uri)?;
-    change(&state, by(from, grant, &query), &query, None).await
+pub(super) async fn unset(call: Call) -> Answer {
+    change(&call, None).await
 }
 
-/// Who changes a policy: as the activity list has it, or else the address.
-fn by(from: Option<Extension<ClientAddress>>, grant: Option<Extension<Arc<Grant>>>, query: &Query) -> String {
-    let author = author(grant.as_ref().map(|Extension(grant)| &**grant), query);
-    let address = || from.map(|Extension(ClientAddress(peer))| peer.ip().to_string()).unwrap_or_default();
-    let by = if author.is_empty() { address() } else { author };
-    by.chars().filter(char::is_ascii_graphic).take(BY_MAX).collect()
-}
-
-async fn change(state: &HttpState, by: String, query: &Query, value: Option<String>) -> Answer {
+async fn change(call: &Call, value: Option<String>) -> Answer {
+    let Call { state, query, .. } = call;
+    let by = Some(author(call.grant(), query)).filter(|name| !name.is_empty()).or_else(|| call.client_ip());
+    let by: String = by.unwrap_or_default().chars().filter(char::is_ascii_graphic).take(BY_MAX).collect();
     let pattern = query.first("pattern").ok_or(ApiError::bad("MISSING_ARG_PATTERN"))?;
     let key = query.first("key").ok_or(ApiError::bad("MISSING_ARG_KEY"))?;
     let view = state.mesh.view();
@@ -236,13 +187,13 @@ async fn change(state: &HttpState, by: String, query: &Query, value: Option<Stri
     let value = match value {
         Some(value) => match (Policy { pattern: pattern.clone(), key: key.clone(), value }).written() {
             Ok(policy) => Some(policy.value),
-            Err(wrong) => return Ok(reply::message(StatusCode::BAD_REQUEST, &wrong)),
+            Err(wrong) => return Err(ApiError::invalid(wrong)),
         },
         None if !is_set => return Err(ApiError::absent("POLICY_NOT_FOUND")),
         None => None,
     };
     if pattern.len() + key.len() + value.as_ref().map_or(0, String::len) + by.len() > POLICY_MAX {
-        return Ok(reply::message(StatusCode::BAD_REQUEST, "the policy is too long"));
+        return Err(ApiError::bad("the policy is too long"));
     }
     tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
     state.mesh.set_policy(pattern, key, value, by).await;

@@ -91,11 +91,11 @@ pub(super) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
 /// The delay of the messages: `defer`, in milliseconds. `None` if there is none.
 fn delay(query: &Query, limits: &Limits) -> Result<Option<Duration>, ApiError> {
     let Some(text) = query.first("defer") else { return Ok(None) };
-    let invalid = ApiError::bad("INVALID_DEFER");
-    let milliseconds: i64 = text.parse().map_err(|_| invalid)?;
-    let delay = Duration::from_millis(u64::try_from(milliseconds).map_err(|_| invalid)?);
+    const INVALID: ApiError = ApiError::bad("INVALID_DEFER");
+    let milliseconds: i64 = text.parse().map_err(|_| INVALID)?;
+    let delay = Duration::from_millis(u64::try_from(milliseconds).map_err(|_| INVALID)?);
     if delay > limits.max_defer_timeout {
-        return Err(invalid);
+        return Err(INVALID);
     }
     Ok((!delay.is_zero()).then_some(delay))
 }
@@ -127,10 +127,10 @@ fn framed<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'
     }
     let mut rest = messages;
     for _ in 0..count {
-        let bad_message = ApiError::too_large("BAD_MESSAGE");
-        let (message, after) = split_message(rest).ok_or(bad_message)?;
+        const BAD_MESSAGE: ApiError = ApiError::too_large("BAD_MESSAGE");
+        let (message, after) = split_message(rest).ok_or(BAD_MESSAGE)?;
         if message.is_empty() || message.len() > limits.max_msg_size {
-            return Err(bad_message);
+            return Err(BAD_MESSAGE);
         }
         rest = after;
     }
@@ -161,6 +161,10 @@ mod tests {
 
     use super::*;
 
+    fn code_of(error: ApiError) -> &'static str {
+        error.code.into_owned().leak()
+    }
+
     fn query(raw: &str) -> Query {
         Query::of(&Uri::try_from(format!("/pub?{raw}")).unwrap()).unwrap()
     }
@@ -172,12 +176,12 @@ mod tests {
     fn collect<'a>(
         messages: Result<impl Iterator<Item = &'a [u8]>, ApiError>,
     ) -> Result<Vec<&'a [u8]>, &'static str> {
-        messages.map(Iterator::collect).map_err(|error| error.code)
+        messages.map(Iterator::collect).map_err(code_of)
     }
 
     #[test]
     fn a_topic_is_missing_or_invalid_or_named() {
-        let code = |raw| topic_name(&query(raw)).map_err(|error| error.code);
+        let code = |raw| topic_name(&query(raw)).map_err(code_of);
         assert_eq!(code("topic=t%23ephemeral").unwrap().as_str(), "t#ephemeral");
         assert_eq!(code("channel=c"), Err("MISSING_ARG_TOPIC"));
         assert_eq!(code("topic="), Err("INVALID_TOPIC"));
@@ -186,7 +190,7 @@ mod tests {
 
     #[test]
     fn defer_is_milliseconds_up_to_the_limit() {
-        let code = |raw| delay(&query(raw), &limits()).map_err(|error| error.code);
+        let code = |raw| delay(&query(raw), &limits()).map_err(code_of);
         assert_eq!(code("topic=t"), Ok(None));
         assert_eq!(code("defer=0"), Ok(None));
         assert_eq!(code("defer=1500"), Ok(Some(Duration::from_millis(1500))));

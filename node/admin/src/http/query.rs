@@ -26,6 +26,19 @@ impl Query {
             .and_then(|(_, v)| unescape(v))
     }
 
+    /// Like [`Self::first`], but an empty value counts as absent.
+    pub(super) fn text(&self, key: &str) -> Option<String> {
+        self.first(key).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn number<T: std::str::FromStr>(&self, key: &str) -> Option<T> {
+        self.first(key)?.parse().ok()
+    }
+
+    pub(super) fn is(&self, key: &str, value: &str) -> bool {
+        self.first(key).as_deref() == Some(value)
+    }
+
     /// A yes-or-no parameter: `true`, `1`, `false`, `0`. If it is absent or anything else, `default`, as in NSQ. Endpoints with
     /// a table of `parameters` get nothing else.
     pub(super) fn flag(&self, key: &str, default: bool) -> bool {

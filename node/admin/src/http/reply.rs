@@ -1,5 +1,7 @@
 //! The shape of replies: three kinds of success and one kind of error, with NSQ's headers.
 
+use std::borrow::Cow;
+
 use axum::{
     body::Body,
     http::{HeaderName, HeaderValue, StatusCode, header::CONTENT_TYPE},
@@ -15,41 +17,62 @@ const NSQ_VERSION_1: HeaderValue = HeaderValue::from_static("nsq; version=1.0");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
-/// A refusal: a status and one of NSQ's codes, sent as `{"message":"CODE"}`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) const TOPIC_NOT_FOUND: ApiError = ApiError::absent("TOPIC_NOT_FOUND");
+pub(super) const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
+
+/// What a handler returns.
+pub(super) type Answer = Result<Response, ApiError>;
+
+/// A refusal: a status with one of NSQ's codes or a sentence, sent as `{"message":"CODE"}`.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ApiError {
     pub(super) status: StatusCode,
-    pub(super) code: &'static str,
+    pub(super) code: Cow<'static, str>,
 }
 
 impl ApiError {
+    pub(super) const fn new(status: StatusCode, code: &'static str) -> Self {
+        Self { status, code: Cow::Borrowed(code) }
+    }
+
+    pub(super) const fn sentence(status: StatusCode, why: String) -> Self {
+        Self { status, code: Cow::Owned(why) }
+    }
+
+    /// A value is invalid, and `why` says what to write instead: 400.
+    pub(super) const fn invalid(why: String) -> Self {
+        Self::sentence(StatusCode::BAD_REQUEST, why)
+    }
+
     /// The request is wrong: 400.
     pub(super) const fn bad(code: &'static str) -> Self {
-        Self { status: StatusCode::BAD_REQUEST, code }
+        Self::new(StatusCode::BAD_REQUEST, code)
     }
 
     /// The request names something that does not exist: 404.
     pub(super) const fn absent(code: &'static str) -> Self {
-        Self { status: StatusCode::NOT_FOUND, code }
+        Self::new(StatusCode::NOT_FOUND, code)
     }
 
     /// The request is too large, or NSQ answers it as if it were: 413.
     pub(super) const fn too_large(code: &'static str) -> Self {
-        Self { status: StatusCode::PAYLOAD_TOO_LARGE, code }
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, code)
     }
 
     /// The node cannot serve the request now: 503.
     pub(super) const fn unavailable(code: &'static str) -> Self {
-        Self { status: StatusCode::SERVICE_UNAVAILABLE, code }
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, code)
     }
 
     /// The node failed: 500.
     pub(super) const fn internal() -> Self {
-        Self { status: StatusCode::INTERNAL_SERVER_ERROR, code: "INTERNAL_ERROR" }
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL_ERROR")
     }
+}
 
-    /// The refusal of a change to topics or channels. It is logged, since these are rare.
-    pub(super) fn of_change(refused: &Refused) -> Self {
+impl From<Refused> for ApiError {
+    /// The broker refused a change to topics or channels. That is rare, so it is logged.
+    fn from(refused: Refused) -> Self {
         match refused {
             Refused::Exiting => Self::unavailable("EXITING"),
             other => {
@@ -62,7 +85,7 @@ impl ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        message(self.status, self.code)
+        message(self.status, &self.code)
     }
 }
 

@@ -24,7 +24,7 @@ use tower::ServiceExt;
 use super::{
     HttpState,
     audit::AuditLog,
-    everywhere::elsewhere,
+    call::{FromPeer, forward},
     guard::Right,
     origin::Origins,
     parameters::{self, Parameter},
@@ -101,9 +101,8 @@ impl App {
     pub(super) async fn answer_peer(&self, method: &str, target: &str) -> (u16, Bytes) {
         let request = Request::builder().method(method).uri(target).extension(FromPeer).body(Body::empty());
         // Whatever a peer asks, this node must not ask all others in turn.
-        let is_local = |request: &Request| {
-            Query::of(request.uri()).is_ok_and(|query| query.first("nodes").as_deref() == Some("here"))
-        };
+        let is_local =
+            |request: &Request| Query::of(request.uri()).is_ok_and(|query| query.is("nodes", "here"));
         let Some(request) = request.ok().filter(is_local) else {
             return (StatusCode::BAD_REQUEST.as_u16(), Bytes::new());
         };
@@ -132,9 +131,7 @@ impl App {
             Match::Redirect(path) => redirect(&request, path),
             Match::Options(allow) => with_allow(StatusCode::OK.into_response(), &allow),
             Match::NotAllowed(allow) => {
-                let status = StatusCode::METHOD_NOT_ALLOWED;
-                let code = "METHOD_NOT_ALLOWED";
-                with_allow(ApiError { status, code }.into_response(), &allow)
+                with_allow(reply::message(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED"), &allow)
             }
             Match::NotFound if self.leads_to_page(&request) => ui::lead(),
             Match::NotFound => ApiError::absent("NOT_FOUND").into_response(),
@@ -170,7 +167,7 @@ impl App {
         }
         let audited = (route.is_audited && !is_from_peer).then(|| parts.clone());
         let forwarded = match route.is_forwarded {
-            true => elsewhere(&self.state, parts.method.as_str(), &parts.uri).await.transpose(),
+            true => forward(&self.state, &parts).await.transpose(),
             false => None,
         };
         let mut response = match forwarded {
@@ -225,10 +222,6 @@ fn with_allow(mut response: Response, allow: &str) -> Response {
 }
 
 struct Table(Vec<Route>);
-
-/// Marks a request that came from another node.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct FromPeer;
 
 /// What to do with a request.
 #[derive(Debug, PartialEq, Eq)]

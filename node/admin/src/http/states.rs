@@ -1,34 +1,10 @@
-//! What the places say from which operators learn how a node is: in each state, all of them say the same.
+//! In every state, findings, `/mesh/queues`, `/metrics` and `/ping` agree.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, SystemTime},
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
-use bruit_env::{Env, WallClock, real};
 use serde_json::Value;
-use tokio::runtime::Handle;
 
-use super::fixture::Fixture;
-
-struct Clock(AtomicU64);
-
-impl Clock {
-    fn start() -> (Arc<Self>, Env) {
-        let clock = Arc::new(Self(AtomicU64::new(1_795_262_400_000)));
-        let env = real::env(Handle::current(), Handle::current());
-        (Arc::clone(&clock), Env { wall: clock, ..env })
-    }
-}
-
-impl WallClock for Clock {
-    fn now(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_millis(self.0.load(Ordering::Relaxed))
-    }
-}
+use super::fixture::{Clock, Fixture};
 
 /// What each place says.
 #[derive(Debug, PartialEq)]

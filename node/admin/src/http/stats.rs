@@ -12,7 +12,7 @@ use crate::figures::{Wanted, json, text};
 /// `GET /stats?format=&topic=&channel=&include_clients=&include_mem=`
 pub(super) async fn stats(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
     let query = Query::of(&uri)?;
-    let named = |key| query.first(key).filter(|name| !name.is_empty());
+    let named = |key| query.text(key);
     let (topic, channel) = (named("topic"), named("channel"));
     let clients = query.flag("include_clients", true);
     let figures = state.figures.gather(&Wanted { topic, channel, clients, ..Wanted::default() });

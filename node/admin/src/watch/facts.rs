@@ -1,68 +1,76 @@
-//! What this node knows of its channels: counted now, or measured some seconds ago.
+//! The one place that turns the topics and channels of this node into rows.
 
 use std::{sync::Arc, time::Duration};
 
 use bruit_broker::{Channel, Topic, holds_letters};
-use bruit_wire::ChannelName;
 
 use super::{
     Watch,
     charts::{Charts, Measure, STEP_MS},
     rates::Rates,
     rows::{ChannelRow, TopicRow},
-    rules::{Trouble, ms},
+    rules::ms,
 };
-use crate::watch::rules::Rules;
 
 /// How far back growth and failures are judged.
 pub(super) const WINDOW: Duration = Duration::from_secs(300);
-/// Consumers that have failed nothing for this long are mended.
+/// Consumers that have failed nothing for this long have recovered.
 const RECOVERED: Duration = Duration::from_secs(60);
-/// Part of a number that its history does not keep.
+/// Relative precision of the values in charts.
 const ROUGH: f64 = 0.01;
 
 impl Watch {
-    pub(super) async fn exactly(&self, topic: &Topic) -> TopicRow {
-        let mut channels = Vec::new();
-        for channel in topic.channels() {
-            channels.push(self.channel(topic, &channel).await);
+    /// The topics that count for this node, with the names that users know: its own, then those that it serves for absent owners.
+    pub(super) fn served(&self, only: Option<&[String]>) -> Vec<(String, Arc<Topic>)> {
+        let named = |topic: Arc<Topic>| (topic.name().to_string(), topic);
+        let mut topics: Vec<_> = match only {
+            Some(names) => names.iter().filter_map(|name| self.broker.topic(name)).map(named).collect(),
+            None => self.broker.topics().map(named).collect(),
+        };
+        topics.extend(self.taken_over().filter(|(name, _)| only.is_none_or(|names| names.contains(name))));
+        topics
+    }
+
+    pub(super) fn taken_over(&self) -> impl Iterator<Item = (String, Arc<Topic>)> {
+        let topics = self.copies.backlogs().into_iter();
+        topics.flat_map(|(name, topics)| topics.into_iter().map(move |topic| (name.clone(), topic)))
+    }
+
+    /// The row of a topic with `channels`. Counts are current; rates and ages are from the last measurement.
+    pub(super) fn row(&self, name: String, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
+        let (stats, rate) = (topic.stats(), self.rates.lock().counts.rate(topic.number()));
+        let all = topic.channels();
+        TopicRow {
+            topic: name,
+            paused: stats.paused,
+            copied: topic.is_copied(),
+            depth: stats.depth,
+            oldest_ms: self.oldest_of(topic.number()).filter(|_| stats.depth > 0),
+            waiting: stats.depth + all.iter().map(|channel| channel.stats().depth).sum::<u64>(),
+            message_count: stats.message_count,
+            message_bytes: stats.message_bytes,
+            in_per_s: rate,
+            published_per_s: rate,
+            channel_count: all.len() as u64,
+            channels: channels.iter().map(|channel| self.channel_row(channel)).collect(),
+            ..TopicRow::default()
         }
-        let mut row = self.topic(topic, channels);
-        if row.depth > 0 {
-            row.oldest_ms =
-                topic.published_ms(topic.unseen_from()).await.map(|published| self.age(published));
+    }
+
+    /// Like [`Self::row`] with current ages, which may have to be read from disk.
+    pub(super) async fn exact_row(&self, name: String, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
+        let (mut row, rates) = (self.row(name, topic, channels), Arc::clone(&self.rates.lock()));
+        let age = |(_, published)| self.age(published);
+        let oldest = (row.depth > 0).then(|| topic.unseen_from());
+        row.oldest_ms = rates.published(topic, topic.number(), oldest).await.map(age);
+        for (row, channel) in row.channels.iter_mut().zip(channels) {
+            let oldest = channel.oldest().filter(|_| row.depth + row.in_flight > 0);
+            row.oldest_ms = rates.published(topic, channel.number(), oldest).await.map(age);
         }
         row
     }
 
-    /// The figures of a topic, with the age of its oldest message as it was found some seconds ago.
-    pub(super) fn topic(&self, topic: &Topic, channels: Vec<ChannelRow>) -> TopicRow {
-        let stats = topic.stats();
-        TopicRow {
-            topic: topic.name().as_str().to_owned(),
-            paused: stats.paused,
-            depth: stats.depth,
-            message_count: stats.message_count,
-            in_per_s: self.rate(topic.number()),
-            oldest_ms: if stats.depth > 0 { self.oldest_of(topic.number()) } else { None },
-            copied: false,
-            channels,
-        }
-    }
-
-    /// The figures of a channel, with the age of its oldest message as it was found some seconds ago.
-    pub(super) fn told_lately(&self, channel: &Channel) -> ChannelRow {
-        ChannelRow { oldest_ms: self.oldest_ms(channel), ..self.counted(channel) }
-    }
-
-    pub(super) async fn channel(&self, topic: &Topic, channel: &Channel) -> ChannelRow {
-        let row = self.counted(channel);
-        let oldest = if row.depth + row.in_flight > 0 { topic.oldest_ms(channel).await } else { None };
-        ChannelRow { oldest_ms: oldest.map(|published| self.age(published)), ..row }
-    }
-
-    /// The figures of a channel, apart from the age of its oldest message, for which the disk may have to be read.
-    fn counted(&self, channel: &Channel) -> ChannelRow {
+    pub(super) fn channel_row(&self, channel: &Channel) -> ChannelRow {
         let (stats, number) = (channel.stats(), channel.number());
         let (died, since) = channel.deaths();
         let rates = Arc::clone(&self.rates.lock());
@@ -74,7 +82,7 @@ impl Watch {
         let idle_ms = match presence {
             _ if is_consumed => Some(0),
             Some(_) => Some(lasts),
-            // Those that it had before the start may be on their way back.
+            // Consumers from before the restart may still be reconnecting.
             None => (up < self.config.alarms.settled).then_some(ms(up)),
         };
         let charts = self.charts.lock();
@@ -90,7 +98,7 @@ impl Watch {
             paused: stats.paused,
             in_per_s: holds_letters(channel.name()).then(|| rates.arrived.rate(number)),
             out_per_s: rates.counts.rate(number),
-            oldest_ms: None,
+            oldest_ms: self.oldest_of(number).filter(|_| stats.depth + stats.in_flight_count > 0),
             idle_ms,
             served_ms: is_consumed.then_some(lasts),
             change_per_s: self.growth(&charts, number, stats.depth as f64, is_consumed.then_some(lasts)),
@@ -98,6 +106,7 @@ impl Watch {
             failed_lately,
             died: died.into_iter().map(|cause| cause.name().to_owned()).collect(),
             dead_ms: since.map(|since| self.age(since)),
+            ..ChannelRow::default()
         }
     }
 
@@ -108,7 +117,7 @@ impl Watch {
             charts.sum(number, measure, now.saturating_sub(ms(time) / STEP_MS), now).round() as u64
         };
         let failed = sum(Measure::Failed, WINDOW);
-        // Whoever finishes nothing any more is judged by that alone: libraries wait longer after each failure.
+        // Client libraries back off after each failure, so a consumer that finishes nothing also fails rarely.
         if rates.failed.contains(&number) && rates.counts.rate(number) == 0.0 {
             return (0, failed.max(1));
         }
@@ -136,28 +145,12 @@ impl Watch {
         Some(if grown.abs() <= ROUGH * before { 0.0 } else { grown / (known_ms as f64 / 1000.0) })
     }
 
-    /// What is wrong with a topic and its channels, as far as this node knows.
-    pub(crate) fn troubles(&self, topic: &Topic) -> Vec<(Option<ChannelName>, Trouble)> {
-        let (rules, stats, channels) = (Rules(self.config.alarms), topic.stats(), topic.channels());
-        let oldest_ms = self.oldest_of(topic.number());
-        let outside = rules.of_topic(stats.paused, channels.len() as u64, stats.depth, oldest_ms);
-        let inside = channels.iter().filter_map(|channel| {
-            let trouble = rules.of_channel(stats.paused, &self.told_lately(channel))?;
-            Some((Some(channel.name().clone()), trouble))
-        });
-        outside.map(|trouble| (None, trouble)).into_iter().chain(inside).collect()
-    }
-
-    pub(super) fn rate(&self, number: u64) -> f64 {
-        self.rates.lock().counts.rate(number)
-    }
-
     /// Age of a channel's oldest message that waits, as it was found some seconds ago. `None` if nothing waited then.
     pub(crate) fn oldest_ms(&self, channel: &Channel) -> Option<u64> {
         self.oldest_of(channel.number())
     }
 
-    pub(super) fn oldest_of(&self, number: u64) -> Option<u64> {
+    fn oldest_of(&self, number: u64) -> Option<u64> {
         let (_, published) = self.rates.lock().oldest.get(&number).copied()?;
         Some(self.age(published))
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use bruit_config::Alarms;
 use bruit_wire::human::{bytes, count, rate, span};
 
 use super::{
-    report::{ChannelShare, ClientRow, DeadLetters, TopicShare},
-    rules::Trouble,
+    report::DeadLetters,
+    rows::{ChannelRow, ClientRow, TopicRow, Trouble},
     snapshot::{Finding, NodeRow, Severity, Snapshot},
 };
-use crate::watch::rules::Rules;
 
 /// A consumer is slow if it holds a message for longer than this, and ten times longer than the others.
 const SLOW_MS: u64 = 1_000;
@@ -18,21 +18,22 @@ const SKEW_MS: u64 = 2_000;
 /// Two versions are usual while a mesh is upgraded.
 const UPGRADE_MS: u64 = 86_400_000;
 
-impl Rules {
-    /// Judge what was gathered, and name the nodes that cannot know yet.
-    pub(crate) fn judge(&self, mesh: &mut Snapshot) {
-        mesh.findings = findings(self, mesh);
-        let answered = mesh.nodes.iter().filter(|node| node.has_answered());
-        let unsettled = answered.filter(|node| node.figures.uptime_s < self.0.settled.as_secs());
-        mesh.unsettled = unsettled.map(|node| node.host.clone()).collect();
+impl Snapshot {
+    /// Find what is wrong, and name the nodes that have not run long enough to know.
+    pub(crate) fn diagnose(&mut self, alarms: &Alarms) {
+        self.topics.iter_mut().for_each(|topic| topic.diagnose(alarms));
+        self.findings = findings(self);
+        let answered = self.nodes.iter().filter(|node| node.has_answered());
+        let unsettled = answered.filter(|node| node.figures.uptime_s < alarms.settled.as_secs());
+        self.unsettled = unsettled.map(|node| node.host.clone()).collect();
     }
 }
 
 /// The worst first, then the newest.
-fn findings(rules: &Rules, mesh: &Snapshot) -> Vec<Finding> {
+fn findings(mesh: &Snapshot) -> Vec<Finding> {
     let mut found: Vec<Finding> = mesh.nodes.iter().flat_map(|node| of_node(mesh, node)).collect();
     found.extend(other_versions(mesh));
-    found.extend(mesh.topics.iter().flat_map(|topic| of_topic(rules, topic)));
+    found.extend(mesh.topics.iter().flat_map(of_topic));
     found.extend(mesh.letters.iter().filter(|letters| letters.count > letters.before).map(of_dead_letters));
     found.sort_by_key(|finding| (finding.severity, finding.for_ms.unwrap_or(u64::MAX)));
     found
@@ -122,7 +123,7 @@ fn of_dead_letters(letters: &DeadLetters) -> Finding {
     }
 }
 
-fn of_topic(rules: &Rules, topic: &TopicShare) -> Vec<Finding> {
+fn of_topic(topic: &TopicRow) -> Vec<Finding> {
     let finding = |channel: Option<&str>, trouble, says, for_ms| Finding {
         severity: Severity::Warn,
         trouble: Some(trouble),
@@ -131,28 +132,25 @@ fn of_topic(rules: &Rules, topic: &TopicShare) -> Vec<Finding> {
         says,
         for_ms,
     };
-    let TopicShare { paused, channel_count, depth, oldest_ms, .. } = *topic;
-    let outside = rules.of_topic(paused, channel_count, depth, oldest_ms);
+    let TopicRow { trouble: outside, depth, oldest_ms, .. } = *topic;
     let outside = outside
         .map(|trouble| finding(None, trouble, format!("has no channel. {}", waiting(depth)), oldest_ms));
-    let inside = topic.channels.iter().filter_map(|channel| {
-        let row = &channel.row;
-        let trouble = rules.of_channel(paused, row)?;
+    let inside = topic.channels.iter().filter_map(|row| {
+        let trouble = row.trouble?;
         let (says, for_ms) = match trouble {
             Trouble::Unread => {
                 (format!("has no consumer. {}", waiting(row.depth)), row.idle_ms.or(row.oldest_ms))
             }
-            Trouble::Failing => (failing(channel), row.oldest_ms),
-            Trouble::Behind => (behind(topic, channel), row.oldest_ms),
+            Trouble::Failing => (failing(row), row.oldest_ms),
+            Trouble::Behind => (behind(topic, row), row.oldest_ms),
         };
         Some(finding(Some(&row.channel), trouble, says, for_ms))
     });
     outside.into_iter().chain(inside).collect()
 }
 
-fn failing(channel: &ChannelShare) -> String {
-    let row = &channel.row;
-    let culprit = channel.clients.iter().find(|client| client.fails).map(ClientRow::name);
+fn failing(row: &ChannelRow) -> String {
+    let culprit = row.clients().iter().find(|client| client.fails).map(ClientRow::name);
     if row.finished_lately == 0 {
         let who = culprit.map_or_else(
             || "Its consumers fail every message".to_owned(),
@@ -169,8 +167,8 @@ fn failing(channel: &ChannelShare) -> String {
     format!("gets {share} % of its messages back from {}.{deferred}", culprit.unwrap_or("its consumers"))
 }
 
-fn behind(topic: &TopicShare, channel: &ChannelShare) -> String {
-    let why = culprit(&channel.clients).unwrap_or_else(|| match channel.row.out_per_s {
+fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
+    let why = culprit(channel.clients()).unwrap_or_else(|| match channel.out_per_s {
         0.0 => "Its consumers finish nothing.".to_owned(),
         out => format!("{} messages come and {} go each second.", rate(topic.published_per_s), rate(out)),
     });
@@ -214,18 +212,17 @@ fn waiting(messages: u64) -> String {
 mod tests {
     use bruit_gossip::NodeId;
 
-    use super::{super::rows::ChannelRow, *};
+    use super::{super::rows::ChannelDetail, *};
     use bruit_replication::{CopiesReport, Owner};
 
     fn told(snapshot: &Snapshot) -> Vec<String> {
-        findings(&Rules::default(), snapshot)
-            .into_iter()
-            .map(|finding| format!("{} {}", finding.what, finding.says))
-            .collect()
+        let mut snapshot = snapshot.clone();
+        snapshot.diagnose(&Alarms::default());
+        snapshot.findings.into_iter().map(|finding| format!("{} {}", finding.what, finding.says)).collect()
     }
 
-    fn falling() -> ChannelShare {
-        let row = ChannelRow {
+    fn falling() -> ChannelRow {
+        ChannelRow {
             channel: "invoices".into(),
             depth: 5_000,
             in_flight: 10,
@@ -236,17 +233,20 @@ mod tests {
             change_per_s: Some(25.0),
             finished_lately: 6_000,
             ..ChannelRow::default()
-        };
-        ChannelShare { row, ..ChannelShare::default() }
+        }
     }
 
-    fn with(channel: ChannelShare) -> Snapshot {
-        let topic = TopicShare {
+    fn consumed(row: ChannelRow, clients: Vec<ClientRow>) -> ChannelRow {
+        ChannelRow { detail: Some(ChannelDetail { clients, ..ChannelDetail::default() }), ..row }
+    }
+
+    fn with(channel: ChannelRow) -> Snapshot {
+        let topic = TopicRow {
             topic: "orders".into(),
             published_per_s: 45.0,
             channel_count: 1,
             channels: vec![channel],
-            ..TopicShare::default()
+            ..TopicRow::default()
         };
         Snapshot { topics: vec![topic], now_ms: 2 * UPGRADE_MS, ..Snapshot::default() }
     }
@@ -254,9 +254,9 @@ mod tests {
     #[test]
     fn a_mesh_that_is_well_has_no_findings() {
         assert!(told(&Snapshot::default()).is_empty());
-        assert!(told(&with(ChannelShare::default())).is_empty());
+        assert!(told(&with(ChannelRow::default())).is_empty());
         let mut paused = falling();
-        paused.row.paused = true;
+        paused.paused = true;
         assert!(told(&with(paused)).is_empty());
     }
 
@@ -269,21 +269,21 @@ mod tests {
         let client =
             |id: &str, takes_ms| ClientRow { id: id.into(), in_flight: 5, takes_ms, ..ClientRow::default() };
         let clients = vec![client("a", Some(67)), client("b", Some(8_100))];
-        let slow = told(&with(ChannelShare { clients, ..falling() }));
+        let slow = told(&with(consumed(falling(), clients)));
         assert_eq!(
             slow,
             ["orders / invoices falls behind. b takes 8.1 s for a message, the others up to 67 ms."]
         );
-        let stuck = told(&with(ChannelShare { clients: vec![client("a", None)], ..falling() }));
+        let stuck = told(&with(consumed(falling(), vec![client("a", None)])));
         assert_eq!(stuck, ["orders / invoices falls behind. a holds 5 messages and finishes none."]);
     }
 
     #[test]
     fn consumers_that_fail_are_named_with_the_part_that_comes_back() {
         let failing = |finished_lately, deferred, clients: &[&str]| {
-            let row = ChannelRow { failed_lately: 792, finished_lately, deferred, ..falling().row };
+            let row = ChannelRow { failed_lately: 792, finished_lately, deferred, ..falling() };
             let client = |id: &&str| ClientRow { id: (*id).to_owned(), fails: true, ..ClientRow::default() };
-            told(&with(ChannelShare { row, clients: clients.iter().map(client).collect(), ..falling() }))
+            told(&with(consumed(row, clients.iter().map(client).collect())))
         };
         for (told, says) in [
             (
@@ -299,8 +299,8 @@ mod tests {
 
     #[test]
     fn queues_that_nobody_reads_are_named_with_what_waits() {
-        let row = ChannelRow { idle_ms: None, oldest_ms: Some(1_200_000), ..falling().row };
-        let mut mesh = with(ChannelShare { row, ..falling() });
+        let row = ChannelRow { idle_ms: None, oldest_ms: Some(1_200_000), ..falling() };
+        let mut mesh = with(row);
         assert_eq!(told(&mesh), ["orders / invoices has no consumer. 5,000 messages wait."]);
         let topic = &mut mesh.topics[0];
         topic.channels.clear();
@@ -314,7 +314,7 @@ mod tests {
             Snapshot { nodes: vec![NodeRow::default(), NodeRow::default()], ..Snapshot::default() };
         mesh.nodes[0].figures.uptime_s = 60;
         mesh.nodes[1].host = "h2".into();
-        Rules::default().judge(&mut mesh);
+        mesh.diagnose(&Alarms::default());
         assert_eq!((mesh.findings.len(), mesh.unsettled), (0, vec!["h2".to_owned()]));
     }
 

@@ -1,4 +1,4 @@
-//! Every ten seconds: how quickly queues go, for rates and charts.
+//! Samples all queues every ten seconds, for rates and charts.
 
 use std::sync::Arc;
 
@@ -32,7 +32,8 @@ impl Watch {
                 Some(last) => waiting += last.waiting,
                 None => {
                     let found = self.sample(&topic, &old, &mut next, &mut noted).await;
-                    next.samples.insert(number, Sample { moves, is_settled: last.is_some(), waiting: found });
+                    let (is_settled, is_empty) = (last.is_some(), topic.unfinished() == 0);
+                    next.samples.insert(number, Sample { moves, is_settled, is_empty, waiting: found });
                     waiting += found;
                 }
             }
@@ -48,6 +49,7 @@ impl Watch {
         charts.end();
         drop(charts);
         *self.rates.lock() = Arc::new(next);
+        *self.active.lock() = None;
     }
 
     /// Measure a topic and its channels. Return how many messages wait in these, and for the first one.
@@ -84,14 +86,20 @@ impl Rates {
     /// Find out when the oldest message of a queue was published, whose number is `sequence`.
     async fn find_oldest(&mut self, old: &Self, topic: &Topic, queue: u64, sequence: Option<u64>) {
         self.oldest.remove(&queue);
-        let Some(sequence) = sequence else { return };
-        // The disk is read only for a message that was not the oldest before.
-        let known = old.oldest.get(&queue).filter(|(known, _)| *known == sequence);
-        let published = match known {
-            Some((_, published)) => Some(*published),
-            None => topic.published_ms(sequence).await,
-        };
-        self.oldest.extend(published.map(|published| (queue, (sequence, published))));
+        self.oldest.extend(old.published(topic, queue, sequence).await.map(|oldest| (queue, oldest)));
+    }
+
+    /// The sequence number and publish time of a queue's oldest message. Reads the disk only if that message has changed.
+    pub(super) async fn published(
+        &self,
+        topic: &Topic,
+        queue: u64,
+        sequence: Option<u64>,
+    ) -> Option<(u64, u64)> {
+        match self.oldest.get(&queue) {
+            Some(known) if known.0 == sequence? => Some(*known),
+            _ => sequence.zip(topic.published_ms(sequence?).await),
+        }
     }
 }
 

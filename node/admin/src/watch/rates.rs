@@ -1,4 +1,4 @@
-//! How quickly queues and consumers go, by comparing their counters from time to time.
+//! The rates of queues and consumers, from the difference between two samples of their counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +46,8 @@ pub(super) struct Sample {
     pub(super) moves: u64,
     /// It had not moved since the look before, so all its rates are 0.
     pub(super) is_settled: bool,
+    /// It had no unfinished messages.
+    pub(super) is_empty: bool,
     /// Messages that wait in its channels.
     pub(super) waiting: u64,
 }

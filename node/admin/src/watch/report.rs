@@ -1,15 +1,16 @@
-//! What a screen of the web UI, or a command that shows the same, asks of every node, and how the answers add up.
+//! What the web UI and `bruit doctor` ask each node, and the report that it returns. Field names are part of the protocol
+//! between versions.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use bruit_gossip::NodeId;
+use bruit_gossip::{NodeId, View};
 use bruit_replication::CopiesReport;
-use serde::{Deserialize, Serialize, Serializer, ser::SerializeSeq};
+use serde::{Deserialize, Serialize};
 
 use super::{
     activity::AuditEvent,
     charts::ChartRange,
-    rows::{ChannelRow, sum, unchanged},
+    rows::{ClientRow, TopicRow, add_series, brief, sum, unchanged},
 };
 
 /// What is asked of a node.
@@ -30,7 +31,7 @@ pub(crate) struct ReportQuery {
     pub(crate) clients: bool,
     /// Whether the round trips to all other nodes are wanted.
     pub(crate) trips: bool,
-    /// Whether it is wanted who did what.
+    /// Whether the audit log is wanted.
     pub(crate) activity: bool,
     pub(crate) range: ChartRange,
     /// The last step of the charts.
@@ -48,10 +49,12 @@ pub(crate) struct NodeReport {
     /// The topics with most messages per second, and those with most messages waiting.
     pub(crate) busiest: Vec<(String, f64)>,
     pub(crate) fullest: Vec<(String, f64)>,
+    /// Topics in which this node finds something wrong.
+    pub(crate) troubled: Vec<String>,
     /// Channels with dead letters, those with most of them.
     pub(crate) letters: Vec<DeadLetters>,
     pub(crate) copies: CopiesReport,
-    pub(crate) topics: Vec<TopicShare>,
+    pub(crate) topics: Vec<TopicRow>,
     pub(crate) clients: Vec<ClientRow>,
     /// Round trips to other nodes, µs.
     pub(crate) trips: BTreeMap<NodeId, u64>,
@@ -63,7 +66,7 @@ pub(crate) struct NodeReport {
 #[serde(default)]
 pub(crate) struct DeadLetters {
     pub(crate) topic: String,
-    /// The channel that gave them up.
+    /// The channel in which they failed.
     pub(crate) channel: String,
     /// The channel that has them now.
     pub(crate) held_in: String,
@@ -77,13 +80,13 @@ pub(crate) struct DeadLetters {
 /// Figures of all queues of a node, or of all nodes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Sums {
-    pub(crate) published_per_s: f64,
-    pub(crate) finished_per_s: f64,
-    pub(crate) waiting: u64,
-    pub(crate) in_flight: u64,
+pub struct Sums {
+    pub published_per_s: f64,
+    pub finished_per_s: f64,
+    pub waiting: u64,
+    pub in_flight: u64,
     pub(crate) deferred: u64,
-    pub(crate) connections: u64,
+    pub connections: u64,
     /// By how much the number of waiting messages grows; `None` if that is not known yet.
     #[serde(default = "unchanged")]
     pub(crate) change_per_s: Option<f64>,
@@ -96,7 +99,7 @@ pub(crate) struct Sums {
     pub(crate) waited: Vec<f32>,
 }
 
-/// What a node tells of its process and its disk.
+/// A node's process and disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HostFigures {
@@ -112,73 +115,12 @@ pub(crate) struct HostFigures {
     pub(crate) now_ms: u64,
 }
 
-/// A topic, as one node or all of them hold it.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct TopicShare {
-    pub(crate) topic: String,
-    pub(crate) paused: bool,
-    /// Whether other nodes keep copies of its messages.
-    pub(crate) copied: bool,
-    /// Messages that no channel sees yet, and the age of the oldest.
-    pub(crate) depth: u64,
-    pub(crate) oldest_ms: Option<u64>,
-    pub(crate) message_count: u64,
-    pub(crate) message_bytes: u64,
-    pub(crate) published_per_s: f64,
-    /// In all channels, and for the first one.
-    pub(crate) waiting: u64,
-    pub(crate) channel_count: u64,
-    #[serde(serialize_with = "brief")]
-    pub(crate) published: Vec<f32>,
-    /// Those with most messages waiting.
-    pub(crate) channels: Vec<ChannelShare>,
-}
-
-/// A channel, as one node or all of them hold it.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct ChannelShare {
-    #[serde(flatten)]
-    pub(crate) row: ChannelRow,
-    #[serde(serialize_with = "brief")]
-    pub(crate) finished: Vec<f32>,
-    #[serde(serialize_with = "brief")]
-    pub(crate) waited: Vec<f32>,
-    /// Messages that waited five minutes ago, if the channel is that old.
-    pub(crate) waited_before: Option<u64>,
-    /// Those that hold messages for longest.
-    pub(crate) clients: Vec<ClientRow>,
-}
-
-/// A connection.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct ClientRow {
-    pub(crate) id: String,
-    pub(crate) host: String,
-    pub(crate) address: String,
-    pub(crate) agent: String,
-    pub(crate) identity: String,
-    /// The node to which it is connected, and its id. Filled in by the node that asked.
-    pub(crate) node: String,
-    pub(crate) at: String,
-    /// The queue that it consumes; empty for a producer.
-    pub(crate) topic: String,
-    pub(crate) channel: String,
-    pub(crate) ready: u64,
-    pub(crate) in_flight: u64,
-    pub(crate) finished: u64,
-    pub(crate) requeued: u64,
-    /// Whether it requeues too much of what it gets.
-    pub(crate) fails: bool,
-    pub(crate) finished_per_s: f64,
-    /// How long it holds a message, ms; `None` if it has finished none lately.
-    pub(crate) takes_ms: Option<u64>,
-    pub(crate) published: u64,
-    pub(crate) since_ms: u64,
-    pub(crate) tls: bool,
-    pub(crate) compression: String,
+impl ReportQuery {
+    /// Whether `find` occurs in the name of the topic or of one of its channels.
+    pub(crate) fn finds(&self, view: &View, topic: &str) -> bool {
+        topic.contains(&self.find)
+            || view.channels(topic).iter().any(|name| name.as_str().contains(&self.find))
+    }
 }
 
 impl Sums {
@@ -199,40 +141,6 @@ impl Sums {
         add_series(&mut self.published, &other.published);
         add_series(&mut self.finished, &other.finished);
         add_series(&mut self.waited, &other.waited);
-    }
-}
-
-impl TopicShare {
-    pub(crate) fn add(&mut self, other: Self) {
-        self.paused |= other.paused;
-        self.copied |= other.copied;
-        self.depth += other.depth;
-        self.oldest_ms = self.oldest_ms.max(other.oldest_ms);
-        self.message_count += other.message_count;
-        self.message_bytes += other.message_bytes;
-        self.published_per_s += other.published_per_s;
-        self.waiting += other.waiting;
-        self.channel_count = self.channel_count.max(other.channel_count);
-        add_series(&mut self.published, &other.published);
-        for channel in other.channels {
-            match self.channels.iter_mut().find(|known| known.row.channel == channel.row.channel) {
-                Some(known) => known.add(channel),
-                None => self.channels.push(channel),
-            }
-        }
-    }
-}
-
-impl ChannelShare {
-    fn add(&mut self, other: Self) {
-        self.row.add(&other.row);
-        add_series(&mut self.finished, &other.finished);
-        add_series(&mut self.waited, &other.waited);
-        self.waited_before = match (self.waited_before, other.waited_before) {
-            (Some(one), Some(other)) => Some(one + other),
-            (one, other) => one.or(other),
-        };
-        self.clients.extend(other.clients);
     }
 }
 
@@ -259,45 +167,21 @@ impl DeadLetters {
     }
 }
 
-/// Write a series without digits that no chart shows.
-fn brief<S: Serializer>(series: &[f32], serializer: S) -> Result<S::Ok, S::Error> {
-    let mut list = serializer.serialize_seq(Some(series.len()))?;
-    for value in series {
-        if value.fract() == 0.0 || *value >= 100.0 {
-            list.serialize_element(&(value.round() as u64))?;
-        } else {
-            list.serialize_element(&((value * 100.0).round() / 100.0))?;
-        }
-    }
-    list.end()
-}
-
-/// Add `other` to `sum`, step by step. An empty series stands for zeros.
-fn add_series(sum: &mut Vec<f32>, other: &[f32]) {
-    if sum.is_empty() {
-        sum.extend_from_slice(other);
-        return;
-    }
-    sum.iter_mut().zip(other).for_each(|(sum, other)| *sum += other);
-}
-
-/// The sums of all nodes by topic.
-pub(crate) fn merge(topics: impl Iterator<Item = TopicShare>) -> BTreeMap<String, TopicShare> {
-    let mut merged: BTreeMap<String, TopicShare> = BTreeMap::new();
-    for topic in topics {
-        match merged.get_mut(&topic.topic) {
-            Some(known) => known.add(topic),
-            None => drop(merged.insert(topic.topic.clone(), topic)),
-        }
-    }
-    merged
-}
-
-/// The leaders of the mesh by those of each node: the names with the largest sums, largest first.
-pub(crate) fn lead(named: impl Iterator<Item = (String, f64)>, count: usize) -> Vec<String> {
+/// Add up the values by name, and return the `count` largest names first.
+pub(crate) fn top(named: impl Iterator<Item = (String, f64)>, count: usize) -> Vec<String> {
     let mut sums: BTreeMap<String, f64> = BTreeMap::new();
     named.for_each(|(name, value)| *sums.entry(name).or_default() += value);
     let mut sums: Vec<(String, f64)> = sums.into_iter().collect();
     sums.sort_by(|(_, one), (_, other)| other.total_cmp(one));
     sums.into_iter().take(count).map(|(name, _)| name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn unknown_fields_of_a_report_are_ignored_and_missing_ones_are_zero() {
+        let report: super::NodeReport =
+            serde_json::from_str(r#"{"sums":{"waiting":5,"colour":"red"},"later":[1]}"#).unwrap();
+        assert_eq!((report.sums.waiting, report.sums.in_flight, report.topics.len()), (5, 0, 0));
+    }
 }

@@ -1,81 +1,152 @@
-//! Figures of queues as nodes tell them to each other, and how those of several nodes add up. Fields that newer versions
-//! add are ignored, and those that older ones lack are 0.
+//! The figures of topics and channels, for one node or summed over several. Nodes exchange these rows, and `/mesh/queues` and
+//! `/ui/data` return them. Unknown fields are ignored and missing ones are 0, so versions can be mixed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_gossip::NodeId;
-use serde::{Deserialize, Serialize};
-
-/// The figures of one node.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct QueueReport {
-    pub(crate) topics: Vec<TopicRow>,
-    #[serde(default)]
-    pub(crate) remembered: Vec<LastKnown>,
-    /// The node's wall clock, in milliseconds since 1970; 0 if it does not say.
-    #[serde(default)]
-    pub(crate) now_ms: u64,
-}
+use bruit_cluster::ask::At;
+use serde::{Deserialize, Serialize, Serializer, ser::SerializeSeq};
 
 /// A topic.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct TopicRow<C = ChannelRow> {
-    pub(crate) topic: String,
-    pub(crate) paused: bool,
-    /// Messages that no channel sees yet.
-    pub(crate) depth: u64,
-    pub(crate) message_count: u64,
-    pub(crate) in_per_s: f64,
-    /// Age of the oldest message that no channel sees yet.
-    #[serde(default)]
-    pub(crate) oldest_ms: Option<u64>,
-    /// Another node has all messages of the topic, and hands them out if this one dies.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+#[serde(default)]
+pub struct TopicRow {
+    pub topic: String,
+    pub paused: bool,
+    /// Whether its messages are replicated. In `/mesh/queues`, whether a replica has all of them.
     pub(crate) copied: bool,
-    pub(crate) channels: Vec<C>,
+    /// Messages that no channel has received yet, and the age of the oldest.
+    pub(crate) depth: u64,
+    pub(crate) oldest_ms: Option<u64>,
+    /// `depth` plus the depths of all channels.
+    pub waiting: u64,
+    pub(crate) message_count: u64,
+    pub(crate) message_bytes: u64,
+    /// One rate under two names: older nodes send the first in `/mesh/queues` and the second in `/ui/data`.
+    pub(crate) in_per_s: f64,
+    pub published_per_s: f64,
+    /// Points for the chart, if one was asked for.
+    #[serde(serialize_with = "brief")]
+    pub(crate) published: Vec<f32>,
+    #[serde(skip_deserializing)]
+    pub(crate) trouble: Option<Trouble>,
+    /// `channels` may list fewer.
+    pub(crate) channel_count: u64,
+    pub channels: Vec<ChannelRow>,
+    /// The parts that were summed, without their channels.
+    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) nodes: Vec<At<Self>>,
 }
 
 /// A channel.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct ChannelRow {
-    pub(crate) channel: String,
-    pub(crate) depth: u64,
-    pub(crate) in_flight: u64,
+#[serde(default)]
+pub struct ChannelRow {
+    pub channel: String,
+    pub depth: u64,
+    pub in_flight: u64,
     pub(crate) deferred: u64,
     pub(crate) requeue_count: u64,
     pub(crate) timeout_count: u64,
     /// Relays of other nodes are not counted.
-    pub(crate) consumers: u64,
-    pub(crate) paused: bool,
-    /// What comes, if that is not what is published: dead letters.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumers: u64,
+    pub paused: bool,
+    /// The rate of new dead letters. Other channels receive at their topic's rate.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) in_per_s: Option<f64>,
-    pub(crate) out_per_s: f64,
+    pub out_per_s: f64,
     /// Age of the oldest message that waits to be delivered or answered.
-    pub(crate) oldest_ms: Option<u64>,
+    pub oldest_ms: Option<u64>,
     /// How long nobody has consumed it; `None` if nobody has since the node started.
-    #[serde(default)]
     pub(crate) idle_ms: Option<u64>,
     /// How long it has had consumers, if it has some.
-    #[serde(default)]
     pub(crate) served_ms: Option<u64>,
     /// By how much the number of waiting messages grows; `None` if that is not known yet.
     #[serde(default = "unchanged")]
     pub(crate) change_per_s: Option<f64>,
     /// Messages that consumers have finished and failed in the last minutes.
-    #[serde(default)]
     pub(crate) finished_lately: u64,
-    #[serde(default)]
     pub(crate) failed_lately: u64,
     /// Why its messages are dead letters, if they are.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) died: BTreeSet<String>,
     /// How long the first of them has been dead.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dead_ms: Option<u64>,
+    #[serde(skip_deserializing)]
+    pub(crate) trouble: Option<Trouble>,
+    #[serde(flatten)]
+    pub(crate) detail: Option<ChannelDetail>,
+    /// The parts that were summed.
+    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) nodes: Vec<At<Self>>,
 }
 
-/// What versions before this one say of a change: nothing.
+/// A channel's charts and consumers, which only `/ui/data` has.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ChannelDetail {
+    #[serde(serialize_with = "brief")]
+    pub(crate) finished: Vec<f32>,
+    #[serde(serialize_with = "brief")]
+    pub(crate) waited: Vec<f32>,
+    /// The depth five minutes ago, if it is known.
+    pub(crate) waited_before: Option<u64>,
+    /// Failing and slow consumers first.
+    pub(crate) clients: Vec<ClientRow>,
+}
+
+/// A connection.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ClientRow {
+    pub(crate) id: String,
+    pub(crate) host: String,
+    pub(crate) address: String,
+    pub(crate) agent: String,
+    pub(crate) identity: String,
+    /// The node to which it is connected, and its id. Filled in by the node that asked.
+    pub(crate) node: String,
+    pub(crate) at: String,
+    /// The queue that it consumes; empty for a producer.
+    pub(crate) topic: String,
+    pub(crate) channel: String,
+    pub(crate) ready: u64,
+    pub(crate) in_flight: u64,
+    pub(crate) finished: u64,
+    pub(crate) requeued: u64,
+    /// Whether it requeues too much of what it gets.
+    pub(crate) fails: bool,
+    pub(crate) finished_per_s: f64,
+    /// How long it holds a message, ms; `None` if it has finished none lately.
+    pub(crate) takes_ms: Option<u64>,
+    pub(crate) published: u64,
+    pub(crate) since_ms: u64,
+    pub(crate) tls: bool,
+    pub(crate) compression: String,
+}
+
+/// Why somebody should look at a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Trouble {
+    /// Messages wait, and nobody has read them for long.
+    Unread,
+    /// More waits than consumers finish.
+    Behind,
+    /// Consumers fail a part of their messages.
+    Failing,
+}
+
+impl Trouble {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Unread => "unread",
+            Self::Behind => "behind",
+            Self::Failing => "failing",
+        }
+    }
+}
+
+/// Older versions report no growth.
 pub(super) const fn unchanged() -> Option<f64> {
     Some(0.0)
 }
@@ -85,31 +156,53 @@ pub(super) fn sum(one: Option<f64>, other: Option<f64>) -> Option<f64> {
     Some(one? + other?)
 }
 
-/// What a node that is gone was last known to hold.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct LastKnown {
-    pub(crate) node: NodeId,
-    pub(crate) as_of_ms: u64,
-    pub(crate) topics: Vec<TopicRow>,
-}
-
 impl TopicRow {
-    /// Add what is left of another node's topic.
-    pub(super) fn add(&mut self, backlog: Self) {
-        self.depth += backlog.depth;
-        self.oldest_ms = self.oldest_ms.max(backlog.oldest_ms);
-        for row in backlog.channels {
-            match self.channels.iter_mut().find(|channel| channel.channel == row.channel) {
-                Some(channel) => channel.add(&row),
-                None => self.channels.push(row),
+    /// Sum the rows of each topic.
+    pub(crate) fn merge(rows: impl IntoIterator<Item = Self>) -> BTreeMap<String, Self> {
+        let mut merged: BTreeMap<String, Self> = BTreeMap::new();
+        for row in rows {
+            merged.entry(row.topic.clone()).or_default().add(row);
+        }
+        merged
+    }
+
+    fn add(&mut self, other: Self) {
+        self.topic = other.topic;
+        self.paused |= other.paused;
+        self.copied |= other.copied;
+        self.depth += other.depth;
+        self.oldest_ms = self.oldest_ms.max(other.oldest_ms);
+        self.waiting +=
+            other.waiting.max(other.depth + other.channels.iter().map(|channel| channel.depth).sum::<u64>());
+        self.message_count += other.message_count;
+        self.message_bytes += other.message_bytes;
+        self.in_per_s += other.in_per_s.max(other.published_per_s);
+        self.published_per_s = self.in_per_s;
+        add_series(&mut self.published, &other.published);
+        self.nodes.extend(other.nodes);
+        for row in other.channels {
+            match self.channels.binary_search_by(|known| known.channel.cmp(&row.channel)) {
+                Ok(at) => self.channels[at].add(row),
+                Err(at) => self.channels.insert(at, row),
             }
         }
+        self.channel_count = self.channel_count.max(other.channel_count).max(self.channels.len() as u64);
+    }
+
+    /// Messages that some channel has not finished, each counted once.
+    pub(crate) fn unfinished(&self) -> u64 {
+        self.depth + self.channels.iter().map(ChannelRow::unfinished).max().unwrap_or_default()
+    }
+
+    /// What is wrong with the topic (no channel name) and its channels.
+    pub(crate) fn troubles(&self) -> impl Iterator<Item = (&str, Trouble)> {
+        let channels = self.channels.iter().filter_map(|row| Some((row.channel.as_str(), row.trouble?)));
+        self.trouble.map(|trouble| ("", trouble)).into_iter().chain(channels)
     }
 }
 
 impl ChannelRow {
-    /// Add the figures of another node.
-    pub(crate) fn add(&mut self, other: &Self) {
+    fn add(&mut self, other: Self) {
         self.depth += other.depth;
         self.in_flight += other.in_flight;
         self.deferred += other.deferred;
@@ -126,20 +219,44 @@ impl ChannelRow {
         self.change_per_s = sum(self.change_per_s, other.change_per_s);
         self.finished_lately += other.finished_lately;
         self.failed_lately += other.failed_lately;
-        self.died.extend(other.died.iter().cloned());
+        self.died.extend(other.died);
         self.dead_ms = self.dead_ms.max(other.dead_ms);
+        self.nodes.extend(other.nodes);
+        if let (Some(sum), Some(other)) = (&mut self.detail, other.detail) {
+            add_series(&mut sum.finished, &other.finished);
+            add_series(&mut sum.waited, &other.waited);
+            sum.waited_before = sum.waited_before.into_iter().chain(other.waited_before).reduce(|a, b| a + b);
+            sum.clients.extend(other.clients);
+        }
     }
 
-    pub(crate) const fn held(&self) -> u64 {
+    pub(crate) fn clients(&self) -> &[ClientRow] {
+        self.detail.as_ref().map_or(&[], |detail| &detail.clients)
+    }
+
+    pub(crate) const fn unfinished(&self) -> u64 {
         self.depth + self.in_flight + self.deferred
     }
 }
 
-impl LastKnown {
-    /// Messages that wait there; each counts once, whatever the number of channels.
-    pub(super) fn held(&self) -> u64 {
-        let channels =
-            |topic: &TopicRow| topic.channels.iter().map(ChannelRow::held).max().unwrap_or_default();
-        self.topics.iter().map(|topic| topic.depth + channels(topic)).sum()
+/// Write a series without digits that no chart shows.
+pub(super) fn brief<S: Serializer>(series: &[f32], serializer: S) -> Result<S::Ok, S::Error> {
+    let mut list = serializer.serialize_seq(Some(series.len()))?;
+    for value in series {
+        if value.fract() == 0.0 || *value >= 100.0 {
+            list.serialize_element(&(value.round() as u64))?;
+        } else {
+            list.serialize_element(&((value * 100.0).round() / 100.0))?;
+        }
     }
+    list.end()
+}
+
+/// Add `other` to `sum`, step by step. An empty series stands for zeros.
+pub(super) fn add_series(sum: &mut Vec<f32>, other: &[f32]) {
+    if sum.is_empty() {
+        sum.extend_from_slice(other);
+        return;
+    }
+    sum.iter_mut().zip(other).for_each(|(sum, other)| *sum += other);
 }

@@ -1,82 +1,51 @@
-//! What counts as wrong with a queue. Whoever tells of it asks here: the web UI, `bruit doctor`, `bruit channels` and
-//! `/metrics` agree because they have no rules of their own.
+//! What counts as wrong with a queue. The web UI, `bruit doctor`, `bruit channels` and `/metrics` have no rules of their own.
 
 use std::time::Duration;
 
 use bruit_broker::holds_letters;
 use bruit_config::Alarms;
 use bruit_wire::ChannelName;
-use serde::{Deserialize, Serialize};
 
-use super::rows::ChannelRow;
+use super::rows::{ChannelRow, TopicRow, Trouble};
 
-/// So many failures are no accident. Fewer count only if nothing was finished meanwhile.
+/// Fewer failures than this count only if nothing was finished meanwhile.
 const FEW: u64 = 5;
 
-/// Why somebody should look at a queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Trouble {
-    /// Messages wait, and nobody has read them for long.
-    Unread,
-    /// More waits than consumers finish.
-    Behind,
-    /// Consumers fail a part of their messages.
-    Failing,
-}
-
-impl Trouble {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Unread => "unread",
-            Self::Behind => "behind",
-            Self::Failing => "failing",
+impl TopicRow {
+    /// Set `trouble` for the topic and its channels.
+    pub(crate) fn diagnose(&mut self, alarms: &Alarms) {
+        let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
+        let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(ms(alarms.unread));
+        self.trouble = is_unread.then_some(Trouble::Unread);
+        for channel in &mut self.channels {
+            channel.trouble = trouble(alarms, channel).filter(|_| !self.paused);
         }
     }
 }
 
-/// The rules with their thresholds.
-#[derive(Default)]
-pub(crate) struct Rules(pub(crate) Alarms);
-
-impl Rules {
-    /// Judge the messages of a topic that no channel has received: how many there are, and the age of the oldest.
-    pub(crate) fn of_topic(
-        &self,
-        is_paused: bool,
-        channels: u64,
-        depth: u64,
-        oldest_ms: Option<u64>,
-    ) -> Option<Trouble> {
-        let is_unread = !is_paused && channels == 0 && depth > 0 && oldest_ms > Some(ms(self.0.unread));
-        is_unread.then_some(Trouble::Unread)
+pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
+    // Dead letters wait until somebody has time for them.
+    let is_dead_letter_queue = ChannelName::new(&row.channel).is_ok_and(|name| holds_letters(&name));
+    if row.paused || is_dead_letter_queue || row.unfinished() == 0 {
+        return None;
     }
-
-    /// Judge a channel, as one node or all of them hold it.
-    pub(crate) fn of_channel(&self, is_topic_paused: bool, row: &ChannelRow) -> Option<Trouble> {
-        // Dead letters wait until somebody has time for them.
-        let is_dead_letter_queue = ChannelName::new(&row.channel).is_ok_and(|name| holds_letters(&name));
-        if is_topic_paused || row.paused || is_dead_letter_queue || row.held() == 0 {
-            return None;
-        }
-        let waits_ms = row.oldest_ms.unwrap_or_default();
-        if row.idle_ms != Some(0) {
-            // If it never had a consumer, or the nodes were restarted meanwhile, the oldest message says since when.
-            let away_ms = row.idle_ms.unwrap_or(waits_ms);
-            return (row.depth > 0 && away_ms > ms(self.0.unread)).then_some(Trouble::Unread);
-        }
-        let (failed, finished) = (row.failed_lately, row.finished_lately);
-        let is_telling = failed >= FEW || failed > 0 && finished == 0;
-        if is_telling && failed * 100 >= (failed + finished) * u64::from(self.0.failing) {
-            return Some(Trouble::Failing);
-        }
-        let unread = ms(self.0.unread);
-        let is_stuck = finished == 0 && waits_ms > unread && row.served_ms > Some(unread);
-        let is_long =
-            row.depth as f64 > self.0.behind.as_secs_f64() * row.out_per_s && waits_ms > ms(self.0.behind);
-        let grows = row.change_per_s.is_some_and(|change| change > 0.0);
-        (row.depth > 0 && (is_stuck || is_long && grows)).then_some(Trouble::Behind)
+    let waits_ms = row.oldest_ms.unwrap_or_default();
+    if row.idle_ms != Some(0) {
+        // If it never had a consumer, or the nodes were restarted meanwhile, the oldest message says since when.
+        let away_ms = row.idle_ms.unwrap_or(waits_ms);
+        return (row.depth > 0 && away_ms > ms(alarms.unread)).then_some(Trouble::Unread);
     }
+    let (failed, finished) = (row.failed_lately, row.finished_lately);
+    let is_significant = failed >= FEW || failed > 0 && finished == 0;
+    if is_significant && failed * 100 >= (failed + finished) * u64::from(alarms.failing) {
+        return Some(Trouble::Failing);
+    }
+    let unread = ms(alarms.unread);
+    let is_stuck = finished == 0 && waits_ms > unread && row.served_ms > Some(unread);
+    let is_long =
+        row.depth as f64 > alarms.behind.as_secs_f64() * row.out_per_s && waits_ms > ms(alarms.behind);
+    let grows = row.change_per_s.is_some_and(|change| change > 0.0);
+    (row.depth > 0 && (is_stuck || is_long && grows)).then_some(Trouble::Behind)
 }
 
 pub(super) const fn ms(time: Duration) -> u64 {
@@ -90,7 +59,7 @@ mod tests {
     const MINUTE: u64 = 60_000;
 
     fn judged(row: &ChannelRow) -> Option<Trouble> {
-        Rules::default().of_channel(false, row)
+        trouble(&Alarms::default(), row)
     }
 
     /// A channel with consumers that keep up.
@@ -145,7 +114,12 @@ mod tests {
 
     #[test]
     fn a_topic_without_a_channel_is_named_when_its_messages_are_old() {
-        let judged = |channels, age| Rules::default().of_topic(false, channels, 9, Some(age * MINUTE));
+        let judged = |channel_count, age: u64| {
+            let mut topic =
+                TopicRow { channel_count, depth: 9, oldest_ms: Some(age * MINUTE), ..TopicRow::default() };
+            topic.diagnose(&Alarms::default());
+            topic.trouble
+        };
         assert_eq!((judged(0, 6), judged(0, 4), judged(1, 6)), (Some(Trouble::Unread), None, None));
     }
 }

@@ -1,4 +1,4 @@
-//! The whole mesh on one screen: the shares of all nodes that answered, added up.
+//! The whole mesh at one point in time: the merged reports of all nodes that answered.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -8,66 +8,68 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     activity::AuditEvent,
-    charts::ChartRange,
+    charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
-    report::{ClientRow, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums, TopicShare, merge},
-    rules::Trouble,
+    report::{DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
+    rows::{ClientRow, TopicRow, Trouble},
 };
 
 /// What a screen shows, and `/ui/data` answers.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Snapshot {
+pub struct Snapshot {
     /// When it was gathered, in milliseconds since 1970.
     pub(crate) now_ms: u64,
     pub(crate) chart: TimeAxis,
-    pub(crate) sums: Sums,
+    pub sums: Sums,
     /// By host.
-    pub(crate) nodes: Vec<NodeRow>,
+    pub nodes: Vec<NodeRow>,
     /// Topics of the mesh, and how many of them match what was looked for.
-    pub(crate) topic_count: u64,
+    pub topic_count: u64,
     pub(crate) found: u64,
-    pub(crate) topics: Vec<TopicShare>,
+    pub topics: Vec<TopicRow>,
     pub(crate) clients: Vec<ClientRow>,
     /// Channels with dead letters, those with most of them first.
     pub(crate) letters: Vec<DeadLetters>,
     /// Who did what, the latest first.
     pub(crate) activity: Vec<AuditEvent>,
     /// What is wrong. `findings` judges that.
-    pub(crate) findings: Vec<Finding>,
+    pub findings: Vec<Finding>,
     /// Nodes that have not run for long enough to know whether something is wrong.
-    pub(crate) unsettled: Vec<String>,
+    pub unsettled: Vec<String>,
 }
 
-/// Something that is wrong, with the place where it is mended.
+/// Something that is wrong, with the screen on which to fix it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Finding {
+pub struct Finding {
     #[serde(rename = "gravity")]
-    pub(crate) severity: Severity,
+    pub severity: Severity,
     /// What is wrong with a queue, if it is about one.
+    #[serde(skip_deserializing)]
     pub(crate) trouble: Option<Trouble>,
-    /// The screen that mends it: `["topics", "orders", "invoices"]`.
+    /// The path of that screen: `["topics", "orders", "invoices"]`.
     pub(crate) at: Vec<String>,
     /// What the sentence is about.
-    pub(crate) what: String,
+    pub what: String,
     /// The rest of the sentence.
-    pub(crate) says: String,
+    pub says: String,
     /// For how long, if that is known.
-    pub(crate) for_ms: Option<u64>,
+    pub for_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
+pub enum Severity {
     /// Messages cannot be reached, or are refused.
     Bad,
     #[default]
+    #[serde(other)]
     Warn,
 }
 
 /// The time axis that all series report.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TimeAxis {
     range: ChartRange,
@@ -80,11 +82,11 @@ pub(crate) struct TimeAxis {
 }
 
 /// A node, with its figures if it answered.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeRow {
+pub struct NodeRow {
     pub(crate) id: String,
-    pub(crate) host: String,
+    pub host: String,
     /// `alive`, `suspect`, `down` or `left`.
     pub(crate) state: String,
     /// When it entered this state.
@@ -97,12 +99,12 @@ pub(crate) struct NodeRow {
     pub(crate) gossip: String,
     pub(crate) rtt_us: Option<u64>,
     /// Why there are no figures; empty if there are.
-    pub(crate) why: String,
+    pub why: String,
     pub(crate) sums: Sums,
     pub(crate) figures: HostFigures,
     pub(crate) copies: CopiesReport,
     /// What it holds of the topic that is shown.
-    pub(crate) topic: Option<TopicShare>,
+    pub(crate) topic: Option<TopicRow>,
     /// Messages that it was last known to hold, if it is gone.
     pub(crate) lost: u64,
     /// Round trips to other nodes, µs.
@@ -164,7 +166,7 @@ fn disambiguate(nodes: &mut [NodeRow]) {
 }
 
 impl Snapshot {
-    /// Add up the shares of `nodes`; those without one say why. The node `shown` keeps its own charts.
+    /// Add up the reports of `nodes`; those without one say why. The node `shown` keeps its own charts.
     pub(crate) fn of(
         wanted: &ReportQuery,
         shown: Option<&str>,
@@ -195,13 +197,17 @@ impl Snapshot {
                 *known = (*known).min((asked_ms, held));
             }
             report.topics.iter_mut().flat_map(|topic| &mut topic.channels).for_each(|channel| {
-                channel.clients.iter_mut().for_each(|client| client.connected_to(node));
+                channel
+                    .detail
+                    .iter_mut()
+                    .flat_map(|detail| &mut detail.clients)
+                    .for_each(|client| client.connected_to(node));
             });
             report.clients.iter_mut().for_each(|client| client.connected_to(node));
             clients.append(&mut report.clients);
             if wanted.topics.len() == 1 {
                 let own = report.topics.first().cloned();
-                node.topic = own.map(|own| TopicShare { channels: Vec::new(), published: Vec::new(), ..own });
+                node.topic = own.map(|own| TopicRow { channels: Vec::new(), published: Vec::new(), ..own });
             }
             topics.append(&mut report.topics);
         }
@@ -213,10 +219,10 @@ impl Snapshot {
         });
         clients.sort_by_key(|client: &ClientRow| Reverse(client.in_flight));
         activity.sort_by_key(|event: &AuditEvent| Reverse(event.at_ms));
-        let mut merged = merge(topics.into_iter());
+        let mut merged = TopicRow::merge(topics);
         // In the order in which they were asked for.
-        let topics: Vec<TopicShare> = wanted.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
-        let (pace_ms, until_ms) = ReportQuery::chart(wanted.range, wanted.until);
+        let topics: Vec<TopicRow> = wanted.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
+        let (pace_ms, until_ms) = (wanted.range.pace_ms(), (wanted.until + 1) * STEP_MS);
         let measuring = nodes.iter().filter(|node| shown.is_none_or(|shown| shown == node.id));
         let up_s = measuring.map(|node| node.figures.uptime_s).max().unwrap_or_default();
         Self {
@@ -240,15 +246,12 @@ impl Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::report::ChannelShare, *};
+    use super::{super::rows::ChannelRow, *};
 
     fn report(topic: &str, waiting: u64) -> NodeReport {
-        let mut channel = ChannelShare::default();
-        channel.row.channel = "c".to_owned();
-        channel.row.depth = waiting;
+        let channel = ChannelRow { channel: "c".into(), depth: waiting, ..ChannelRow::default() };
         let sums = Sums { waiting, waited: vec![1.0, 2.0], ..Sums::default() };
-        let topic =
-            TopicShare { topic: topic.into(), waiting, channels: vec![channel], ..TopicShare::default() };
+        let topic = TopicRow { topic: topic.into(), waiting, channels: vec![channel], ..TopicRow::default() };
         NodeReport {
             sums,
             topics: vec![topic],
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_of_all_nodes_add_up_and_what_a_dead_one_held_is_remembered() {
+    fn the_reports_of_all_nodes_add_up_and_what_a_dead_one_held_is_remembered() {
         let mut nodes = vec![node(1, "alive"), node(2, "alive"), node(3, "down")];
         nodes[1].http = "h:4153".into();
         nodes[2].why = "is down".into();
@@ -272,7 +275,7 @@ mod tests {
         let snapshot = Snapshot::of(&wanted, None, 0, nodes, reports);
         assert_eq!((snapshot.sums.waiting, &snapshot.sums.waited[..]), (12, &[2.0, 4.0][..]));
         let topic = &snapshot.topics[0];
-        assert_eq!((snapshot.topics.len(), topic.channels.len(), topic.channels[0].row.depth), (1, 1, 12));
+        assert_eq!((snapshot.topics.len(), topic.channels.len(), topic.channels[0].depth), (1, 1, 12));
         let held: Vec<_> =
             snapshot.nodes.iter().map(|node| node.topic.as_ref().map(|topic| topic.waiting)).collect();
         assert_eq!(held, [Some(5), None, Some(7)]);

@@ -7,7 +7,7 @@ mod files;
 mod login;
 
 pub(super) use self::{
-    data::{Answers, data},
+    data::{SnapshotCache, data},
     files::{file, lead, page, protect},
     login::{login, logout},
 };

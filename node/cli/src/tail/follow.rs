@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bruit_admin::http::Message;
 use bruit_wire::TopicName;
 use serde::Deserialize;
 use tokio::time::sleep;
@@ -17,14 +17,14 @@ use super::{
     super::{
         IN_PART,
         http::{Http, encoded},
-        queues::{self, NodeName},
+        queues::{self, Missing},
         table,
     },
     TailArgs,
 };
 
 /// Time between two questions, at first and after a while without messages.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 /// Most older messages that a node shows.
 const LAST_MAX: u64 = 1000;
 
@@ -49,35 +49,22 @@ struct Answer {
     missing: Vec<Missing>,
 }
 
-#[derive(Debug, Deserialize)]
-struct Message {
-    timestamp: i64,
-    body: Option<String>,
-    /// Instead of `body` if the bytes are not UTF-8.
-    body_base64: Option<String>,
-}
-
-/// A node whose messages are not in the answer.
-#[derive(Debug, Deserialize)]
-struct Missing {
-    #[serde(flatten)]
-    at: NodeName,
-    #[serde(default)]
-    why: String,
-}
-
 /// Print the last messages of the topics, or new ones, or both.
 ///
 /// # Errors
 /// The node at `http` does not answer, or cannot show messages.
-pub(super) async fn look(http: &Http, args: &TailArgs, output: &mut impl Write) -> anyhow::Result<ExitCode> {
+pub(super) async fn follow(
+    http: &Http,
+    args: &TailArgs,
+    output: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
     if args.count > LAST_MAX {
         bail!("-n {} is too much: a node shows at most the last {LAST_MAX} messages", args.count);
     }
     let ends = args.count > 0 && !args.follow;
     let mut views: Vec<View<'_>> =
         args.topics().map(|topic| View { topic, after: None, last: args.count, shown: 0 }).collect();
-    let (mut missing, mut pause) = (BTreeSet::new(), PAUSE.0);
+    let (mut missing, mut pause) = (BTreeSet::new(), POLL_INTERVAL.0);
     loop {
         let mut page = Vec::new();
         for view in views.iter_mut().filter(|view| !ends || view.shown < args.count) {
@@ -106,9 +93,9 @@ pub(super) async fn look(http: &Http, args: &TailArgs, output: &mut impl Write) 
         }
         // Large messages take several answers, which need no pause.
         if !ends || args.wait {
-            pause = if page.is_empty() { pause } else { PAUSE.0 };
+            pause = if page.is_empty() { pause } else { POLL_INTERVAL.0 };
             sleep(pause).await;
-            pause = (pause * 2).min(PAUSE.1);
+            pause = (pause * 2).min(POLL_INTERVAL.1);
         }
     }
 }
@@ -145,7 +132,7 @@ fn report(topic: &TopicName, answer: &Answer, missing: &mut BTreeSet<String>) {
     if answer.skipped > 0 {
         eprintln!("bruit: {} messages of {topic} came too fast to be shown", answer.skipped);
     }
-    for Missing { at, why } in &answer.missing {
+    for Missing { at, why, .. } in &answer.missing {
         if missing.insert(at.node.clone()) {
             eprintln!("bruit: messages on {at} are missing: {}", table::printable(why));
         }
@@ -159,13 +146,7 @@ fn text(page: &[(&TopicName, Message)], print_topic: bool) -> anyhow::Result<Vec
         if print_topic {
             text.extend_from_slice(format!("{topic} | ").as_bytes());
         }
-        match (&message.body, &message.body_base64) {
-            (Some(body), _) => text.extend_from_slice(body.as_bytes()),
-            (None, Some(body)) => {
-                text.extend(BASE64.decode(body).context("the node shows a message that is no base64")?);
-            }
-            (None, None) => bail!("the node shows a message without a body"),
-        }
+        text.extend(message.bytes().context("the node shows a message without a valid body")?);
         text.push(b'\n');
     }
     Ok(text)
@@ -185,7 +166,7 @@ mod tests {
     const NOTHING: (u16, &str) = (200, r#"{"messages":[],"after":"a b"}"#);
 
     /// Look at a node that gives these answers. Return the outcome, the output, and the questions.
-    async fn looked(
+    async fn followed(
         flags: &[&str],
         answers: &[(u16, &str)],
     ) -> (anyhow::Result<ExitCode>, Vec<u8>, Vec<String>) {
@@ -199,7 +180,7 @@ mod tests {
                 asked.push(node.answer(*status, body).await);
             }
         };
-        let (outcome, ()) = tokio::join!(look(&http, &args, &mut output), served);
+        let (outcome, ()) = tokio::join!(follow(&http, &args, &mut output), served);
         (outcome, output, asked)
     }
 
@@ -209,7 +190,7 @@ mod tests {
             "missing":[{"node":"0b","host":"h2","why":"down"}]}"#;
         let paid = r#"{"messages":[{"timestamp":2,"body":"two"}],"after":"b"}"#;
         let flags = ["--topic=orders", "--topic=paid", "-n2", "--print-topic"];
-        let (outcome, output, asked) = looked(&flags, &[(200, orders), (200, paid), NOTHING]).await;
+        let (outcome, output, asked) = followed(&flags, &[(200, orders), (200, paid), NOTHING]).await;
         assert_eq!(outcome.unwrap(), ExitCode::from(IN_PART), "a node is missing");
         assert_eq!(output, b"orders | one\npaid | two\norders | t\xff\n");
         let expected = ["topic=orders&last=2", "topic=paid&last=2", "topic=paid&after=b"];
@@ -220,7 +201,7 @@ mod tests {
     async fn new_messages_are_followed_until_the_topic_is_gone() {
         let one = r#"{"messages":[{"timestamp":1,"body":"one"}],"after":"c","skipped":5}"#;
         let queues = (200, r#"{"topics":[{"topic":"orders"}]}"#);
-        let (outcome, output, asked) = looked(&["order"], &[NOTHING, (200, one), UNKNOWN, queues]).await;
+        let (outcome, output, asked) = followed(&["order"], &[NOTHING, (200, one), UNKNOWN, queues]).await;
         assert_eq!(outcome.unwrap(), ExitCode::from(NOT_FOUND));
         assert_eq!(output, b"one\n");
         let expected = ["topic=order&last=0", "topic=order&after=a%20b", "topic=order&after=c"];
@@ -231,7 +212,8 @@ mod tests {
     #[tokio::test]
     async fn a_topic_can_be_waited_for_with_all_its_messages() {
         let two = r#"{"messages":[{"timestamp":1,"body":"one"},{"timestamp":2,"body":"two"}],"after":"c"}"#;
-        let (outcome, output, asked) = looked(&["t", "--wait", "-n1"], &[UNKNOWN, NOTHING, (200, two)]).await;
+        let (outcome, output, asked) =
+            followed(&["t", "--wait", "-n1"], &[UNKNOWN, NOTHING, (200, two)]).await;
         assert_eq!(outcome.unwrap(), ExitCode::SUCCESS);
         assert_eq!(output, b"one\n");
         assert_eq!(asked[1], "GET /mesh/messages?topic=t&last=1");
@@ -239,9 +221,9 @@ mod tests {
 
     #[tokio::test]
     async fn what_cannot_show_messages_is_told_from_what_does_not_know_a_topic() {
-        let (outcome, ..) = looked(&["t"], &[(404, r#"{"message":"NOT_FOUND"}"#)]).await;
+        let (outcome, ..) = followed(&["t"], &[(404, r#"{"message":"NOT_FOUND"}"#)]).await;
         assert!(outcome.unwrap_err().to_string().contains("cannot show messages"));
-        let (outcome, ..) = looked(&["t", "-n1001"], &[]).await;
+        let (outcome, ..) = followed(&["t", "-n1001"], &[]).await;
         assert!(outcome.unwrap_err().to_string().contains("at most the last 1000"));
     }
 }

@@ -1,0 +1,134 @@
+//! A request that covers the whole mesh. The handler computes this node's part, and [`Call::ask`] adds the other nodes'.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    extract::FromRequestParts,
+    http::{StatusCode, request::Parts},
+    response::{IntoResponse, Response},
+};
+use bruit_cluster::ask::{Answers, At, Missing, NodeName, Question, SCAN, Who};
+use bruit_gossip::NodeId;
+use bruit_wire::auth::Grant;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    HttpState,
+    query::Query,
+    reply::{self, ApiError},
+    serve::ClientAddress,
+};
+
+/// Marks a request that came from another node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FromPeer;
+
+/// A request with its parsed query and the node's state.
+pub(super) struct Call {
+    pub(super) state: HttpState,
+    pub(super) query: Query,
+    pub(super) request: Parts,
+    /// The query string that other nodes get. It starts out as the client's.
+    pub(super) peer_query: String,
+}
+
+impl FromRequestParts<HttpState> for Call {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(request: &mut Parts, state: &HttpState) -> Result<Self, ApiError> {
+        let peer_query = request.uri.query().unwrap_or_default().to_owned();
+        Ok(Self {
+            state: state.clone(),
+            query: Query::of(&request.uri)?,
+            request: request.clone(),
+            peer_query,
+        })
+    }
+}
+
+impl Call {
+    /// Whether the request is for this node only, as every request from a peer is.
+    pub(super) fn is_local(&self) -> bool {
+        self.query.is("nodes", "here")
+    }
+
+    pub(super) fn is_from_peer(&self) -> bool {
+        self.request.extensions.get::<FromPeer>().is_some()
+    }
+
+    /// What the client's token allows, if it showed one.
+    pub(super) fn grant(&self) -> Option<&Grant> {
+        self.request.extensions.get::<Arc<Grant>>().map(|grant| &**grant)
+    }
+
+    pub(super) fn client_ip(&self) -> Option<String> {
+        self.request.extensions.get().map(|ClientAddress(address)| address.ip().to_string())
+    }
+
+    /// Label a value as this node's.
+    pub(super) fn here<T>(&self, value: T) -> At<T> {
+        At { at: self.state.mesh.name(), value }
+    }
+
+    /// Send this request to other nodes, unless it is local. `mine` becomes the first of the answers.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        who: Who<'_>,
+        timeout: Duration,
+        mine: Option<T>,
+    ) -> Answers<T> {
+        let (method, path) = (self.request.method.as_str(), self.request.uri.path());
+        let mut answers = match self.is_local() {
+            true => Answers { nodes: Vec::new(), missing: Vec::new() },
+            false => {
+                self.state.mesh.ask(who, Question { method, path, query: &self.peer_query, timeout }).await
+            }
+        };
+        answers.nodes.splice(..0, mine.map(|mine| self.here(mine)));
+        answers
+    }
+
+    /// Reply with one entry for each live node, and list all other members as missing.
+    pub(super) async fn reply_per_node<T: Serialize + DeserializeOwned>(
+        &self,
+        timeout: Duration,
+        mine: T,
+    ) -> Response {
+        #[derive(Serialize)]
+        struct PerNode<T> {
+            node: NodeId,
+            #[serde(flatten)]
+            answers: Answers<T>,
+        }
+        if self.is_local() {
+            return reply::json(&mine);
+        }
+        let view = self.state.mesh.view();
+        let mut answers = self.ask(Who::All, timeout, Some(mine)).await;
+        let away = view.members().iter().filter(|member| member.peer.id != view.me() && !member.is_live());
+        answers.missing.splice(..0, away.map(|member| Missing::away(member, self.state.env.wall_ms())));
+        reply::json(&PerNode { node: view.me(), answers })
+    }
+}
+
+/// Forward a request to the node that its `at` parameter names. `None` if it is for this node.
+///
+/// # Errors
+/// That node is unknown, or does not answer.
+pub(super) async fn forward(state: &HttpState, request: &Parts) -> Result<Option<Response>, ApiError> {
+    let Some(at) = Query::of(&request.uri)?.first("at") else { return Ok(None) };
+    let view = state.mesh.view();
+    let member = at.parse().ok().and_then(|id| view.member(id)).ok_or(ApiError::absent("NODE_NOT_FOUND"))?;
+    if member.peer.id == view.me() {
+        return Ok(None);
+    }
+    let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
+    let question = Question { method: request.method.as_str(), path, query, timeout: SCAN };
+    let (_, answer) =
+        state.mesh.ask_raw(vec![member.peer], question).await.pop_first().ok_or(ApiError::internal())?;
+    let late =
+        |why| ApiError::sentence(StatusCode::GATEWAY_TIMEOUT, format!("{} {why}", NodeName::of(member).host));
+    let (status, body) = answer.map_err(late)?;
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+    Ok(Some((status, reply::json_bytes(body.into())).into_response()))
+}

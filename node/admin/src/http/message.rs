@@ -1,0 +1,84 @@
+//! A message as JSON. Peeking, tailing, the web UI and the commands all use this one form.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bruit_broker::{Seen, Whereabouts};
+use bruit_wire::nsq::MessageView;
+use serde::{Deserialize, Serialize};
+
+/// Most messages in one answer.
+pub(super) const MESSAGES_MAX: usize = 1000;
+/// Roughly the most message bytes that one node adds to an answer.
+pub(super) const BYTES_MAX: usize = 2 << 20;
+
+/// A message, with its state in a channel if one was named.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Message {
+    pub id: String,
+    /// When it was published, in nanoseconds since 1970.
+    pub timestamp: i64,
+    pub attempts: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub due_ms: Option<u64>,
+    /// The consumer that has it in flight.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    /// Why it was dead-lettered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub died: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub died_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// Replaces `body` if that is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_base64: Option<String>,
+    /// The length of the whole body, if it was truncated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<usize>,
+}
+
+impl Message {
+    /// Describe a message with at most `cut` bytes of its body.
+    pub(super) fn new(&MessageView { timestamp, id, body, .. }: &MessageView<'_>, cut: usize) -> Self {
+        let shown = &body[..cut.min(body.len())];
+        let size = (shown.len() < body.len()).then_some(body.len());
+        let text = match str::from_utf8(shown) {
+            // The cut split a character.
+            Err(error) if error.error_len().is_none() && size.is_some() => {
+                str::from_utf8(&shown[..error.valid_up_to()]).ok()
+            }
+            text => text.ok(),
+        };
+        let (body, body_base64) = (text.map(str::to_owned), text.is_none().then(|| BASE64.encode(shown)));
+        Self {
+            id: String::from_utf8_lossy(id).into_owned(),
+            timestamp,
+            body,
+            body_base64,
+            size,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn with_state(seen: &Seen) -> Option<Self> {
+        let (state, due_ms, client) = match &seen.whereabouts {
+            None => (None, None, None),
+            Some(Whereabouts::Waiting) => (Some("waiting"), None, None),
+            Some(Whereabouts::Deferred(due)) => (Some("deferred"), Some(*due), None),
+            Some(Whereabouts::InFlight(client)) => (Some("in-flight"), None, Some(client.clone())),
+            Some(Whereabouts::Done) => (Some("done"), None, None),
+        };
+        let (died, died_ms) = seen.died.map(|(cause, at)| (cause.name().to_owned(), at)).unzip();
+        let (state, attempts) = (state.map(str::to_owned), seen.attempts);
+        let message = Self::new(&MessageView::parse_frame(&seen.frame)?, usize::MAX);
+        Some(Self { state, due_ms, client, attempts, died, died_ms, ..message })
+    }
+
+    /// The body as it was published. `None` if the answer has no valid one.
+    pub fn bytes(&self) -> Option<Vec<u8>> {
+        self.body.clone().map(String::into_bytes).or_else(|| BASE64.decode(self.body_base64.as_ref()?).ok())
+    }
+}
