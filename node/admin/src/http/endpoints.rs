@@ -8,7 +8,7 @@ use super::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     history, info, keys, lookup, mesh, metrics, names, nodes, options,
     parameters::{Parameter, flag, number, text},
-    policies, publish, queues,
+    ping, policies, publish, queues,
     route::{App, Route, get, post, put},
     stats, tail, ui, usage,
 };
@@ -103,6 +103,7 @@ fn bruit() -> Vec<Route> {
         get("/mesh/topics", Read, mesh::topics).takes(&[]),
         get("/mesh/queues", Read, queues::queues).takes(&[text("topic"), flag("waiting")]),
         get("/mesh/copies", Read, mesh::copies).takes(&[]),
+        get("/mesh/ping", Read, ping::ping).takes(&[]),
         get("/mesh/stats", Read, mesh::stats).takes(&[]),
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
         post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good")]),

@@ -34,6 +34,7 @@ mod nodes;
 mod options;
 mod origin;
 mod parameters;
+mod ping;
 mod policies;
 mod publish;
 mod query;
