@@ -43,7 +43,6 @@ use tokio::{
 use self::data::DataDirectory;
 pub use self::data::DataError;
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, AuthServer, HttpGuard};
-pub use bruit_admin::http::{Door, serve_door};
 pub use bruit_admin::listen::ListenError;
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
@@ -119,11 +118,17 @@ pub enum RunError {
 /// # Errors
 /// The data directory or an address cannot be used, or a bug ended the commit loop.
 pub async fn run(
-    config: Config,
+    mut config: Config,
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
     ready: impl FnOnce(&Ready) + Send,
 ) -> Result<(), RunError> {
+    tokio::pin!(shutdown);
+    tokio::select! {
+        biased;
+        () = bruit_cluster::choose_address(&mut config, &env) => {}
+        () = &mut shutdown => return Ok(()),
+    }
     let (mut node, says) = start(config, env).await?;
     ready(&says);
     let died = tokio::select! {
@@ -231,7 +236,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         copies,
         auth,
     };
-    start_statsd(&figures, ports, &exiting);
+    statsd::start(&figures, ports.http, &exiting);
     let state = HttpState::new(figures, lookups, ports);
     let peers = http::answer_peers(&state);
     let served = http.serve(&state, &exiting);
@@ -270,15 +275,20 @@ impl Running {
         for served in served {
             let _ = timeout_at(farewell, served).await;
         }
-        commit_exit.tell();
         if died {
+            commit_exit.tell();
             return Err(RunError::CommitLoop);
         }
+        // The mesh saves its names one last time, and needs a commit for that.
+        for task in parted {
+            let _ = task.await;
+        }
+        commit_exit.tell();
         // An error means that the commit loop is gone: nothing more is written.
         let ended = tasks.committed.await;
         // On a slow disk, publishers whose messages are in the last batch are answered only now.
         let _ = timeout(CLOSING, broker.drained()).await;
-        for helper in tasks.helpers.into_iter().chain(parted) {
+        for helper in tasks.helpers {
             // A helper that panicked has ended as well.
             let _ = helper.await;
         }
@@ -359,11 +369,4 @@ fn serve_registry(
     let registry = Registry::new(config, env, mesh, http_port, &*listener);
     env.background.spawn(Box::pin(registry.serve(listener, exiting.clone())));
     address
-}
-
-fn start_statsd(figures: &Sources, ports: Ports, exiting: &Exiting) {
-    if figures.config.statsd.address.is_some() {
-        let port = figures.config.broadcast_http_port.unwrap_or(ports.http);
-        figures.env.background.spawn(Box::pin(statsd::run(figures.clone(), port, exiting.clone())));
-    }
 }

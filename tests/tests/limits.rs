@@ -87,7 +87,7 @@ const TESTS: &[(&str, &str)] = &[
     ("`--broadcast-address`", "node/cli/src/settings/check.rs::what_is_told_to_others"),
     ("nodes to join", "node/cluster/src/seeds.rs::a_node_too_many_is_joined"),
     ("secrets that a node holds", "gossip/src/keyring.rs::a_full_keyring"),
-    ("a gossip datagram", "gossip/src/seal.rs::the_largest_datagram_fits"),
+    ("a gossip datagram", "gossip/src/seal/tests.rs::the_largest_datagram_fits"),
     ("links to other nodes", "node/cli/src/dev/nodes.rs::links_beyond_the_limit"),
     ("links from other nodes", "node/cli/src/dev/nodes.rs::links_beyond_the_limit"),
     ("old nsqds that register at a node", "registration::noise_ends_its_own_connection"),

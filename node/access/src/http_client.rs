@@ -4,6 +4,8 @@
 //! client cannot tell whether the server saw that request, so it sends the request once more, over a new
 //! connection. Send nothing here that must not arrive twice.
 
+mod redirect;
+
 use std::{
     collections::BTreeMap,
     error::Error,
@@ -13,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use bruit_env::Env;
 use bruit_layers::{
     Stack,
@@ -23,17 +26,20 @@ use bruit_wire::Endpoint;
 use bytes::Bytes;
 use http::{
     HeaderValue, Request, Response, Uri,
-    header::{HOST, USER_AGENT},
+    header::{AUTHORIZATION, HOST, USER_AGENT},
 };
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use tokio::{sync::OnceCell, time::timeout};
 
 /// Most idle connections kept per server: as many as `bruit to-http` has requests in progress by default.
 const KEPT_MAX: usize = 100;
+/// Most servers to which idle connections are kept.
+const SERVERS_MAX: usize = 256;
 /// Longest head of an answer, bytes.
 const HEAD_MAX: usize = 64 << 10;
 /// The media type that nsqd and nsqadmin accept.
@@ -49,6 +55,8 @@ pub struct HttpServer {
     pub endpoint: Endpoint,
     /// Whether to use HTTPS.
     pub secure: bool,
+    /// The user and password from the URL, as an `Authorization` header.
+    login: Option<HeaderValue>,
 }
 
 /// Limits on the time and size of an answer.
@@ -86,9 +94,18 @@ pub enum RequestError {
     /// The answer is too long.
     #[error("the answer is longer than {0} bytes")]
     TooLong(usize),
+    /// The server redirects in a way that is not safe to follow.
+    #[error("it redirects to {0}, which is not followed: {1}")]
+    Redirect(String, &'static str),
 }
 
 impl HttpServer {
+    /// A server that speaks HTTP without TLS.
+    #[must_use]
+    pub const fn plain(endpoint: Endpoint) -> Self {
+        Self { endpoint, secure: false, login: None }
+    }
+
     /// Split a URL into the server, and the path with its query. `None` if the URL does not begin with http:// or
     /// https://, or names no host.
     #[must_use]
@@ -99,9 +116,14 @@ impl HttpServer {
             "https" => true,
             _ => return None,
         };
-        let endpoint = Endpoint::parse(uri.authority()?.as_str(), Some(usual_port(secure))).ok()?;
+        let authority = uri.authority()?.as_str();
+        let (login, address) = match authority.rsplit_once('@') {
+            Some((user, address)) => (Some(basic_login(user)?), address),
+            None => (None, authority),
+        };
+        let endpoint = Endpoint::parse(address, Some(usual_port(secure))).ok()?;
         let target = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
-        Some((Self { endpoint, secure }, target))
+        Some((Self { endpoint, secure, login }, target))
     }
 
     /// The value of the `Host` header.
@@ -109,6 +131,25 @@ impl HttpServer {
         let text = self.endpoint.to_string();
         let usual = format!(":{}", usual_port(self.secure));
         text.strip_suffix(&usual).map_or_else(|| text.clone(), str::to_owned)
+    }
+}
+
+/// The `Authorization` header for the `user:password` of a URL.
+fn basic_login(user: &str) -> Option<HeaderValue> {
+    let colon = (!user.contains(':')).then_some(b':');
+    let pair: Vec<u8> = percent_decode_str(user).chain(colon).collect();
+    let mut header = HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(pair))).ok()?;
+    header.set_sensitive(true);
+    Some(header)
+}
+
+/// A URL with its user and password hidden, for logs and lists of settings.
+#[must_use]
+pub fn redacted(url: &str) -> String {
+    let authority = url.split_once("://").and_then(|(_, rest)| rest.split(['/', '?']).next());
+    match authority.and_then(|authority| authority.rsplit_once('@')) {
+        Some((user, _)) => url.replacen(&format!("{user}@"), "***@", 1),
+        None => url.to_owned(),
     }
 }
 
@@ -168,6 +209,9 @@ impl HttpClient {
             request.headers_mut().entry(HOST).or_insert(host);
         }
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+        if let Some(login) = &server.login {
+            request.headers_mut().entry(AUTHORIZATION).or_insert_with(|| login.clone());
+        }
         let request = request.map(Full::new);
         if let Some(kept) = self.take(server) {
             match self.exchange(server, kept, request.clone(), bounds).await {
@@ -199,6 +243,10 @@ impl HttpClient {
         let answered = timeout(bounds.answer, answering).await;
         let answer = answered.map_err(|_| RequestError::AnswerTimeout(bounds.answer))??;
         let mut kept = self.kept.lock();
+        // Redirects can name any number of servers.
+        if kept.len() >= SERVERS_MAX && !kept.contains_key(server) {
+            kept.pop_first();
+        }
         let resting = kept.entry(server.clone()).or_default();
         if resting.len() < KEPT_MAX {
             resting.push(sender);
@@ -215,7 +263,7 @@ impl HttpClient {
     }
 
     async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Sender, RequestError> {
-        let HttpServer { endpoint, secure } = server;
+        let HttpServer { endpoint, secure, .. } = server;
         let connecting = timeout(bounds.connect, self.env.connect(endpoint.host(), endpoint.port())).await;
         let conn = connecting.map_err(|_| RequestError::ConnectTimeout(bounds.connect))?;
         let mut conn = conn.map_err(RequestError::Unreachable)?;
@@ -241,7 +289,7 @@ impl HttpClient {
 }
 
 fn failed(error: hyper::Error) -> RequestError {
-    match error.source() {
+    match std::iter::successors(error.source(), |&cause| cause.source()).last() {
         // An error of the peer, TLS or the socket.
         Some(source) if !error.is_parse() => RequestError::Lost(source.to_string()),
         None if error.is_incomplete_message() || error.is_closed() || error.is_canceled() => {
@@ -292,7 +340,7 @@ mod tests {
     async fn connections_are_kept_and_one_that_was_closed_meanwhile_costs_no_answer() {
         let env = real::env(Handle::current(), Handle::current());
         let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let server = HttpServer { endpoint: listener.local_addr().unwrap().into(), secure: false };
+        let server = HttpServer::plain(listener.local_addr().unwrap().into());
         let client = HttpClient::new(&env, Trust::default());
         let ask = async || {
             let answer = client.ask(&server, Request::get("/x").body(Bytes::new()).unwrap(), BOUNDS).await;
@@ -324,7 +372,7 @@ mod tests {
     async fn an_answer_that_is_too_long_or_makes_no_sense_is_an_error() {
         let env = real::env(Handle::current(), Handle::current());
         let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let server = HttpServer { endpoint: listener.local_addr().unwrap().into(), secure: false };
+        let server = HttpServer::plain(listener.local_addr().unwrap().into());
         let client = HttpClient::new(&env, Trust::default());
         let serve = async {
             for answer in ["HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nlonger", "SSH-2.0-x\r\n"] {
@@ -355,8 +403,18 @@ mod tests {
             assert_eq!((found.to_string().as_str(), path.as_str()), (server, target), "{url}");
             assert_eq!(found.authority(), authority, "{url}");
         }
-        for url in ["", "a:80", "ftp://a", "http://", "http://a:0", "http://u:p@a/", "http://a/ b", "/x"] {
+        for url in ["", "a:80", "ftp://a", "http://", "http://a:0", "http://u:p@/", "http://a/ b", "/x"] {
             assert_eq!(HttpServer::parse(url), None, "{url}");
         }
+    }
+
+    #[test]
+    fn a_password_in_a_url_is_sent_and_never_shown() {
+        let url = "http://mara:s%40fe@a/x?to=b@c";
+        let (server, _) = HttpServer::parse(url).unwrap();
+        assert_eq!(server.login.as_ref().unwrap(), "Basic bWFyYTpzQGZl");
+        assert!(!format!("{server} {server:?}").contains("bWFy"));
+        assert_eq!(redacted(url), "http://***@a/x?to=b@c");
+        assert_eq!(redacted("http://a?to=b@c"), "http://a?to=b@c");
     }
 }

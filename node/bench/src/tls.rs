@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bruit_layers::certificates::AnyPeer;
+use bruit_layers::Verifier;
 use rustls::{ClientConfig, ClientConnection, crypto::ring, pki_types::ServerName};
 
 /// The encryption of a connection.
@@ -27,7 +27,7 @@ impl Tls {
     /// The cryptography library supports no version of TLS, which does not happen in practice.
     pub(super) fn begin(address: SocketAddr) -> Result<Self> {
         let crypto = Arc::new(ring::default_provider());
-        let anyone = Arc::new(AnyPeer::new(&crypto));
+        let anyone = Arc::new(Verifier::anyone(&crypto));
         let config = ClientConfig::builder_with_provider(crypto)
             .with_safe_default_protocol_versions()
             .context("no version of TLS is there")?

@@ -3,22 +3,23 @@
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, bail};
-use bruit_access::http_client::{HttpClient, HttpServer};
+use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
 use bruit_env::{exit, real};
-use bruit_node::{Door, serve_door};
+use bruit_layers::certificates::{Named, Trust};
+use bruit_nsqadmin::{Nsqadmin, Upstreams};
 use bruit_wire::parse_duration;
 use clap::Args;
 use serde::Deserialize;
 
-use super::{client::Access, http, log, serve, settings};
+use super::{http, log, serve, settings, text};
 
 /// Arguments of `bruit nsqadmin`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Serves the web UI of the mesh to which the given nodes or nsqlookupds belong. It holds nothing and joins \
-    nothing, so it needs no secret: every request goes to one of the nodes, and to another if that does not answer.\n\
-    nsqadmin's other flags are accepted and have no effect: the nodes have charts of their own, know who may change \
-    something (--http-auth), and tell others of changes (--notification-http-endpoint)."
+    after_help = "Serves nsqadmin's API and a web UI for the given nsqds or nsqlookupds, classic or bruit. It stores \
+    nothing and joins nothing, so it needs no secret.\n\
+    nsqadmin's flags for Graphite and notifications are accepted and have no effect: bruit nodes have their own charts, \
+    and report changes themselves (--notification-http-endpoint)."
 )]
 pub(super) struct AdminArgs {
     /// Where to serve it
@@ -45,17 +46,39 @@ pub(super) struct AdminArgs {
     /// Time for a node's answer
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     http_client_request_timeout: Duration,
+    /// A user who may change things; may be repeated. Without one, everybody may
+    #[arg(long, value_name = "NAME")]
+    admin_user: Vec<String>,
+    /// Header in which an authenticating proxy names the user [default: X-Forwarded-User]
+    #[arg(long, value_name = "HEADER")]
+    acl_http_header: Option<String>,
+    #[command(flatten)]
+    tls: ClientTls,
     #[command(flatten)]
     ignored: Ignored,
+}
+
+/// TLS towards the nodes, as flags or in the file. An empty path means none.
+#[derive(Debug, Default, Args, Deserialize)]
+#[serde(default)]
+struct ClientTls {
+    /// Authorities of the nodes' certificates (PEM)
+    #[arg(long, value_name = "FILE")]
+    http_client_tls_root_ca_file: Option<String>,
+    /// Certificate to present to nodes (PEM)
+    #[arg(long, value_name = "FILE")]
+    http_client_tls_cert: Option<String>,
+    /// Its key (PEM)
+    #[arg(long, value_name = "FILE")]
+    http_client_tls_key: Option<String>,
+    /// Accept any certificate
+    #[arg(long)]
+    http_client_tls_insecure_skip_verify: bool,
 }
 
 /// Flags of nsqadmin that mean nothing here.
 #[derive(Debug, Args)]
 struct Ignored {
-    #[arg(long, hide = true)]
-    acl_http_header: Option<String>,
-    #[arg(long, hide = true)]
-    admin_user: Vec<String>,
     #[arg(long, hide = true)]
     allow_config_from_cidr: Option<String>,
     #[arg(long, hide = true)]
@@ -89,6 +112,10 @@ struct File {
     http_address: Option<String>,
     nsqlookupd_http_addresses: Vec<String>,
     nsqd_http_addresses: Vec<String>,
+    admin_users: Vec<String>,
+    acl_http_header: Option<String>,
+    #[serde(flatten)]
+    tls: ClientTls,
 }
 
 /// Serve the web UI until a signal stops it.
@@ -98,12 +125,11 @@ struct File {
 pub(super) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
     log::start(&bruit_node::LogControl::default())?;
     let file = args.config.as_ref().map(|path| {
-        let text =
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = text::read(path, 1 << 20).with_context(|| format!("cannot read {}", path.display()))?;
         toml::from_str::<File>(&text).with_context(|| format!("{} is not nsqadmin's file", path.display()))
     });
     let file = file.transpose()?.unwrap_or_default();
-    let known = known(args, &file)?;
+    let (nsqds, lookupds) = upstreams(args, &file)?;
     if let Some(flag) = args.ignored.first() {
         tracing::warn!("--{flag} has no effect: `bruit help ui` says what the nodes do instead");
     }
@@ -118,12 +144,21 @@ pub(super) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
     let stopping = serve::watch_signals(&background).context("cannot listen to signals")?;
     let env = real::env(background.handle().clone(), background.handle().clone());
     let own = rustix::system::uname().nodename().to_str().map(str::to_owned);
-    let door = Door {
-        known,
-        base_path: args.base_path.trim_end_matches('/').to_owned(),
+    let (connect, answer) = (args.http_client_connect_timeout, args.http_client_request_timeout);
+    let client = HttpClient::new(&env, args.tls.trust(&file.tls)?);
+    let header = args.acl_http_header.as_ref().or(file.acl_http_header.as_ref());
+    let header = header.filter(|name| !name.is_empty()).map_or("X-Forwarded-User", String::as_str);
+    let nsqadmin = Nsqadmin {
+        upstreams: Upstreams {
+            lookupds,
+            nsqds,
+            client,
+            bounds: Bounds { connect, answer, ..http::OF_A_NODE },
+        },
+        base_path: format!("/{}", args.base_path.trim_matches('/')).trim_end_matches('/').to_owned(),
         hosts: own.into_iter().chain(args.ui_host.iter().cloned()).collect(),
-        client: HttpClient::new(&env, Access::chosen().trust),
-        patience: (args.http_client_connect_timeout, args.http_client_request_timeout),
+        admins: if args.admin_user.is_empty() { &file.admin_users } else { &args.admin_user }.clone(),
+        user_header: header.parse().with_context(|| format!("--acl-http-header {header:?}"))?,
     };
     let (exit, exiting) = exit::channel();
     background.spawn(async move {
@@ -135,32 +170,49 @@ pub(super) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
         tracing::info!("HTTP: listening on {address}");
         tracing::info!("web UI: http://{}/{path}", serve::reachable(address));
     };
-    let served = background.block_on(serve_door(door, address, &env, exiting, greet));
+    let served = background.block_on(bruit_nsqadmin::serve(nsqadmin, address, &env, exiting, greet));
     background.shutdown_timeout(serve::LAST_OPERATIONS);
     served.with_context(|| format!("cannot listen on {address}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn known(args: &AdminArgs, file: &File) -> anyhow::Result<Vec<HttpServer>> {
-    let mut known: Vec<HttpServer> =
-        args.nsqd_http_address.iter().chain(&args.lookupd_http_address).cloned().collect();
-    if known.is_empty() {
-        for text in file.nsqd_http_addresses.iter().chain(&file.nsqlookupd_http_addresses) {
-            known.push(http::address(text).map_err(|why| anyhow::anyhow!("{text:?} in the file {why}"))?);
-        }
+/// The nsqds and the nsqlookupds: those of the flags, or else those of the file.
+fn upstreams(args: &AdminArgs, file: &File) -> anyhow::Result<(Vec<HttpServer>, Vec<HttpServer>)> {
+    if !args.nsqd_http_address.is_empty() || !args.lookupd_http_address.is_empty() {
+        return Ok((args.nsqd_http_address.clone(), args.lookupd_http_address.clone()));
     }
-    if known.is_empty() {
+    if file.nsqd_http_addresses.is_empty() && file.nsqlookupd_http_addresses.is_empty() {
         bail!("name a node with --nsqd-http-address HOST:4151, or an nsqlookupd with --lookupd-http-address");
     }
-    Ok(known)
+    let parse =
+        |text: &String| http::address(text).map_err(|why| anyhow::anyhow!("{text:?} in the file {why}"));
+    let parse_all = |texts: &[String]| texts.iter().map(parse).collect::<anyhow::Result<_>>();
+    Ok((parse_all(&file.nsqd_http_addresses)?, parse_all(&file.nsqlookupd_http_addresses)?))
+}
+
+impl ClientTls {
+    fn trust(&self, file: &Self) -> anyhow::Result<Trust> {
+        let named = |flag, field: fn(&Self) -> &Option<String>| {
+            let path = field(self).as_ref().or(field(file).as_ref()).filter(|path| !path.is_empty())?;
+            Some(Named { flag, path: path.into() })
+        };
+        let cert = named("http-client-tls-cert", |tls| &tls.http_client_tls_cert);
+        let key = named("http-client-tls-key", |tls| &tls.http_client_tls_key);
+        if cert.is_some() != key.is_some() {
+            bail!("give both --http-client-tls-cert and --http-client-tls-key, or neither");
+        }
+        Ok(Trust {
+            authorities: named("http-client-tls-root-ca-file", |tls| &tls.http_client_tls_root_ca_file),
+            shown: cert.zip(key),
+            anyone: self.http_client_tls_insecure_skip_verify || file.http_client_tls_insecure_skip_verify,
+        })
+    }
 }
 
 impl Ignored {
     /// The first of these flags that was given, apart from those of the log.
     fn first(&self) -> Option<&'static str> {
         let given = [
-            (self.acl_http_header.is_some(), "acl-http-header"),
-            (!self.admin_user.is_empty(), "admin-user"),
             (self.allow_config_from_cidr.is_some(), "allow-config-from-cidr"),
             (self.dev_static_dir.is_some(), "dev-static-dir"),
             (self.graphite_url.is_some(), "graphite-url"),

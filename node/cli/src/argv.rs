@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, ffi::OsString};
 
-use clap::Command;
+use clap::{ArgAction, Command};
 
 /// What programs make of a hyphen: Unicode's hyphens, dashes and minus.
 const DASHES: [char; 7] =
@@ -14,7 +14,6 @@ const DASHES: [char; 7] =
 /// command gets `serve`. Real short flags and everything after `--` stay.
 pub(super) fn rewrite(argv: impl Iterator<Item = OsString>, command: &Command) -> Vec<OsString> {
     let (mut long, mut short) = (BTreeSet::from(["help".to_owned(), "version".to_owned()]), BTreeSet::new());
-    short.extend(['h', 'V']);
     collect_flags(command, &mut long, &mut short);
 
     let mut rewritten = Vec::new();
@@ -31,7 +30,36 @@ pub(super) fn rewrite(argv: impl Iterator<Item = OsString>, command: &Command) -
     if serves(&rewritten) {
         rewritten.insert(1.min(rewritten.len()), "serve".into());
     }
-    rewritten
+    match rewritten.get(1).and_then(|name| command.find_subcommand(name)) {
+        Some(command) => with_go_values(rewritten, command),
+        None => rewritten,
+    }
+}
+
+/// Rewrite the other forms that Go accepts: `--gzip=true` and `--gzip=false` for a switch, and `--n=5` for `-n=5`.
+fn with_go_values(argv: Vec<OsString>, command: &Command) -> Vec<OsString> {
+    let is_short = |name: &str| {
+        command.get_arguments().any(|arg| arg.get_short().is_some_and(|short| name.chars().eq([short])))
+    };
+    let is_switch = |name: &str| {
+        command
+            .get_arguments()
+            .any(|arg| arg.get_long() == Some(name) && matches!(arg.get_action(), ArgAction::SetTrue))
+    };
+    let mut verbatim = false;
+    let rewrite = |argument: OsString| {
+        verbatim |= argument == "--";
+        let flag = argument.to_str().and_then(|text| text.strip_prefix("--")).filter(|_| !verbatim);
+        let Some(flag) = flag else { return Some(argument) };
+        let (name, value) = flag.split_once('=').unwrap_or((flag, ""));
+        match value.to_ascii_lowercase().as_str() {
+            _ if is_short(name) => Some(format!("-{flag}").into()),
+            "true" | "t" | "1" if is_switch(name) => Some(format!("--{name}").into()),
+            "false" | "f" | "0" if is_switch(name) => None,
+            _ => Some(argument),
+        }
+    };
+    argv.into_iter().filter_map(rewrite).collect()
 }
 
 /// Return what to type in place of an argument that begins with a dash from a chat or a word processor, if there is one.

@@ -67,6 +67,17 @@ pub(super) fn unfold(mut argv: Vec<OsString>) -> (Vec<OsString>, Option<String>)
     (argv, version)
 }
 
+/// Make the help of a link name that link alone, not the command that it stands for.
+pub(super) fn name_usage(command: clap::Command, argv: &[OsString]) -> clap::Command {
+    let link = argv.first().and_then(|path| Path::new(path).file_name());
+    match PROGRAMS.iter().find(|(program, _)| link.is_some_and(|link| link == *program)) {
+        Some((program, name)) => {
+            command.mut_subcommand(name, |it| it.override_usage(format!("{program} [OPTIONS]")))
+        }
+        None => command,
+    }
+}
+
 /// Log the startup lines of nsqd and nsqlookupd, which scripts wait for.
 pub(super) fn greet(persona: Persona, ready: &Ready) {
     tracing::info!("{} {VERSION}", persona.name());

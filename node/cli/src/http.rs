@@ -9,9 +9,9 @@ use std::{
 use anyhow::{Context, anyhow};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
 use bruit_env::real;
-use bruit_wire::Endpoint;
+use bruit_wire::{Endpoint, parse_duration};
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header::AUTHORIZATION};
+use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -20,6 +20,28 @@ use super::client::Access;
 /// Limits of a request to a node.
 pub(super) const OF_A_NODE: Bounds =
     Bounds { connect: Duration::from_secs(5), answer: Duration::from_secs(30), body_max: 256 << 20 };
+
+/// The limits that the command line sets instead.
+static CHOSEN_BOUNDS: OnceLock<Bounds> = OnceLock::new();
+
+/// The timeouts that nsq_to_file and nsq_stat take.
+#[derive(Debug, clap::Args)]
+pub(super) struct TimeoutArgs {
+    /// Time to connect to a node's HTTP port
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration, hide_short_help = true)]
+    http_client_connect_timeout: Duration,
+    /// Time for its answer
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration, hide_short_help = true)]
+    http_client_request_timeout: Duration,
+}
+
+impl TimeoutArgs {
+    /// Apply them to all requests of this command.
+    pub(super) fn apply(&self) {
+        let (connect, answer) = (self.http_client_connect_timeout, self.http_client_request_timeout);
+        CHOSEN_BOUNDS.get_or_init(|| Bounds { connect, answer, ..OF_A_NODE });
+    }
+}
 
 /// Parse the HTTP address of a node: `host:port`, alone or in a URL. A URL that begins with `https://` means TLS.
 ///
@@ -32,7 +54,7 @@ pub(super) fn address(text: &str) -> Result<HttpServer, String> {
             .ok_or_else(|| "is not a valid address: write host:port or https://host:port".to_owned());
     }
     let endpoint = Endpoint::parse(text, None).map_err(|error| error.to_string())?;
-    Ok(HttpServer { endpoint, secure: false })
+    Ok(HttpServer::plain(endpoint))
 }
 
 /// The HTTP side of a node, or another server.
@@ -93,22 +115,8 @@ impl Http {
 
     async fn request(&self, method: Method, target: &str, body: Bytes) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(target).body(body)?;
-        let mut answer = self.ask(request.clone(), OF_A_NODE).await?;
-        if let Some(encrypted) = self.where_encrypted(&answer) {
-            answer = encrypted.ask(request, OF_A_NODE).await?;
-        }
+        let answer = self.ask(request, CHOSEN_BOUNDS.get().copied().unwrap_or(OF_A_NODE)).await?;
         Ok(Answer { status: answer.status().as_u16(), body: answer.into_body() })
-    }
-
-    /// The same node by HTTPS, if `answer` says that it wants that.
-    fn where_encrypted(&self, answer: &Response<Bytes>) -> Option<Self> {
-        if self.server.secure || answer.status() != StatusCode::FORBIDDEN {
-            return None;
-        }
-        let told: Value = serde_json::from_slice(answer.body()).ok()?;
-        let port = u16::try_from(told["https_port"].as_u64()?).ok()?;
-        let endpoint = Endpoint::new(self.server.endpoint.host(), port)?;
-        Some(Self { server: HttpServer { endpoint, secure: true }, ..self.clone() })
     }
 
     /// Send any request. Its URI is a path with its query.
@@ -130,7 +138,7 @@ impl Http {
             HttpClient::new(&real::env(runtime.clone(), runtime), self.access.trust.clone())
         };
         let what = format!("{} {}", request.method(), request.uri().path());
-        let answered = self.client.get_or_init(make).ask(&self.server, request, bounds).await;
+        let answered = self.client.get_or_init(make).fetch(&self.server, request, bounds).await;
         answered.map_err(|error| self.explain(error, &what))
     }
 
@@ -145,6 +153,9 @@ impl Http {
             }
             RequestError::Foreign(_) if role == "node" => {
                 ": is this a node's port for HTTP, usually 4151? Write https:// before it where that is encrypted"
+            }
+            RequestError::Lost(why) if why.contains("UnknownIssuer") => {
+                ": name its certificate, or the authority that issued it, with --tls-ca-file"
             }
             _ => "",
         };
@@ -180,7 +191,9 @@ impl Answer {
     /// A sentence that says why the node at `from` refused.
     pub(super) fn refusal(&self, from: &Http) -> anyhow::Error {
         let hint = match self.status {
-            404 => ": is it a node of bruit, and a recent one?",
+            404 => {
+                ": is it a node of bruit, and a recent one? If an nsqd has that port, name the node with --node"
+            }
             401 => ": it wants a token that it knows, in a file that --token-file names, or in BRUIT_TOKEN",
             403 => ": the token does not allow this",
             _ => "",
@@ -246,7 +259,7 @@ mod tests {
     async fn a_request_is_answered_and_a_refusal_is_told() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().into();
-        let http = Http::new(HttpServer { endpoint, secure: false });
+        let http = Http::new(HttpServer::plain(endpoint));
         let serve = async {
             for answer in ["200 OK\r\n\r\n{\"a\":1}", "400 Bad Request\r\n\r\n{\"message\":\"NO\\u001b\"}"] {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -272,7 +285,7 @@ mod tests {
     #[expect(clippy::disallowed_types, reason = "tests of client code talk over real sockets")]
     async fn nobody_there_is_said_with_what_to_do() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = HttpServer { endpoint: listener.local_addr().unwrap().into(), secure: false };
+        let server = HttpServer::plain(listener.local_addr().unwrap().into());
         drop(listener);
         let error = Http::new(server.clone()).get("/ping").await.unwrap_err().to_string();
         assert!(error.contains("Start it with `bruit serve`"), "{error}");

@@ -188,8 +188,8 @@ pub fn main(
     seconds: Option<&'static str>,
 ) -> ExitCode {
     version::built_from(commit, seconds);
-    let mut command = command_line();
     let argv: Vec<OsString> = argv.collect();
+    let mut command = classic::name_usage(command_line(), &argv);
     if let Some(refusal) = classic::refusal(&argv).or_else(|| argv::refusal(&argv)) {
         eprintln!("bruit: {refusal}");
         return ExitCode::from(USAGE);
@@ -235,6 +235,9 @@ fn start(cli: Cli, asks: bool) -> anyhow::Result<ExitCode> {
             "--token-file, --tls, --compress and the like are for commands that connect to a node; a node itself takes \
              --auth-tokens-file, --tls-cert and --tls-key"
         );
+    }
+    if let Some(file) = std::env::var_os("SSL_CERT_FILE") {
+        bruit_layers::certificates::EXTRA_AUTHORITIES.get_or_init(|| file.into());
     }
     cli.access.choose()?;
     if asks {

@@ -67,7 +67,7 @@ pub(super) fn producers(found: &Value) -> impl Iterator<Item = Endpoint> {
 pub(super) fn http_of_producers(found: &Value) -> impl Iterator<Item = HttpServer> {
     let producers = found["producers"].as_array().into_iter().flatten();
     let endpoints = producers.filter_map(|producer| at(producer, "http_port"));
-    endpoints.map(|endpoint| HttpServer { endpoint, secure: false })
+    endpoints.map(HttpServer::plain)
 }
 
 fn at(producer: &Value, port: &str) -> Option<Endpoint> {

@@ -41,7 +41,7 @@ impl NodeArgs {
 
     /// The HTTP side of the node.
     pub(super) fn http(&self) -> Http {
-        let usual = || HttpServer { endpoint: local(HTTP_PORT), secure: false };
+        let usual = || HttpServer::plain(local(HTTP_PORT));
         Http::new(self.named().cloned().unwrap_or_else(usual))
     }
 
@@ -98,14 +98,14 @@ fn address(text: &str) -> Result<HttpServer, String> {
     }
     let endpoint = Endpoint::parse(text, Some(HTTP_PORT)).map_err(|error| error.to_string())?;
     // People who know NSQ write the port for clients.
-    Ok(beside(&endpoint).unwrap_or(HttpServer { endpoint, secure: false }))
+    Ok(beside(&endpoint).unwrap_or(HttpServer::plain(endpoint)))
 }
 
 /// The HTTP side of the node where clients connect to `address`. `None` if that has not the usual port, so that the
 /// port for HTTP is anybody's guess.
 pub(super) fn beside(address: &Endpoint) -> Option<HttpServer> {
     let endpoint = Endpoint::new(address.host(), HTTP_PORT).filter(|_| address.port() == TCP_PORT)?;
-    Some(HttpServer { endpoint, secure: false })
+    Some(HttpServer::plain(endpoint))
 }
 
 fn local(port: u16) -> Endpoint {

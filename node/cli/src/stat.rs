@@ -67,6 +67,8 @@ pub(super) struct StatArgs {
         conflicts_with_all = ["node", "nsqd_http_address"]
     )]
     lookupd_http_address: Vec<HttpServer>,
+    #[command(flatten)]
+    timeouts: http::TimeoutArgs,
 }
 
 /// The figures of a channel, summed over all nodes.
@@ -90,6 +92,7 @@ pub(super) fn run(args: &StatArgs) -> anyhow::Result<ExitCode> {
     if args.interval.is_zero() {
         bail!("--interval is 0s: write something longer");
     }
+    args.timeouts.apply();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(watch(args, &mut io::stdout()))
 }

@@ -41,7 +41,7 @@ pub(super) struct ToHttpArgs {
     /// Content-Type of the messages
     #[arg(long, value_name = "TYPE", default_value = "application/octet-stream", hide_short_help = true)]
     content_type: String,
-    /// Additional header; may be repeated
+    /// A header, which replaces any other of its name; may be repeated
     #[arg(long, value_name = "NAME: VALUE")]
     header: Vec<String>,
     /// How to choose among several URLs
@@ -126,7 +126,7 @@ impl Sender {
             let (name, value) = header.split_once(':').unwrap_or_default();
             let named = HeaderName::try_from(name.trim()).ok().zip(HeaderValue::try_from(value.trim()).ok());
             let (name, value) = named.with_context(|| format!("--header {header:?}: write NAME: VALUE"))?;
-            headers.append(name, value);
+            headers.insert(name, value);
         }
         let targets: anyhow::Result<Vec<Target>> = urls.iter().map(|url| Target::parse(url, gets)).collect();
         Ok(Self {

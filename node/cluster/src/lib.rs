@@ -43,6 +43,7 @@ use tokio::{
     time::Instant,
 };
 
+pub use self::address::choose_address;
 pub use self::keys::KeysError;
 pub use self::quic::{PeerStream, read_more};
 pub use self::seeds::GOSSIP_PORT;
@@ -101,17 +102,6 @@ pub enum MeshError {
     Unprotected {
         /// The address.
         address: SocketAddr,
-    },
-    /// The address under which others reach this node is unknown.
-    #[error(
-        "--gossip-address {address} stands for every address of this machine, and none of them leads to other \
-         machines ({error}): name the one that others reach"
-    )]
-    NoAddress {
-        /// The address.
-        address: SocketAddr,
-        /// The operating system's error.
-        error: io::Error,
     },
     /// The certificates cannot be used.
     #[error(transparent)]
@@ -318,7 +308,7 @@ async fn bind(config: &Config, env: &Env) -> Result<Option<Bound>, MeshError> {
         );
     }
     let (quic, mesh_port) = bind_some(env, "mesh-address", mesh.mesh_address, mesh.any_port).await?;
-    let ip = address::reachable(config, env, wanted).await?;
+    let ip = mesh.announced_ip.unwrap_or(wanted.ip());
     Ok(Some(Bound {
         gossip,
         quic,

@@ -191,7 +191,11 @@ fn missing<'a>(core: &Core, addresses: impl IntoIterator<Item = &'a SocketAddr>)
     let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
     let present: BTreeSet<SocketAddr> =
         alive.map(|member| member.peer.gossip).chain([core.me.gossip]).collect();
-    addresses.into_iter().copied().filter(|address| !present.contains(address)).collect()
+    // A hosts file may map this machine's own name to a loopback address.
+    let on_all_addresses = core.config.announced_ip.is_some();
+    let is_me =
+        |at: &SocketAddr| on_all_addresses && at.ip().is_loopback() && at.port() == core.me.gossip.port();
+    addresses.into_iter().copied().filter(|address| !present.contains(address) && !is_me(address)).collect()
 }
 
 /// Resolve a seed to its addresses.

@@ -13,14 +13,14 @@
 //! removed key could live on. Nodes of other clusters already fail in the handshake, since ALPN names the cluster
 //! and the protocol versions that a node speaks.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use bruit_config::{MeshConfig, Pki};
 use bruit_env::Env;
 use bruit_gossip::{Keyring, NodeId, Secret};
 use bruit_layers::{
-    certificates::TlsError, certificates::Wall, certificates::certificates, certificates::private_key,
-    certificates::unfit,
+    Verifier,
+    certificates::{TlsError, Wall, certificates, private_key, unfit},
 };
 use bruit_wire::peer::VERSIONS;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -29,15 +29,11 @@ use rcgen::{
     KeyPair, KeyUsagePurpose,
 };
 use rustls::{
-    CertificateError, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme,
-    client::{
-        Resumption, WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor,
-    },
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature},
+    CertificateError, InconsistentKeys,
+    client::{Resumption, danger::ServerCertVerifier},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
-    server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{NoServerSessionStorage, danger::ClientCertVerifier},
     sign::CertifiedKey,
     time_provider::TimeProvider,
 };
@@ -52,7 +48,7 @@ const ANY_TIME: Duration = Duration::from_secs(1_700_000_000);
 
 /// What a node needs to authenticate itself and others.
 struct Material {
-    authorities: RootCertStore,
+    authorities: Vec<CertificateDer<'static>>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     /// Whether certificates name node ids.
@@ -123,12 +119,10 @@ impl Material {
         me: NodeId,
         seed: &[u8; 32],
     ) -> Result<Self, rcgen::Error> {
-        let mut authorities = RootCertStore::empty();
+        let mut authorities = Vec::new();
         for (secret, _) in keyring.held() {
             let (params, key) = authority(cluster_name, secret)?;
-            let certificate = params.self_signed(&key)?;
-            let added = authorities.add(certificate.der().clone());
-            added.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+            authorities.push(params.self_signed(&key)?.der().clone());
         }
         let (params, key) = authority(cluster_name, keyring.used())?;
         let issuer = Issuer::new(params, key);
@@ -144,11 +138,7 @@ impl Material {
     }
 
     async fn load(pki: &Pki, env: &Env) -> Result<Self, TlsError> {
-        let mut authorities = RootCertStore::empty();
-        for certificate in certificates(env, "mesh-ca-file", &pki.ca).await? {
-            let added = authorities.add(certificate);
-            added.map_err(|error| unfit("mesh-ca-file", &pki.ca, plain(&error)))?;
-        }
+        let authorities = certificates(env, "mesh-ca-file", &pki.ca).await?;
         let key = private_key(env, "mesh-key-file", &pki.key).await?;
         Ok(Self {
             authorities,
@@ -177,9 +167,12 @@ impl Material {
             let reason = format!("other nodes would not accept it {as_what}: {}", plain(error));
             unfit("mesh-cert-file", &pki.cert, reason)
         };
-        let as_server = self.any_name(crypto).accept(certificate, intermediates, now);
+        let verifier =
+            self.verifier(crypto).map_err(|error| unfit("mesh-ca-file", &pki.ca, plain(&error)))?;
+        let any_name = ServerName::from(Ipv4Addr::UNSPECIFIED);
+        let as_server = verifier.verify_server_cert(certificate, intermediates, &any_name, &[], now);
         as_server.map_err(|error| unaccepted(&error, "when they connect to this one"))?;
-        let as_client = self.clients(crypto)?.verify_client_cert(certificate, intermediates, now);
+        let as_client = verifier.verify_client_cert(certificate, intermediates, now);
         as_client.map(drop).map_err(|error| unaccepted(&error, "when this one connects to them"))
     }
 
@@ -206,8 +199,8 @@ impl Material {
         crypto: &Arc<CryptoProvider>,
     ) -> Result<(rustls::ServerConfig, rustls::ClientConfig), TlsError> {
         let unmade = |error: rustls::Error| TlsError::Unmade { reason: plain(&error) };
-        let clients = self.clients(crypto)?;
-        let servers = self.servers(crypto)?;
+        let clients = self.verifier(crypto).map_err(unmade)?;
+        let servers = Arc::clone(&clients);
         let (time, protocols) = (self.time, alpn(cluster_name));
         let mut server = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(&time))
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -230,28 +223,9 @@ impl Material {
         Ok((server, client))
     }
 
-    fn clients(&self, crypto: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-        let authorities = Arc::new(self.authorities.clone());
-        let clients = WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(crypto)).build();
-        clients.map_err(|error| TlsError::Unmade { reason: error.to_string() })
-    }
-
-    fn servers(&self, crypto: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-        if !self.named {
-            return Ok(Arc::new(self.any_name(crypto)));
-        }
-        let authorities = Arc::new(self.authorities.clone());
-        let servers = WebPkiServerVerifier::builder_with_provider(authorities, Arc::clone(crypto)).build();
-        servers
-            .map(|servers| servers as Arc<dyn ServerCertVerifier>)
-            .map_err(|error| TlsError::Unmade { reason: error.to_string() })
-    }
-
-    fn any_name(&self, crypto: &CryptoProvider) -> AnyName {
-        AnyName {
-            authorities: self.authorities.clone(),
-            algorithms: crypto.signature_verification_algorithms,
-        }
+    fn verifier(&self, crypto: &Arc<CryptoProvider>) -> Result<Arc<Verifier>, rustls::Error> {
+        let verifier = Verifier::trusting(self.authorities.clone(), crypto)?;
+        Ok(Arc::new(if self.named { verifier } else { verifier.under_any_name() }))
     }
 }
 
@@ -304,61 +278,6 @@ fn plain(error: &rustls::Error) -> String {
         }
         rustls::Error::InvalidCertificate(error) => error.to_string(),
         other => other.to_string(),
-    }
-}
-
-/// Accepts every server certificate from a trusted authority, whatever its name.
-#[derive(Debug)]
-struct AnyName {
-    authorities: RootCertStore,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl AnyName {
-    fn accept(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), rustls::Error> {
-        let certificate = ParsedCertificate::try_from(certificate)?;
-        let (authorities, algorithms) = (&self.authorities, self.algorithms.all);
-        verify_server_cert_signed_by_trust_anchor(&certificate, authorities, intermediates, now, algorithms)
-    }
-}
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        self.accept(certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::PeerIncompatible::Tls13RequiredForQuic.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }
 

@@ -2,7 +2,12 @@
 
 mod version;
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_access::{auth::AuthConfig, http_client::HttpServer};
 pub use bruit_broker::{CopiesConfig, LatencyConfig, Limits, Policy, WhenAlone};
@@ -216,6 +221,8 @@ pub enum Relay {
 pub struct MeshConfig {
     /// Where gossip datagrams are received; port 0 picks a free one. `None` turns the mesh off.
     pub gossip_address: Option<SocketAddr>,
+    /// The address that other nodes are told if `gossip_address` is a wildcard. The node chooses it at its start.
+    pub announced_ip: Option<IpAddr>,
     /// Whether to pick free ports if those for gossip and QUIC are taken.
     pub any_port: bool,
     /// Where QUIC connections are accepted; port 0 picks a free one.
@@ -240,6 +247,7 @@ impl Default for MeshConfig {
     fn default() -> Self {
         Self {
             gossip_address: Some(SocketAddr::from(([127, 0, 0, 1], 4160))),
+            announced_ip: None,
             any_port: false,
             mesh_address: SocketAddr::from(([127, 0, 0, 1], 4161)),
             cluster_name: "bruit".to_owned(),

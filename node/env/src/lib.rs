@@ -8,6 +8,7 @@
 //! randomness or starts a thread. The workspace's lints and a test enforce this.
 
 mod buffer;
+mod connect;
 pub mod exit;
 mod files;
 pub mod memory;
@@ -68,22 +69,6 @@ impl Env {
         let since = self.wall.now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
-
-    /// Open a stream to the first address of `host` that accepts one. The caller sets the time-out.
-    ///
-    /// # Errors
-    /// The name has no address, or none of its addresses accepts a stream. In the latter case, the error is that
-    /// of the last address.
-    pub async fn connect(&self, host: &str, port: u16) -> io::Result<Conn> {
-        let mut last = io::Error::other("its name has no address");
-        for address in self.net.resolve(host, port).await? {
-            match self.net.connect(address).await {
-                Ok(conn) => return Ok(conn),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
 }
 
 /// Sockets.
@@ -102,6 +87,10 @@ pub trait Net: Send + Sync + 'static {
     /// # Errors
     /// There is no route.
     fn route(&self, to: SocketAddr) -> io::Result<IpAddr>;
+    /// The addresses of the interfaces that are up, except loopback and link-local ones.
+    fn interfaces(&self) -> Vec<IpAddr> {
+        Vec::new()
+    }
 }
 
 /// A bound stream socket that hands out connections.

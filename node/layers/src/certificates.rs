@@ -4,28 +4,31 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::UNIX_EPOCH,
 };
 
 use bruit_env::{Env, Open, WallClock};
 use bruit_wire::decode_text;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::danger::{ClientCertVerified, ClientCertVerifier},
+    ClientConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     time_provider::TimeProvider,
 };
 
-use crate::first_version::Signatures;
+use crate::verifier::Verifier;
 
 /// Certificate files are read up to this size, bytes.
 const FILE_MAX: usize = 1024 * 1024;
 /// Where systems keep the authorities that they trust.
-const SYSTEM_AUTHORITIES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+const SYSTEM_AUTHORITIES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+/// A file of authorities that count as the system's too. The command line sets it from `SSL_CERT_FILE`.
+pub static EXTRA_AUTHORITIES: OnceLock<PathBuf> = OnceLock::new();
 
 /// Why certificates cannot be loaded or used.
 #[derive(Debug, thiserror::Error)]
@@ -85,8 +88,15 @@ pub async fn private_key(
     path: &Path,
 ) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read(env, flag, path).await?;
-    PrivateKeyDer::from_pem_slice(&text)
-        .map_err(|_| unfit(flag, path, "no private key in PEM form is in it".to_owned()))
+    let problem = match PrivateKeyDer::from_pem_slice(&text) {
+        Ok(key) if env.crypto.key_provider.load_private_key(key.clone_key()).is_ok() => return Ok(key),
+        _ if String::from_utf8_lossy(&text).contains("ENCRYPTED") => {
+            "the key has a passphrase; remove it with `openssl pkey -in FILE -out NEW`"
+        }
+        Ok(_) => "this kind of key is not supported: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519",
+        Err(_) => "no private key in PEM form is in it",
+    };
+    Err(unfit(flag, path, problem.to_owned()))
 }
 
 /// A file, and the flag that named it.
@@ -117,13 +127,11 @@ pub async fn client_config(trust: &Trust, env: &Env) -> Result<Arc<ClientConfig>
     let unmade = |error: rustls::Error| TlsError::Unmade { reason: error.to_string() };
     let builder = ClientConfig::builder_with_details(Arc::clone(&env.crypto), Arc::new(Wall::of(env)));
     let builder = builder.with_safe_default_protocol_versions().map_err(unmade)?;
-    let builder = match trust.anyone {
-        true => builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyPeer::new(&env.crypto))),
-        false => {
-            let named = trust.authorities.as_ref();
-            builder.with_root_certificates(roots(named, &authorities(named, env).await?)?)
-        }
+    let verifier = match trust.anyone {
+        true => Verifier::anyone(&env.crypto),
+        false => verifier(trust.authorities.as_ref(), env).await?,
     };
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let config = match &trust.shown {
         None => builder.with_no_client_auth(),
         Some((cert, key)) => {
@@ -136,45 +144,29 @@ pub async fn client_config(trust: &Trust, env: &Env) -> Result<Arc<ClientConfig>
     Ok(Arc::new(config))
 }
 
-/// Read the certificates of the authorities in the named file, or else of those that the system trusts.
+/// Trust the authorities in the named file, or else those that the system trusts.
 ///
 /// # Errors
 /// The file cannot be read or contains something else, or the system has no list of trusted authorities.
-pub(crate) async fn authorities(
-    named: Option<&Named>,
-    env: &Env,
-) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub async fn verifier(named: Option<&Named>, env: &Env) -> Result<Verifier, TlsError> {
     if let Some(Named { flag, path }) = named {
-        return certificates(env, flag, path).await;
+        let verifier = Verifier::trusting(certificates(env, flag, path).await?, &env.crypto);
+        return verifier.map_err(|error| unfit(flag, path, error.to_string()));
     }
+    let mut trusted = Vec::new();
     for path in SYSTEM_AUTHORITIES {
-        // Systems keep their list in different places, so try the next one.
-        if let Ok(found) = certificates(env, "tls-root-ca-file", Path::new(path)).await {
-            return Ok(found);
+        if let Ok(found) = certificates(env, "", Path::new(path)).await {
+            trusted = found;
+            break;
         }
     }
-    let reason = "this system names no authorities that it trusts: name a file with yours";
-    Err(TlsError::Unmade { reason: reason.to_owned() })
-}
-
-/// Collect the authorities that can verify certificates of version 3.
-///
-/// # Errors
-/// An authority that the operator named cannot be used. Unusable ones in the system's list are skipped, because
-/// there are always some.
-pub(crate) fn roots(
-    named: Option<&Named>,
-    authorities: &[CertificateDer<'static>],
-) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    let Some(Named { flag, path }) = named else {
-        roots.add_parsable_certificates(authorities.iter().cloned());
-        return Ok(roots);
-    };
-    for certificate in authorities {
-        roots.add(certificate.clone()).map_err(|error| unfit(flag, path, error.to_string()))?;
+    if let Some(path) = EXTRA_AUTHORITIES.get() {
+        trusted.extend(certificates(env, "", path).await.unwrap_or_default());
     }
-    Ok(roots)
+    // Every system's list has a few that cannot be used.
+    trusted.retain(|certificate| webpki::anchor_from_trusted_cert(certificate).is_ok());
+    let reason = "this system names no authorities that it trusts: name a file with yours";
+    Verifier::trusting(trusted, &env.crypto).map_err(|_| TlsError::Unmade { reason: reason.to_owned() })
 }
 
 async fn read(env: &Env, flag: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
@@ -212,88 +204,5 @@ impl std::fmt::Debug for Wall {
 impl TimeProvider for Wall {
     fn current_time(&self) -> Option<UnixTime> {
         self.0.now().duration_since(UNIX_EPOCH).ok().map(UnixTime::since_unix_epoch)
-    }
-}
-
-/// Accepts any certificate if the peer holds its key.
-#[derive(Debug)]
-pub struct AnyPeer(Signatures);
-
-impl AnyPeer {
-    /// Create a verifier that checks signatures with `crypto`.
-    pub fn new(crypto: &CryptoProvider) -> Self {
-        Self(Signatures(crypto.signature_verification_algorithms))
-    }
-}
-
-impl ServerCertVerifier for AnyPeer {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.0.supported_schemes()
-    }
-}
-
-impl ClientCertVerifier for AnyPeer {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.0.supported_schemes()
     }
 }

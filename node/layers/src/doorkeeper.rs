@@ -13,9 +13,9 @@ use rustls::{
 };
 
 use crate::{
-    certificates::{AnyPeer, Named, TlsError, Wall, authorities, certificates, private_key, roots, unfit},
+    certificates::{Named, TlsError, Wall, certificates, private_key, unfit, verifier},
     config::{ClientAuth, TlsConfig, TlsVersion},
-    first_version::{Clients, Signatures},
+    verifier::Verifier,
 };
 
 /// Begins handshakes with clients, using the certificates that were last read.
@@ -130,15 +130,10 @@ fn is_key_of(key: &dyn SigningKey, chain: &[CertificateDer<'_>]) -> bool {
 async fn clients(config: &TlsConfig, env: &Env) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     match config.client_auth {
         ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
-        ClientAuth::Require => Ok(Arc::new(AnyPeer::new(&env.crypto))),
+        ClientAuth::Require => Ok(Arc::new(Verifier::anyone(&env.crypto))),
         ClientAuth::RequireVerify => {
             let named = config.root_ca.clone().map(|path| Named { flag: "tls-root-ca-file", path });
-            let authorities = authorities(named.as_ref(), env).await?;
-            let roots = Arc::new(roots(named.as_ref(), &authorities)?);
-            let newer = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&env.crypto));
-            let newer = newer.build().map_err(|error| TlsError::Unmade { reason: error.to_string() })?;
-            let signatures = Signatures(env.crypto.signature_verification_algorithms);
-            Ok(Arc::new(Clients { newer, authorities, signatures }))
+            Ok(Arc::new(verifier(named.as_ref(), env).await?))
         }
     }
 }

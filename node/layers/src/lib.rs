@@ -11,13 +11,14 @@
 pub mod certificates;
 mod config;
 mod doorkeeper;
-mod first_version;
 mod shell;
 mod stack;
+mod verifier;
 
 pub use self::{
     config::{ClientAuth, TlsConfig, TlsRequired, TlsVersion},
     doorkeeper::{Doorkeeper, keep_up},
     shell::{Handshake, Layered, wrap},
     stack::Stack,
+    verifier::Verifier,
 };

@@ -156,7 +156,7 @@ async fn channels(lookup: &Asked, topic: &TopicName) -> Result<Vec<ChannelName>,
     let request = Request::get(target).header(ACCEPT, NSQ_MEDIA_TYPE).body(Bytes::new());
     let request = request.map_err(|error| error.to_string())?;
     let bounds = Bounds { connect: PATIENCE_TO_CONNECT, answer: PATIENCE, body_max: ANSWER_MAX };
-    let answer = lookup.client.ask(&lookup.server, request, bounds).await;
+    let answer = lookup.client.fetch(&lookup.server, request, bounds).await;
     let answer = answer.map_err(|error| error.to_string())?;
     if answer.status() != StatusCode::OK {
         return Err(format!("it answered {}", answer.status().as_u16()));

@@ -45,7 +45,7 @@ pub(super) struct Asked {
 impl Asked {
     /// The nsqlookupd whose HTTP is at `endpoint`.
     pub(super) fn new(endpoint: Endpoint, env: &Env) -> Arc<Self> {
-        let server = HttpServer { endpoint, secure: false };
+        let server = HttpServer::plain(endpoint);
         let client = HttpClient::new(env, Trust::default());
         Arc::new(Self { server, client, places: Semaphore::new(AT_A_TIME) })
     }

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use bruit_wire::Endpoint;
 
-use crate::http_client::HttpServer;
+use crate::http_client::{HttpServer, redacted};
 
 /// Where to look up secrets, and what needs one.
 #[derive(Debug, Clone)]
@@ -26,7 +26,7 @@ pub struct AuthConfig {
 /// An authorisation server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthServer {
-    /// The server as it was written.
+    /// The server as it was written, without its password.
     pub text: String,
     /// The server's address and scheme.
     pub server: HttpServer,
@@ -85,12 +85,12 @@ impl AuthServer {
             true => HttpServer::parse(text),
             false => Endpoint::parse(text, None)
                 .ok()
-                .map(|endpoint| (HttpServer { endpoint, secure: false }, "/auth".to_owned())),
+                .map(|endpoint| (HttpServer::plain(endpoint), "/auth".to_owned())),
         };
         let (server, target) = found.ok_or_else(|| {
             format!("is no authorisation server: {text:?} should be host:port or https://host:port/path")
         })?;
-        Ok(Self { text: text.to_owned(), server, target })
+        Ok(Self { text: redacted(text), server, target })
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
                 "{text}"
             );
         }
-        for text in ["", "host", "host:", "host:0", "ftp://host/", "http://u:p@host/", "a b:1"] {
+        for text in ["", "host", "host:", "host:0", "ftp://host/", "http://u:p@/", "a b:1"] {
             assert!(AuthServer::parse(text).unwrap_err().contains("should be host:port"), "{text}");
         }
     }

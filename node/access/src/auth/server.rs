@@ -7,10 +7,7 @@ use std::{path::Path, time::Duration};
 
 use bruit_env::Env;
 use bruit_layers::certificates::{Named, TlsError, Trust};
-use bruit_wire::{
-    Endpoint,
-    auth::{Grant, REPLY_MAX},
-};
+use bruit_wire::auth::{Grant, REPLY_MAX};
 use bytes::Bytes;
 use http::{
     Request, Response, StatusCode,
@@ -23,7 +20,7 @@ use tokio::{
 };
 
 use super::{Asker, AuthConfig, AuthMethod, AuthServer, Undecided};
-use crate::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, RequestError, escaped};
+use crate::http_client::{Bounds, HttpClient, NSQ_MEDIA_TYPE, RequestError, escaped};
 
 /// Maximum number of open questions, over all connections. Others wait for as long as an answer may take.
 const QUESTIONS_MAX: usize = 256;
@@ -93,27 +90,16 @@ impl Servers {
         Err(Undecided)
     }
 
-    /// Ask a server. Ask again by HTTPS if the server demands that, as nsqd does.
     async fn ask_one(&self, server: &AuthServer, asker: &Asker, secret: &[u8]) -> Result<Grant, String> {
         let question = Question::new(server, self.method, asker, secret).into_request()?;
-        let answer = self.put_to(&server.server, question.clone()).await?;
-        let HttpServer { endpoint, secure } = &server.server;
-        let elsewhere = https_port(&answer).filter(|_| !secure);
-        match elsewhere.and_then(|port| Endpoint::new(endpoint.host(), port)) {
-            None => understood(&answer),
-            Some(endpoint) => {
-                understood(&self.put_to(&HttpServer { endpoint, secure: true }, question).await?)
-            }
-        }
-    }
-
-    async fn put_to(&self, server: &HttpServer, question: Request<Bytes>) -> Result<Response<Bytes>, String> {
         let bounds =
             Bounds { connect: self.connect_timeout, answer: self.request_timeout, body_max: REPLY_MAX };
-        self.client.ask(server, question, bounds).await.map_err(|error| match error {
-            RequestError::ConnectTimeout(_) => format!("{error} (see --http-client-connect-timeout)"),
-            error => error.to_string(),
-        })
+        let answer =
+            self.client.fetch(&server.server, question, bounds).await.map_err(|error| match error {
+                RequestError::ConnectTimeout(_) => format!("{error} (see --http-client-connect-timeout)"),
+                error => error.to_string(),
+            })?;
+        understood(&answer)
     }
 
     fn log(&self, warning: &str) {
@@ -124,13 +110,6 @@ impl Servers {
             tracing::warn!("{warning}");
         }
     }
-}
-
-/// The port at which a server that refuses with this answer wants to be asked by HTTPS.
-fn https_port(answer: &Response<Bytes>) -> Option<u16> {
-    let refusal = Some(answer.body()).filter(|_| answer.status() == StatusCode::FORBIDDEN)?;
-    let refusal: serde_json::Value = serde_json::from_slice(refusal).ok()?;
-    u16::try_from(refusal["https_port"].as_u64()?).ok()
 }
 
 fn understood(answer: &Response<Bytes>) -> Result<Grant, String> {

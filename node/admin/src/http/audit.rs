@@ -103,7 +103,7 @@ impl AuditLog {
             self.env.background.spawn(Box::pin(async move {
                 let request = Request::post(&target).header(CONTENT_TYPE, "application/json").body(body);
                 let Ok(request) = request else { return };
-                match client.ask(&server, request, TIMEOUT).await {
+                match client.fetch(&server, request, TIMEOUT).await {
                     Ok(answer) if answer.status().is_success() => {}
                     Ok(answer) => {
                         tracing::warn!("{server}{target} answers a notification with {}", answer.status())

@@ -26,13 +26,13 @@ const TAKING_MAX: Duration = Duration::from_secs(60);
 
 /// Reads request bodies.
 #[derive(Debug, Clone)]
-pub(super) struct Bodies {
+pub struct Bodies {
     room: Arc<Semaphore>,
 }
 
 /// A complete body. Dropping it frees its share of the budget.
 #[derive(Debug)]
-pub(super) struct Received {
+pub struct Received {
     bytes: Bytes,
     _room: Option<OwnedSemaphorePermit>,
 }
@@ -47,7 +47,7 @@ impl Deref for Received {
 
 /// Why a body was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BodyError {
+pub enum BodyError {
     /// It is longer than the limit.
     TooBig,
     /// The client is too slow.
@@ -60,7 +60,7 @@ pub(super) enum BodyError {
 
 impl BodyError {
     /// The refusal to send; `too_big` is this endpoint's code for a body over its limit.
-    pub(super) const fn reply(self, too_big: &'static str) -> ApiError {
+    pub const fn reply(self, too_big: &'static str) -> ApiError {
         match self {
             Self::TooBig => ApiError::too_large(too_big),
             Self::Slow => ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT"),
@@ -72,13 +72,13 @@ impl BodyError {
 
 impl Bodies {
     /// Create a budget with room for at least one of the largest bodies that `limits` allow.
-    pub(super) fn new(limits: &Limits) -> Self {
+    pub fn new(limits: &Limits) -> Self {
         let room = BODIES_MAX.max(limits.max_body_size).max(limits.max_msg_size);
         Self { room: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))) }
     }
 
     /// Read a body of up to `limit` bytes. A declared length over the limit is refused before anything is read.
-    pub(super) async fn take(
+    pub async fn take(
         &self,
         headers: &HeaderMap,
         mut body: Body,

@@ -15,7 +15,6 @@ mod change;
 mod cookie;
 mod directory;
 mod document;
-mod door;
 mod endpoints;
 mod filter;
 #[cfg(test)]
@@ -40,7 +39,7 @@ mod publish;
 mod query;
 mod queues;
 mod repeats;
-mod reply;
+pub mod reply;
 mod route;
 mod serve;
 #[cfg(test)]
@@ -62,10 +61,14 @@ use bruit_lookupd::Lookups;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-pub use self::door::{Door, serve_door};
 pub use self::message::Message;
+pub use self::{
+    body::{Bodies, BodyError, Received},
+    origin::Origins,
+    serve::serve_with,
+    ui::protect,
+};
 use self::{
-    body::Bodies,
     endpoints::{app, lookup_app},
     guard::Guard,
     options::LiveOptions,

@@ -19,7 +19,7 @@ use super::reply;
 
 /// The names under which this node's pages are opened.
 #[derive(Debug, Clone)]
-pub(super) struct Origins {
+pub struct Origins {
     /// Names that the node hands out.
     own: Vec<String>,
     /// Names of proxies before it.
@@ -33,12 +33,12 @@ impl Origins {
     }
 
     /// Accept only pages that were opened by an address, or by one of `names`.
-    pub(super) const fn of(names: Vec<String>) -> Self {
+    pub const fn of(names: Vec<String>) -> Self {
         Self { own: names, proxies: Vec::new() }
     }
 
     /// The answer to a request that another site's page has made; `None` for all others.
-    pub(super) fn refusal(&self, request: &Request) -> Option<Response> {
+    pub fn refusal(&self, request: &Request) -> Option<Response> {
         if [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
             return None;
         }

@@ -25,7 +25,7 @@ pub(super) type Answer = Result<Response, ApiError>;
 
 /// A refusal: a status with one of NSQ's codes or a sentence, sent as `{"message":"CODE"}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ApiError {
+pub struct ApiError {
     pub(super) status: StatusCode,
     pub(super) code: Cow<'static, str>,
 }
@@ -90,12 +90,12 @@ impl IntoResponse for ApiError {
 }
 
 /// Success with a text.
-pub(super) fn text(body: impl Into<Body>) -> Response {
+pub fn text(body: impl Into<Body>) -> Response {
     with_headers(body.into(), Some(TEXT))
 }
 
 /// Success with a JSON document.
-pub(super) fn json(document: &impl Serialize) -> Response {
+pub fn json(document: &impl Serialize) -> Response {
     match serde_json::to_vec(document) {
         Ok(bytes) => with_headers(Body::from(bytes), Some(JSON)),
         Err(error) => {
@@ -111,7 +111,7 @@ pub(super) fn json_bytes(body: Body) -> Response {
 }
 
 /// A refusal with a sentence for people, in the shape of an error.
-pub(super) fn message(status: StatusCode, message: &str) -> Response {
+pub fn message(status: StatusCode, message: &str) -> Response {
     let mut response = json(&serde_json::json!({ "message": message }));
     *response.status_mut() = status;
     response

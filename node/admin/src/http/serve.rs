@@ -83,7 +83,7 @@ pub(crate) async fn serve(
 
 /// Serve up to `max` connections at once. Further ones are closed on arrival, so that their clients notice at once
 /// instead of waiting.
-pub(super) async fn serve_with<S, F>(
+pub async fn serve_with<S, F>(
     mut listener: Box<dyn Listener>,
     doorkeeper: Option<Arc<Doorkeeper>>,
     service: S,

@@ -25,13 +25,34 @@ use crate::figures::{Sources, Wanted};
 const REST: Duration = Duration::from_secs(1);
 /// How long resolving statsd's address may take, and sending a datagram.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// Largest payload that fits the smallest MTU of IPv6. The socket does not fragment, and drops larger ones silently.
+const REMOTE_PACKET_MAX: usize = 1232;
+/// The same on loopback.
+const LOCAL_PACKET_MAX: usize = 65_000;
 
-/// Send the figures until the node stops. Their names contain the node's address and `port`.
-pub async fn run(figures: Sources, port: u16, exit: Exiting) {
+/// Send the figures to statsd, if there is one, until the node stops. Call this before clients are served.
+pub fn start(figures: &Sources, http_port: u16, exit: &Exiting) {
+    let config = &figures.config;
+    let Some(target) = config.statsd.address.clone() else { return };
+    let port = config.broadcast_http_port.unwrap_or(http_port);
+    let prefix = lines::prefix(&config.statsd.prefix, config.broadcast_address(), port);
+    // Counts survive a restart, and statsd has had those. A pass that is not sent sets the baseline.
+    let mut counters = Counters::default();
+    pass(figures, &prefix, usize::MAX, &mut counters);
+    figures.env.background.spawn(Box::pin(run(figures.clone(), target, prefix, counters, exit.clone())));
+}
+
+/// The datagrams for what has happened since `counters` were taken.
+fn pass(figures: &Sources, prefix: &str, packet_max: usize, counters: &mut Counters) -> Vec<String> {
+    let config = &figures.config.statsd;
+    let wanted = Wanted { ephemeral: !config.exclude_ephemeral, ..Wanted::numbers() };
+    let topics = figures.topics(&wanted, |_| true).unwrap_or_default();
+    lines::datagrams(prefix, config.packet_size.min(packet_max), &topics, config.memory, counters)
+}
+
+async fn run(figures: Sources, target: Endpoint, prefix: String, mut counters: Counters, exit: Exiting) {
     let (config, env) = (&figures.config.statsd, &figures.env);
-    let Some(target) = &config.address else { return };
-    let prefix = lines::prefix(&config.prefix, figures.config.broadcast_address(), port);
-    let (mut counters, mut next) = (Counters::default(), Instant::now());
+    let mut next = Instant::now();
     let mut complained = false;
     loop {
         next += config.interval;
@@ -40,13 +61,16 @@ pub async fn run(figures: Sources, port: u16, exit: Exiting) {
             () = exit.told() => return,
             () = sleep_until(next) => {}
         }
-        let wanted = Wanted { ephemeral: !config.exclude_ephemeral, ..Wanted::numbers() };
-        let topics = figures.topics(&wanted, |_| true).unwrap_or_default();
-        let datagrams = lines::datagrams(&prefix, config.packet_size, &topics, config.memory, &mut counters);
+        let sending = async {
+            let to = resolve(env, &target).await?;
+            let packet_max = if to.ip().is_loopback() { LOCAL_PACKET_MAX } else { REMOTE_PACKET_MAX };
+            let datagrams = pass(&figures, &prefix, packet_max, &mut counters);
+            send(env, to, &datagrams, config.interval.saturating_sub(REST)).await
+        };
         let sent = tokio::select! {
             biased;
             () = exit.told() => return,
-            sent = send(env, target, &datagrams, config.interval.saturating_sub(REST)) => sent,
+            sent = sending => sent,
         };
         if let Err(error) = &sent
             && !complained
@@ -62,8 +86,7 @@ pub async fn run(figures: Sources, port: u16, exit: Exiting) {
 }
 
 /// Send datagrams, spread over `time`.
-async fn send(env: &Env, target: &Endpoint, datagrams: &[String], time: Duration) -> io::Result<()> {
-    let to = resolve(env, target).await?;
+async fn send(env: &Env, to: SocketAddr, datagrams: &[String], time: Duration) -> io::Result<()> {
     let any = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = env.net.bind_udp(SocketAddr::new(any, 0)).await?;
     let pause = time / u32::try_from(datagrams.len().max(1)).unwrap_or(u32::MAX);

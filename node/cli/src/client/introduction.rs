@@ -83,6 +83,7 @@ struct Granted {
     snappy: bool,
     deflate: Option<u32>,
     wants_token: bool,
+    msg_timeout: Option<Duration>,
 }
 
 impl Granted {
@@ -95,6 +96,7 @@ impl Granted {
             snappy: is("snappy"),
             deflate: is("deflate").then(|| level.unwrap_or(LEVEL)),
             wants_token: is("auth_required"),
+            msg_timeout: reply["msg_timeout"].as_u64().map(Duration::from_millis),
         }
     }
 }
@@ -117,6 +119,7 @@ impl Client {
                 return Err(self.not_nsq(&format!("no answer to IDENTIFY within {seconds} s")));
             }
         };
+        self.msg_timeout = granted.msg_timeout.unwrap_or(self.msg_timeout);
         let access = &introduction.access;
         self.agree(access, &granted).await?;
         if granted.wants_token {

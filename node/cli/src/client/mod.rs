@@ -3,7 +3,6 @@
 //! The caller puts commands into [`Client::out`], waits in [`Client::progress`], which moves bytes both ways, and
 //! takes replies with [`Client::take`]. A caller with much to write therefore still reads, and neither side can
 //! block the other. Heartbeats are answered on the way.
-#![expect(clippy::disallowed_types, reason = "client code, beside the node and not within it")]
 
 mod access;
 mod introduction;
@@ -19,7 +18,7 @@ use std::{
 };
 
 use anyhow::{anyhow, bail};
-use bruit_env::Conn;
+use bruit_env::{Conn, real};
 use bruit_wire::{
     Endpoint, InvalidEndpoint,
     nsq::{self, FrameDecoder, FrameType, MAGIC_V2, MessageView},
@@ -27,7 +26,7 @@ use bruit_wire::{
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::{
     io::{AsyncReadExt, AsyncWrite},
-    net::TcpStream,
+    runtime::Handle,
     time::{Instant, Sleep, sleep, timeout},
 };
 
@@ -69,6 +68,8 @@ pub(super) struct Client {
     unflushed: bool,
     /// Why nothing can be written any more.
     broken: Option<io::Error>,
+    /// How long the node waits for the answer to a message.
+    pub(super) msg_timeout: Duration,
     heard: Instant,
     /// Fires no later than the silence becomes too long.
     silence: Pin<Box<Sleep>>,
@@ -114,6 +115,8 @@ impl Client {
             sent: 0,
             unflushed: false,
             broken: None,
+            // nsqd's default, until the node has named its own.
+            msg_timeout: Duration::from_secs(60),
             heard: Instant::now(),
             silence: Box::pin(sleep(SILENCE)),
         };
@@ -281,10 +284,7 @@ impl Client {
 }
 
 async fn connect(address: &Endpoint) -> io::Result<Conn> {
-    let stream = TcpStream::connect((address.host(), address.port())).await?;
-    stream.set_nodelay(true)?;
-    let (reader, writer) = stream.into_split();
-    Ok(Conn { reader: Box::new(reader), writer: Box::new(writer) })
+    real::env(Handle::current(), Handle::current()).connect(address.host(), address.port()).await
 }
 
 fn unreachable(address: &Endpoint, error: &io::Error) -> anyhow::Error {

@@ -4,7 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail};
 use bruit_wire::{ChannelName, Endpoint, TopicName, nsq};
-use tokio::{select, sync::mpsc, time::timeout};
+use tokio::{
+    select,
+    sync::mpsc,
+    time::{Instant, timeout},
+};
 
 use super::{
     super::client::{Client, Delivery, Introduction, Reply},
@@ -67,6 +71,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, supply: &Supply) 
     loop {
         let seen = pace.changes();
         follow(&mut client, &mut most);
+        let answer_by = Instant::now() + client.msg_timeout / 2;
         while let Some(reply) = client.take()? {
             match reply {
                 Reply::Message(Delivery { id, body }) => {
@@ -75,7 +80,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, supply: &Supply) 
                         bail!("the node delivers more than was asked for");
                     }
                     let (topic, answers, pace) = (topic.clone(), answers.clone(), Arc::clone(pace));
-                    if supply.messages.send(Message { topic, body, id, answers, pace }).is_err() {
+                    if supply.messages.send(Message { topic, body, answer_by, id, answers, pace }).is_err() {
                         return take_leave(client, answered).await;
                     }
                 }

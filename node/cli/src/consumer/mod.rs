@@ -20,7 +20,12 @@ use bruit_access::http_client::HttpServer;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
 use bytes::Bytes;
 use clap::Args;
-use tokio::{runtime::Handle, sync::mpsc, task::JoinHandle, time::sleep};
+use tokio::{
+    runtime::Handle,
+    sync::mpsc,
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
 pub(super) use self::{forward::forward, targets::Targets};
 use self::{pace::Pace, places::Places};
@@ -187,6 +192,8 @@ pub(super) struct Consumer {
 pub(super) struct Message {
     pub(super) topic: TopicName,
     pub(super) body: Bytes,
+    /// Halfway to the time at which the node delivers it again.
+    pub(super) answer_by: Instant,
     id: [u8; 16],
     answers: mpsc::UnboundedSender<Answer>,
     pace: Arc<Pace>,

@@ -64,7 +64,7 @@ async fn step<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> a
 
 fn http(node: &Ready) -> anyhow::Result<Http> {
     let address = node.http_address.ok_or_else(|| anyhow!("HTTP is off"))?;
-    Ok(Http::new(HttpServer { endpoint: address.into(), secure: false }))
+    Ok(Http::new(HttpServer::plain(address.into())))
 }
 
 async fn all_see_all(nodes: &[Http]) -> anyhow::Result<()> {

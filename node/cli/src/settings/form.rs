@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::HttpServer;
+use bruit_access::http_client::{HttpServer, redacted};
 use bruit_cluster::GOSSIP_PORT;
 use bruit_journal::DurabilityRule;
 use bruit_node::Webhook;
@@ -136,7 +136,7 @@ impl Form<Option<Webhook>> for WebhookOrNone {
         }
         let parsed =
             HttpServer::parse(text).ok_or_else(|| "should be a URL such as http://host/path".to_owned())?;
-        Ok(Some(Webhook { server: parsed.0, target: parsed.1, text: text.to_owned() }))
+        Ok(Some(Webhook { server: parsed.0, target: parsed.1, text: redacted(text) }))
     }
 
     fn show(value: &Option<Webhook>) -> String {

@@ -4,6 +4,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, BufWriter, Write},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
@@ -91,6 +92,7 @@ impl<'a> TopicFile<'a> {
                 number += 1;
                 continue;
             }
+            end_last_line(&path, &file, length).with_context(cannot)?;
             // The file's name must be as durable as its content.
             sync_dir(&dir).with_context(cannot)?;
             let output = Output::new(file, self.args.gzip.then(|| Compression::new(self.args.gzip_level)));
@@ -117,7 +119,8 @@ impl<'a> TopicFile<'a> {
     pub(super) fn write(&mut self, body: &[u8]) -> anyhow::Result<()> {
         self.open()?;
         let Some(current) = &mut self.current else { return Ok(()) };
-        let written = current.output.write_all(body).and_then(|()| current.output.write_all(b"\n"));
+        // In one piece, so that lines stay whole where several topics share a file.
+        let written = current.output.write_all(&[body, b"\n"].concat());
         written.with_context(|| format!("cannot write {}", current.path.display()))?;
         current.written += body.len() as u64 + 1;
         current.dirty = true;
@@ -208,6 +211,15 @@ impl Output {
         file.flush()?;
         file.get_ref().sync_all()
     }
+}
+
+/// End the half line that a crash or a full disk has left. Its message was not finished, so it comes again in full.
+fn end_last_line(path: &Path, mut file: &File, length: u64) -> io::Result<()> {
+    let mut last = *b"\n";
+    if length > 0 {
+        File::open(path)?.read_exact_at(&mut last, length - 1)?;
+    }
+    if &last == b"\n" { Ok(()) } else { file.write_all(b"\n") }
 }
 
 fn ended() -> io::Error {

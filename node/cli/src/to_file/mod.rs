@@ -18,20 +18,20 @@ use tokio::{
     runtime::Builder,
     select,
     signal::unix::{SignalKind, signal},
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 
 use self::{file::TopicFile, names::Names};
 use super::{
     consumer::{Consumer, FromArgs, Habits, Message},
-    http::Http,
+    http::{Http, TimeoutArgs},
 };
 
 /// Arguments of `bruit to-file`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Each message is a line. It is finished once its file is synced: every --sync-interval, \
-    when --max-in-flight messages are waiting, and at the end of a file. Existing files are never \
+    when --max-in-flight messages are waiting, before the node would time it out, and at the end of a file. Existing files are never \
     overwritten.\nA node that you name as the source brings the messages of its whole mesh.\nSIGHUP ends all files. SIGTERM and SIGINT end the command once everything is synced. If a \
     file cannot be written, the exit code is 1, and messages that were not synced are delivered again."
 )]
@@ -82,6 +82,14 @@ pub(super) struct ToFileArgs {
     sync_interval: Duration,
     #[command(flatten)]
     from: FromArgs,
+    #[command(flatten)]
+    timeouts: TimeoutArgs,
+    /// Accepted for nsq_to_file's sake: only problems are logged
+    #[arg(long, hide = true)]
+    log_level: Option<String>,
+    /// Likewise
+    #[arg(long, hide = true)]
+    log_prefix: Option<String>,
 }
 
 /// Write messages until a signal arrives.
@@ -95,6 +103,7 @@ pub(super) fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
     if args.topic_pattern.is_some() && args.from.catalogues().is_empty() {
         bail!("--topic-pattern needs --node or --lookupd-http-address, which know the topics");
     }
+    args.timeouts.apply();
     // Files are written on this thread. The connections have their own, and never wait for a disk.
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let outcome = runtime.block_on(write(args));
@@ -130,6 +139,7 @@ async fn write(args: &ToFileArgs) -> anyhow::Result<()> {
             _ = interrupt.recv() => break,
             _ = hang_up.recv() => files.end_all()?,
             _ = sync.tick() => files.sync_all()?,
+            () = sleep_until(files.sync_by), if !files.unsynced.is_empty() => files.sync_all()?,
             _ = refresh.tick(), if args.topic_pattern.is_some() => {
                 for topic in matching(args).await {
                     files.subscribe(&consumer, topic)?;
@@ -173,6 +183,8 @@ struct Files<'a> {
     open: BTreeMap<TopicName, TopicFile<'a>>,
     /// Messages that are written but not synced.
     unsynced: Vec<Message>,
+    /// When the most urgent of them has to be finished.
+    sync_by: Instant,
 }
 
 impl<'a> Files<'a> {
@@ -182,7 +194,7 @@ impl<'a> Files<'a> {
             || !args.rotate_interval.is_zero()
             || args.work_dir.as_ref().is_some_and(|work| *work != args.output_dir);
         let names = Names::new(&args.naming, numbered, args.gzip)?;
-        Ok(Self { args, names, open: BTreeMap::new(), unsynced: Vec::new() })
+        Ok(Self { args, names, open: BTreeMap::new(), unsynced: Vec::new(), sync_by: Instant::now() })
     }
 
     fn subscribe(&mut self, consumer: &Consumer, topic: TopicName) -> anyhow::Result<()> {
@@ -204,6 +216,9 @@ impl<'a> Files<'a> {
         }
         let file = self.open.get_mut(&message.topic).ok_or_else(|| anyhow!("a topic that nobody wanted"))?;
         file.write(&message.body)?;
+        if self.unsynced.is_empty() || message.answer_by < self.sync_by {
+            self.sync_by = message.answer_by;
+        }
         self.unsynced.push(message);
         Ok(())
     }

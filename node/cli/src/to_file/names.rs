@@ -70,7 +70,13 @@ impl Names {
     }
 
     pub(super) fn of(&self, topic: &TopicName) -> TopicNames {
-        TopicNames { format: self.format.replace("<TOPIC>", topic.as_str()), datetime: self.datetime.clone() }
+        let fill = |part: &str| match part.replace("<TOPIC>", topic.as_str()) {
+            // A topic may be called `..`, which must not lead out of the directory.
+            dots if dots != part && matches!(dots.as_str(), "." | "..") => dots.replace('.', "%2E"),
+            filled => filled,
+        };
+        let parts: Vec<String> = self.format.split('/').map(fill).collect();
+        TopicNames { format: parts.join("/"), datetime: self.datetime.clone() }
     }
 }
 

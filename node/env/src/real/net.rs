@@ -4,16 +4,20 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     sync::Arc,
+    time::Duration,
 };
 
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
-use rustix::net::sockopt::set_ipv6_v6only;
+use rustix::net::sockopt::{set_ipv6_v6only, set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
 use super::super::{BoxFut, Conn, Listener, Net};
 
 /// Connections that the kernel completes before they are accepted; further ones wait or are refused.
 const BACKLOG: u32 = 1024;
+/// Idle time before the first TCP keep-alive probe, and between probes, as in nsqd. Nothing else detects a vanished
+/// client that has turned heartbeats off.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) struct RealNet;
 
@@ -50,6 +54,12 @@ impl Net for RealNet {
         socket.connect(to)?;
         Ok(socket.local_addr()?.ip())
     }
+
+    fn interfaces(&self) -> Vec<IpAddr> {
+        let all = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+        let usable = all.filter(|it| it.is_oper_up() && !it.is_loopback() && !it.is_link_local());
+        usable.map(|interface| interface.ip()).collect()
+    }
 }
 
 /// Listen on every address of this machine, IPv4 and IPv6, as Go's programs do for 0.0.0.0: `localhost` is ::1
@@ -72,6 +82,10 @@ fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
     }
     // Let a restarted node reuse its port while old connections linger in TIME_WAIT.
     socket.set_reuseaddr(true)?;
+    // Accepted connections inherit these.
+    set_socket_keepalive(&socket, true)?;
+    set_tcp_keepidle(&socket, KEEP_ALIVE)?;
+    set_tcp_keepintvl(&socket, KEEP_ALIVE)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }

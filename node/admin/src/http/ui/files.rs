@@ -126,7 +126,7 @@ fn answer(kind: &str, content: &'static str, cache: &'static str) -> Response {
 }
 
 /// Add the headers that every answer below `/ui/` has.
-pub(in crate::http) fn protect(response: &mut Response) {
+pub fn protect(response: &mut Response) {
     for (name, value) in [
         ("content-security-policy", POLICY),
         ("x-content-type-options", "nosniff"),

@@ -6,8 +6,9 @@ mod data;
 mod files;
 mod login;
 
+pub use self::files::protect;
 pub(super) use self::{
     data::{SnapshotCache, data},
-    files::{file, lead, page, protect},
+    files::{file, lead, page},
     login::{login, logout},
 };

@@ -1,0 +1,157 @@
+//! Asking the nsqlookupds and nsqds, classic or not, through NSQ's own HTTP API.
+
+use std::collections::BTreeMap;
+
+use axum::http::{
+    HeaderMap, HeaderValue, Method, Request, StatusCode,
+    header::{ACCEPT, AUTHORIZATION, COOKIE},
+};
+use bruit_access::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, escaped};
+use bruit_wire::Endpoint;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+/// The servers to ask, and how.
+#[derive(Debug)]
+pub struct Upstreams {
+    /// Servers that know the nsqds.
+    pub lookupds: Vec<HttpServer>,
+    /// The nsqds, if there is no nsqlookupd.
+    pub nsqds: Vec<HttpServer>,
+    /// Sends the requests.
+    pub client: HttpClient,
+    /// Limits of each request.
+    pub bounds: Bounds,
+}
+
+impl Upstreams {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &HttpServer> {
+        self.nsqds.iter().chain(&self.lookupds)
+    }
+}
+
+/// An error of the API: its status and message.
+pub(crate) struct Failure(pub(crate) StatusCode, pub(crate) String);
+
+/// An nsqd, and the object that describes it in `/nodes` or `/info`.
+pub(crate) struct Producer {
+    pub(crate) server: HttpServer,
+    pub(crate) about: Value,
+}
+
+/// The upstream requests for one call of the API. They carry the caller's credentials.
+pub(crate) struct Round<'a> {
+    pub(crate) upstreams: &'a Upstreams,
+    headers: HeaderMap,
+    warnings: Mutex<Vec<String>>,
+}
+
+impl<'a> Round<'a> {
+    pub(crate) fn new(upstreams: &'a Upstreams, caller: &HeaderMap) -> Self {
+        let credentials = [AUTHORIZATION, COOKIE]
+            .into_iter()
+            .filter_map(|name| Some((name.clone(), caller.get(name)?.clone())));
+        let headers = credentials.chain([(ACCEPT, HeaderValue::from_static(NSQ_MEDIA_TYPE))]).collect();
+        Self { upstreams, headers, warnings: Mutex::default() }
+    }
+
+    /// The `message` of the answer: empty, or which servers failed.
+    pub(crate) fn message(&self) -> String {
+        let warnings = self.warnings.lock();
+        if warnings.is_empty() { String::new() } else { format!("WARNING: {}", warnings.join(", ")) }
+    }
+
+    /// Send a request to all `servers`, and return their answers in the same order. Those that fail become warnings,
+    /// and `null`.
+    ///
+    /// # Errors
+    /// All of them failed.
+    pub(crate) async fn ask(
+        &self,
+        servers: &[HttpServer],
+        method: Method,
+        target: &str,
+    ) -> Result<Vec<Value>, Failure> {
+        let answers = join_all(servers.iter().map(|server| self.ask_one(server, &method, target))).await;
+        let failed = servers
+            .iter()
+            .zip(&answers)
+            .filter_map(|(server, answer)| Some(format!("{server}: {}", answer.as_ref().err()?)));
+        let failed: Vec<String> = failed.collect();
+        if !failed.is_empty() && failed.len() == servers.len() {
+            return Err(Failure(StatusCode::BAD_GATEWAY, format!("UPSTREAM_ERROR: {}", failed.join(", "))));
+        }
+        self.warnings.lock().extend(failed);
+        Ok(answers.into_iter().map(Result::unwrap_or_default).collect())
+    }
+
+    async fn ask_one(&self, server: &HttpServer, method: &Method, target: &str) -> Result<Value, String> {
+        let request = Request::builder().method(method).uri(target).body(Bytes::new());
+        let mut request = request.map_err(|error| error.to_string())?;
+        request.headers_mut().clone_from(&self.headers);
+        let answer = self.upstreams.client.fetch(server, request, self.upstreams.bounds).await;
+        let answer = answer.map_err(|error| error.to_string())?;
+        let body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+        match answer.status() {
+            StatusCode::OK if body.is_object() || method == Method::POST => Ok(body),
+            StatusCode::OK => Err("the answer is not a JSON object".to_owned()),
+            status => Err(format!("{} {}", status.as_u16(), body["message"].as_str().unwrap_or_default())),
+        }
+    }
+
+    /// The nsqds that may have `topic`, or all of them.
+    pub(crate) async fn producers(&self, topic: Option<&str>) -> Result<Vec<Producer>, Failure> {
+        let Upstreams { lookupds, nsqds, .. } = self.upstreams;
+        if !lookupds.is_empty() {
+            let target = topic
+                .map_or_else(|| "/nodes".to_owned(), |topic| format!("/lookup?topic={}", escaped(topic)));
+            return self.named_by(lookupds, &target).await;
+        }
+        let infos = self.ask(nsqds, Method::GET, "/info").await?;
+        let stats = self.ask(nsqds, Method::GET, "/stats?format=json&include_clients=false").await?;
+        let mut producers = Vec::new();
+        for ((server, mut about), stats) in nsqds.iter().cloned().zip(infos).zip(stats) {
+            let topics: Vec<&Value> = list(&stats["topics"]).map(|topic| &topic["topic_name"]).collect();
+            if about.is_object() && topic.is_none_or(|topic| topics.iter().any(|name| *name == topic)) {
+                about["topics"] = json!(topics);
+                producers.push(Producer { server, about });
+            }
+        }
+        Ok(producers)
+    }
+
+    /// The producers in the answers of `lookupds`, each once.
+    pub(crate) async fn named_by(
+        &self,
+        lookupds: &[HttpServer],
+        target: &str,
+    ) -> Result<Vec<Producer>, Failure> {
+        let mut found = BTreeMap::new();
+        for (lookupd, answer) in lookupds.iter().zip(self.ask(lookupds, Method::GET, target).await?) {
+            for about in list(&answer["producers"]) {
+                let Some(mut server) = http_endpoint(about).map(HttpServer::plain) else { continue };
+                server.secure = lookupd.secure;
+                let known = found
+                    .entry(server.endpoint.clone())
+                    .or_insert_with(|| Producer { server, about: about.clone() });
+                let seen =
+                    format!("{}/{}", lookupd.endpoint, about["remote_address"].as_str().unwrap_or("N/A"));
+                known.about["remote_addresses"] =
+                    list(&known.about["remote_addresses"]).cloned().chain([seen.into()]).collect();
+            }
+        }
+        Ok(found.into_values().collect())
+    }
+}
+
+/// Where a producer says that it serves HTTP.
+pub(crate) fn http_endpoint(about: &Value) -> Option<Endpoint> {
+    Endpoint::new(about["broadcast_address"].as_str()?, about["http_port"].as_u64()?.try_into().ok()?)
+}
+
+/// The items of a JSON array. Anything else has none.
+pub(crate) fn list(value: &Value) -> std::slice::Iter<'_, Value> {
+    value.as_array().map(Vec::as_slice).unwrap_or_default().iter()
+}
