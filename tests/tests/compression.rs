@@ -217,3 +217,17 @@ fn a_consumer_with_compression_that_does_not_read_holds_up_nobody() {
     let messages = stuck.finish_messages(60);
     assert!(messages.iter().all(|message| message.body == noise));
 }
+
+#[test]
+fn with_deflate_the_first_message_keeps_its_distance_from_the_answer_to_sub() {
+    let node = Node::start();
+    node.client().publish("t", "first");
+    let mut consumer = node.client();
+    consumer.negotiate(None, Packing::Deflate);
+    let watch = bruit_tests::wait::Stopwatch::start();
+    consumer.send("SUB t c\nRDY 1\n");
+    consumer.expect_ok();
+    assert_eq!(consumer.message().text(), "first");
+    // A lower bound, which a busy machine cannot break.
+    assert!(watch.elapsed().as_millis() >= 250);
+}

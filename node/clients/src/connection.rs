@@ -30,7 +30,10 @@ use tokio::{
     time::{Instant, Sleep},
 };
 
-use self::{authorize::Authorization, upgrade::Upgrade};
+use self::{
+    authorize::Authorization,
+    upgrade::{FirstDelivery, Upgrade},
+};
 use super::{
     deadlines::{Deadlines, Due},
     outbox::Outbox,
@@ -97,6 +100,7 @@ struct Connection {
     topic: Option<Arc<Topic>>,
     published: u64,
     subscription: Option<Subscription>,
+    first_delivery: FirstDelivery,
     sampler: u64,
     /// Nothing more is read, and the connection ends once everything owed is written.
     ending: bool,
@@ -140,6 +144,7 @@ pub(super) async fn run(
         topic: None,
         published: 0,
         subscription: None,
+        first_delivery: FirstDelivery::Now,
         sampler: seed.max(1),
         ending: false,
     };
@@ -169,7 +174,7 @@ impl Connection {
                 reads += usize::from(read);
             }
             progressed |= self.settle();
-            progressed |= !self.ending && self.deliver();
+            progressed |= !self.ending && self.deliver(cx);
             let Ok(wrote) = self.write(cx) else { return Poll::Ready(Err(())) };
             progressed |= wrote;
             progressed |= self.upgrade.is_some() && self.advance_upgrade();
@@ -322,10 +327,13 @@ impl Connection {
     }
 
     /// Take messages while the client is ready for them.
-    fn deliver(&mut self) -> bool {
+    fn deliver(&mut self, cx: &mut Context<'_>) -> bool {
         let output = self.output();
         let subscribed = self.subscription.as_ref().filter(|_| self.outbox.takes_messages());
         let Some(subscription) = subscribed else { return false };
+        if !self.first_delivery.poll_due(cx) {
+            return false;
+        }
         let room = if self.broker.is_output_tight() { OUTPUT_TIGHT } else { OUTPUT_MAX };
         let rate = self.session.sample_rate;
         let sampler = &mut self.sampler;

@@ -1,10 +1,14 @@
 //! Adding the layers that an IDENTIFY was granted. Its answer is sent as before. Then TLS and compression take
 //! over, and each sends `OK` through itself (PROTOCOL.md, "TLS and compression").
 
+use std::{pin::Pin, task::Context, time::Duration};
+
 use bruit_env::Conn;
 use bruit_layers::{Handshake, Layered, Stack, wrap};
+use bruit_wire::compress::Compression;
 use bruit_wire::nsq::{self, ClientError};
 use tokio::io::{empty, sink};
+use tokio::time::{Sleep, sleep};
 
 use super::Connection;
 use crate::session::Granted;
@@ -34,6 +38,29 @@ impl Upgrade {
     /// Whether reading has to pause. It would be unclear whether the bytes belong before or after the upgrade.
     pub(super) const fn holds_reading(&self) -> bool {
         matches!(self, Self::Granted(_))
+    }
+}
+
+/// When the first message may follow the `OK` to SUB. With deflate, JavaNSQClient drops whatever arrives in the same
+/// read as that `OK`. nsqd's output timer keeps the two apart, and here a pause does.
+pub(super) enum FirstDelivery {
+    Now,
+    /// With the timer, once it runs.
+    AfterPause(Option<Pin<Box<Sleep>>>),
+}
+
+impl FirstDelivery {
+    const PAUSE: Duration = Duration::from_millis(250);
+
+    /// Poll the pause, which begins with the first call.
+    pub(super) fn poll_due(&mut self, cx: &mut Context<'_>) -> bool {
+        if let Self::AfterPause(timer) = self {
+            if timer.get_or_insert_with(|| Box::pin(sleep(Self::PAUSE))).as_mut().poll(cx).is_pending() {
+                return false;
+            }
+            *self = Self::Now;
+        }
+        true
     }
 }
 
@@ -77,6 +104,9 @@ impl Connection {
         let (conn, layered) = wrap(conn, stack);
         self.conn = conn;
         self.client.packed(compression);
+        if matches!(compression, Some(Compression::Deflate { .. })) {
+            self.first_delivery = FirstDelivery::AfterPause(None);
+        }
         self.outbox.flush();
         self.layers = Some(layered.clone());
         self.upgrade = Upgrade::Handshake(layered);
