@@ -58,3 +58,4 @@ mod tools_access;
 mod tools_mesh;
 mod traps;
 mod ui;
+mod world;

@@ -1,0 +1,42 @@
+//! bruit among the things around it: networks, `openssl`, proxies and NSQ's programs. The tests are in `tests/world`.
+
+use std::process::Command;
+
+use bruit_tests::{binary, tree};
+
+fn python(args: &[&str]) {
+    let mut command = Command::new("python3");
+    command
+        .arg("-B")
+        .args(args)
+        .current_dir(tree::root().join("tests/world"))
+        .env("BRUIT_BIN", binary::bruit());
+    let ended = command.output().expect("python3 can be started");
+    print!("{}", String::from_utf8_lossy(&ended.stdout));
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+}
+
+#[test]
+fn hosts_files_late_networks_and_dead_addresses() {
+    python(&["network.py", "Addresses"]);
+}
+
+#[test]
+fn clients_that_vanish() {
+    python(&["network.py", "Vanishing"]);
+}
+
+#[test]
+fn certificates_as_openssl_makes_them() {
+    python(&["certificates.py"]);
+}
+
+#[test]
+fn tools_among_redirects_crashes_and_old_command_lines() {
+    python(&["tools.py"]);
+}
+
+#[test]
+fn in_the_place_of_nsqadmin() {
+    python(&["nsqadmin.py"]);
+}

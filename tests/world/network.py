@@ -1,0 +1,114 @@
+"""Nodes on hosts as they really are: hosts files, late and IPv6-only networks, dead addresses, vanished clients."""
+
+import socket
+import sys
+
+from harness import BRUIT, TIMEOUT, Case, main_in_namespaces, until
+
+
+class Network(Case):
+    def plug(self, host, address):
+        self.sh(f"ip link set eth0 up; ip address add {address} dev eth0 {'nodad' * (':' in address)}", host)
+
+    def bridge(self, address):
+        self.sh(f"ip address add {address} dev lan {'nodad' * (':' in address)}")
+        self.addCleanup(self.sh, f"ip address del {address} dev lan")
+
+    def member(self, host, data, *flags):
+        return self.start(*host, BRUIT, f"--data-path={data}", *flags, BRUIT_CLUSTER_SECRET="ab" * 32)
+
+    def wait_for_copies(self, *hosts):
+        for host in hosts:
+            metrics = [*host, "curl", "-s", "127.0.0.1:4151/mesh/copies?nodes=here"]
+            until("it has two copies", lambda metrics=metrics: '"have":2' in self.call(*metrics))
+
+
+class Addresses(Network):
+    def test_every_host_joins_the_same_name_which_is_loopback_on_its_own_host(self):
+        # Debian and Ubuntu; cloud-init on Red Hat.
+        for n, own in enumerate(["127.0.1.1 {0}.lan {0}", "127.0.0.1 {0}\n::1 {0}"]):
+            seed = f"seed{n}"
+            one, two = self.host(seed, own.format(seed)), self.host(f"other{n}", f"10.77.{n}.1 {seed}")
+            self.plug(one, f"10.77.{n}.1/24")
+            self.plug(two, f"10.77.{n}.2/24")
+            nodes = [self.member(host, f"data{n}{at}", f"--join={seed}") for at, host in enumerate([one, two])]
+            self.assertEqual([node.address("gossip") for node in nodes], [f"10.77.{n}.{at}:4160" for at in (1, 2)])
+            self.wait_for_copies(one, two)
+
+    def test_a_node_waits_for_a_late_network_and_can_be_stopped_meanwhile(self):
+        host = self.host("late")
+        stopped, node = (self.member(host, data, "--join=10.77.0.2") for data in "ab")
+        stopped.says("waiting for the network")
+        self.assertEqual(stopped.stop(), 0)
+        node.says("waiting for the network")
+        self.plug(host, "10.77.0.1/24")
+        self.assertEqual(node.address("gossip"), "10.77.0.1:4160")
+
+    def test_the_defaults_work_with_ipv6_only(self):
+        one, two = self.host("one"), self.host("two", "fd77::1 one")
+        self.plug(one, "fd77::1/64")
+        self.plug(two, "fd77::2/64")
+        self.assertEqual(self.member(one, "a").address("gossip"), "[fd77::1]:4160")
+        self.assertEqual(self.member(two, "b", "--join=one").address("gossip"), "[fd77::2]:4160")
+        self.wait_for_copies(one, two)
+
+    def test_a_name_with_a_dead_ipv6_address_is_reached_by_ipv4(self):
+        host = self.host("client", "2001:db8::9 queue\n10.77.0.9 queue")
+        self.plug(host, "10.77.0.1/24")
+        self.plug(host, "2001:db8::1/64")
+        # Packets leave, and nothing ever answers.
+        self.sh("ip neighbour add 2001:db8::9 lladdr 02:00:00:00:00:09 dev eth0", host)
+        self.assertRegex(self.sh("getent ahosts queue", host), "^2001:db8::9 ")
+        self.bridge("10.77.0.9/24")
+        self.start(BRUIT).address()
+        self.assertIn("1 acknowledged", self.call(*host, BRUIT, "pub", "--node=queue", "orders", "x"))
+
+    def test_statsd_gets_every_line_through_a_small_mtu_and_no_count_twice(self):
+        host = self.host("counted")
+        self.plug(host, "10.77.0.1/24")
+        self.bridge("10.77.0.9/24")
+        flags = ["--statsd-address=10.77.0.9:8125", "--statsd-interval=1s", "--statsd-udp-packet-size=8192"]
+        topic = "t" * 64
+        for published in (3, 1):
+            with socket.socket(type=socket.SOCK_DGRAM) as statsd:
+                statsd.bind(("10.77.0.9", 8125))
+                statsd.settimeout(TIMEOUT)
+                node = self.start(*host, BRUIT, *flags, f"--statsd-prefix={'p' * 200}")
+                node.address()
+                self.call(*host, BRUIT, "pub", topic, *"x" * published)
+                counted = 0
+                while counted < published:
+                    lines = statsd.recv(65536).decode().split()
+                    counted += sum(int(line.split(":")[1][:-2]) for line in lines if f"{topic}.message_count" in line)
+                self.assertEqual(counted, published)
+                node.stop()
+
+
+class Vanishing(Network):
+    def test_a_client_without_heartbeats_loses_its_place_when_its_host_vanishes(self):
+        # One probe instead of nine, to shorten the wait.
+        self.sh("echo 1 > /proc/sys/net/ipv4/tcp_keepalive_probes")
+        host = self.host("client")
+        self.plug(host, "10.77.0.1/24")
+        self.bridge("10.77.0.9/24")
+        node = self.start(BRUIT, "--http-address=127.0.0.1:0")
+        node.address()
+        client = r"""
+import socket, time
+node = socket.create_connection(("10.77.0.9", 4150))
+node.sendall(b'  V2IDENTIFY\n\0\0\0\x19{"heartbeat_interval":-1}')
+node.recv(10)
+node.sendall(b'PUB orders\n\0\0\0\1x')
+node.recv(10)
+node.sendall(b"NOP\n")
+print("published", flush=True)
+time.sleep(600)
+"""
+        self.start(*host, sys.executable, "-c", client).says("published")
+        stats = f"curl -s '{node.address()}/stats?format=json'"
+        until("it is listed", lambda: "10.77.0.1:" in self.sh(stats))
+        self.sh("ip link set eth0 down", host)
+        until("it is gone", lambda: "10.77.0.1:" not in self.sh(f"sleep 1; {stats}"))
+
+
+main_in_namespaces()
