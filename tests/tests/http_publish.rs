@@ -205,3 +205,13 @@ fn read_continue(stream: &mut impl std::io::Read) -> String {
     }
     String::from_utf8_lossy(&text).into_owned()
 }
+
+#[test]
+fn a_delay_that_is_too_long_is_refused_with_the_limit() {
+    let node = Node::start();
+    for path in ["/pub", "/mpub"] {
+        let reply = node.http().post(&format!("{path}?topic=t&defer=3600001"), "x");
+        assert_eq!(reply.outcome(), (400, r#"{"message":"INVALID_DEFER"}"#.to_owned()));
+        assert!(reply.header("x-bruit-hint").is_some_and(|hint| hint.contains("at most 3600000")));
+    }
+}

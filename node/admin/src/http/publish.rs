@@ -27,7 +27,10 @@ pub(super) async fn publish(State(state): State<HttpState>, request: Request) ->
     }
     let query = Query::of(&parts.uri)?;
     let topic = topic_name(&query)?;
-    let delay = delay(&query, limits)?;
+    let delay = match delay(&query, limits) {
+        Ok(delay) => delay,
+        Err(error) => return Ok(with_delay_limit(error, limits)),
+    };
     store(&state, &topic, iter::once(&*body), delay).await
 }
 
@@ -40,7 +43,10 @@ pub(super) async fn multi_publish(
     let limits = &state.config.limits;
     let query = Query::of(&parts.uri)?;
     let topic = topic_name(&query)?;
-    let delay = delay(&query, limits)?;
+    let delay = match delay(&query, limits) {
+        Ok(delay) => delay,
+        Err(error) => return Ok(with_delay_limit(error, limits)),
+    };
     let taken = state.bodies.take(&parts.headers, body, limits.max_body_size).await;
     let body = taken.map_err(|error| error.reply("BODY_TOO_BIG"))?;
     if is_binary(&query) {
@@ -86,6 +92,15 @@ fn refusal(state: &HttpState, refused: &Refused) -> Response {
 pub(super) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
     let name = query.first("topic").ok_or(ApiError::bad("MISSING_ARG_TOPIC"))?;
     TopicName::new(&name).map_err(|_| ApiError::bad("INVALID_TOPIC"))
+}
+
+/// The body of the refusal has to be nsqd's, so a header names the limit.
+fn with_delay_limit(error: ApiError, limits: &Limits) -> Response {
+    let hint = format!(
+        "defer is in milliseconds, at most {} (--max-defer-timeout)",
+        limits.max_defer_timeout.as_millis()
+    );
+    ([("x-bruit-hint", hint)], error).into_response()
 }
 
 /// The delay of the messages: `defer`, in milliseconds. `None` if there is none.
