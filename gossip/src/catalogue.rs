@@ -35,8 +35,8 @@ use crate::{
     view::Hidden,
 };
 
-mod adoptions;
 mod exchange;
+mod failovers;
 mod hidden;
 mod instances;
 mod news;
@@ -48,9 +48,9 @@ mod save;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use adoptions::Adopters;
-pub use adoptions::{ADOPTED_MAX, rank};
 pub use exchange::Merged;
+pub(crate) use failovers::FailoverNodes;
+pub use failovers::{FAILOVER_OWNERS_MAX, rank};
 pub(crate) use hidden::Hide;
 use instances::Instance;
 use news::Outbox;
@@ -109,7 +109,7 @@ pub struct Catalogue {
     notes: Notes,
     policies: Arc<Policies>,
     /// By node: of whose messages it has copies.
-    adoptions: BTreeMap<NodeId, adoptions::Adoption>,
+    failovers: BTreeMap<NodeId, failovers::FailoverNote>,
     outbox: Outbox,
     commands: VecDeque<Command>,
     changed: u64,
@@ -139,7 +139,7 @@ impl Catalogue {
             registrants: Registrants::default(),
             notes: Notes::default(),
             policies: Arc::default(),
-            adoptions: BTreeMap::new(),
+            failovers: BTreeMap::new(),
             outbox: Outbox::default(),
             commands: VecDeque::new(),
             changed: 1,
@@ -159,7 +159,7 @@ impl Catalogue {
         let Some(handle) = self.intern(&change.name) else { return };
         let held = match change.what {
             LocalWhat::Created => self.created(now, handle, change),
-            LocalWhat::Recovered | LocalWhat::Brought => self.recovered(now, handle, change),
+            LocalWhat::Recovered | LocalWhat::Restored => self.recovered(now, handle, change),
             LocalWhat::Gone => self.gone(now, handle, change),
         };
         if let Some(held) = held {
@@ -255,7 +255,7 @@ impl Catalogue {
         self.changed += 1;
     }
 
-    /// Run time-outs. Most other calls do this as well.
+    /// Run timeouts. Most other calls do this as well.
     pub fn tick(&mut self, now: Now) {
         self.started.get_or_insert(now);
         if self.ticked.is_some_and(|ticked| now.elapsed < ticked + TICK) {
@@ -335,7 +335,7 @@ impl Catalogue {
     pub fn view(&self, mut members: Vec<Member>) -> Arc<View> {
         members.sort_unstable_by_key(|member| member.peer.id);
         members.dedup_by_key(|member| member.peer.id);
-        let adopters = self.adopters(&members);
+        let failover_nodes = self.failover_nodes(&members);
         let mut registrants = Vec::new();
         let with_held = members.into_iter().map(|mut member| {
             let fact = self.facts.get(&member.peer.id);
@@ -353,7 +353,7 @@ impl Catalogue {
         let members = with_held.collect();
         let names = self.names.snapshot();
         let hidden = Arc::clone(&self.hidden);
-        let view = View::new(self.me, members, registrants, names, hidden, adopters);
+        let view = View::new(self.me, members, registrants, names, hidden, failover_nodes);
         Arc::new(view.with_policies(&self.policies))
     }
 

@@ -1,4 +1,4 @@
-//! Time-outs and rates, by profile and by the size of the mesh.
+//! Timeouts and rates, by profile and by the size of the mesh.
 
 use std::{
     num::{NonZeroU8, NonZeroUsize},

@@ -11,9 +11,9 @@ use crate::{NodeId, Peer};
 /// Both clocks, as the shell has just read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Time since the node started, by the monotonic clock. All time-outs use it.
+    /// Time since the node started, by the monotonic clock. All timeouts use it.
     pub elapsed: Duration,
-    /// Milliseconds since 1970 by the wall clock, which may jump. Stamps use it, time-outs do not.
+    /// Milliseconds since 1970 by the wall clock, which may jump. Stamps use it, timeouts do not.
     pub wall_ms: u64,
 }
 
@@ -111,7 +111,7 @@ pub enum LocalWhat {
     /// It was found in the journal at the start, so a delete made while the node was away is newer.
     Recovered,
     /// It came with messages that other nodes had, so a delete that is on its way here is newer.
-    Brought,
+    Restored,
     /// It is gone, for whatever reason. This is not a delete by a user: see [`Input::Delete`].
     Gone,
 }
@@ -180,9 +180,9 @@ pub enum Input<'a> {
     /// A node that is down will not come back: every node is to forget it.
     Forget(NodeId),
     /// This node has copies of the messages of other nodes, of which it hears nothing.
-    Adopted {
-        /// Those whose messages it hands out.
-        handed_out: Vec<NodeId>,
+    FailedOver {
+        /// Those whose messages it serves.
+        served: Vec<NodeId>,
         /// Those that are back, or have nothing left.
         others: Vec<NodeId>,
     },

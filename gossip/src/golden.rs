@@ -169,7 +169,7 @@ fn notes() -> Vec<String> {
         by: "mara".to_owned(),
     };
     one.handle(NOW, policy("max-attempts", "5"));
-    one.handle(NOW, Input::Adopted { handed_out: vec![peer(3).id], others: vec![peer(4).id] });
+    one.handle(NOW, Input::FailedOver { served: vec![peer(3).id], others: vec![peer(4).id] });
     let sent = std::iter::from_fn(|| one.poll_output()).filter_map(|output| match output {
         Output::Send { datagram, .. } => Some(("datagram", datagram.to_vec())),
         _ => None,

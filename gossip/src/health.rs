@@ -25,7 +25,7 @@ impl Health {
         self.score
     }
 
-    /// Return the factor by which time-outs are multiplied.
+    /// Return the factor by which timeouts are multiplied.
     pub(crate) const fn factor(self) -> u32 {
         self.score + 1
     }

@@ -43,8 +43,8 @@ mod timers;
 mod view;
 
 pub use catalogue::{
-    ADOPTED_MAX, Catalogue, CatalogueStats, Heard, Merged, NEWS_MAX, NewsKey, POLICY_MAX, Policy, rank,
-    saved_notes,
+    Catalogue, CatalogueStats, FAILOVER_OWNERS_MAX, Heard, Merged, NEWS_MAX, NewsKey, POLICY_MAX, Policy,
+    rank, saved_notes,
 };
 pub use digest::{Digest, Payload};
 pub use event::{

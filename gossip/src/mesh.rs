@@ -202,7 +202,7 @@ impl Mesh {
                 self.set_policy(now, (&pattern, &key), value.as_deref(), &by);
             }
             Input::Forget(node) => self.forget_for_good(now, node),
-            Input::Adopted { handed_out, others } => self.adopted(now, &handed_out, &others),
+            Input::FailedOver { served, others } => self.adopted(now, &served, &others),
             Input::Tombstone { topic, node } => self.catalogue.tombstone(now, &topic, node),
             Input::Checked { peer, gone } => self.checked(now, &peer, gone),
         }
@@ -313,7 +313,7 @@ impl Mesh {
         }
     }
 
-    /// Forget members that have been dead for long enough, and run the time-outs of the catalogue.
+    /// Forget members that have been dead for long enough, and run the timeouts of the catalogue.
     fn sweep(&mut self, now: Now) {
         self.timers.set(Due::Sweep, now.elapsed + SWEEP);
         self.catalogue.tick(now);

@@ -1,8 +1,8 @@
-//! The kind of network that the time-outs are made for.
+//! The kind of network that the timeouts are made for.
 
 use std::{fmt, str::FromStr};
 
-/// A set of time-outs and rates (`--gossip-profile`).
+/// A set of timeouts and rates (`--gossip-profile`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
     /// One data centre: round trips of milliseconds.

@@ -38,7 +38,7 @@ const WORDS: usize = WINDOW as usize / 64 + 1;
 
 /// The place of a datagram among all those of its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     /// The sender's life.
     pub(crate) generation: u64,
     /// The session of that life.
@@ -47,7 +47,7 @@ pub(crate) struct Place {
     pub(crate) counter: u64,
 }
 
-impl Place {
+impl Position {
     /// Whether the first release cannot read the generation.
     pub(crate) const fn is_long(self) -> bool {
         self.generation > Identity::SHORT_LAST
@@ -55,13 +55,13 @@ impl Place {
 }
 
 /// A node, and whether its generations are long.
-type Source = (NodeId, bool);
+type SenderId = (NodeId, bool);
 
 /// The datagrams taken from all senders.
 #[derive(Debug)]
 pub(crate) struct Taken {
-    senders: BTreeMap<Source, Sender>,
-    forgotten: BTreeMap<Source, Forgotten>,
+    senders: BTreeMap<SenderId, Sender>,
+    forgotten: BTreeMap<SenderId, Forgotten>,
     /// Counts datagrams, to tell which sender was heard least recently.
     heard: u64,
     senders_max: usize,
@@ -80,12 +80,12 @@ struct Sender {
 #[derive(Debug)]
 struct Session {
     salt: u32,
-    window: Window,
+    window: ReplayWindow,
 }
 
 #[derive(Debug)]
 struct Forgotten {
-    last: Place,
+    last: Position,
     heard: u64,
 }
 
@@ -99,7 +99,7 @@ impl Taken {
     }
 
     /// Take a datagram whose seal is good. Return false if it must not be taken.
-    pub(crate) fn take(&mut self, sender: NodeId, place: Place) -> bool {
+    pub(crate) fn take(&mut self, sender: NodeId, place: Position) -> bool {
         self.heard += 1;
         let sender = (sender, place.is_long());
         if !self.senders.contains_key(&sender) {
@@ -120,12 +120,12 @@ impl Taken {
         taken
     }
 
-    fn recall(&self, sender: Source) -> Option<Sender> {
-        let Place { generation, salt, counter } = self.forgotten.get(&sender)?.last;
+    fn recall(&self, sender: SenderId) -> Option<Sender> {
+        let Position { generation, salt, counter } = self.forgotten.get(&sender)?.last;
         let mut known = Sender::new(generation);
         // Sessions before the last one are forgotten, and must not pass for new ones.
         known.sessions_left = 0;
-        known.sessions.push(Session { salt, window: Window::exhausted(counter) });
+        known.sessions.push(Session { salt, window: ReplayWindow::exhausted(counter) });
         Some(known)
     }
 
@@ -151,7 +151,7 @@ impl Sender {
         Self { generation, sessions: Vec::new(), sessions_left: SESSIONS_MAX, heard: 0 }
     }
 
-    fn would_take(&self, place: Place) -> bool {
+    fn would_take(&self, place: Position) -> bool {
         if place.generation != self.generation {
             return place.generation > self.generation;
         }
@@ -161,7 +161,7 @@ impl Sender {
         }
     }
 
-    fn take(&mut self, place: Place) -> bool {
+    fn take(&mut self, place: Position) -> bool {
         if !self.would_take(place) {
             return false;
         }
@@ -172,28 +172,29 @@ impl Sender {
             Some(session) => session.window.mark(place.counter),
             None => {
                 self.sessions_left -= 1;
-                self.sessions.push(Session { salt: place.salt, window: Window::starting(place.counter) });
+                self.sessions
+                    .push(Session { salt: place.salt, window: ReplayWindow::starting(place.counter) });
             }
         }
         true
     }
 
     /// Return the place from which the sender continues after it has been pushed out.
-    fn last(&self) -> Option<Place> {
+    fn last(&self) -> Option<Position> {
         let session = self.sessions.last()?;
-        Some(Place { generation: self.generation, salt: session.salt, counter: session.window.highest })
+        Some(Position { generation: self.generation, salt: session.salt, counter: session.window.highest })
     }
 }
 
 /// The numbers taken in a session. All numbers below the window count as taken.
 #[derive(Debug)]
-struct Window {
+struct ReplayWindow {
     highest: u64,
     /// A ring of bits; number n is bit n % 64 of word n / 64.
     words: [u64; WORDS],
 }
 
-impl Window {
+impl ReplayWindow {
     /// Return a window in which only this number is taken.
     fn starting(counter: u64) -> Self {
         let mut window = Self { highest: counter, words: [0; WORDS] };
@@ -246,8 +247,8 @@ mod tests {
 
     const A: NodeId = NodeId::new(1);
 
-    const fn at(generation: u64, salt: u32, counter: u64) -> Place {
-        Place { generation, salt, counter }
+    const fn at(generation: u64, salt: u32, counter: u64) -> Position {
+        Position { generation, salt, counter }
     }
 
     #[test]

@@ -33,7 +33,7 @@ use ring::{
 use crate::{
     DATAGRAM_MAX, Identity, Keyring, NodeId, Secret,
     keyring::name_length,
-    replay::{Place, SENDERS_MAX, Taken},
+    replay::{Position, SENDERS_MAX, Taken},
 };
 
 /// Most bytes that a seal adds to a datagram.
@@ -76,7 +76,7 @@ struct Session {
     /// The salt with which the node started.
     salt: u32,
     /// The place of the next datagram.
-    next: Place,
+    next: Position,
     key: LessSafeKey,
 }
 
@@ -196,7 +196,7 @@ impl Sealer {
     }
 
     /// Note whether the node at `from` reads long generations. It may have been replaced by another release.
-    fn note_release(&mut self, from: SocketAddr, place: Place) {
+    fn note_release(&mut self, from: SocketAddr, place: Position) {
         if self.short.is_none() {
             return;
         }
@@ -227,7 +227,7 @@ impl Sealer {
 
     /// Return what a datagram under this node's own name means. If it is from a newer life, go on in that one: others hear no
     /// older life, also when the copy of this node is gone.
-    fn own(&mut self, place: Place) -> SealError {
+    fn own(&mut self, place: Position) -> SealError {
         let Session { salt, next, .. } = self.session;
         let sessions = next.salt.wrapping_sub(salt);
         let mine = place.generation == next.generation && place.salt.wrapping_sub(salt) <= sessions;
@@ -249,7 +249,7 @@ impl Sealer {
 
 impl Session {
     fn new(used: &Key, me: NodeId, generation: u64, salt: u32) -> Self {
-        let next = Place { generation, salt, counter: COUNTER_FIRST };
+        let next = Position { generation, salt, counter: COUNTER_FIRST };
         Self { salt, next, key: used.session(me, next) }
     }
 
@@ -302,7 +302,7 @@ impl Key {
 
     /// Derive the key of a session.
     #[expect(clippy::expect_used, reason = "a key has fewer bytes than HKDF can give")]
-    fn session(&self, sender: NodeId, place: Place) -> LessSafeKey {
+    fn session(&self, sender: NodeId, place: Position) -> LessSafeKey {
         let length = name_length(&self.cluster_name);
         let sender = sender.bits().to_be_bytes();
         let (generation, salt) = (place.generation.to_be_bytes(), place.salt.to_be_bytes());
@@ -343,7 +343,7 @@ fn nonce(counter: u64) -> Nonce {
 struct Header {
     key: [u8; KEY_ID_LEN],
     sender: NodeId,
-    place: Place,
+    place: Position,
 }
 
 impl Header {
@@ -370,7 +370,7 @@ impl Header {
         if rest.len() < MAX_TAG_LEN {
             return Err(SealError::Truncated);
         }
-        let place = Place { generation, salt: u32::from_be_bytes(*salt), counter };
+        let place = Position { generation, salt: u32::from_be_bytes(*salt), counter };
         let header = Self { key: *key, sender: NodeId::new(u64::from_be_bytes(*sender)), place };
         Ok((header, packet.len() - rest.len()))
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     About, Name, NodeId, Peer,
-    catalogue::{Adopters, Hide, Policies, Policy},
+    catalogue::{FailoverNodes, Hide, Policies, Policy},
     fact::{Items, holds},
     names::{Handle, Mark, Table},
     stamp::Stamp,
@@ -94,7 +94,7 @@ pub struct View {
     names: Table,
     hidden: Arc<Hidden>,
     policies: Arc<Policies>,
-    adopters: Adopters,
+    failover_nodes: FailoverNodes,
 }
 
 impl View {
@@ -110,7 +110,7 @@ impl View {
             names: Table::default(),
             hidden: Arc::default(),
             policies: Arc::default(),
-            adopters: Adopters::new(),
+            failover_nodes: FailoverNodes::new(),
         }
     }
 
@@ -122,7 +122,7 @@ impl View {
         mut registrants: Vec<(Member, Items)>,
         names: Table,
         hidden: Arc<Hidden>,
-        adopters: Adopters,
+        failover_nodes: FailoverNodes,
     ) -> Self {
         let (mut held, mut missed) = (Vec::new(), Vec::new());
         let members: Vec<Member> = members
@@ -145,7 +145,7 @@ impl View {
             });
         }
         let policies = Arc::default();
-        Self { me, members, held, missed, registrants, names, hidden, adopters, policies }
+        Self { me, members, held, missed, registrants, names, hidden, failover_nodes, policies }
     }
 
     pub(crate) fn with_policies(self, policies: &Arc<Policies>) -> Self {
@@ -280,32 +280,33 @@ impl View {
     }
 
     /// Return the live nodes that have copies of a node's messages and hear nothing of it.
-    pub fn keepers(&self, owner: NodeId) -> impl Iterator<Item = &Member> {
-        self.adopters.get(&owner).into_iter().flatten().filter_map(|(node, _)| self.member(*node))
+    pub fn orphaned_replicas(&self, owner: NodeId) -> impl Iterator<Item = &Member> {
+        self.failover_nodes.get(&owner).into_iter().flatten().filter_map(|(node, _)| self.member(*node))
     }
 
-    /// Return those of them that hand out messages of the node while it is away. The preferred one comes first.
-    pub fn adopters(&self, owner: NodeId) -> impl Iterator<Item = &Member> {
-        let nodes = self.adopters.get(&owner).into_iter().flatten().filter(|(_, hands_out)| *hands_out);
+    /// Return those of them that serve messages of the node while it is away. The preferred one comes first.
+    pub fn failover_nodes(&self, owner: NodeId) -> impl Iterator<Item = &Member> {
+        let nodes = self.failover_nodes.get(&owner).into_iter().flatten().filter(|(_, serves)| *serves);
         nodes.filter_map(|(node, _)| self.member(*node))
     }
 
-    /// Return the nodes that are away and have left messages of this topic, as far as is known, which others hand out.
-    pub fn adopted(&self, topic: &str) -> impl Iterator<Item = NodeId> {
+    /// Return the nodes that are away and have left messages of this topic, as far as is known, which others serve.
+    pub fn failed_over(&self, topic: &str) -> impl Iterator<Item = NodeId> {
         // Nobody keeps copies of ephemeral topics.
         let is_kept = !topic.ends_with("#ephemeral") && !self.was_deleted(topic);
         let is_away = |owner: &NodeId| self.member(*owner).is_none_or(|member| !member.is_live());
-        let owners = self.adopters.keys().copied().filter(move |_| is_kept);
+        let owners = self.failover_nodes.keys().copied().filter(move |_| is_kept);
         owners.filter(move |owner| is_away(owner) && self.missed(*owner, topic))
     }
 
-    /// Return the nodes that hand out messages of this topic for others that are away, each once.
+    /// Return the nodes that serve messages of this topic for others that are away, each once.
     #[must_use]
-    pub fn adopters_of(&self, topic: &str) -> Vec<&Member> {
-        let mut adopters: Vec<&Member> = self.adopted(topic).flat_map(|owner| self.adopters(owner)).collect();
-        adopters.sort_unstable_by_key(|member| member.peer.id);
-        adopters.dedup_by_key(|member| member.peer.id);
-        adopters
+    pub fn failover_nodes_of(&self, topic: &str) -> Vec<&Member> {
+        let mut failover_nodes: Vec<&Member> =
+            self.failed_over(topic).flat_map(|owner| self.failover_nodes(owner)).collect();
+        failover_nodes.sort_unstable_by_key(|member| member.peer.id);
+        failover_nodes.dedup_by_key(|member| member.peer.id);
+        failover_nodes
     }
 
     /// Return the classic nsqds registered at a live node, by id. [`Peer::gossip`] is the address from which they

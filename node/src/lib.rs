@@ -18,7 +18,7 @@ use bruit_admin::{
     statsd,
     watch::Watch,
 };
-use bruit_broker::{Broker, Opening, Place, Tasks};
+use bruit_broker::{Broker, Location, Opening, Tasks};
 use bruit_clients::ServerFacts;
 use bruit_cluster::MeshHandle;
 use bruit_config::{NSQ_VERSION, Ports};
@@ -32,7 +32,7 @@ use bruit_layers::{Doorkeeper, certificates::TlsError, keep_up};
 use bruit_lookupd::Registry;
 use bruit_relay::Relays;
 use bruit_replication::{
-    Copies,
+    Replication,
     drain::{self, Retiring},
 };
 use tokio::{
@@ -46,9 +46,9 @@ pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, AuthServer, Http
 pub use bruit_admin::listen::ListenError;
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
-    Alarms, ClassicConfig, ClientAuth, Config, CopiesConfig, Durability, DurabilityRule, JournalConfig,
-    LatencyConfig, Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, Role, StatsdConfig,
-    TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
+    Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
+    Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, ReplicationConfig, Role,
+    StatsdConfig, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
 };
 
 /// How long connections may take to close when the node stops.
@@ -203,7 +203,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     // Before anybody can consume.
     let followed = bruit_cluster::policies::apply(&mesh, &broker, &config.policies);
     bruit_cluster::policies::warn_of_patterns(&config, &broker);
-    broker.recall_publishes().await;
+    broker.recover_dedupe().await;
     env.background.spawn(Box::pin(bruit_cluster::policies::follow(
         mesh.clone(),
         Arc::clone(&broker),
@@ -211,7 +211,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         followed,
         exiting.clone(),
     )));
-    let copies = Copies::start(&config, &env, &broker, &mesh, exiting.clone()).await;
+    let copies = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await;
     let copies = copies.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
     let has_others = mesh_ready.is_some() && !(config.mesh.join.is_empty() && copies.is_alone());
     let retired = retire_on_request(&config, &env, &broker, &mesh, &copies, &exiting);
@@ -306,7 +306,7 @@ fn server_facts(
     Arc::new(ServerFacts {
         limits: config.limits.clone(),
         version: NSQ_VERSION,
-        place: Place { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
+        place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
         auth,
         doorkeeper,
         tls_required: config.tls.required != TlsRequired::No,
@@ -319,7 +319,7 @@ fn retire_on_request(
     env: &Env,
     broker: &Arc<Broker>,
     mesh: &MeshHandle,
-    copies: &Arc<Copies>,
+    copies: &Arc<Replication>,
     exiting: &Exiting,
 ) -> oneshot::Receiver<()> {
     let (done, retired) = oneshot::channel();

@@ -91,7 +91,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Return the message time-out that the node granted.
+    /// Return the message timeout that the node granted.
     #[must_use]
     pub fn granted_msg_timeout(&self) -> Duration {
         self.granted_msg_timeout

@@ -40,7 +40,7 @@ pub enum Event {
         conn: Conn,
         /// The channel.
         place: Place,
-        /// The message time-out that the node granted.
+        /// The message timeout that the node granted.
         msg_timeout: Duration,
     },
     /// A consumer is about to send RDY.

@@ -260,13 +260,13 @@ fn clock(plan: &mut Plan, dice: &mut Dice) {
     ends(plan, dice, 0, 1);
 }
 
-/// Clocks jump by seconds. Another node hands out the deferred messages of one that has burnt by its own clock: if the
+/// Clocks jump by seconds. Another node serves the deferred messages of one that has burnt by its own clock: if the
 /// burnt one's was ahead by an hour, they come an hour late, and the run does not wait for that.
 fn seconds_apart(plan: &mut Plan, dice: &mut Dice) {
     clocks(plan, dice, &[1, 40, 700, 9_000]);
 }
 
-/// Have clocks jump back, or ahead by one of these milliseconds, some of them shortly before their node starts anew.
+/// Have clocks jump back, or ahead by one of these milliseconds, some of them shortly before their node starts again.
 fn clocks(plan: &mut Plan, dice: &mut Dice, ahead: &[i64]) {
     let faults = &mut plan.faults;
     for number in 0..dice.between(1, 5) {
@@ -308,7 +308,7 @@ fn keys(plan: &mut Plan, dice: &mut Dice) {
 
 fn letters(plan: &mut Plan, dice: &mut Dice) {
     let (node, through) = (plan.faults.some_node(dice), plan.faults.some_node(dice));
-    plan.clients.errands.push((Duration::ZERO, Errand::WriteLetters([node, through])));
+    plan.clients.errands.push((Duration::ZERO, Errand::DeadLetters([node, through])));
     plan.clients.errands.push((dice.millis(0, 3_000), Errand::Replay(through)));
     let parts: [Draw; 5] = [crash, power, stop, split, one_way];
     let parts = if plan.nodes.members == 1 { &parts[..3] } else { &parts };
@@ -406,7 +406,7 @@ fn retire(plan: &mut Plan, dice: &mut Dice) {
 
 /// One machine burns. More would lose what only two nodes keep.
 fn burn(plan: &mut Plan, dice: &mut Dice) {
-    // The new machine begins to number its messages anew.
+    // The new machine begins to number its messages again.
     plan.nodes.namesakes = false;
     let down = if dice.chance(500) { dice.millis(20, 700) } else { dice.millis(2_000, 6_000) };
     plan.faults.once(dice, Action::Burn { down });

@@ -76,10 +76,10 @@ const TESTS: &[(&str, &str)] = &[
         "node/admin/src/watch/history.rs::the_number_of_series",
     ),
     ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
-    ("nodes whose messages a node keeps copies of", "node/replication/src/hold.rs::a_server_too_many"),
+    ("nodes whose messages a node keeps copies of", "node/replication/src/receive.rs::a_server_too_many"),
     (
         "new messages waiting for one node that keeps copies",
-        "node/broker/src/copying.rs::a_holder_that_does_not_keep_up",
+        "node/broker/src/log/outbox.rs::a_replica_that_does_not_keep_up",
     ),
     ("nodes whose topics are known", "gossip/src/catalogue/tests/size.rs::a_node_too_many"),
     ("topics and channels that one node announces", "gossip/src/catalogue/tests/size.rs::a_name_too_many"),

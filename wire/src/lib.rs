@@ -17,7 +17,7 @@
 //! - [`compress`]: snappy and deflate around that protocol.
 //! - [`peer`]: how a stream between two nodes begins.
 //! - [`relay`]: how one node consumes a channel of another.
-//! - [`copy`]: how one node keeps copies of another's messages.
+//! - [`replication`]: how one node keeps copies of another's messages.
 //! - [`auth`]: what a secret allows, according to an authorisation server.
 //! - [`TlsSession`]: the result of a handshake, as `/stats` shows it.
 //! - [`lookup`]: how nsqlookupd's HTTP API describes a node.
@@ -30,7 +30,6 @@
 
 pub mod auth;
 pub mod compress;
-pub mod copy;
 mod duration;
 mod endpoint;
 pub mod human;
@@ -43,6 +42,7 @@ mod quantity;
 mod quote;
 pub mod registration;
 pub mod relay;
+pub mod replication;
 mod size;
 mod text;
 mod tls;

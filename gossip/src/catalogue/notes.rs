@@ -18,7 +18,7 @@
 //! 2   an order for a name: see `orders`
 //! 3   a policy: see `policies`
 //! 4   a node that will not come back: see `orders`
-//! 5   of whose messages a node has copies: see `adoptions`
+//! 5   of whose messages a node has copies: see `failovers`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,14 +67,14 @@ impl<'a> Note<'a> {
 }
 
 /// A note's bucket and key.
-type Place = (u8, Bytes);
+type NotePlace = (u8, Bytes);
 
 /// All notes, in their wire format.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    notes: BTreeMap<Place, Bytes>,
+    notes: BTreeMap<NotePlace, Bytes>,
     /// The order in which notes are dropped: deletions first, then by stamp.
-    ranks: BTreeSet<(bool, Stamp, Place)>,
+    ranks: BTreeSet<(bool, Stamp, NotePlace)>,
     /// The hash of each non-empty bucket: equal for equal notes, in whatever order they came.
     hashes: BTreeMap<u8, u64>,
 }
@@ -139,7 +139,7 @@ impl Notes {
         }
     }
 
-    fn remove(&mut self, place: &Place) {
+    fn remove(&mut self, place: &NotePlace) {
         let Some(bytes) = self.notes.remove(place) else { return };
         self.flip(place.0, &bytes);
         if let Some(note) = Note::parse(&bytes) {
@@ -166,7 +166,7 @@ impl Notes {
     }
 }
 
-fn place(key: &[u8]) -> Place {
+fn place(key: &[u8]) -> NotePlace {
     ((bytes_hash(key.iter().copied()) >> 56) as u8, Bytes::copy_from_slice(key))
 }
 
@@ -182,7 +182,7 @@ impl Catalogue {
             self.names_changed();
         }
         self.note_policy(&note);
-        self.note_adoption(&note);
+        self.note_failover(&note);
         Some(())
     }
 

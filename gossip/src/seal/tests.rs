@@ -173,7 +173,7 @@ fn a_session_that_has_run_out_of_numbers_goes_on_in_the_next() {
     let (mut a, mut b) = (sealer(A), sealer(B));
     a.session.next.counter = COUNTER_LAST;
     let (last, first) = (seal(&mut a, b"x"), seal(&mut a, b"x"));
-    assert_eq!(a.session.next, Place { generation: 300, salt: 0xdead_bef0, counter: COUNTER_FIRST + 1 });
+    assert_eq!(a.session.next, Position { generation: 300, salt: 0xdead_bef0, counter: COUNTER_FIRST + 1 });
     for packet in [&last, &first] {
         assert_eq!(open(&mut a, packet), Err(SealError::Reflected));
         assert!(open(&mut b, packet).is_ok());
@@ -204,7 +204,7 @@ fn a_node_is_heard_however_often_it_starts() {
 }
 
 /// What a node of an older release sees of a packet: its sender's generation and salt, or nothing if it is malformed there.
-fn seen(packet: &[u8], generation_last: u64) -> Option<Place> {
+fn seen(packet: &[u8], generation_last: u64) -> Option<Position> {
     let (header, _) = Header::parse(packet).ok()?;
     Some(header.place).filter(|place| place.generation <= generation_last)
 }

@@ -10,12 +10,12 @@ use tokio::sync::Notify;
 /// once however often its topic changes, so repeated changes do not grow the list.
 #[derive(Debug, Default)]
 pub struct Changes {
-    noted: Mutex<Noted>,
+    noted: Mutex<Changed>,
     woken: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Noted {
+struct Changed {
     /// Counts changes over the node's life.
     latest: u64,
     topics: BTreeSet<TopicName>,

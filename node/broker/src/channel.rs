@@ -5,32 +5,39 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use bruit_journal::{checkpoint::ChannelState, checkpoint::HeldRange};
+use bruit_journal::checkpoint::{ChannelState, HeldRange};
 use bruit_wire::{ChannelName, TopicName, relay::GiveBack};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{
-    agenda::Appointed,
-    client::{Client, ClientStats},
+use self::latency::{Latencies, Sketch};
+use crate::{
     clock::millis,
-    commits::Progress,
-    latency::{Latencies, Sketch},
-    letters,
+    consumer::{
+        client::{Client, ClientStats},
+        wait_queue::{Action, Consumer, WaitQueue, WaitState},
+    },
+    dead_letters,
+    log::{
+        commits::ChannelProgress,
+        pending::Pending,
+        tail::{DeferredRecord, Tail},
+    },
     queue::{
-        Output, Pending, Queue, RequeueError,
+        Output, Queue, RequeueError,
         delivery::{Stop, Taken, Want},
         in_order,
+        window::NotYours,
     },
-    seat::{Coming, Consumer, Seat, Seats},
     shared::Shared,
-    tail::{DeferredRecord, Tail},
-    window::NotYours,
+    timer::Timed,
 };
 
 pub(super) mod bounds;
+pub(crate) mod latency;
 mod picked;
 mod reading;
+pub(crate) mod unfinished;
 
 /// A channel of a topic.
 #[derive(Debug)]
@@ -42,20 +49,20 @@ pub struct Channel {
     tail: Arc<Mutex<Tail>>,
     /// Counts changes of the topic's figures and of its channels'.
     moves: Arc<AtomicU64>,
-    /// Whether the channel gets what is published, and not only what it is given.
+    /// Whether the channel gets what is published, and not only redeliveries.
     follows: bool,
-    /// A copy of `Seats::is_ranked` that can be read without the lock.
+    /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
     ranked: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<ChannelCore>,
 }
 
 #[derive(Debug)]
-struct State {
+struct ChannelCore {
     queue: Queue,
-    seats: Seats<Client>,
+    waiters: WaitQueue<Client>,
     /// Whether a run is being read back from the journal.
     loading: bool,
-    /// When the agenda calls this channel next, node time in ms.
+    /// When the timer calls this channel next, node time in ms.
     scheduled: u64,
     /// Whether the commit loop knows that there is something to write.
     noted: bool,
@@ -95,7 +102,7 @@ pub struct ChannelStats {
     pub client_count: u64,
     /// Other nodes that consume for their own clients.
     pub relay_client_count: u64,
-    /// Messages that the channel was given since the start: replayed ones and dead letters.
+    /// Messages that the channel has to redeliver since the start: replayed ones and dead letters.
     pub given_count: u64,
     /// Messages that were finished since the start: by consumers, by a command, or because nobody wanted them.
     pub finish_count: u64,
@@ -134,9 +141,9 @@ impl Channel {
         let latency = &shared.latency;
         let latencies = (!latency.percentiles.is_empty())
             .then(|| Latencies::new(shared.clock.now(), millis(latency.window)));
-        let state = State {
+        let state = ChannelCore {
             queue,
-            seats: Seats::default(),
+            waiters: WaitQueue::default(),
             loading: false,
             scheduled: u64::MAX,
             noted: false,
@@ -163,7 +170,7 @@ impl Channel {
     }
 
     /// Lock the state to change it. Whoever shows the topic looks at it again only after that.
-    fn change(&self) -> MutexGuard<'_, State> {
+    fn change(&self) -> MutexGuard<'_, ChannelCore> {
         let state = self.state.lock();
         self.moved();
         state
@@ -184,11 +191,11 @@ impl Channel {
             return Err(SubscribeError::Deleted);
         }
         let limit = self.shared.limits.max_channel_consumers;
-        if limit > 0 && state.seats.all().len() >= limit {
+        if limit > 0 && state.waiters.all().len() >= limit {
             return Err(SubscribeError::TooManyConsumers);
         }
-        state.seats.join(client);
-        self.ranked.store(state.seats.is_ranked(), Ordering::Relaxed);
+        state.waiters.join(client);
+        self.ranked.store(state.waiters.is_ranked(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -198,21 +205,21 @@ impl Channel {
         let mut state = self.change();
         let released = state.queue.release(client.id, &self.tail.lock());
         if released > 0 {
-            self.note_pending(&mut state);
+            self.dispatch_pending(&mut state);
         }
-        state.seats.leave(client);
-        state.seats.all().is_empty()
+        state.waiters.leave(client);
+        state.waiters.all().is_empty()
     }
 
     /// Append the messages that a client has room for to `out`, and return their number. Call this whenever the
     /// client's task runs: it costs next to nothing while there is nothing to do. If there are no messages, or
     /// they must be read back first, the client is woken when it should try again.
     pub fn take(self: &Arc<Self>, client: &Arc<Client>, want: Want<'_>, out: &mut Output) -> u64 {
-        match client.stance().come(want.messages > 0 && want.bytes > 0) {
-            Coming::Look => self.serve(client, want, out),
-            Coming::Sleep => 0,
-            Coming::MakeWay if !self.ranked.load(Ordering::Relaxed) => 0,
-            Coming::MakeWay | Coming::CallNext => {
+        match client.waiter().poll(want.messages > 0 && want.bytes > 0) {
+            Action::Look => self.serve(client, want, out),
+            Action::Sleep => 0,
+            Action::MakeWay if !self.ranked.load(Ordering::Relaxed) => 0,
+            Action::MakeWay | Action::WakeNext => {
                 self.wake();
                 0
             }
@@ -223,12 +230,12 @@ impl Channel {
         let room = want.messages;
         let (now, before) = (self.shared.clock.now(), out.len());
         let mut state = self.change();
-        let State { queue, seats, .. } = &mut *state;
-        if seats.leaves_to_others(client, || queue.has_more(&self.tail.lock())) {
+        let ChannelCore { queue, waiters, .. } = &mut *state;
+        if waiters.yield_to_others(client, || queue.has_more(&self.tail.lock())) {
             return 0;
         }
         if self.shared.holds_back.load(Ordering::Relaxed) {
-            seats.wait(client, Seat::Waiting);
+            waiters.wait(client, WaitState::Waiting);
             return 0;
         }
         self.note_time(&mut state.queue);
@@ -241,30 +248,30 @@ impl Channel {
         client.in_flight.fetch_add(messages, Ordering::Relaxed);
         client.message_count.fetch_add(messages, Ordering::Relaxed);
         if messages > 0 {
-            state.seats.took(client, now);
+            state.waiters.took(client, now);
         }
         if let Some(count) = state.delivered.get_mut(client.proximity() as usize) {
             *count += messages;
         }
         match stop {
             Stop::Full => {
-                state.seats.served(client, messages < room);
+                state.waiters.served(client, messages < room);
                 if more {
                     // No other consumer should sleep while messages wait.
-                    state.seats.call();
+                    state.waiters.wake_next();
                 }
             }
-            Stop::Empty => state.seats.wait(client, Seat::Waiting),
+            Stop::Empty => state.waiters.wait(client, WaitState::Waiting),
             Stop::Turn => {
-                state.seats.served(client, true);
+                state.waiters.served(client, true);
                 client.signal.wake();
             }
             Stop::Cold(run, reader) => {
-                state.seats.wait(client, Seat::Reading);
+                state.waiters.wait(client, WaitState::Reading);
                 self.load(&mut state, run, reader);
             }
             Stop::TooOld(sequence) => {
-                state.seats.wait(client, Seat::Reading);
+                state.waiters.wait(client, WaitState::Reading);
                 state.too_old = Some(sequence);
                 self.note_excess(&mut state);
             }
@@ -277,7 +284,7 @@ impl Channel {
         }
         self.schedule(&mut state);
         if !state.queue.pending.is_empty() {
-            self.note_pending(&mut state);
+            self.dispatch_pending(&mut state);
         }
         messages
     }
@@ -304,7 +311,7 @@ impl Channel {
                 Err(error) => refused(sequence, error),
             }
         }
-        self.note_pending(&mut state);
+        self.dispatch_pending(&mut state);
         // Update the count under the lock, as emptying the channel does.
         client.in_flight.fetch_sub(finished, Ordering::Relaxed);
         client.finish_count.fetch_add(finished, Ordering::Relaxed);
@@ -317,14 +324,14 @@ impl Channel {
     pub fn requeue(self: &Arc<Self>, client: &Client, sequence: u64, delay: u64) -> Result<(), RequeueError> {
         // Both clocks round down to whole milliseconds. Add one, so that no delay is cut short.
         let (now, wall) = (self.shared.clock.now() + 1, self.shared.clock.wall() + 1);
-        let wall = letters::no_death(wall.saturating_add(delay)).saturating_sub(delay);
+        let wall = dead_letters::no_death(wall.saturating_add(delay)).saturating_sub(delay);
         let mut state = self.change();
         state.queue.requeue((now, wall), sequence, client.id, delay, &self.tail.lock())?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
-        self.note_pending(&mut state);
+        self.dispatch_pending(&mut state);
         self.schedule(&mut state);
-        state.seats.call();
+        state.waiters.wake_next();
         Ok(())
     }
 
@@ -337,7 +344,7 @@ impl Channel {
         let tail = self.tail.lock();
         let waiting = if state.queue.has_more(&tail) { state.queue.depth(&tail) } else { 0 };
         drop(tail);
-        let served = state.seats.watch(client, waiting > 0, now);
+        let served = state.waiters.watch(client, waiting > 0, now);
         self.schedule(&mut state);
         (waiting, served)
     }
@@ -355,8 +362,8 @@ impl Channel {
         let mut state = self.change();
         state.queue.take_back(sequence, client.id, how, &self.tail.lock())?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
-        self.note_pending(&mut state);
-        state.seats.call();
+        self.dispatch_pending(&mut state);
+        state.waiters.wake_next();
         Ok(())
     }
 
@@ -369,7 +376,7 @@ impl Channel {
         self.state.lock().queue.touch(now, sequence, client.id, timeout, max)
     }
 
-    /// Accept the messages that the fan-out mark has passed, and call a consumer. Return the cursor.
+    /// Accept the messages that the fan-out mark has passed, and wake a consumer. Return the cursor.
     pub(super) fn advance(self: &Arc<Self>, deferred: &[DeferredRecord]) -> u64 {
         let mut state = self.change();
         for record in deferred {
@@ -378,26 +385,26 @@ impl Channel {
         if !deferred.is_empty() {
             self.schedule(&mut state);
         }
-        if state.queue.keeping.newest < u64::MAX {
+        if state.queue.storage.newest < u64::MAX {
             state.queue.keep_newest(&self.tail.lock());
         }
         if state.queue.bounds.max_depth.is_some() {
             self.watch_depth(&mut state);
         }
-        state.seats.call();
+        state.waiters.wake_next();
         state.queue.cursor.next
     }
 
-    /// Call a consumer: there are new messages, or the last one called cannot take them.
+    /// Wake a consumer: there are new messages, or the last one called cannot take them.
     pub fn wake(&self) {
-        self.state.lock().seats.call();
+        self.state.lock().waiters.wake_next();
     }
 
     /// Pause or resume deliveries.
     pub(super) fn set_paused(&self, paused: bool) {
         let mut state = self.change();
         state.queue.paused = paused;
-        state.seats.call_all();
+        state.waiters.wake_all();
     }
 
     /// Drop all messages below `end`, including those in flight and deferred.
@@ -408,7 +415,7 @@ impl Channel {
         let lost = state.queue.empty_below(end, &tail);
         state.queue.done_count += before.saturating_sub(state.queue.unfinished(&tail));
         drop(tail);
-        for client in state.seats.all() {
+        for client in state.waiters.all() {
             client.lost(lost.get(&client.id).copied().unwrap_or_default());
         }
     }
@@ -421,8 +428,8 @@ impl Channel {
         state.queue.empty(&self.tail.lock());
         state.queue.cursor.next = u64::MAX;
         state.queue.take_pending();
-        state.seats.dissolve();
-        state.seats.all().iter().for_each(|client| client.close());
+        state.waiters.dissolve();
+        state.waiters.all().iter().for_each(|client| client.close());
     }
 
     /// The cursor, and the messages in flight, requeued or deferred; for reclaim.
@@ -451,7 +458,7 @@ impl Channel {
         copied.state(self.name.as_str())
     }
 
-    /// Put a recovered channel on the agenda.
+    /// Put a recovered channel on the timer.
     pub(super) fn start(self: &Arc<Self>) {
         self.schedule(&mut self.state.lock());
     }
@@ -462,8 +469,8 @@ impl Channel {
         let tail = self.tail.lock();
         let queue = &state.queue;
         let depth = queue.depth(&tail);
-        let clients = state.seats.all().len() as u64;
-        let relay_client_count = state.seats.all().iter().filter(|client| client.is_relay()).count() as u64;
+        let clients = state.waiters.all().len() as u64;
+        let relay_client_count = state.waiters.all().iter().filter(|client| client.is_relay()).count() as u64;
         ChannelStats {
             depth,
             backend_depth: tail.on_disk(depth, queue.cursor.next),
@@ -499,7 +506,7 @@ impl Channel {
 
     /// The channel's consumers, including relays.
     pub fn clients(&self) -> Vec<ClientStats> {
-        self.state.lock().seats.all().iter().map(|client| client.stats()).collect()
+        self.state.lock().waiters.all().iter().map(|client| client.stats()).collect()
     }
 
     /// The ids of all consumers, with how many messages each has finished and how many requeued.
@@ -508,16 +515,16 @@ impl Channel {
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let counts =
             |client: &Arc<Client>| (client.id, count(&client.finish_count), count(&client.requeue_count));
-        state.seats.all().iter().map(counts).collect()
+        state.waiters.all().iter().map(counts).collect()
     }
 
-    fn note_pending(self: &Arc<Self>, state: &mut State) {
+    fn dispatch_pending(self: &Arc<Self>, state: &mut ChannelCore) {
         if !state.noted && !state.queue.pending.is_empty() {
             state.noted = true;
             self.shared.commits.note_channel(Arc::clone(self) as _, self.shared.clock.now());
         }
-        if state.queue.calls() {
-            state.seats.call();
+        if state.queue.take_wakeup() {
+            state.waiters.wake_next();
         }
         if !state.failing && !state.queue.failed.is_empty() {
             state.failing = true;
@@ -525,16 +532,16 @@ impl Channel {
         }
     }
 
-    fn schedule(self: &Arc<Self>, state: &mut State) {
-        let next = state.queue.next_deadline().into_iter().chain(state.seats.look_at()).min();
+    fn schedule(self: &Arc<Self>, state: &mut ChannelCore) {
+        let next = state.queue.next_deadline().into_iter().chain(state.waiters.look_at()).min();
         if let Some(at) = next.filter(|at| *at < state.scheduled) {
             state.scheduled = at;
-            self.shared.agenda.schedule(at, self);
+            self.shared.timer.schedule(at, self);
         }
     }
 }
 
-impl Appointed for Channel {
+impl Timed for Channel {
     fn number(&self) -> u64 {
         self.number
     }
@@ -544,19 +551,19 @@ impl Appointed for Channel {
         let mut state = self.change();
         state.scheduled = u64::MAX;
         let lost = state.queue.expire(now, &self.tail.lock());
-        for client in state.seats.all() {
+        for client in state.waiters.all() {
             if let Some(count) = lost.get(&client.id) {
                 client.lost(*count);
             }
         }
-        state.seats.look_again(now);
-        self.note_pending(&mut state);
+        state.waiters.look_again(now);
+        self.dispatch_pending(&mut state);
         self.schedule(&mut state);
-        state.seats.call();
+        state.waiters.wake_next();
     }
 }
 
-impl Progress for Channel {
+impl ChannelProgress for Channel {
     fn topic(&self) -> &TopicName {
         &self.topic
     }
@@ -575,12 +582,12 @@ impl Progress for Channel {
         let mut state = self.change();
         if !state.deleted {
             state.queue.restore_pending(pending);
-            self.note_pending(&mut state);
+            self.dispatch_pending(&mut state);
         }
     }
 }
 
-impl State {
+impl ChannelCore {
     /// Remember when these messages were published, if latencies are kept.
     fn note_delivered<'a>(&mut self, frames: impl Iterator<Item = &'a Bytes>) {
         let Some(latencies) = &mut self.latencies else { return };

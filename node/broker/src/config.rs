@@ -22,9 +22,9 @@ pub struct Limits {
     pub max_body_size: usize,
     /// Largest RDY. A larger one is fatal.
     pub max_rdy_count: u64,
-    /// How long a client may take to answer a message, unless it negotiates its own time-out.
+    /// How long a client may take to answer a message, unless it negotiates its own timeout.
     pub msg_timeout: Duration,
-    /// Longest negotiable message time-out, and the furthest that TOUCH can extend one.
+    /// Longest negotiable message timeout, and the furthest that TOUCH can extend one.
     pub max_msg_timeout: Duration,
     /// Longest REQ delay. Longer ones are clamped.
     pub max_req_timeout: Duration,
@@ -36,11 +36,11 @@ pub struct Limits {
     pub max_heartbeat_interval: Duration,
     /// Largest negotiable output buffer, bytes.
     pub max_output_buffer_size: usize,
-    /// Longest negotiable output buffer time-out.
+    /// Longest negotiable output buffer timeout.
     pub max_output_buffer_timeout: Duration,
-    /// Shortest negotiable output buffer time-out.
+    /// Shortest negotiable output buffer timeout.
     pub min_output_buffer_timeout: Duration,
-    /// Output buffer time-out for clients that ask for none. Deliveries never wait for it: a node flushes when it
+    /// Output buffer timeout for clients that ask for none. Deliveries never wait for it: a node flushes when it
     /// is idle.
     pub output_buffer_timeout: Duration,
     /// Whether clients may use snappy.
@@ -133,7 +133,7 @@ pub enum WhenAlone {
 
 /// How many nodes keep each message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CopiesConfig {
+pub struct ReplicationConfig {
     /// Nodes that keep each message, this one included; 1 turns copying off.
     pub copies: usize,
     /// Of these, nodes that have synced a message before its publisher hears `OK`, this one included.
@@ -146,14 +146,14 @@ pub struct CopiesConfig {
     pub hold: bool,
 }
 
-impl Default for CopiesConfig {
+impl Default for ReplicationConfig {
     fn default() -> Self {
         Self { copies: 2, synced: 2, when_alone: WhenAlone::Accept, uncopied: Vec::new(), hold: true }
     }
 }
 
-impl CopiesConfig {
-    /// Other nodes that are to keep each message.
+impl ReplicationConfig {
+    /// Other nodes that should keep each message.
     #[must_use]
     pub const fn others(&self) -> usize {
         self.copies.saturating_sub(1)
@@ -171,7 +171,7 @@ impl CopiesConfig {
         self.when_alone == WhenAlone::Refuse
     }
 
-    /// Whether other nodes are to keep the messages of `topic`.
+    /// Whether other nodes should keep the messages of `topic`.
     #[must_use]
     pub fn covers(&self, topic: &TopicName) -> bool {
         self.copies > 1

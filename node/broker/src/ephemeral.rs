@@ -17,7 +17,9 @@ use std::sync::Arc;
 
 use bruit_wire::{ChannelName, copied_from};
 
-use super::{channel::Channel, client::Client, commits::Ticket, registry::Broker, topic::Topic};
+use crate::{
+    channel::Channel, consumer::client::Client, log::commits::Ticket, registry::Broker, topic::Topic,
+};
 
 impl Topic {
     /// Find the channel for a consumer on another node, or create it if the rule allows that. `mesh_knows` says

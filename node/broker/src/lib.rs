@@ -1,89 +1,73 @@
 //! The broker: topics, channels, and the commit loop that makes publishes durable.
 //!
-//! In reading order: a publish is staged ([`stage`], [`topic`]), waits in [`commits`], and is written by the
-//! [`committer`]. The topic's [`tail`] then advances and its channels see the message. A [`channel`] hands messages to
-//! consumers; its state is the pure [`queue`], with the messages in [`flight`]. [`registry`] knows all topics, and
-//! [`opening`] starts it all.
+//! A publish to a [`topic`] is staged in the [`log`] and written by the commit loop, one of the [`tasks`]. The topic's
+//! channels then see it. A [`channel`] delivers it to a [`consumer`], as its [`policy`] allows; the channel's state is
+//! the pure [`queue`]. [`replication`] stores and serves other nodes' topics. [`registry`] knows all topics, and
+//! [`opening`] starts everything.
 //!
 //! **Invariants:** no message body is copied between the journal's buffer and a consumer's socket on first delivery. No
 //! lock is held over an await. No task or timer exists per message. No module imports one that imports it.
 
-mod agenda;
-mod bounds;
-mod browse;
-mod catchup;
 mod changes;
 mod channel;
-mod checkpoints;
-mod client;
 mod clock;
-mod commits;
-mod committer;
 mod config;
-mod copies;
-mod copying;
-mod dead;
-mod directory;
+mod consumer;
+mod dead_letters;
 mod ephemeral;
-mod flight;
 mod full;
-mod history;
-mod holding;
-mod keeping;
-mod latency;
-mod letters;
-mod lost;
-mod needs;
+mod log;
 mod opening;
 mod policy;
-mod proximity;
 mod queue;
-mod recall;
-mod reclaim;
 mod registry;
-mod repeats;
-mod seat;
+mod replication;
 mod shared;
 mod signal;
-mod stage;
-mod stager;
-mod tail;
+mod tasks;
 #[cfg(test)]
 mod tests;
-mod timeouts;
-mod times;
+mod timer;
 mod topic;
-mod usage;
-mod window;
 
 pub use bruit_journal::admission::Refused;
 
 pub use self::{
-    bounds::{Loss, Sifted},
-    browse::Browsed,
-    catchup::CatchUp,
     changes::Changes,
-    channel::{Channel, ChannelStats, SubscribeError},
-    client::{Client, ClientStats, Identity},
+    channel::{
+        Channel, ChannelStats, SubscribeError,
+        latency::{Sketch, quantiles},
+        unfinished::{MessageState, Whereabouts},
+    },
     clock::{Clock, millis},
-    commits::{Commits, Foreign, Settled, Ticket},
-    config::{CopiesConfig, LatencyConfig, Limits, WhenAlone},
-    copying::{Behind, Chunk, Copying, Parcel},
-    flight::Flight,
-    history::{Picked, Seen, Selector},
-    holding::{State, Whereabouts},
-    latency::{Sketch, quantiles},
-    letters::{Cause, Dead, held_for, holds_letters, letters_in, letters_of},
-    lost::Finished,
+    config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
+    consumer::{
+        client::{Client, ClientStats, Identity},
+        proximity::Location,
+        wait_queue::WaitState,
+    },
+    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
+    log::{
+        commits::{Commits, ReplicaRecords, Settled, Ticket},
+        outbox::{Behind, Chunk, Outbox, Parcel},
+    },
     opening::{Opening, Tasks},
     policy::{KEYS, Policies, Policy, glob_for, span},
-    proximity::Place,
-    queue::{Output, RequeueError, delivery::Want},
+    queue::{
+        Output, RequeueError,
+        delivery::Want,
+        flight::Flight,
+        window::{NotYours, Slot, Window},
+    },
     registry::{Beginnings, Broker, JournalStats},
-    seat::Seat,
+    replication::{catchup::CatchUp, replicas::dead_letters_in, restore::Finished},
     signal::Signal,
-    stager::Stager,
-    topic::{Topic, TopicStats},
-    usage::{Usage, Why},
-    window::{NotYours, Slot, Window},
+    tasks::bounds::{Loss, Sifted},
+    topic::{
+        Topic, TopicStats,
+        browse::Browsed,
+        history::{Picked, Seen, Selector},
+        stager::Stager,
+        usage::{Usage, Why},
+    },
 };

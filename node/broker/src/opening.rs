@@ -14,21 +14,17 @@ use bruit_wire::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::{
-    agenda::Agenda,
-    bounds,
+use crate::{
     changes::Changes,
-    checkpoints,
     clock::Clock,
-    commits::Commits,
-    committer::Committer,
-    config::{CopiesConfig, LatencyConfig, Limits},
-    dead,
+    config::{LatencyConfig, Limits, ReplicationConfig},
+    dead_letters::Worklist,
     full::Full,
-    letters::Noted,
-    reclaim,
+    log::commits::Commits,
     registry::{Broker, Floors},
     shared::Shared,
+    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim},
+    timer::Timer,
     topic::Topic,
 };
 
@@ -47,7 +43,7 @@ pub struct Opening {
     /// Which latency quantiles to show, over which window.
     pub latency: LatencyConfig,
     /// How many nodes keep each message.
-    pub copies: CopiesConfig,
+    pub copies: ReplicationConfig,
     /// How many numbers to leave out in each topic, since other nodes may have copies of messages that this one has
     /// lost in a crash.
     pub leave_out: u64,
@@ -83,7 +79,7 @@ impl Broker {
         let Opening { env, dir, node, limits, journal, latency, copies, leave_out } = opening;
         let clock = Clock::start(Arc::clone(&env.wall), limits.max_req_timeout.max(limits.max_defer_timeout));
         let opened = bruit_journal::open(&journal, dir, env.clone()).await?;
-        let bruit_journal::Opened { mut recovered, copies: kept, report, store, writer, replay_from } =
+        let bruit_journal::Opened { mut recovered, replicas: kept, report, store, writer, replay_from } =
             opened;
         recovered.topics.iter_mut().for_each(|topic| topic.leave_out(leave_out));
         let mut secret = [0; 16];
@@ -96,18 +92,18 @@ impl Broker {
             journal,
             latency,
             commits: Commits::new(recovered.control, copies),
-            agenda: Arc::new(Agenda::default()),
+            timer: Arc::new(Timer::default()),
             store,
             admission: Arc::new(Admission::default()),
             changes: Changes::default(),
-            failing: Noted::default(),
-            excessive: Noted::default(),
+            failing: Worklist::default(),
+            excessive: Worklist::default(),
             full: Full::default(),
             policies: Mutex::default(),
             have_policies: Notify::new(),
             secret,
             holds_back: AtomicBool::new(false),
-            describes_anew: AtomicBool::new(false),
+            needs_resync: AtomicBool::new(false),
             numbers: AtomicU64::new(1),
         });
         // Seconds since the epoch, followed by 16 bits. Earlier starts have used only lower numbers, at fewer than
@@ -123,8 +119,8 @@ impl Broker {
         }
         let committer = Committer::new(Arc::clone(&broker), writer, exit.clone());
         let committed = watched(&env.spawn, committer.run());
-        env.spawn.spawn(Box::pin(Arc::clone(&shared.agenda).run(clock)));
-        env.background.spawn(Box::pin(dead::run(Arc::clone(&broker), exit.clone())));
+        env.spawn.spawn(Box::pin(Arc::clone(&shared.timer).run(clock)));
+        env.background.spawn(Box::pin(dead_lettering::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(bounds::run(Arc::clone(&broker), exit.clone())));
         let (store, admission) = (Arc::clone(&shared.store), Arc::clone(&shared.admission));
         let (min_free, changed) = (shared.journal.min_free_bytes, Arc::clone(&shared.commits.changed));

@@ -13,8 +13,9 @@ use std::{cmp::Reverse, sync::Arc};
 use bruit_journal::{Durability, matches};
 
 use self::bounds::Then;
+use crate::dead_letters::SUFFIX;
+
 pub(super) use self::keyed::{Dedupe, Only, Order};
-use super::letters::SUFFIX;
 
 pub(super) mod bounds;
 
@@ -180,7 +181,7 @@ impl Policy {
     }
 
     /// Whether it makes dead letters.
-    pub fn buries(&self) -> bool {
+    pub fn makes_dead_letters(&self) -> bool {
         match self.parse() {
             Ok(Value::Expire(_, then) | Value::MaxDepth(_, then)) => then == Then::Dead,
             Ok(Value::MaxAttempts(max)) => !max.drop,

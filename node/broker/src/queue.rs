@@ -1,26 +1,29 @@
 //! The state of one channel: messages to deliver, in flight, requeued and deferred. Pure: time is an argument,
 //! messages come from the topic's [`Tail`], and what must be journalled is collected for the next commit.
 //!
-//! Every message of the topic below the cursor is in exactly one place: in flight, requeued, deferred, given, failed, or
+//! Every message of the topic below the cursor is in exactly one place: in flight, requeued, deferred, awaiting redelivery, failed, or
 //! finished (which is stored nowhere). The topic's deferred messages enter `deferred` when the fan-out mark passes them, so
 //! the cursor skips them.
 
 pub(crate) mod bounds;
-pub(crate) mod choosing;
 pub(crate) mod delivery;
 mod failed;
 #[cfg(test)]
 mod fairness;
-mod given;
-mod kept;
-mod lanes;
+pub(crate) mod filter;
+pub(crate) mod flight;
+mod in_memory;
+mod key_order;
 #[cfg(test)]
 mod model;
-mod pending;
 pub(crate) mod ranges;
+mod redeliveries;
 mod requeued;
 mod source;
+pub(crate) mod storage;
+pub(crate) mod timeouts;
 mod turns;
+pub(crate) mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,23 +38,27 @@ use bruit_wire::relay::GiveBack;
 use bytes::Bytes;
 
 use self::{
-    choosing::Rules,
     failed::Failed,
-    given::Given,
-    kept::Kept,
+    filter::Rules,
+    flight::Flight,
+    in_memory::InMemory,
+    redeliveries::Redeliveries,
     requeued::Requeued,
     source::Source,
+    storage::Storage,
     turns::{FRONT, Turns},
-};
-pub(crate) use self::{pending::Pending, turns::Reader};
-use super::{
-    flight::Flight,
-    keeping::Keeping,
-    letters::Cause,
-    policy::{MaxAttempts, bounds::Bounds},
-    tail::{DeferredRecord, Tail},
     window::{NotYours, Slot},
 };
+use crate::{
+    dead_letters::Cause,
+    log::{
+        pending::Pending,
+        tail::{DeferredRecord, Tail},
+    },
+    policy::{MaxAttempts, bounds::Bounds},
+};
+
+pub(crate) use self::turns::Reader;
 
 /// Ranges of messages that were given back among which the oldest is looked for.
 const REQUEUED_SEEN: usize = 1024;
@@ -60,9 +67,9 @@ const NO_TIME: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    /// The messages to deliver for the first time. A channel that only gets what it is given has it at the highest number.
+    /// The messages to deliver for the first time. A channel that gets only redeliveries has it at the highest number.
     pub(super) cursor: Source,
-    given: Given,
+    redeliveries: Redeliveries,
     turns: Turns,
     pub(super) max_attempts: MaxAttempts,
     pub(super) bounds: Bounds,
@@ -77,9 +84,9 @@ pub(crate) struct Queue {
     deferred: BTreeMap<(u64, u64), Deferred>,
     /// Records read back for redelivery.
     pub(super) again: Vec<ReadBack>,
-    pub(super) keeping: Keeping,
+    pub(super) storage: Storage,
     /// Messages that only this channel holds; `None` if the journal has them.
-    kept: Option<Kept>,
+    kept: Option<InMemory>,
     pub(super) pending: Pending,
     pub(super) requeue_count: u64,
     pub(super) timeout_count: u64,
@@ -108,7 +115,7 @@ pub(super) struct Snapshot {
     message_count: u64,
     /// Unsorted.
     held: Vec<HeldRange>,
-    /// When some of them were given to the channel.
+    /// When some of them were queued for redelivery in the channel.
     since: RangeMap<u64>,
     /// Ranges between cursor and mark without a message.
     gaps: Vec<(u64, u64)>,
@@ -168,37 +175,37 @@ pub enum RequeueError {
 
 impl Queue {
     /// Create a channel that gets all messages above the mark.
-    pub(super) fn new(tail: &Tail, keeping: Keeping) -> Self {
-        let next = if keeping.follows { tail.mark() } else { u64::MAX };
+    pub(super) fn new(tail: &Tail, storage: Storage) -> Self {
+        let next = if storage.follows { tail.mark() } else { u64::MAX };
         let cursor = Source::cursor(next, tail.seen());
-        let kept = keeping.in_memory.then(Kept::default);
-        Self { cursor, count_base: next, keeping, kept, ..Self::default() }
+        let kept = storage.in_memory.then(InMemory::default);
+        Self { cursor, count_base: next, storage, kept, ..Self::default() }
     }
 
-    /// Restore a channel from the journal. `monotonic` converts due times of the wall clock to node time, but for those that
+    /// Restore a channel from the journal. `monotonic` converts due times of the wall clock to node time, except those that
     /// have passed.
     pub(super) fn recovered(
         state: &ChannelState,
         tail: &Tail,
-        keeping: Keeping,
+        storage: Storage,
         monotonic: impl Fn(u64) -> Option<u64>,
     ) -> Self {
-        let mut queue = Self::new(tail, keeping);
+        let mut queue = Self::new(tail, storage);
         queue.cursor.next = state.next;
         queue.cursor.passed -= tail.count(state.next, tail.mark());
         queue.paused = state.paused;
         queue.count_base = tail.mark().saturating_sub(state.message_count);
-        queue.given.total = state.message_count;
+        queue.redeliveries.total = state.message_count;
         for &HeldRange { first, count, due, attempts } in &state.held {
             let later = monotonic(due);
             // What consumers requeued for later is as old as before, and for deferred publishes the topic knows.
             if due > 0 && tail.due(first) != due && (later.is_none() || attempts == 0) {
-                queue.given.begin(first, first + count, due);
+                queue.redeliveries.begin(first, first + count, due);
             }
             match (later, attempts) {
-                (None, 0) => queue.given.add(first, first + count),
+                (None, 0) => queue.redeliveries.add(first, first + count),
                 (None, _) => queue.requeued.put(FRONT, first, count, attempts),
-                (Some(at), 0) if count > 1 => queue.given.add_later(first, first + count, at, due),
+                (Some(at), 0) if count > 1 => queue.redeliveries.add_later(first, first + count, at, due),
                 (Some(at), _) => {
                     let deferred = Deferred { attempts, due };
                     queue.deferred.extend((first..first + count).map(|sequence| ((at, sequence), deferred)));
@@ -214,7 +221,7 @@ impl Queue {
     /// The message is not in flight, or another client has it.
     pub(super) fn finish(&mut self, sequence: u64, client: u64) -> Result<(), NotYours> {
         self.flight.window.take(sequence, client)?;
-        self.let_go(sequence);
+        self.complete(sequence);
         self.done_count += 1;
         Ok(())
     }
@@ -233,7 +240,7 @@ impl Queue {
         tail: &Tail,
     ) -> Result<(), RequeueError> {
         self.flight.window.owned(sequence, client)?;
-        if delay > 0 && self.deferred.len() - self.waiting_in_lanes() >= self.keeping.deferred {
+        if delay > 0 && self.deferred.len() - self.blocked_by_key() >= self.storage.deferred {
             return Err(RequeueError::Full);
         }
         let slot = self.flight.window.take(sequence, client)?;
@@ -317,17 +324,17 @@ impl Queue {
             self.line_up_again(sequence, 1, attempts, tail);
             // The journal knows when a message that was published deferred was due. Here nothing else does.
             if self.kept.is_some() && attempts == 0 {
-                self.given.begin(sequence, sequence + 1, due);
+                self.redeliveries.begin(sequence, sequence + 1, due);
             }
         }
-        self.given.expire(now);
+        self.redeliveries.expire(now);
         lost
     }
 
     /// When to call [`Self::expire`] next, node time in ms.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         let due = self.deferred.first_key_value().map(|((at, _), _)| *at).filter(|at| *at < NO_TIME);
-        self.flight.next_deadline().into_iter().chain(due).chain(self.given.next_due()).min()
+        self.flight.next_deadline().into_iter().chain(due).chain(self.redeliveries.next_due()).min()
     }
 
     /// Drop all messages below the mark. Return how many messages each client had in flight.
@@ -340,11 +347,11 @@ impl Queue {
         self.flight.clear();
         self.requeued = Requeued::default();
         self.deferred.clear();
-        self.leave_lanes(0, u64::MAX);
-        self.given.clear();
+        self.release_keys(0, u64::MAX);
+        self.redeliveries.clear();
         self.failed = Failed::default();
-        self.pending.forget_gifts(u64::MAX);
-        self.kept = self.keeping.in_memory.then(Kept::default);
+        self.pending.forget_redeliveries(u64::MAX);
+        self.kept = self.storage.in_memory.then(InMemory::default);
         self.forget_records();
         lost
     }
@@ -359,13 +366,13 @@ impl Queue {
             *lost.entry(slot.client).or_default() += 1;
         }
         self.deferred.retain(|(_, sequence), _| *sequence >= end);
-        self.leave_lanes(0, end);
+        self.release_keys(0, end);
         let dropped = RangeSet::from_iter([(0, end)]);
         self.requeued.take(&dropped);
-        self.given.finish(&dropped);
-        self.given.forget(dropped.iter());
+        self.redeliveries.finish(&dropped);
+        self.redeliveries.forget(dropped.iter());
         self.failed.take(&dropped);
-        self.pending.forget_gifts(end);
+        self.pending.forget_redeliveries(end);
         if self.cursor.next < end {
             self.cursor.passed += tail.count(self.cursor.next, end);
             self.cursor.next = end;
@@ -388,7 +395,7 @@ impl Queue {
 
     /// Drop the oldest messages that wait for their first delivery, beyond those that the channel keeps.
     pub(super) fn keep_newest(&mut self, tail: &Tail) {
-        let surplus = self.in_line(tail).saturating_sub(self.keeping.newest);
+        let surplus = self.in_line(tail).saturating_sub(self.storage.newest);
         if surplus > 0 {
             self.cursor.next = tail.skip(self.cursor.next, surplus);
             self.cursor.passed += surplus;
@@ -401,7 +408,7 @@ impl Queue {
         self.cursor.passed = tail.seen();
     }
 
-    /// Whether the channel gets what is published, and not only what it is given.
+    /// Whether the channel gets what is published, and not only redeliveries.
     pub(super) const fn follows(&self) -> bool {
         self.cursor.next < u64::MAX
     }
@@ -413,7 +420,7 @@ impl Queue {
 
     fn forget_records(&mut self) {
         self.cursor.forget_records();
-        self.given.forget_records();
+        self.redeliveries.forget_records();
         self.again.clear();
     }
 
@@ -422,11 +429,11 @@ impl Queue {
         if !self.max_attempts.is_reached(attempts) {
             self.put_back(sequence, attempts, tail);
         } else if self.max_attempts.drop {
-            self.let_go(sequence);
+            self.complete(sequence);
             self.dropped_count += 1;
         } else {
             self.failed.add(sequence, sequence + 1, attempts, cause);
-            self.leave_lanes(sequence, sequence + 1);
+            self.release_keys(sequence, sequence + 1);
             self.journal_waiting(sequence, attempts);
         }
     }
@@ -440,7 +447,7 @@ impl Queue {
 
     /// Have messages delivered again, or for the first time if their delay is over, when it is their turn.
     fn line_up_again(&mut self, first: u64, count: u64, attempts: u16, tail: &Tail) {
-        let waiting = self.in_line(tail) + self.given.waiting() + self.requeued.messages();
+        let waiting = self.in_line(tail) + self.redeliveries.waiting() + self.requeued.messages();
         self.requeued.put(self.turns.behind(attempts, waiting), first, count, attempts);
     }
 
@@ -451,17 +458,21 @@ impl Queue {
                 self.requeued.put(FRONT, first, count, attempts);
                 continue;
             }
-            self.given.add(first, first + count);
+            self.redeliveries.add(first, first + count);
             // The journal knows only the cursor, which has passed them.
-            if self.keeping.journalled {
-                self.pending.give(&[(first, first + count, self.given.since(first).unwrap_or(0))]);
+            if self.storage.journalled {
+                self.pending.redeliver(&[(
+                    first,
+                    first + count,
+                    self.redeliveries.since(first).unwrap_or(0),
+                )]);
             }
         }
     }
 
-    /// When messages were given to the channel that it is not done with.
+    /// When messages were queued for redelivery in the channel that it is not done with.
     pub(super) const fn since(&self) -> &RangeMap<u64> {
-        self.given.all_sinces()
+        self.redeliveries.all_sinces()
     }
 
     /// Keep the frame of a delivered message for its next delivery.
@@ -472,41 +483,43 @@ impl Queue {
     }
 
     /// Finish a message that was delivered, requeued or deferred.
-    pub(super) fn let_go(&mut self, sequence: u64) {
-        self.leave_lanes(sequence, sequence + 1);
+    pub(super) fn complete(&mut self, sequence: u64) {
+        self.release_keys(sequence, sequence + 1);
         if let Some(kept) = &mut self.kept {
             kept.finish(sequence);
         }
-        if self.keeping.journalled {
+        if self.storage.journalled {
             self.pending.finish(sequence, 1);
         } else {
-            self.given.forget(std::iter::once((sequence, sequence + 1)));
+            self.redeliveries.forget(std::iter::once((sequence, sequence + 1)));
         }
     }
 
     /// Journal a message that waits to be delivered again, with the time at which its age begins.
     fn journal_waiting(&mut self, sequence: u64, attempts: u16) {
-        self.journal_held(sequence, self.given.since(sequence).unwrap_or(0), attempts);
+        self.journal_held(sequence, self.redeliveries.since(sequence).unwrap_or(0), attempts);
     }
 
     fn journal_held(&mut self, sequence: u64, due: u64, attempts: u16) {
-        if self.keeping.journalled {
+        if self.storage.journalled {
             self.pending.held.push(Held { sequence, due, attempts });
         }
     }
 
     /// Take what the next commit must write.
     pub(super) fn take_pending(&mut self) -> Pending {
-        self.given.forget(self.pending.finished.iter().map(|span| (span.first, span.end())));
+        self.redeliveries.forget(self.pending.finished.iter().map(|span| (span.first, span.end())));
         std::mem::take(&mut self.pending)
     }
 
     /// Put back what a failed commit should have written.
     pub(super) fn restore_pending(&mut self, mut pending: Pending) {
-        if !pending.given.is_empty() {
+        if !pending.redeliveries.is_empty() {
             // What was given and emptied since must not come back.
             let held = self.held();
-            pending.keep_gifts(&held.iter().map(|range| (range.first, range.first + range.count)).collect());
+            pending.keep_redeliveries(
+                &held.iter().map(|range| (range.first, range.first + range.count)).collect(),
+            );
         }
         pending.append(self.take_pending());
         self.pending = pending;
@@ -522,7 +535,7 @@ impl Queue {
             due: deferred.due,
             attempts: deferred.attempts,
         });
-        let others = self.given.held().chain(self.failed.held());
+        let others = self.redeliveries.held().chain(self.failed.held());
         in_flight.chain(self.requeued.iter()).chain(deferred).chain(others).collect()
     }
 
@@ -542,11 +555,11 @@ impl Queue {
 
     /// Number of messages that have reached the channel when the topic's fan-out mark is at `mark`.
     pub(super) const fn message_count(&self, mark: u64) -> u64 {
-        if self.follows() { mark.saturating_sub(self.count_base) } else { self.given.total }
+        if self.follows() { mark.saturating_sub(self.count_base) } else { self.redeliveries.total }
     }
 
     pub(super) fn deferred_count(&self) -> u64 {
-        (self.deferred.len() - self.waiting_in_lanes()) as u64 + self.given.deferred()
+        (self.deferred.len() - self.blocked_by_key()) as u64 + self.redeliveries.deferred()
     }
 
     /// Number of entries for deferred and requeued messages, which deferred publishes add to.
@@ -561,13 +574,13 @@ impl Queue {
 
     /// Number of messages that wait for delivery.
     pub(super) fn depth(&self, tail: &Tail) -> u64 {
-        let waiting = self.requeued.messages() + self.given.waiting() + self.failed.len();
-        self.in_line(tail) + waiting + self.waiting_in_lanes() as u64
+        let waiting = self.requeued.messages() + self.redeliveries.waiting() + self.failed.len();
+        self.in_line(tail) + waiting + self.blocked_by_key() as u64
     }
 
     /// Whether something is left to deliver now.
     pub(super) fn has_more(&self, tail: &Tail) -> bool {
-        let new = || self.given.waiting() > 0 || self.cursor.next < tail.mark();
+        let new = || self.redeliveries.waiting() > 0 || self.cursor.next < tail.mark();
         let waits = !self.requeued.is_empty() || (!self.is_stuck() && new());
         !self.paused && waits
     }
@@ -585,7 +598,7 @@ impl Queue {
         match reader {
             Reader::Again => self.again = records,
             Reader::Cursor => self.cursor.loaded(records),
-            Reader::Given => drop(self.given.with_front(|source| source.loaded(records))),
+            Reader::Redeliveries => drop(self.redeliveries.with_front(|source| source.loaded(records))),
         }
     }
 }

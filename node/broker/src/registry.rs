@@ -10,20 +10,19 @@ use std::{
 };
 
 use bruit_env::Rising;
-use bruit_journal::{Copies, Durability, admission::Refused};
+use bruit_journal::{Durability, Replicas, admission::Refused};
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{
+use crate::{
     changes::Changes,
-    client::{Client, ClientStats},
     clock::Clock,
-    commits::{Commits, Ticket},
-    directory::Directory,
+    consumer::client::{Client, ClientStats},
+    log::commits::{Commits, Ticket},
     policy::Policies,
     shared::Shared,
-    topic::Topic,
+    topic::{Topic, directory::Directory},
 };
 
 /// Bytes of an unfinished command that a connection may always hold, whatever the others do.
@@ -44,9 +43,9 @@ pub struct Broker {
     shared: Arc<Shared>,
     pub(super) topics: Directory,
     /// Copies of other nodes' topics.
-    pub(super) copies: Mutex<Copies>,
-    /// Those of them that this node hands out while their owner is away.
-    pub(super) adopted: Directory,
+    pub(super) replicas: Mutex<Replicas>,
+    /// Those of them that this node serves while their owner is away.
+    pub(super) served: Directory,
     beginnings: OnceLock<Box<dyn Beginnings>>,
     /// Serialises the creation and deletion of topics. Holds the first sequence numbers for new ones.
     floors: Mutex<Floors>,
@@ -107,12 +106,12 @@ pub struct JournalStats {
 }
 
 impl Broker {
-    pub(super) fn new(shared: Arc<Shared>, floors: Floors, replay_from: u64, copies: Copies) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, floors: Floors, replay_from: u64, replicas: Replicas) -> Self {
         Self {
             shared,
             topics: Directory::default(),
-            copies: Mutex::new(copies),
-            adopted: Directory::default(),
+            replicas: Mutex::new(replicas),
+            served: Directory::default(),
             beginnings: OnceLock::new(),
             floors: Mutex::new(floors),
             clients: Mutex::default(),
@@ -182,8 +181,8 @@ impl Broker {
         self.topic_or_new(name, false)
     }
 
-    /// The same. The new topic `is_brought` if it is made for messages that other nodes had.
-    pub(super) fn topic_or_new(&self, name: &TopicName, is_brought: bool) -> Result<Arc<Topic>, Refused> {
+    /// The same. The new topic `is_restored` if it is made for messages that other nodes had.
+    pub(super) fn topic_or_new(&self, name: &TopicName, is_restored: bool) -> Result<Arc<Topic>, Refused> {
         if let Some(topic) = self.topic(name.as_str()) {
             return Ok(topic);
         }
@@ -196,7 +195,7 @@ impl Broker {
             return Err(Refused::TooMany("topics"));
         }
         let first = if name.is_ephemeral() { floors.ephemeral } else { floors.journalled };
-        let topic = Topic::new(name.clone(), Arc::clone(&self.shared), first, is_brought);
+        let topic = Topic::new(name.clone(), Arc::clone(&self.shared), first, is_restored);
         topic.created(first);
         let beginnings = self.beginnings.get();
         for channel in beginnings.map_or_else(Vec::new, |beginnings| beginnings.channels(name)) {
@@ -227,7 +226,7 @@ impl Broker {
         *floor = next.max(*floor);
         drop(floors);
         for left in self.left_of(name) {
-            self.adopted.remove(left.name().as_str(), left.number());
+            self.served.remove(left.name().as_str(), left.number());
             left.delete();
         }
         Some(ticket)
@@ -243,7 +242,7 @@ impl Broker {
         let policies = Arc::new(policies);
         // First this: a channel that is made meanwhile follows them by itself.
         *self.shared.policies.lock() = Arc::clone(&policies);
-        for topic in self.topics().chain(self.adopted_topics()) {
+        for topic in self.topics().chain(self.failover_topics()) {
             topic.follow_policies(&policies);
         }
         self.shared.have_policies.notify_one();
@@ -272,7 +271,7 @@ impl Broker {
 
     /// Record that a connection holds `now` bytes of an unfinished command, instead of `before`. Return whether
     /// that is too much.
-    pub fn holds_unfinished(&self, before: usize, now: usize) -> bool {
+    pub fn track_unfinished_input(&self, before: usize, now: usize) -> bool {
         if now <= before {
             self.unfinished.fetch_sub(before - now, Ordering::Relaxed);
             return false;
@@ -287,7 +286,7 @@ impl Broker {
     }
 
     /// Record that `now` bytes wait for a client, instead of `before`.
-    pub fn holds_output(&self, before: usize, now: usize) {
+    pub fn track_output(&self, before: usize, now: usize) {
         if now >= before {
             self.waiting_output.fetch_add(now - before, Ordering::Relaxed);
         } else {

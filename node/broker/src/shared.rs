@@ -11,15 +11,15 @@ use bruit_wire::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{
-    agenda::Agenda,
+use crate::{
     changes::Changes,
     clock::Clock,
-    commits::Commits,
     config::{LatencyConfig, Limits},
+    dead_letters::Worklist,
     full::Full,
-    letters::Noted,
+    log::commits::Commits,
     policy::Policies,
+    timer::Timer,
 };
 
 pub(crate) struct Shared {
@@ -31,14 +31,14 @@ pub(crate) struct Shared {
     pub(super) journal: JournalConfig,
     pub(super) latency: LatencyConfig,
     pub(super) commits: Commits,
-    pub(super) agenda: Arc<Agenda>,
+    pub(super) timer: Arc<Timer>,
     pub(super) store: Arc<Store>,
     pub(super) admission: Arc<Admission>,
     pub(super) changes: Changes,
     /// Channels with messages that have failed for the last time.
-    pub(super) failing: Noted,
+    pub(super) failing: Worklist,
     /// Channels with messages that are too old or too many.
-    pub(super) excessive: Noted,
+    pub(super) excessive: Worklist,
     pub(super) full: Full,
     pub(super) policies: Mutex<Arc<Policies>>,
     /// Told once the policies are known.
@@ -47,9 +47,9 @@ pub(crate) struct Shared {
     pub(super) secret: [u8; 16],
     /// Whether deliveries wait until other nodes have told what consumers finished while this one was away.
     pub(super) holds_back: AtomicBool,
-    /// Whether this node and those that keep its messages have to tell each other anew what they have: some are damaged
-    /// here, or other topics are to be copied than before.
-    pub(super) describes_anew: AtomicBool,
+    /// Whether this node and those that keep its messages have to tell each other again what they have: some are damaged
+    /// here, or other topics should be copied than before.
+    pub(super) needs_resync: AtomicBool,
     /// The next number for a topic or channel, unique over the node's life.
     pub(super) numbers: AtomicU64,
 }
@@ -66,9 +66,9 @@ impl Shared {
         policies.durability(topic.as_str()).unwrap_or_else(here) == Durability::Fsync
     }
 
-    /// Whether other nodes are to keep a topic's messages.
-    pub(super) fn copies(&self, topic: &TopicName, policies: &Policies) -> bool {
-        let config = self.commits.copying.config();
+    /// Whether other nodes should keep a topic's messages.
+    pub(super) fn replicates(&self, topic: &TopicName, policies: &Policies) -> bool {
+        let config = self.commits.outbox.config();
         match policies.copied(topic.as_str()) {
             Some(copied) => copied && config.copies > 1 && !topic.is_ephemeral(),
             None => config.covers(topic),

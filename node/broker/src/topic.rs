@@ -9,27 +9,34 @@ use std::{
 };
 
 use bruit_journal::{
-    Durability, Op, Run, admission::Refused, checkpoint::TopicState, copies::CHANGES_MAX, ranges::RangeSet,
-    replay::RecoveredTopic,
+    Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet,
+    replay::RecoveredTopic, replicas::CHANGES_MAX,
 };
 use bruit_wire::{ChannelName, TopicName, copied_from};
 use parking_lot::Mutex;
 
-use super::{
+use crate::{
     channel::Channel,
-    commits::{Change, Source, Stored, Ticket},
-    keeping::Keeping,
-    letters::{Dead, without},
-    needs::Needs,
+    dead_letters::{DeadLetters, without},
+    log::{
+        commits::{Change, CommitSource, Stored, Ticket},
+        dedupe::DedupeWindow,
+        retention::Retention,
+        stage::{Stage, Staged},
+        tail::{Committed, Tail},
+    },
     policy::Policies,
-    queue::Queue,
-    repeats::Repeats,
+    queue::{Queue, storage::Storage},
     shared::Shared,
-    stage::{Stage, Staged},
-    tail::{Committed, Tail},
 };
 
+pub(crate) mod browse;
+pub(crate) mod directory;
 mod figures;
+pub(crate) mod history;
+pub(crate) mod stager;
+pub(crate) mod times;
+pub(crate) mod usage;
 
 pub use figures::TopicStats;
 
@@ -43,10 +50,10 @@ pub struct Topic {
     name: TopicName,
     /// Whether a publish is synced before `OK`. Ephemeral topics are not even written.
     syncs: AtomicBool,
-    /// Whether other nodes are to keep its messages.
-    is_copied: AtomicBool,
+    /// Whether other nodes should keep its messages.
+    is_replicated: AtomicBool,
     /// Whether it was made for messages that other nodes had, and not by a user.
-    is_brought: bool,
+    is_restored: bool,
     shared: Arc<Shared>,
     pub(super) stage: Mutex<Stage>,
     core: Mutex<Core>,
@@ -65,7 +72,7 @@ struct Core {
     /// The number of the latest change.
     change: u64,
     /// The same when a channel was last given messages that it had finished.
-    gave_at: u64,
+    redelivered_at: u64,
     /// What consumers have finished at other nodes, on channels that this node has lost or not heard of yet.
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,
 }
@@ -79,12 +86,12 @@ impl Core {
 
 impl Topic {
     /// Create a topic whose first message gets the number `first`.
-    pub(super) fn new(name: TopicName, shared: Arc<Shared>, first: u64, is_brought: bool) -> Arc<Self> {
+    pub(super) fn new(name: TopicName, shared: Arc<Shared>, first: u64, is_restored: bool) -> Arc<Self> {
         let tail = Tail::new(bruit_journal::RunList::default(), first, first);
-        Self::build(name, shared, first, tail, is_brought)
+        Self::build(name, shared, first, tail, is_restored)
     }
 
-    fn build(name: TopicName, shared: Arc<Shared>, next: u64, tail: Tail, is_brought: bool) -> Arc<Self> {
+    fn build(name: TopicName, shared: Arc<Shared>, next: u64, tail: Tail, is_restored: bool) -> Arc<Self> {
         let policies = shared.policies();
         let mut stage = Stage::new(shared.node, next);
         stage.follow(policies.dedupe(name.as_str()), &shared.secret);
@@ -92,9 +99,9 @@ impl Topic {
         let tail = Arc::new(Mutex::new(tail));
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
         let syncs = AtomicBool::new(shared.syncs(&name, &policies));
-        let is_copied = AtomicBool::new(shared.copies(&name, &policies));
+        let is_replicated = AtomicBool::new(shared.replicates(&name, &policies));
         let (core, moves) = (Mutex::default(), Arc::default());
-        Arc::new(Self { number, name, syncs, is_copied, is_brought, shared, stage, core, tail, moves })
+        Arc::new(Self { number, name, syncs, is_replicated, is_restored, shared, stage, core, tail, moves })
     }
 
     /// Restore a topic from the journal.
@@ -111,13 +118,13 @@ impl Topic {
         let mut held = state.channels.iter().flat_map(|channel| &channel.held);
         // Nodes that keep copies of an absent owner number its changes each for itself.
         let is_own = copied_from(topic.name.as_str()).is_none();
-        core.gave_at =
-            if is_own && held.any(|held| topic.tail.lock().is_gift(held)) { state.control } else { 0 };
+        core.redelivered_at =
+            if is_own && held.any(|held| topic.tail.lock().is_redelivery(held)) { state.control } else { 0 };
         for channel in &state.channels {
             let Ok(name) = ChannelName::new(&channel.name) else { continue };
             let wall = shared.clock.wall();
             let monotonic = |due| (due > wall).then(|| shared.clock.monotonic(due));
-            let queue = Queue::recovered(channel, &topic.tail.lock(), topic.keeping(&name), monotonic);
+            let queue = Queue::recovered(channel, &topic.tail.lock(), topic.storage(&name), monotonic);
             let channel = topic.make_channel(name.clone(), queue);
             channel.follow_policies(&shared.policies());
             channel.start();
@@ -155,22 +162,22 @@ impl Topic {
     pub(super) fn follow_policies(&self, policies: &Policies) {
         self.stage.lock().follow(policies.dedupe(self.name.as_str()), &self.shared.secret);
         self.syncs.store(self.shared.syncs(&self.name, policies), Ordering::Relaxed);
-        let is_copied = self.shared.copies(&self.name, policies);
-        if self.is_copied.swap(is_copied, Ordering::Relaxed) != is_copied {
-            self.shared.describes_anew.store(true, Ordering::Relaxed);
+        let is_replicated = self.shared.replicates(&self.name, policies);
+        if self.is_replicated.swap(is_replicated, Ordering::Relaxed) != is_replicated {
+            self.shared.needs_resync.store(true, Ordering::Relaxed);
         }
         self.channels().iter().for_each(|channel| channel.follow_policies(policies));
     }
 
-    pub(super) fn with_repeats(&self, change: impl FnOnce(&mut Repeats)) {
-        if let Some(repeats) = &mut self.stage.lock().repeats {
-            change(repeats);
+    pub(super) fn with_dedupe(&self, change: impl FnOnce(&mut DedupeWindow)) {
+        if let Some(dedupe) = &mut self.stage.lock().dedupe {
+            change(dedupe);
         }
     }
 
     /// The ticket of what a batch takes from this topic.
     pub(super) fn ticket(&self, batch: u64) -> Ticket {
-        Ticket { batch, copied: self.is_copied() }
+        Ticket { batch, copied: self.is_replicated() }
     }
 
     /// The due time `delay` ms from now, in ms since the epoch; 0 for no delay.
@@ -232,7 +239,7 @@ impl Topic {
         if core.channels.len() >= self.shared.limits.max_channels {
             return Err(Refused::TooMany("channels"));
         }
-        let queue = Queue::new(&self.tail.lock(), self.keeping(name));
+        let queue = Queue::new(&self.tail.lock(), self.storage(name));
         let start = self.tail.lock().mark();
         let channel = self.make_channel(name.clone(), queue);
         core.channels.insert(name.clone(), Arc::clone(&channel));
@@ -248,28 +255,28 @@ impl Topic {
         Ok(channel)
     }
 
-    /// Note that a channel was given messages that it had finished. The change has no other effect than its number, which is a
-    /// time: it has to be above what other nodes did for this topic before they heard of the gifts, and each counts for itself.
-    pub(super) fn note_gifts(&self, channel: &Channel) {
+    /// Note that a channel has to redeliver messages that it had finished. The change has no other effect than its number, which is a
+    /// time: it has to be above what other nodes did for this topic before they heard of the redeliveries, and each counts for itself.
+    pub(super) fn note_redeliveries(&self, channel: &Channel) {
         let mut core = self.core.lock();
         // A clock may be very wrong, and no node makes that many changes: this is the year 2109.
         let time = self.shared.clock.wall().min(1 << 42);
         self.shared.commits.pass_change(time * CHANGES_MAX);
         let paused = u64::from(channel.stats().paused);
         self.change(&mut core, Some(channel.name()), Op::ChannelPaused, 0, paused);
-        core.gave_at = core.change;
+        core.redelivered_at = core.change;
     }
 
     /// Finish what consumers of a channel have finished at another node, which knows the topic's changes up to `change`, and
-    /// bury what is `dead` there. If there is no such channel, that counts once there is: only the mesh knows if it was deleted.
-    pub fn finish_elsewhere(&self, name: &ChannelName, finished: &RangeSet, dead: &Dead, change: u64) {
+    /// dead-letter what is `dead` there. If there is no such channel, that counts once there is: only the mesh knows if it was deleted.
+    pub fn finish_elsewhere(&self, name: &ChannelName, finished: &RangeSet, dead: &DeadLetters, change: u64) {
         let mut core = self.core.lock();
-        if change < core.gave_at {
+        if change < core.redelivered_at {
             // The other node takes for finished what a user wants to be delivered again.
             return;
         }
         if let Some(channel) = core.channels.get(name) {
-            channel.bury(dead);
+            channel.dead_letter(dead);
             channel.finish_ranges(&without(finished, dead));
         } else if core.finished_elsewhere.len() < self.shared.limits.max_channels {
             let known = core.finished_elsewhere.entry(name.clone()).or_default();
@@ -278,16 +285,16 @@ impl Topic {
     }
 
     /// Take back messages that the journal had lost. Each channel gets those that it has not finished elsewhere.
-    pub(super) fn regain(&self, run: Run, finished: &BTreeMap<ChannelName, RangeSet>) {
+    pub(super) fn restore(&self, run: Run, finished: &BTreeMap<ChannelName, RangeSet>) {
         // Reclaim asks the channels, one by one, what they need: it has to wait until each has been told.
         let core = self.core.lock();
-        if self.tail.lock().regain(run) == Some(true) {
-            core.channels.values().for_each(|channel| channel.regain(&run, finished.get(channel.name())));
+        if self.tail.lock().restore(run) == Some(true) {
+            core.channels.values().for_each(|channel| channel.restore(&run, finished.get(channel.name())));
         }
     }
 
-    fn keeping(&self, channel: &ChannelName) -> Keeping {
-        Keeping::of(&self.name, channel, &self.shared.limits)
+    fn storage(&self, channel: &ChannelName) -> Storage {
+        Storage::of(&self.name, channel, &self.shared.limits)
     }
 
     fn make_channel(&self, name: ChannelName, queue: Queue) -> Arc<Channel> {
@@ -385,10 +392,10 @@ impl Topic {
 
     fn change(&self, core: &mut Core, channel: Option<&ChannelName>, op: Op, a: u64, b: u64) -> Ticket {
         self.moves.fetch_add(1, Ordering::Relaxed);
-        if !channel.map_or(self.is_journalled(), |name| self.keeping(name).journalled) {
+        if !channel.map_or(self.is_journalled(), |name| self.storage(name).journalled) {
             return self.shared.commits.barrier();
         }
-        // Another node may have numbered the earlier changes of a topic that this one has adopted.
+        // Another node may have numbered the earlier changes of a topic that this one has taken over.
         self.shared.commits.pass_change(core.change);
         let number = self.shared.commits.next_change();
         core.change = number;
@@ -421,11 +428,11 @@ impl Topic {
     }
 
     /// Which messages the topic's channels still need.
-    pub(super) fn needs(&self) -> Needs {
+    pub(super) fn needs(&self) -> Retention {
         // Read the mark first: it only grows, and messages above it are needed anyway.
-        let (gifts, mark) = self.with_tail(|tail| (tail.gifts, tail.mark()));
+        let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
         let channels = self.channels().iter().map(|channel| channel.needs()).collect();
-        Needs { gifts, mark, channels, kept: None }
+        Retention { redeliveries, mark, channels, kept: None }
     }
 
     pub(super) const fn shared(&self) -> &Arc<Shared> {
@@ -454,7 +461,7 @@ impl Topic {
         if core.deleted || !self.is_journalled() {
             return None;
         }
-        let journalled = core.channels.values().filter(|channel| self.keeping(channel.name()).journalled);
+        let journalled = core.channels.values().filter(|channel| self.storage(channel.name()).journalled);
         let channels: Vec<Arc<Channel>> = journalled.cloned().collect();
         // Follow the lock order: each channel's lock, then the tail's.
         let channels = channels.iter().map(|channel| channel.snapshot()).collect();
@@ -472,13 +479,13 @@ impl Topic {
     }
 
     /// Whether the topic was made for messages that other nodes had, and not by a user.
-    pub const fn is_brought(&self) -> bool {
-        self.is_brought
+    pub const fn is_restored(&self) -> bool {
+        self.is_restored
     }
 
-    /// Whether other nodes are to keep the topic's messages.
-    pub fn is_copied(&self) -> bool {
-        self.is_copied.load(Ordering::Relaxed)
+    /// Whether other nodes should keep the topic's messages.
+    pub fn is_replicated(&self) -> bool {
+        self.is_replicated.load(Ordering::Relaxed)
     }
 
     /// Messages that some channel has not finished. Several channels mostly wait for the same ones.
@@ -499,13 +506,13 @@ impl Topic {
         self.release();
     }
 
-    /// The topic's state for other nodes that keep copies; `None` if they are to keep none.
-    pub(super) fn state_to_copy(&self) -> Option<TopicState> {
-        self.is_copied().then(|| self.snapshot()).flatten()
+    /// The topic's state for other nodes that keep copies; `None` if they should keep none.
+    pub(super) fn state_to_replicate(&self) -> Option<TopicState> {
+        self.is_replicated().then(|| self.snapshot()).flatten()
     }
 
-    /// End a topic that was adopted: its owner has its messages again.
-    pub(super) fn close_adopted(&self) {
+    /// End a topic that was taken over: its owner has its messages again.
+    pub(super) fn stop_serving(&self) {
         self.stage.lock().closed = true;
         let channels = std::mem::take(&mut self.core.lock().channels);
         channels.into_values().for_each(|channel| channel.delete());
@@ -533,7 +540,7 @@ impl Stored for Topic {
     }
 }
 
-impl Source for Topic {
+impl CommitSource for Topic {
     fn durability(&self) -> Durability {
         self.durability()
     }
@@ -556,8 +563,8 @@ impl Source for Topic {
         self.advance(&core);
     }
 
-    fn is_copied(&self) -> bool {
-        self.is_copied()
+    fn is_replicated(&self) -> bool {
+        self.is_replicated()
     }
 
     fn evict_oldest(&self) {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use bruit_broker::{held_for, holds_letters, letters_of};
+use bruit_broker::{dead_letter_channel, is_dead_letter_channel, source_channel};
 use bruit_wire::{
     ChannelName,
     human::{age, grouped},
@@ -101,8 +101,8 @@ pub(super) fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
 /// The channel that gave up dead letters, and the one that holds them, whichever of them was named.
 async fn both(http: &Http, named: &ChannelPath) -> anyhow::Result<(ChannelName, ChannelName)> {
     let ChannelPath { topic, channel } = named;
-    if !holds_letters(channel) {
-        let letters = letters_of(topic, channel)
+    if !is_dead_letter_channel(channel) {
+        let letters = dead_letter_channel(topic, channel)
             .ok_or_else(|| anyhow::anyhow!("{named} is ephemeral, so it has no dead letters"))?;
         return Ok((channel.clone(), letters));
     }
@@ -112,7 +112,7 @@ async fn both(http: &Http, named: &ChannelPath) -> anyhow::Result<(ChannelName, 
     };
     let channels = known.channels().filter_map(|(_, channel)| ChannelName::new(&channel.name).ok());
     let channels: Vec<ChannelName> = channels.collect();
-    let own = held_for(channel, &channels).unwrap_or(channel.as_str());
+    let own = source_channel(channel, &channels).unwrap_or(channel.as_str());
     Ok((ChannelName::new(own)?, channel.clone()))
 }
 

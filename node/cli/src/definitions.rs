@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use bruit_broker::{Policy, holds_letters};
+use bruit_broker::{Policy, is_dead_letter_channel};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -190,7 +190,7 @@ async fn current(http: &Http) -> anyhow::Result<(Definitions, Queues)> {
         let known = definitions.topics.entry(topic.name.clone()).or_default();
         known.paused = topic.load.paused;
         for channel in topic.channels.iter().filter(|channel| is_lasting(&channel.name)) {
-            if ChannelName::new(&channel.name).is_ok_and(|name| holds_letters(&name)) {
+            if ChannelName::new(&channel.name).is_ok_and(|name| is_dead_letter_channel(&name)) {
                 continue;
             }
             known.channels.insert(channel.name.clone());

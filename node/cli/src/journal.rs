@@ -201,12 +201,14 @@ fn line(output: &mut impl Write, name: &str, offset: usize, record: &Record<'_>)
                 held.iter().map(|held| format!("{}@{}x{}", held.sequence, held.due, held.attempts)).collect();
             writeln!(output, "requeued topic={topic} channel={channel} messages={}", held.join(","))
         }
-        Record::Given { topic, channel, gifts } => {
-            let gifts: Vec<String> = gifts
+        Record::Redelivered { topic, channel, redeliveries } => {
+            let redeliveries: Vec<String> = redeliveries
                 .iter()
-                .map(|gift| format!("{}+{}@{}", gift.span.first, gift.span.count, gift.due))
+                .map(|redelivery| {
+                    format!("{}+{}@{}", redelivery.span.first, redelivery.span.count, redelivery.due)
+                })
                 .collect();
-            writeln!(output, "given topic={topic} channel={channel} messages={}", gifts.join(","))
+            writeln!(output, "given topic={topic} channel={channel} messages={}", redeliveries.join(","))
         }
         Record::Control { topic, channel, op, number, a, b } => {
             writeln!(output, "control topic={topic} channel={channel} op={op:?} number={number} a={a} b={b}")

@@ -195,8 +195,9 @@ impl Queues {
         let missing = self.missing.iter_mut().map(|missing| &mut missing.topics);
         for topic in [&mut self.topics].into_iter().chain(missing).flatten() {
             topic.load.depth = 0;
-            let holds =
-                |name: &str| ChannelName::new(name).is_ok_and(|name| bruit_broker::holds_letters(&name));
+            let holds = |name: &str| {
+                ChannelName::new(name).is_ok_and(|name| bruit_broker::is_dead_letter_channel(&name))
+            };
             topic.channels.retain(|channel| channel.load.unread() > 0 && holds(&channel.name));
         }
     }

@@ -282,8 +282,10 @@ fn trouble(channel: &Channel) -> Option<String> {
 fn obstacles(channel: &Channel) -> Vec<String> {
     let nobody = channel.load.depth > 0 && channel.load.consumers == 0;
     // Nobody has to read dead letters.
-    let holds_letters = ChannelName::new(&channel.name).is_ok_and(|name| bruit_broker::holds_letters(&name));
-    let nobody = nobody.then(|| if holds_letters { "dead letters" } else { "no consumer" }.to_owned());
+    let is_dead_letter_channel =
+        ChannelName::new(&channel.name).is_ok_and(|name| bruit_broker::is_dead_letter_channel(&name));
+    let nobody =
+        nobody.then(|| if is_dead_letter_channel { "dead letters" } else { "no consumer" }.to_owned());
     pause(&channel.load, &channel.nodes).into_iter().chain(nobody).collect()
 }
 

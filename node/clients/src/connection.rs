@@ -252,7 +252,7 @@ impl Connection {
         let now = self.input.len();
         let before = std::mem::replace(&mut self.input_counted, now);
         self.deadlines.begun(Instant::now(), now > 0 && !self.blocked);
-        if before != now && self.broker.holds_unfinished(before, now) {
+        if before != now && self.broker.track_unfinished_input(before, now) {
             let text = "too many unfinished commands on this node, try again later".into();
             self.fail(&ClientError { code: "E_INVALID", text, fatal: true });
         }
@@ -263,7 +263,7 @@ impl Connection {
         let now = self.output();
         let before = std::mem::replace(&mut self.output_counted, now);
         if before != now {
-            self.broker.holds_output(before, now);
+            self.broker.track_output(before, now);
         }
     }
 
@@ -411,7 +411,7 @@ impl Connection {
         self.input = BytesMut::new();
         self.count_input();
         let counted = std::mem::take(&mut self.output_counted);
-        self.broker.holds_output(counted, 0);
+        self.broker.track_output(counted, 0);
         if let Some(Subscription { topic, channel, feed, .. }) = self.subscription.take() {
             if let Some(feed) = feed {
                 self.relays.leave(&feed, &self.client);

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bruit_access::auth::Auth;
-use bruit_broker::{Limits, Place, millis};
+use bruit_broker::{Limits, Location, millis};
 use bruit_layers::Doorkeeper;
 use bruit_wire::{
     compress::Compression,
@@ -18,7 +18,7 @@ pub struct ServerFacts {
     /// The version of nsqd that this node behaves like.
     pub version: &'static str,
     /// Region and zone of the node.
-    pub place: Place,
+    pub place: Location,
     /// Starts TLS handshakes, if TLS is offered.
     pub doorkeeper: Option<Arc<Doorkeeper>>,
     /// Whether clients must use TLS.
@@ -244,7 +244,7 @@ mod tests {
         Session::new(Arc::new(ServerFacts {
             limits: Limits::default(),
             version: "1.3.0",
-            place: Place::default(),
+            place: Location::default(),
             doorkeeper: None,
             tls_required: false,
             auth: None,

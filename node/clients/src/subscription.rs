@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Channel, Client, Clock, NotYours, Output, RequeueError, Seat, Topic, Want};
+use bruit_broker::{Channel, Client, Clock, NotYours, Output, RequeueError, Topic, WaitState, Want};
 use bruit_relay::Feed;
 use bruit_wire::MessageId;
 
@@ -26,7 +26,7 @@ impl Subscription {
         let handed = feed.hand_over(clock.now(), &self.client, &mut want, out);
         want.messages = want.messages.min(handed.own);
         let taken = self.channel.take(&self.client, want, out);
-        feed.balance(self.client.seat() != Seat::Waiting, taken);
+        feed.balance(self.client.wait_state() != WaitState::Waiting, taken);
         handed.messages + taken
     }
 

@@ -475,7 +475,7 @@ impl MeshHandle {
     }
 
     /// Hand every stream of copies that a peer opens to `serve`. Call this once.
-    pub fn serve_copies(&self, serve: core::ServeStream) {
+    pub fn serve_replication(&self, serve: core::ServeStream) {
         // A second call has no effect.
         let _ = self.core.copies.set(serve);
     }
@@ -484,14 +484,14 @@ impl MeshHandle {
     ///
     /// # Errors
     /// As [`open_relay`](Self::open_relay); [`io::ErrorKind::Unsupported`] if the peer knows no copies.
-    pub async fn open_copies(&self, peer: &Peer) -> io::Result<PeerStream> {
+    pub async fn open_replication(&self, peer: &Peer) -> io::Result<PeerStream> {
         let pool = self.core.pool.as_ref().ok_or_else(|| io::Error::other("the mesh is off"))?;
         pool.open(peer, Purpose::Copy).await
     }
 
     /// Tell the mesh of whose messages this node has copies without hearing of them, first those that it hands out.
-    pub fn adopted(&self, handed_out: Vec<NodeId>, others: Vec<NodeId>) {
-        self.core.input(Input::Adopted { handed_out, others });
+    pub fn announce_failovers(&self, served: Vec<NodeId>, others: Vec<NodeId>) {
+        self.core.input(Input::FailedOver { served, others });
     }
 
     /// Ping the peer at the other end of a connection.

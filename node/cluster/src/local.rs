@@ -21,7 +21,7 @@ pub(super) struct Local {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Held {
     number: u64,
-    is_brought: bool,
+    is_restored: bool,
     channels: BTreeSet<(ChannelName, u64)>,
 }
 
@@ -122,7 +122,7 @@ fn held(broker: &Broker, topic: &TopicName) -> Option<Held> {
     let topic = broker.topic(topic.as_str())?;
     let channels =
         topic.channels().iter().map(|channel| (channel.name().clone(), channel.number())).collect();
-    Some(Held { number: topic.number(), is_brought: topic.is_brought(), channels })
+    Some(Held { number: topic.number(), is_restored: topic.is_restored(), channels })
 }
 
 /// The changes that lead from `told` to `held`, removals first.
@@ -147,7 +147,7 @@ fn differences(
         change(Name::topic(topic.clone()), before.number, LocalWhat::Gone);
     }
     if another && held.is_some() {
-        let came = if after.is_brought { LocalWhat::Brought } else { came };
+        let came = if after.is_restored { LocalWhat::Restored } else { came };
         change(Name::topic(topic.clone()), after.number, came);
     }
     for (channel, number) in after.channels.difference(were) {
@@ -162,7 +162,7 @@ mod tests {
 
     fn held(number: u64, channels: &[(&str, u64)]) -> Held {
         let channels = channels.iter().map(|(name, number)| (ChannelName::new(name).unwrap(), *number));
-        Held { number, is_brought: number == 8, channels: channels.collect() }
+        Held { number, is_restored: number == 8, channels: channels.collect() }
     }
 
     fn told(before: Option<Held>, after: Option<Held>) -> Vec<String> {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bruit_access::{auth::AuthConfig, http_client::HttpServer};
-pub use bruit_broker::{CopiesConfig, LatencyConfig, Limits, Policy, WhenAlone};
+pub use bruit_broker::{LatencyConfig, Limits, Policy, ReplicationConfig, WhenAlone};
 pub use bruit_env::Reload;
 use bruit_gossip::{Profile, Secret};
 pub use bruit_journal::{Durability, DurabilityRule, JournalConfig};
@@ -68,7 +68,7 @@ pub struct Config {
     /// Settings of the journal.
     pub journal: JournalConfig,
     /// How many nodes keep each message.
-    pub copies: CopiesConfig,
+    pub copies: ReplicationConfig,
     /// What this node does with queues whose names match a pattern, unless the mesh says otherwise.
     pub policies: Vec<Policy>,
     /// Which latencies are kept.
@@ -191,7 +191,7 @@ impl Default for Config {
             relay: Relay::Auto,
             limits: Limits::default(),
             journal: JournalConfig::default(),
-            copies: CopiesConfig::default(),
+            copies: ReplicationConfig::default(),
             policies: Vec::new(),
             latency: LatencyConfig::default(),
             alarms: Alarms::default(),

@@ -10,12 +10,12 @@
 pub mod admission;
 pub mod checkpoint;
 mod config;
-pub mod copies;
 pub(crate) mod index;
 mod open;
 pub mod ranges;
 pub mod record;
 pub mod replay;
+pub mod replicas;
 pub mod segment;
 pub mod store;
 #[cfg(test)]
@@ -23,7 +23,7 @@ mod tests;
 pub mod upkeep;
 pub mod writer;
 
-pub use self::copies::Copies;
+pub use self::replicas::Replicas;
 pub use self::{
     config::{Durability, DurabilityRule, JournalConfig, matches},
     open::{OpenError, RecoveryReport},
@@ -31,7 +31,7 @@ pub use self::{
 pub use self::{
     index::{Run, RunList},
     open::{Opened, open},
-    record::{Gift, Held, NewRecord, Op, Span},
+    record::{Held, NewRecord, Op, Redelivery, Span},
     store::Store,
     writer::Writer,
 };

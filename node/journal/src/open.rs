@@ -7,9 +7,9 @@ use bruit_env::{ALIGNMENT, Env, Open};
 use super::{
     checkpoint::{Checkpoint, CheckpointError, SealedSegment},
     config::JournalConfig,
-    copies::Copies,
     record::{Found, OPTIONAL, Record, Walk, stamp_of_first},
     replay::{Recovered, Replay},
+    replicas::Replicas,
     segment::{FORMATS, FileKind, Front, SegmentHeader, checkpoint_name, kind_of, segment_name},
     store::Store,
     writer::Writer,
@@ -69,7 +69,7 @@ pub struct Opened {
     /// The state that the journal describes.
     pub recovered: Recovered,
     /// Copies of other nodes' topics.
-    pub copies: Copies,
+    pub replicas: Replicas,
     /// What recovery found in the directory.
     pub report: RecoveryReport,
     /// Its segment files.
@@ -115,12 +115,12 @@ pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Open
     if left_out > 0 {
         tracing::warn!("left out {left_out} records that only a newer version of bruit knows");
     }
-    let copies = Copies::new(replay.take_copies());
+    let replicas = Replicas::new(replay.take_replicas());
     let recovered = replay.finish();
     report.segments = store.usage().0;
     report.topics = recovered.topics.len() as u64;
     let writer = Writer::new(Arc::clone(&store), files.next_number());
-    Ok(Opened { recovered, copies, report, store, writer, replay_from })
+    Ok(Opened { recovered, replicas, report, store, writer, replay_from })
 }
 
 #[derive(Default)]

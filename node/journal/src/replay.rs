@@ -12,7 +12,7 @@ use super::{
     checkpoint::{ChannelState, Checkpoint, HeldRange, TopicState},
     index::{Run, RunList},
     ranges::{RangeMap, RangeSet},
-    record::{Gift, IndexRun, Op, Record, Span},
+    record::{IndexRun, Op, Record, Redelivery, Span},
 };
 
 /// Ranges of finished messages to remember beside those that a channel holds. Forgotten ones may be delivered again.
@@ -51,7 +51,7 @@ pub(crate) struct ChannelReplay {
     pub(crate) finished: RangeSet,
     /// Finished messages that the cursor may not have reached: emptied, or delivered when due.
     skipped: RangeSet,
-    /// What a channel has finished that gets only what it is given: it seems to be done with all that it does not hold.
+    /// What a channel has finished that gets only redeliveries: it seems to be done with all that it does not hold.
     ended: RangeSet,
     /// Due time and attempts of unfinished messages.
     known: RangeMap<(u64, u16)>,
@@ -158,9 +158,9 @@ impl Replay {
                     channel.known.set(held.sequence, end, (held.due, held.attempts));
                 }
             }
-            Record::Given { topic, channel, gifts } => {
+            Record::Redelivered { topic, channel, redeliveries } => {
                 let Some(channel) = self.channel(topic, channel) else { return };
-                for Gift { span, due } in gifts.iter() {
+                for Redelivery { span, due } in redeliveries.iter() {
                     if !channel.follows() {
                         let again = channel.finished.missing(span.first, span.end());
                         let again: u64 = again.map(|(first, end)| end - first).sum();
@@ -214,7 +214,7 @@ impl Replay {
                 }
             }
             Op::ChannelCreated => {
-                // A channel that gets only what it is given has its cursor behind everything.
+                // A channel that gets only redeliveries has its cursor behind everything.
                 let start = if b == 0 { a } else { u64::MAX };
                 let mut created = ChannelReplay { counted_to: start, ..ChannelReplay::default() };
                 created.finish(0, start);
@@ -297,11 +297,11 @@ impl Replay {
     }
 
     /// Take out the copies of other nodes' topics.
-    pub(crate) fn take_copies(&mut self) -> Self {
+    pub(crate) fn take_replicas(&mut self) -> Self {
         let topics = std::mem::take(&mut self.topics).into_iter();
-        let (copies, own) = topics.partition(|(name, _)| copied_from(name).is_some());
+        let (replicas, own) = topics.partition(|(name, _)| copied_from(name).is_some());
         self.topics = own;
-        Self { topics: copies, ..Self::default() }
+        Self { topics: replicas, ..Self::default() }
     }
 }
 
@@ -342,7 +342,7 @@ impl ChannelReplay {
         self.known.remove(first, end);
     }
 
-    /// Whether the channel receives what is published, and not only what it is given.
+    /// Whether the channel receives what is published, and not only redeliveries.
     pub(crate) fn follows(&self) -> bool {
         self.finished.end() < u64::MAX
     }
@@ -441,7 +441,7 @@ impl TopicReplay {
     }
 
     /// The topic as [`finish`](Self::finish) returns it, so that every unfinished message is delivered.
-    pub(crate) fn adopted(&self) -> RecoveredTopic {
+    pub(crate) fn for_failover(&self) -> RecoveredTopic {
         let mut topic = self.clone();
         // Every finished number counts for the cursor then, and what lies below it unfinished is held.
         topic.channels.values_mut().for_each(|channel| channel.skipped = RangeSet::default());

@@ -196,7 +196,7 @@ impl Store {
         found: &mut Vec<ReadBack>,
     ) -> usize {
         // Slices would keep a long stretch in memory for a few messages.
-        let copies = run.own < run.len && run.len > READ_STEP;
+        let replicas = run.own < run.len && run.len > READ_STEP;
         let mut walk = Walk::new(bytes, stamp, 0);
         for item in walk.by_ref() {
             match item {
@@ -204,7 +204,7 @@ impl Store {
                     let wanted = span.first < run.span.end() && run.span.first < span.end();
                     if name == topic.as_str() && wanted {
                         let frames =
-                            if copies { Bytes::copy_from_slice(frames) } else { bytes.slice_ref(frames) };
+                            if replicas { Bytes::copy_from_slice(frames) } else { bytes.slice_ref(frames) };
                         found.push(ReadBack { span, due, frames });
                     }
                 }

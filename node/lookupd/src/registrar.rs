@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, holds_letters};
+use bruit_broker::{Broker, is_dead_letter_channel};
 use bruit_cluster::MeshHandle;
 use bruit_env::{Conn, Env, exit, exit::Exit, exit::Exiting};
 use bruit_gossip::Name;
@@ -178,7 +178,7 @@ impl Registrar {
         for topic in self.broker.topics() {
             let channels = topic.channels();
             // A classic nsqd would make them too, and fill them with all that is published.
-            let named = channels.iter().filter(|channel| !holds_letters(channel.name()));
+            let named = channels.iter().filter(|channel| !is_dead_letter_channel(channel.name()));
             let named = named.map(|channel| Name::channel(topic.name().clone(), channel.name().clone()));
             held.extend(named);
             held.insert(Name::topic(topic.name().clone()));

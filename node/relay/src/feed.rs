@@ -1,7 +1,7 @@
 //! One channel's messages from other nodes, for the consumers connected here.
 //!
 //! Consumers hand their capacity to the feed. The feed divides it over the owners ([`credit`]), the node's own
-//! channel among them, and hands out the messages that arrive. Two bounds hold at any time. First, the messages
+//! channel among them, and serves the messages that arrive. Two bounds hold at any time. First, the messages
 //! that owners may send, those that have arrived and those that consumers hold never total more than the
 //! consumers' RDY when credit was granted. Second, no consumer is given more than its RDY.
 
@@ -39,11 +39,11 @@ pub struct Feed {
     tag: u16,
     /// The number of open links, readable without the lock.
     links: AtomicUsize,
-    state: Mutex<State>,
+    state: Mutex<FeedState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct FeedState {
     consumers: Vec<Arc<Client>>,
     links: BTreeMap<NodeId, Link>,
     /// What each owner's message ids begin with here. An alias outlives its link: a late FIN must not finish
@@ -61,7 +61,7 @@ struct Link {
     inbound: Inbound,
     /// Wakes the task that talks to the owner.
     signal: Arc<Signal>,
-    /// When that task next checks for time-outs, in ms of node time.
+    /// When that task next checks for timeouts, in ms of node time.
     scheduled: u64,
 }
 
@@ -148,7 +148,7 @@ impl Feed {
         Handed { messages, own: state.own_share() }
     }
 
-    /// Divide the consumers' free capacity anew. `own_waits` says whether messages wait in the node's own channel,
+    /// Divide the consumers' free capacity again. `own_waits` says whether messages wait in the node's own channel,
     /// `taken` how many were just taken from it.
     pub fn balance(&self, own_waits: bool, taken: u64) {
         let mut state = self.state.lock();
@@ -289,7 +289,7 @@ impl Feed {
         (asks, next)
     }
 
-    /// Whether there are requests to send to an owner, and when the next time-out is, in ms of node time.
+    /// Whether there are requests to send to an owner, and when the next timeout is, in ms of node time.
     pub(super) fn pending(&self, owner: NodeId) -> (bool, u64) {
         let state = self.state.lock();
         let link = state.links.get(&owner);
@@ -310,7 +310,7 @@ impl Feed {
     }
 }
 
-impl State {
+impl FeedState {
     /// Choose what an owner's message ids begin with here, given that they begin with `tag` there. Never `own`.
     fn alias(&mut self, owner: NodeId, tag: u16, own: u16) -> u16 {
         if self.aliases.len() >= ALIASES_MAX {

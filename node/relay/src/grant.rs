@@ -11,7 +11,7 @@ pub(super) struct Grant {
     received: u64,
     /// The serial of a lower limit that the owner has not confirmed yet.
     lowering: Option<u32>,
-    /// The time-out sent last, in ms.
+    /// The timeout sent last, in ms.
     timeout: u32,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A [`feed`] is one channel with consumers here. It has a [`link`] to every other node that holds the topic. At
 //! the other end of a link, the [`owner`] treats this node as one more consumer. [`inbound`] is what a link has
-//! brought, [`grant`] the credit that it has, [`credit`] how credit is divided, [`pulse`] whether its connection
+//! brought, [`grant`] the credit that it has, [`credit`] how credit is divided, [`keep_alive`] whether its connection
 //! still works, [`report`] what is shown of all this. This module keeps the wanted links: it compares them with
 //! the existing ones whenever the view of the mesh changes, a consumer comes or goes, or a pause is over.
 //!
@@ -14,9 +14,9 @@ mod credit;
 mod feed;
 mod grant;
 mod inbound;
+mod keep_alive;
 mod link;
 mod owner;
-mod pulse;
 mod report;
 
 use std::{
@@ -44,11 +44,11 @@ pub use self::{
     report::{LinkReport, PeerReport, RelayReport},
 };
 use self::{
+    keep_alive::KeepAlives,
     link::{Ended, Stop},
-    pulse::Pulses,
     report::Totals,
 };
-use bruit_broker::{Broker, Client, Limits, Place};
+use bruit_broker::{Broker, Client, Limits, Location};
 use bruit_env::{Env, exit::Exiting};
 
 /// Shortest and longest pause before a failed or lost link is tried again.
@@ -56,7 +56,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 /// Compare the wanted links with the existing ones at least this often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-type Key = (TopicName, ChannelName);
+type QueueName = (TopicName, ChannelName);
 
 /// All relaying of a node, in both directions.
 pub struct Relays {
@@ -64,22 +64,22 @@ pub struct Relays {
     broker: Arc<Broker>,
     mesh: MeshHandle,
     limits: Limits,
-    place: Place,
+    place: Location,
     host: String,
     tag: u16,
     opens_links: bool,
-    channels: Mutex<BTreeMap<Key, Fed>>,
+    channels: Mutex<BTreeMap<QueueName, Fed>>,
     woken: Notify,
     /// Consumers here that stand for other nodes, by client id.
-    guests: Mutex<BTreeMap<u64, Standing>>,
-    pulses: Pulses,
+    guests: Mutex<BTreeMap<u64, RemoteConsumer>>,
+    keep_alives: KeepAlives,
     /// Missing links for which there was no room at the last look.
     missing: AtomicUsize,
     totals: Mutex<BTreeMap<NodeId, Totals>>,
 }
 
 /// A consumer that stands for another node.
-struct Standing {
+struct RemoteConsumer {
     node: NodeId,
     generation: u64,
     client: Arc<Client>,
@@ -91,7 +91,7 @@ struct Fed {
     links: BTreeMap<NodeId, Attempt>,
 }
 
-/// Whose messages a link brings, and the node that hands them out: the owner itself, unless it is away.
+/// Whose messages a link brings, and the node that serves them: the owner itself, unless it is away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Origin {
     owner: NodeId,
@@ -104,7 +104,7 @@ impl Origin {
         (self.at.id, self.at.generation) == (other.at.id, other.at.generation)
     }
 
-    /// The name under which the node that hands out the messages has the topic.
+    /// The name under which the node that serves the messages has the topic.
     fn name_of(&self, topic: &TopicName) -> String {
         let copy = TopicName::of_copy(self.owner.bits(), topic.as_str()).filter(|_| self.owner != self.at.id);
         copy.as_ref().unwrap_or(topic).as_str().to_owned()
@@ -136,7 +136,7 @@ impl Relays {
         mesh: &MeshHandle,
         exit: Exiting,
     ) -> Arc<Self> {
-        let place = Place { region: config.topology_region.clone(), zone: config.topology_zone.clone() };
+        let place = Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() };
         let relays = Arc::new(Self {
             env: env.clone(),
             broker: Arc::clone(broker),
@@ -149,7 +149,7 @@ impl Relays {
             channels: Mutex::default(),
             woken: Notify::new(),
             guests: Mutex::default(),
-            pulses: Pulses::default(),
+            keep_alives: KeepAlives::default(),
             missing: AtomicUsize::new(0),
             totals: Mutex::default(),
         });
@@ -207,7 +207,7 @@ impl Relays {
             let view = self.mesh.view();
             let next = self.reconcile(&view);
             self.expel(&view);
-            self.feel_pulses(Instant::now());
+            self.check_keep_alives(Instant::now());
             self.forget_strangers(&view);
             select! {
                 biased;
@@ -274,7 +274,7 @@ impl Relays {
     }
 
     /// Start the task of a link.
-    fn open(self: &Arc<Self>, key: Key, link: NodeId, feed: Arc<Feed>, attempt: &Attempt) {
+    fn open(self: &Arc<Self>, key: QueueName, link: NodeId, feed: Arc<Feed>, attempt: &Attempt) {
         let (relays, origin, stop) = (Arc::clone(self), attempt.origin, Arc::clone(&attempt.stop));
         // Run the link on the consumers' thread.
         self.env.spawn.spawn(Box::pin(async move {
@@ -297,7 +297,7 @@ impl Relays {
     }
 
     /// Change the attempt with this `stop`, if it still exists.
-    fn with_attempt(&self, key: &Key, stop: &Arc<Stop>, change: impl FnOnce(&mut Attempt)) {
+    fn with_attempt(&self, key: &QueueName, stop: &Arc<Stop>, change: impl FnOnce(&mut Attempt)) {
         let mut channels = self.channels.lock();
         let attempts = channels.get_mut(key).into_iter().flat_map(|fed| fed.links.values_mut());
         if let Some(attempt) = attempts.into_iter().find(|attempt| Arc::ptr_eq(&attempt.stop, stop)) {
@@ -305,29 +305,29 @@ impl Relays {
         }
     }
 
-    /// The owners whose messages of a topic consumers here are to get, each with the node that hands them out.
+    /// The owners whose messages of a topic consumers here are to get, each with the node that serves them.
     fn owners(&self, view: &View, topic: &TopicName) -> BTreeMap<NodeId, Origin> {
         let producers = view.producers(topic.as_str());
         let others =
             producers.iter().map(|producer| producer.member.peer).filter(|peer| peer.id != view.me());
         let live = others.map(|peer| (peer.id, Origin { owner: peer.id, at: peer }));
-        let adopted = view.adopted(topic.as_str()).flat_map(|owner| {
-            let nodes = (0..).zip(view.adopters(owner));
+        let failed_over = view.failed_over(topic.as_str()).flat_map(|owner| {
+            let nodes = (0..).zip(view.failover_nodes(owner));
             nodes.map(move |(place, member)| {
-                // Messages of the first one keep their ids. What a second one hands out may be the same messages.
+                // Messages of the first one keep their ids. What a second one serves may be the same messages.
                 let key = if place == 0 { owner } else { NodeId::new(rank(owner, member.peer.id)) };
                 (key, Origin { owner, at: member.peer })
             })
         });
-        // What this node has adopted belongs to its own messages.
-        let wanted = live.chain(adopted);
+        // What this node has taken over belongs to its own messages.
+        let wanted = live.chain(failed_over);
         wanted.filter(|(_, origin)| self.opens_links || origin.at.id == view.me()).collect()
     }
 
     /// End the links of nodes that are gone or have restarted. Their messages are delivered again.
     fn expel(&self, view: &View) {
         let guests = self.guests.lock();
-        for Standing { node, generation, client } in guests.values() {
+        for RemoteConsumer { node, generation, client } in guests.values() {
             let Some(member) = view.member(*node) else { continue };
             let known = member.peer.generation;
             if known > *generation || (known == *generation && !member.is_live()) {

@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep_until, timeout},
 };
 
-use super::{Origin, Relays, feed::Feed, pulse::Watch};
+use super::{Origin, Relays, feed::Feed, keep_alive::KeepAliveGuard};
 
 /// How long the owner may take to say whether it has the channel.
 const STEP: Duration = Duration::from_secs(5);
@@ -101,7 +101,7 @@ pub(super) async fn run(
     }
 }
 
-type Opened<'r> = (SendStream, RecvStream, u16, BytesMut, Watch<'r>);
+type Opened<'r> = (SendStream, RecvStream, u16, BytesMut, KeepAliveGuard<'r>);
 
 async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Result<Option<Opened<'r>>> {
     let mut stream = relays.mesh.open_relay(&origin.at).await?;
@@ -115,7 +115,7 @@ async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Resul
     };
     stream.send(&open.to_bytes()).await?;
     let (send, mut recv, connection) = stream.into_halves();
-    let watch = relays.pulses.watch(&connection);
+    let watch = relays.keep_alives.watch(&connection);
     let mut input = BytesMut::new();
     let answer = async {
         loop {
@@ -161,7 +161,7 @@ async fn hear(
     }
 }
 
-/// Send the feed's requests and handle time-outs, until the link is stopped and nothing is left to send.
+/// Send the feed's requests and handle timeouts, until the link is stopped and nothing is left to send.
 async fn speak(
     relays: &Relays,
     feed: &Feed,

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use tokio::{select, time::timeout};
 
-use super::{Relays, Standing};
+use super::{Relays, RemoteConsumer};
 
 /// Maximum bytes of messages taken from the channel at once.
 const BATCH: usize = 256 * 1024;
@@ -56,13 +56,14 @@ struct Guest<'a> {
 pub(super) async fn serve(relays: &Relays, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let open = Open::parse(&stream.recv(OPEN_MAX).await?).map_err(io::Error::other)?;
     let (mut send, recv, connection) = stream.into_halves();
-    let _watch = relays.pulses.watch(&connection);
+    let _watch = relays.keep_alives.watch(&connection);
     let Some(guest) = Guest::admit(relays, from, &open) else {
         send.write_all(&bytes_of(Tell::Absent)).await?;
         // Dropping the stream ends it. What was written is still sent.
         return Ok(());
     };
-    let standing = Standing { node: from, generation: open.generation, client: Arc::clone(&guest.client) };
+    let standing =
+        RemoteConsumer { node: from, generation: open.generation, client: Arc::clone(&guest.client) };
     relays.guests.lock().insert(guest.client.id, standing);
     let owner = copied_from(&open.topic).map(|(owner, _)| NodeId::new(owner).tag());
     let opened = bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) });
@@ -228,10 +229,10 @@ impl<'a> Guest<'a> {
         // Count down as the peer does. Otherwise a new backlog of the same length would not be reported, although
         // the peer believes that the old one is gone.
         account.told = account.told.saturating_sub(taken);
-        let (waiting, served) = match client.seat() {
-            seat if credit == 0 && !seat.is_watching() => self.channel.await_more(client),
+        let (waiting, served) = match client.wait_state() {
+            wait_state if credit == 0 && !wait_state.is_watching() => self.channel.await_more(client),
             // With credit left, either nothing waits, or the next batch takes it.
-            seat if seat.is_queued() => (0, account.told_served),
+            wait_state if wait_state.is_queued() => (0, account.told_served),
             _ => (account.told, account.told_served),
         };
         let in_flight = client.in_flight.load(std::sync::atomic::Ordering::Relaxed);

@@ -15,7 +15,7 @@ const SEQUENCE_END: u64 = 1 << 48;
 /// No node makes this many changes.
 const CHANGE_MAX: u64 = 1 << 60;
 
-/// Check records from a node that speaks for `owners`, its own id first, and for others that are left out here.
+/// Check records from a node that sends on behalf of `owners`, its own id first, and for others that are left out here.
 ///
 /// # Errors
 /// What is wrong with them.
@@ -46,7 +46,7 @@ fn check_record(record: &Record<'_>, owners: &[NodeId]) -> Result<(), &'static s
         Record::Messages { .. } => Err("messages are not what their numbers say"),
         Record::Finished { channel, .. }
         | Record::Requeued { channel, .. }
-        | Record::Given { channel, .. }
+        | Record::Redelivered { channel, .. }
             if is_channel(channel) =>
         {
             Ok(())
@@ -57,9 +57,10 @@ fn check_record(record: &Record<'_>, owners: &[NodeId]) -> Result<(), &'static s
         }
         Record::Control { a, .. } if a >= SEQUENCE_END => Err("a message has a number from the future"),
         Record::Control { channel, .. } if channel.is_empty() || is_channel(channel) => Ok(()),
-        Record::Finished { .. } | Record::Requeued { .. } | Record::Given { .. } | Record::Control { .. } => {
-            Err("a channel has no valid name")
-        }
+        Record::Finished { .. }
+        | Record::Requeued { .. }
+        | Record::Redelivered { .. }
+        | Record::Control { .. } => Err("a channel has no valid name"),
         Record::Index { .. } | Record::Unknown { .. } => Err("a record is of a kind that is not kept"),
     }
 }

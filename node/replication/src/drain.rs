@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::Copies;
+use crate::Replication;
 
 /// File that exists while the node is being drained.
 const DRAINING: &str = "draining";
@@ -21,7 +21,7 @@ const DRAINING: &str = "draining";
 const LOOK: Duration = Duration::from_millis(500);
 /// How often to say it in the log.
 const SAY: Duration = Duration::from_secs(30);
-/// How often to ask whether the holders have confirmed the last messages. They have less than a second for it.
+/// How often to ask whether the replicas have confirmed the last messages. They have less than a second for it.
 const STEP: Duration = Duration::from_millis(10);
 
 /// Go on with a drain that began before the node restarted. Call this before clients are served.
@@ -45,10 +45,10 @@ pub async fn begin(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) ->
     env.disk.replace_small(dir, DRAINING, b"bruit drain\n").await?;
     broker.set_draining(true);
     mesh.set_draining(true);
-    // Publishers are told if their messages could not be written. Those need not be handed out.
+    // Publishers are told if their messages could not be written. Those need not be served.
     drop(broker.settled(broker.barrier()).await);
     let last = broker.clock().now();
-    while !broker.commits().copying.overdue(last).is_empty() {
+    while !broker.commits().outbox.overdue(last).is_empty() {
         sleep(STEP).await;
     }
     tracing::info!("draining: publishes are refused");
@@ -60,7 +60,7 @@ pub struct Retiring {
     pub env: Env,
     pub broker: Arc<Broker>,
     pub mesh: MeshHandle,
-    pub copies: Arc<Copies>,
+    pub copies: Arc<Replication>,
 }
 
 impl Retiring {

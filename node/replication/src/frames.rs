@@ -8,7 +8,7 @@ use bruit_journal::{
     ranges::RangeSet,
     record::{Found, Record, Walk},
 };
-use bruit_wire::copy::Frame;
+use bruit_wire::replication::Frame;
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
 

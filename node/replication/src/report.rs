@@ -11,27 +11,27 @@ use bruit_gossip::{NodeId, View};
 use bruit_wire::copied_from;
 use serde::{Deserialize, Serialize};
 
-use super::{Copies, leaving::is_leaving};
+use super::{Replication, handover::is_leaving};
 
 /// The copies of this node's messages, and those that it keeps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CopiesReport {
-    /// Nodes that are to keep each message, this one included.
+pub struct ReplicationReport {
+    /// Nodes that should keep each message, this one included.
     pub wanted: usize,
     /// Nodes that keep each new message now, this one included.
     pub have: usize,
     /// Messages that are not finished and may lie on fewer nodes than wanted.
     pub at_risk: u64,
     /// The other nodes that keep copies.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<ReplicaReport>,
     /// Nodes whose messages this one keeps.
     pub owners: Vec<Owner>,
 }
 
 /// A node that keeps copies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
+pub struct ReplicaReport {
     pub node: NodeId,
     pub host: String,
     /// Whether it has everything.
@@ -45,46 +45,50 @@ pub struct Owner {
     pub host: String,
     /// Its messages that some channel has not finished.
     pub messages: u64,
-    /// Whether it is away, and this node hands out its messages.
+    /// Whether it is away, and this node serves its messages.
     pub handed_out: bool,
 }
 
-impl Copies {
+impl Replication {
     /// Look at every topic: ask this in the background.
-    pub fn report(&self) -> CopiesReport {
-        self.report_with(|| self.broker.unfinished_to_copy())
+    pub fn report(&self) -> ReplicationReport {
+        self.report_with(|| self.broker.unfinished_replicated())
     }
 
     /// Like [`Self::report`], for somebody who knows how many messages of this node to copy are not finished.
-    pub fn report_with(&self, unfinished_to_copy: impl FnOnce() -> u64) -> CopiesReport {
-        let copying = &self.broker.commits().copying;
-        let config = copying.config();
+    pub fn report_with(&self, unfinished_replicated: impl FnOnce() -> u64) -> ReplicationReport {
+        let outbox = &self.broker.commits().outbox;
+        let config = outbox.config();
         let view = self.mesh.view();
-        let holders = self.holders();
-        let (adopted, spoken_for) = {
+        let holders = self.replicas();
+        let (served, on_behalf_of) = {
             let state = self.state.lock();
-            (state.adoption.adopted.clone(), state.spoken_for.clone())
+            (state.failover.served.clone(), state.on_behalf_of.clone())
         };
         let complete = holders.iter().filter(|holder| holder.complete).count();
         let is_whole = complete >= config.others();
-        let owners = self.broker.copied_owners().into_iter().map(|owner| {
+        let owners = self.broker.replica_owners().into_iter().map(|owner| {
             let node = NodeId::new(owner);
             Owner {
                 node,
                 host: host(&view, node),
-                messages: self.broker.copies_of(owner).map(|name| self.broker.copy_unfinished(&name)).sum(),
-                handed_out: adopted.contains_key(&node),
+                messages: self
+                    .broker
+                    .replicas_of(owner)
+                    .map(|name| self.broker.replica_unfinished(&name))
+                    .sum(),
+                handed_out: served.contains_key(&node),
             }
         });
         let owners: Vec<Owner> = owners.collect();
         // What an owner that is away has on its disk may be lost.
         let lone = owners.iter().filter(|owner| owner.handed_out);
-        let lone = lone.filter(|owner| !(is_whole && spoken_for.contains(&owner.node)));
-        let own = if is_whole { 0 } else { unfinished_to_copy() };
+        let lone = lone.filter(|owner| !(is_whole && on_behalf_of.contains(&owner.node)));
+        let own = if is_whole { 0 } else { unfinished_replicated() };
         let at_risk = own + lone.map(|owner| owner.messages).sum::<u64>();
-        CopiesReport {
+        ReplicationReport {
             wanted: config.copies,
-            have: 1 + copying.counted().min(config.others()),
+            have: 1 + outbox.counted().min(config.others()),
             at_risk,
             holders,
             owners,
@@ -92,22 +96,26 @@ impl Copies {
     }
 }
 
-impl Copies {
+impl Replication {
     /// The other nodes that keep this one's messages.
-    pub fn holders(&self) -> Vec<Holder> {
+    pub fn replicas(&self) -> Vec<ReplicaReport> {
         let view = self.mesh.view();
         let state = self.state.lock();
-        let holders = state.sending.iter().map(|(node, sending)| Holder {
+        let holders = state.outbound.iter().map(|(node, outbound)| ReplicaReport {
             node: *node,
             host: host(&view, *node),
-            complete: sending.progress.caught_up.load(Ordering::Relaxed),
+            complete: outbound.progress.caught_up.load(Ordering::Relaxed),
         });
         holders.collect()
     }
 
     /// Whether another node has everything that this one has taken.
-    pub fn is_whole_elsewhere(&self) -> bool {
-        self.state.lock().sending.values().any(|sending| sending.progress.caught_up.load(Ordering::Relaxed))
+    pub fn is_fully_replicated(&self) -> bool {
+        self.state
+            .lock()
+            .outbound
+            .values()
+            .any(|outbound| outbound.progress.caught_up.load(Ordering::Relaxed))
     }
 
     /// Whether this node knows of no other one that could keep copies.
@@ -115,14 +123,14 @@ impl Copies {
         self.state.lock().noted.is_empty() && self.mesh.view().members().len() < 2
     }
 
-    /// What is left of owners that are away, by the name of the topic. Several nodes may hand out the same messages:
+    /// What is left of owners that are away, by the name of the topic. Several nodes may serve the same messages:
     /// only the preferred one tells of them, so that sums over all nodes count them once.
     pub fn backlogs(&self) -> BTreeMap<String, Vec<Arc<Topic>>> {
         let view = self.mesh.view();
         let mut backlogs = BTreeMap::<String, Vec<Arc<Topic>>>::new();
-        for topic in self.broker.adopted_topics() {
+        for topic in self.broker.failover_topics() {
             let Some((owner, name)) = copied_from(topic.name().as_str()) else { continue };
-            let first = view.adopters(NodeId::new(owner)).next();
+            let first = view.failover_nodes(NodeId::new(owner)).next();
             if first.is_none_or(|first| first.peer.id == view.me()) {
                 backlogs.entry(name.to_owned()).or_default().push(Arc::clone(&topic));
             }
@@ -132,15 +140,15 @@ impl Copies {
 
     /// Say in the log when messages come to be at risk, and when they no longer are.
     pub(super) fn tell_risk(&self, view: &View) {
-        let config = self.broker.commits().copying.config();
-        // A node that is being drained gives its messages away, and then has no holders.
+        let config = self.broker.commits().outbox.config();
+        // A node that is being drained gives its messages away, and then has no replicas.
         if config.others() == 0 || is_leaving(view, view.me()) {
             return;
         }
         let complete = {
             let mut state = self.state.lock();
-            let has_all = |sending: &&super::Sending| sending.progress.caught_up.load(Ordering::Relaxed);
-            let complete = state.sending.values().filter(has_all).count();
+            let has_all = |outbound: &&super::Outbound| outbound.progress.caught_up.load(Ordering::Relaxed);
+            let complete = state.outbound.values().filter(has_all).count();
             let is_safe = complete >= config.others();
             if std::mem::replace(&mut state.is_safe, is_safe) == is_safe {
                 return;
@@ -150,7 +158,7 @@ impl Copies {
         if complete >= config.copies {
             tracing::info!("copies: {complete} nodes have every message that this one has taken");
         } else {
-            let (wanted, at_risk) = (config.copies, self.broker.unfinished_to_copy());
+            let (wanted, at_risk) = (config.copies, self.broker.unfinished_replicated());
             tracing::warn!(
                 "copies: {complete} of {wanted} nodes have every message that this one has taken; at risk: {at_risk} \
                  messages"
@@ -164,15 +172,15 @@ fn host(view: &View, node: NodeId) -> String {
     about.map_or_else(String::new, |about| about.hostname.clone())
 }
 
-impl CopiesReport {
+impl ReplicationReport {
     /// Whether there is nothing to tell: no copies are wanted, and none are kept.
     pub fn is_empty(&self) -> bool {
         self.wanted <= 1 && self.owners.is_empty()
     }
 }
 
-impl Display for CopiesReport {
-    /// Writes a line such as `2 of 2, also at b; kept for others: 4113 messages of c, handed out here`.
+impl Display for ReplicationReport {
+    /// Writes a line such as `2 of 2, also at b; kept for others: 4113 messages of c, served here`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.have, self.wanted)?;
         for (place, holder) in self.holders.iter().enumerate() {
@@ -202,11 +210,12 @@ mod tests {
 
     #[test]
     fn a_line_says_who_keeps_what() {
-        let mut report = CopiesReport { wanted: 2, have: 1, at_risk: 812, ..CopiesReport::default() };
+        let mut report =
+            ReplicationReport { wanted: 2, have: 1, at_risk: 812, ..ReplicationReport::default() };
         assert_eq!(report.to_string(), "1 of 2, 812 messages at risk");
         report.have = 2;
         report.at_risk = 0;
-        report.holders = vec![Holder { node: NodeId::new(2), host: "b".into(), complete: true }];
+        report.holders = vec![ReplicaReport { node: NodeId::new(2), host: "b".into(), complete: true }];
         let owner = |id, host: &str, messages, handed_out| Owner {
             node: NodeId::new(id),
             host: host.into(),

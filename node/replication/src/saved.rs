@@ -30,8 +30,8 @@ async fn lines(env: &Env, dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Replace the file.
-pub(super) async fn write(env: &Env, dir: &Path, holders: &BTreeSet<NodeId>) -> io::Result<()> {
-    let lines: String = holders.iter().map(|holder| format!("{holder}\n")).collect();
+pub(super) async fn write(env: &Env, dir: &Path, replicas: &BTreeSet<NodeId>) -> io::Result<()> {
+    let lines: String = replicas.iter().map(|replica| format!("{replica}\n")).collect();
     env.disk.replace_small(dir, HOLDERS, format!("{WRITTEN}{}\n{lines}", env.wall_ms()).as_bytes()).await
 }
 
@@ -42,13 +42,13 @@ pub(super) async fn write(env: &Env, dir: &Path, holders: &BTreeSet<NodeId>) -> 
 /// The data directory cannot be read or written.
 pub async fn numbers_to_leave_out(env: &Env, dir: &Path, generation: u64) -> io::Result<u64> {
     let lines = lines(env, dir).await?;
-    let holders: BTreeSet<NodeId> = lines.iter().filter_map(|line| line.parse().ok()).collect();
-    if holders.is_empty() {
+    let replicas: BTreeSet<NodeId> = lines.iter().filter_map(|line| line.parse().ok()).collect();
+    if replicas.is_empty() {
         return Ok(0);
     }
     let written = lines.iter().find_map(|line| line.strip_prefix(WRITTEN)?.parse().ok());
     let age = written.map_or(0, |written| env.wall_ms().saturating_sub(written)).min(AGE_MAX);
-    write(env, dir, &holders).await?;
+    write(env, dir, &replicas).await?;
     // Starts in a row use different numbers, even if none of them gets to write anything.
     Ok((generation % Identity::TURNS + 1) * LEFT_OUT + age * RATE)
 }

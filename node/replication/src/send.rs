@@ -1,4 +1,4 @@
-//! This end of a stream to a holder: learn what it has, tell it the state of all topics, and send each commit and the
+//! This end of a stream to a replica: learn what it has, tell it the state of all topics, and send each commit and the
 //! messages that it lacks.
 
 use std::{
@@ -9,7 +9,8 @@ use std::{
 };
 
 use bruit_broker::{
-    CatchUp, Chunk, Dead, Finished, Foreign, Ticket, Topic, holds_letters, letters_in, letters_of,
+    CatchUp, Chunk, DeadLetters, Finished, ReplicaRecords, Ticket, Topic, dead_letter_channel,
+    dead_letters_in, is_dead_letter_channel,
 };
 use bruit_env::exit::Exiting;
 use bruit_gossip::{NodeId, Peer};
@@ -18,7 +19,7 @@ use bruit_journal::{
     ranges::RangeSet,
     record::{Found, Record, Walk},
 };
-use bruit_wire::{ChannelName, TopicName, copied_from, copy::Frame};
+use bruit_wire::{ChannelName, TopicName, copied_from, replication::Frame};
 use parking_lot::Mutex;
 use quinn::SendStream;
 use tokio::{
@@ -28,14 +29,14 @@ use tokio::{
 };
 
 use super::{
-    Copies, Progress,
+    Replication, StreamProgress,
     check::check,
     frames::{Frames, Received, put, put_records},
 };
 
-/// How long the holder may take for each part of what it says first. It waits for consumers before it begins.
+/// How long the replica may take for each part of what it says first. It waits for consumers before it begins.
 const STEP: Duration = Duration::from_secs(10);
-/// Bytes a second of messages that a holder lacks. New ones have no such limit.
+/// Bytes a second of messages that a replica lacks. New ones have no such limit.
 const CATCH_UP_RATE: f64 = 50e6;
 /// Bytes of descriptions that are sent at once.
 const STATE_PIECE: usize = 256 * 1024;
@@ -56,28 +57,28 @@ pub(super) enum Ended {
 
 /// What a mark stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mark {
+enum Milestone {
     Batch(u64),
     CaughtUp,
     Released,
 }
 
-/// What a holder has of this node's messages.
+/// What a replica has of this node's messages.
 #[derive(Debug, Default)]
-struct Had {
+struct ReplicaState {
     present: RangeSet,
-    /// The number of the latest change that the holder knows.
+    /// The number of the latest change that the replica knows.
     change: u64,
     channels: BTreeSet<String>,
     /// Its dead letters, by the channel that holds them.
-    dead: BTreeMap<ChannelName, Dead>,
+    dead: BTreeMap<ChannelName, DeadLetters>,
     /// Dead letters that its consumers have finished.
     read: Finished,
     /// What its consumers have finished, and what else it would not deliver.
     finished: Finished,
 }
 
-impl Had {
+impl ReplicaState {
     fn finish(&mut self, channel: &str, ranges: impl IntoIterator<Item = (u64, u64)>) {
         let Ok(channel) = ChannelName::new(channel) else { return };
         let finished = self.finished.entry(channel).or_default();
@@ -85,44 +86,49 @@ impl Had {
     }
 }
 
-/// Keep a holder's copies up to date until it is released.
+/// Keep a replica's copies up to date until it is released.
 ///
 /// # Errors
 /// The node keeps none, or the stream broke off.
 pub(super) async fn run(
-    copies: &Copies,
+    replication: &Replication,
     peer: &Peer,
     owners: Vec<u64>,
-    progress: &Progress,
+    progress: &StreamProgress,
     stop: &Exiting,
 ) -> Result<(), Ended> {
     select! {
         biased;
         () = stop.told() => Err(io::Error::other("it does not answer").into()),
-        ended = serve(copies, peer, owners, progress) => ended,
+        ended = serve(replication, peer, owners, progress) => ended,
     }
 }
 
-async fn serve(copies: &Copies, peer: &Peer, owners: Vec<u64>, progress: &Progress) -> Result<(), Ended> {
-    let opened = copies.mesh.open_copies(peer).await;
+async fn serve(
+    replication: &Replication,
+    peer: &Peer,
+    owners: Vec<u64>,
+    progress: &StreamProgress,
+) -> Result<(), Ended> {
+    let opened = replication.mesh.open_replication(peer).await;
     let stream = opened.map_err(|error| match error.kind() {
         io::ErrorKind::Unsupported => Ended::Refused("it runs a version that keeps no copies".to_owned()),
         _ => Ended::Lost(error),
     })?;
     let (mut send, recv, _connection) = stream.into_halves();
-    let open = Frame::Open { generation: copies.generation(), owners: owners.clone() };
+    let open = Frame::Open { generation: replication.generation(), owners: owners.clone() };
     put(&mut send, &[open]).await?;
     let mut frames = Frames::new(recv);
-    let had = learn(copies, &owners, &mut frames).await?;
-    take_over(copies, &mut send, &mut frames, &had).await?;
+    let had = learn(replication, &owners, &mut frames).await?;
+    fetch_missing(replication, &mut send, &mut frames, &had).await?;
     progress.heard.store(true, Ordering::Relaxed);
-    copies.woken.notify_one();
-    let copying = &copies.broker.commits().copying;
-    let woken = copying.join(peer.id.bits());
-    // What is being written now goes to no new holder. Afterwards the topics have it.
-    drop(copies.broker.settled(copies.broker.barrier()).await);
+    replication.woken.notify_one();
+    let outbox = &replication.broker.commits().outbox;
+    let woken = outbox.join(peer.id.bits());
+    // What is being written now goes to no new replica. Afterwards the topics have it.
+    drop(replication.broker.settled(replication.broker.barrier()).await);
     let marks = Mutex::default();
-    let server = Server { copies, peer, owners: &owners, progress, woken: &woken, marks: &marks };
+    let server = Sender { replication, peer, owners: &owners, progress, woken: &woken, marks: &marks };
     select! {
         biased;
         ended = server.hear(frames) => ended,
@@ -130,10 +136,14 @@ async fn serve(copies: &Copies, peer: &Peer, owners: Vec<u64>, progress: &Progre
     }
 }
 
-/// Hear what a holder has, and finish what consumers have finished there.
-async fn learn(copies: &Copies, owners: &[u64], frames: &mut Frames) -> Result<BTreeMap<String, Had>, Ended> {
+/// Hear what a replica has, and finish what consumers have finished there.
+async fn learn(
+    replication: &Replication,
+    owners: &[u64],
+    frames: &mut Frames,
+) -> Result<BTreeMap<String, ReplicaState>, Ended> {
     let (mut had, mut new) = (BTreeMap::new(), Vec::new());
-    let (me, view) = (copies.mesh.node_id().bits(), copies.mesh.view());
+    let (me, view) = (replication.mesh.node_id().bits(), replication.mesh.view());
     let is_wanted = |owner, topic: &str, channel: &str| {
         owner != me && !view.was_deleted(topic) && !view.channel_was_deleted(topic, channel)
     };
@@ -141,8 +151,8 @@ async fn learn(copies: &Copies, owners: &[u64], frames: &mut Frames) -> Result<B
         let received = timeout(STEP, frames.next()).await;
         match received.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?? {
             Received::Records(chunk) => {
-                learn_from(copies, &chunk, &mut had);
-                new.extend(copies.broker.news_of_copies(&chunk, is_wanted));
+                learn_from(replication, &chunk, &mut had);
+                new.extend(replication.broker.replica_news(&chunk, is_wanted));
             }
             Received::Frame(Frame::Mark(_)) => break,
             Received::Frame(Frame::Refuse(why)) => return Err(Ended::Refused(why)),
@@ -150,11 +160,11 @@ async fn learn(copies: &Copies, owners: &[u64], frames: &mut Frames) -> Result<B
         }
     }
     for (name, had) in &had {
-        let Some(topic) = copies.broker.topic_here(name) else { continue };
-        let none = Dead::new();
-        let channels = had.finished.iter().filter(|(channel, _)| !holds_letters(channel));
+        let Some(topic) = replication.broker.topic_here(name) else { continue };
+        let none = DeadLetters::new();
+        let channels = had.finished.iter().filter(|(channel, _)| !is_dead_letter_channel(channel));
         for (channel, finished) in channels.chain(&had.read) {
-            let dead = letters_of(topic.name(), channel).and_then(|letters| had.dead.get(&letters));
+            let dead = dead_letter_channel(topic.name(), channel).and_then(|letters| had.dead.get(&letters));
             topic.finish_elsewhere(channel, finished, dead.unwrap_or(&none), had.change);
         }
     }
@@ -166,25 +176,25 @@ async fn learn(copies: &Copies, owners: &[u64], frames: &mut Frames) -> Result<B
     let mut ticket = Ticket::default();
     for chunk in new {
         check(&chunk, &owners, &BTreeSet::new()).map_err(io::Error::other)?;
-        let foreign = Foreign { owner: 0, chunk, left_out: Arc::default() };
-        ticket = copies.broker.keep(foreign, &Arc::default());
+        let incoming = ReplicaRecords { owner: 0, chunk, left_out: Arc::default() };
+        ticket = replication.broker.keep(incoming, &Arc::default());
     }
-    copies.broker.settled(ticket).await.map_err(io::Error::other)?;
+    replication.broker.settled(ticket).await.map_err(io::Error::other)?;
     Ok(had)
 }
 
-/// Get the messages that the holder has and this node lacks: its own, and those of absent owners, since this node hands them
+/// Get the messages that the replica has and this node lacks: its own, and those of absent owners, since this node hands them
 /// out.
-async fn take_over(
-    copies: &Copies,
+async fn fetch_missing(
+    replication: &Replication,
     send: &mut SendStream,
     frames: &mut Frames,
-    had: &BTreeMap<String, Had>,
+    had: &BTreeMap<String, ReplicaState>,
 ) -> Result<(), Ended> {
-    let me = copies.mesh.node_id();
+    let me = replication.mesh.node_id();
     let lacking = had.iter().filter_map(|(name, had)| match TopicName::parse_copy(name) {
-        Some(name) => copies.broker.ask_for_copy(&name, &had.present),
-        None => ask_for_lost(copies, name, had),
+        Some(name) => replication.broker.ask_for_replica(&name, &had.present),
+        None => ask_for_lost(replication, name, had),
     });
     let lacking: Vec<Chunk> = lacking.collect();
     let is_complete = lacking.is_empty();
@@ -193,21 +203,21 @@ async fn take_over(
         return Ok(());
     }
     let (signal, mut ticket) = (Arc::default(), Ticket::default());
-    let owners = copies.broker.copied_owners().into_iter().map(NodeId::new);
+    let owners = replication.broker.replica_owners().into_iter().map(NodeId::new);
     let owners: Vec<NodeId> = owners.chain([me]).collect();
     loop {
         match timeout(STEP, frames.next()).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?? {
             Received::Records(chunk) => {
                 check(&chunk, &owners, &BTreeSet::new()).map_err(io::Error::other)?;
-                copies.broker.has_room_for_copies().await;
-                ticket = match own_topic(copies, &chunk) {
+                replication.broker.wait_for_room().await;
+                ticket = match own_topic(replication, &chunk) {
                     Some(topic) => {
                         let finished = had.get(topic.name().as_str()).map(|had| &had.finished);
-                        copies.broker.regain(&topic, &chunk, finished.unwrap_or(&Finished::new()))
+                        replication.broker.restore(&topic, &chunk, finished.unwrap_or(&Finished::new()))
                     }
-                    None => {
-                        copies.broker.keep(Foreign { owner: 0, chunk, left_out: Arc::default() }, &signal)
-                    }
+                    None => replication
+                        .broker
+                        .keep(ReplicaRecords { owner: 0, chunk, left_out: Arc::default() }, &signal),
                 };
             }
             Received::Frame(Frame::Mark(_)) => break,
@@ -215,20 +225,20 @@ async fn take_over(
             Received::Frame(_) => {}
         }
     }
-    copies.broker.settled(ticket).await.map_err(io::Error::other)?;
-    copies.adopt_again().await;
+    replication.broker.settled(ticket).await.map_err(io::Error::other)?;
+    replication.reload_served().await;
     Ok(())
 }
 
 /// Ask for the messages of one of this node's topics that it has lost. `None` if there are none.
-fn ask_for_lost(copies: &Copies, name: &str, had: &Had) -> Option<Chunk> {
-    let view = copies.mesh.view();
-    let topic = copies.broker.topic(name).or_else(|| {
+fn ask_for_lost(replication: &Replication, name: &str, had: &ReplicaState) -> Option<Chunk> {
+    let view = replication.mesh.view();
+    let topic = replication.broker.topic(name).or_else(|| {
         let is_lost = had.present.iter().next().is_some() && !view.was_deleted(name);
-        is_lost.then(|| copies.broker.topic_lost(&TopicName::new(name).ok()?)).flatten()
+        is_lost.then(|| replication.broker.topic_lost(&TopicName::new(name).ok()?)).flatten()
     })?;
-    let wanted = copies.broker.ask_for_lost(&topic, copies.mesh.node_id().bits(), &had.present)?;
-    // Channels that this node has lost are to get their part.
+    let wanted = replication.broker.ask_for_lost(&topic, replication.mesh.node_id().bits(), &had.present)?;
+    // Channels that this node has lost should get their part.
     let known = had.finished.keys().filter(|channel| !view.channel_was_deleted(name, channel.as_str()));
     for channel in known.chain(&view.lasting_channels(name)) {
         drop(topic.channel_or_create(channel));
@@ -238,16 +248,16 @@ fn ask_for_lost(copies: &Copies, name: &str, had: &Had) -> Option<Chunk> {
 }
 
 /// The topic of this node whose messages another one has sent back.
-fn own_topic(copies: &Copies, chunk: &Chunk) -> Option<Arc<Topic>> {
+fn own_topic(replication: &Replication, chunk: &Chunk) -> Option<Arc<Topic>> {
     let Some(Found::Record { record, .. }) = Walk::new(&chunk.records, chunk.stamp, 0).next() else {
         return None;
     };
     let (owner, name) = copied_from(record.topic())?;
-    (owner == copies.mesh.node_id().bits()).then(|| copies.broker.topic(name)).flatten()
+    (owner == replication.mesh.node_id().bits()).then(|| replication.broker.topic(name)).flatten()
 }
 
-fn learn_from(copies: &Copies, chunk: &Chunk, had: &mut BTreeMap<String, Had>) {
-    let me = copies.mesh.node_id().bits();
+fn learn_from(replication: &Replication, chunk: &Chunk, had: &mut BTreeMap<String, ReplicaState>) {
+    let me = replication.mesh.node_id().bits();
     for found in Walk::new(&chunk.records, chunk.stamp, 0) {
         let Found::Record { record, .. } = found else { continue };
         let Some((owner, bare)) = copied_from(record.topic()) else { continue };
@@ -258,26 +268,28 @@ fn learn_from(copies: &Copies, chunk: &Chunk, had: &mut BTreeMap<String, Had>) {
                 runs.iter().for_each(|run| had.present.insert(run.span.first, run.span.end()));
             }
             Record::Control { number, channel, op, a, b, .. } => {
-                copies.broker.pass_change(number);
+                replication.broker.pass_change(number);
                 if op == Op::TopicCreated {
                     // A description begins with it, and numbers on from there.
                     had.change = number;
                 }
                 if op == Op::ChannelCreated {
                     had.channels.insert(channel.to_owned());
-                    // A channel that gets only what it is given (`b` = 1) is done with everything else.
+                    // A channel that gets only redeliveries (`b` = 1) is done with everything else.
                     had.finish(channel, [(0, if b == 0 { a } else { u64::MAX })]);
                 }
             }
-            Record::Given { channel, gifts, .. } => {
+            Record::Redelivered { channel, redeliveries, .. } => {
                 if let Some(finished) = had.finished.get_mut(channel) {
-                    gifts.iter().for_each(|gift| finished.remove(gift.span.first, gift.span.end()));
+                    redeliveries
+                        .iter()
+                        .for_each(|redelivery| finished.remove(redelivery.span.first, redelivery.span.end()));
                 }
             }
             Record::Finished { channel, spans, .. } => {
                 let spans = spans.iter().map(|span| (span.first, span.end()));
                 match ChannelName::new(channel) {
-                    Ok(channel) if holds_letters(&channel) => {
+                    Ok(channel) if is_dead_letter_channel(&channel) => {
                         let read = had.read.entry(channel).or_default();
                         spans.for_each(|(first, end)| read.insert(first, end));
                     }
@@ -287,7 +299,7 @@ fn learn_from(copies: &Copies, chunk: &Chunk, had: &mut BTreeMap<String, Had>) {
             _ => {}
         }
     }
-    for ((topic, channel), dead) in letters_in(chunk) {
+    for ((topic, channel), dead) in dead_letters_in(chunk) {
         let name = copied_from(topic).filter(|(owner, _)| *owner == me).map_or(topic, |(_, bare)| bare);
         if let (Some(had), Ok(channel)) = (had.get_mut(name), ChannelName::new(channel)) {
             had.dead.insert(channel, dead);
@@ -295,20 +307,20 @@ fn learn_from(copies: &Copies, chunk: &Chunk, had: &mut BTreeMap<String, Had>) {
     }
 }
 
-struct Server<'a> {
-    copies: &'a Copies,
+struct Sender<'a> {
+    replication: &'a Replication,
     peer: &'a Peer,
     owners: &'a [u64],
-    progress: &'a Progress,
+    progress: &'a StreamProgress,
     woken: &'a Notify,
     /// What the marks stand for that are not confirmed.
-    marks: &'a Mutex<VecDeque<(u64, Mark)>>,
+    marks: &'a Mutex<VecDeque<(u64, Milestone)>>,
 }
 
-impl Server<'_> {
-    /// Take the holder's confirmations.
+impl Sender<'_> {
+    /// Take the replica's confirmations.
     async fn hear(&self, mut frames: Frames) -> Result<(), Ended> {
-        let copying = &self.copies.broker.commits().copying;
+        let outbox = &self.replication.broker.commits().outbox;
         loop {
             let confirmed = match frames.next().await? {
                 Received::Frame(Frame::Mark(confirmed)) => confirmed,
@@ -317,28 +329,32 @@ impl Server<'_> {
             };
             let mut marks = self.marks.lock();
             let until = marks.partition_point(|(number, _)| *number <= confirmed);
-            let reached: Vec<Mark> = marks.drain(..until).map(|(_, mark)| mark).collect();
+            let reached: Vec<Milestone> = marks.drain(..until).map(|(_, mark)| mark).collect();
             drop(marks);
             for mark in reached {
                 match mark {
-                    Mark::Batch(number) => copying.confirm(self.peer.id.bits(), number),
-                    Mark::CaughtUp => {
+                    Milestone::Batch(number) => outbox.confirm(self.peer.id.bits(), number),
+                    Milestone::CaughtUp => {
                         self.progress.caught_up.store(true, Ordering::Relaxed);
-                        self.copies.woken.notify_one();
+                        self.replication.woken.notify_one();
                     }
-                    Mark::Released => return Ok(()),
+                    Milestone::Released => return Ok(()),
                 }
             }
         }
     }
 
-    /// Send the state of all topics, then each commit, and what the holder lacks in between.
-    async fn speak(&self, mut send: SendStream, mut had: BTreeMap<String, Had>) -> Result<(), Ended> {
-        let copying = &self.copies.broker.commits().copying;
-        let holder = self.peer.id.bits();
+    /// Send the state of all topics, then each commit, and what the replica lacks in between.
+    async fn speak(
+        &self,
+        mut send: SendStream,
+        mut had: BTreeMap<String, ReplicaState>,
+    ) -> Result<(), Ended> {
+        let outbox = &self.replication.broker.commits().outbox;
+        let replica = self.peer.id.bits();
         let stamp = self.stamp();
         self.describe(&mut send, &had, stamp).await?;
-        copying.count(holder);
+        outbox.count(replica);
         tracing::info!("{} at {} keeps copies of what this node takes", self.peer.id, self.peer.gossip);
         let mut lacking: VecDeque<CatchUp> = self
             .topics()
@@ -354,14 +370,14 @@ impl Server<'_> {
             marked
         };
         if lacking.is_empty() {
-            put(&mut send, &[Frame::Mark(mark(Mark::CaughtUp))]).await?;
+            put(&mut send, &[Frame::Mark(mark(Milestone::CaughtUp))]).await?;
         }
         loop {
-            if let Some(parcel) = copying.take(holder).map_err(io::Error::other)? {
-                put_records(&mut send, parcel.chunks, Some(mark(Mark::Batch(parcel.number)))).await?;
+            if let Some(parcel) = outbox.take(replica).map_err(io::Error::other)? {
+                put_records(&mut send, parcel.chunks, Some(mark(Milestone::Batch(parcel.number)))).await?;
             } else if self.progress.released.load(Ordering::Relaxed) {
                 let released = self.owners.iter().map(|owner| Frame::Release(*owner));
-                let frames: Vec<Frame> = released.chain([Frame::Mark(mark(Mark::Released))]).collect();
+                let frames: Vec<Frame> = released.chain([Frame::Mark(mark(Milestone::Released))]).collect();
                 put(&mut send, &frames).await?;
                 // What came behind the release would make copies again. `hear` ends the stream.
                 std::future::pending::<()>().await;
@@ -369,7 +385,7 @@ impl Server<'_> {
                 let Some(chunk) = topic.read(stamp).await? else {
                     lacking.pop_front();
                     if lacking.is_empty() {
-                        put(&mut send, &[Frame::Mark(mark(Mark::CaughtUp))]).await?;
+                        put(&mut send, &[Frame::Mark(mark(Milestone::CaughtUp))]).await?;
                     }
                     continue;
                 };
@@ -389,13 +405,13 @@ impl Server<'_> {
     async fn describe(
         &self,
         send: &mut SendStream,
-        had: &BTreeMap<String, Had>,
+        had: &BTreeMap<String, ReplicaState>,
         stamp: u64,
     ) -> io::Result<()> {
-        let broker = &self.copies.broker;
+        let broker = &self.replication.broker;
         let mut pieces = Pieces::default();
         for (name, had) in had {
-            let topic = broker.topic_here(name).filter(|topic| topic.is_copied());
+            let topic = broker.topic_here(name).filter(|topic| topic.is_replicated());
             let Some(topic) = topic else {
                 pieces.add(broker.describe_deleted(name, "", stamp));
                 continue;
@@ -419,13 +435,13 @@ impl Server<'_> {
 
     /// The topics for which this node speaks.
     fn topics(&self) -> impl Iterator<Item = Arc<Topic>> + '_ {
-        let adopted = self.owners.iter().skip(1).flat_map(|owner| self.copies.broker.adopted_from(*owner));
-        self.copies.broker.topics().filter(|topic| topic.is_copied()).chain(adopted)
+        let served = self.owners.iter().skip(1).flat_map(|owner| self.replication.broker.served_for(*owner));
+        self.replication.broker.topics().filter(|topic| topic.is_replicated()).chain(served)
     }
 
     fn stamp(&self) -> u64 {
         let mut bytes = [0; 8];
-        self.copies.env.entropy.fill(&mut bytes);
+        self.replication.env.entropy.fill(&mut bytes);
         u64::from_le_bytes(bytes).max(1)
     }
 }

@@ -45,7 +45,7 @@ fn wrong(ledger: &Ledger<'_>, names: &mut Names, delivery: &Delivery) -> Option<
     }
     let named = (delivery.id.sequence(), delivery.timestamp);
     let first = *names.by_key.entry(key).or_insert(named);
-    // Whoever hands out messages of an owner that is away may do so under another tag.
+    // Whoever serves messages of an owner that is away may do so under another tag.
     let is_direct = owner == node && !ledger.plan.nodes.relays;
     let first_id = if is_direct { *names.ids.entry(key).or_insert(delivery.id) } else { delivery.id };
     if first != named || first_id != delivery.id {

@@ -45,8 +45,8 @@ fn broken(ledger: &Ledger<'_>, first: &Delivery, finish: &Answer, again: &Delive
     if !owner.burnt.is_empty() || !owner.ran(again.at) {
         return None;
     }
-    if ledger.was_adopted(first, again.at) {
-        // The node that had adopted it has told the owner, or still hands it out.
+    if ledger.has_failed_over(first, again.at) {
+        // The node that had failed-over it has told the owner, or still serves it.
         return (finish.at + passed_on + KEPT < again.at).then_some("the owner, which others had told of it");
     }
     if ledger.missed_a_finish(finish.at, again) {
@@ -67,7 +67,7 @@ fn accepted_finish<'d>(ledger: &Ledger<'_>, delivery: &'d Delivery) -> Option<&'
     let consumer = ledger.conns.get(&delivery.conn)?;
     let mut deadline = delivery.at + consumer.msg_timeout;
     for answer in &delivery.answers {
-        // A FIN that crosses with a time-out or with the end of its connection proves nothing.
+        // A FIN that crosses with a timeout or with the end of its connection proves nothing.
         if answer.at + ARRIVAL > deadline {
             return None;
         }

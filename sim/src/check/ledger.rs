@@ -95,7 +95,7 @@ pub struct Consumer {
     pub place: Place,
     /// When it subscribed.
     pub since: Duration,
-    /// The message time-out that the node granted.
+    /// The message timeout that the node granted.
     pub msg_timeout: Duration,
     /// When the connection ended.
     pub left_at: Option<Duration>,
@@ -220,7 +220,7 @@ impl<'p> Ledger<'p> {
     /// Whether a delivery came from a node that kept copies for its owner, and nothing can have happened to that node, or
     /// to the consumer's, until `until`.
     #[must_use]
-    pub fn was_adopted(&self, delivery: &Delivery, until: Duration) -> bool {
+    pub fn has_failed_over(&self, delivery: &Delivery, until: Duration) -> bool {
         let mut others = (0..self.lives.len()).filter(|node| *node != delivery.owner);
         self.lives[delivery.owner].was_away(delivery.at)
             && others.all(|node| self.held_together(node, delivery.node, delivery.at, until))
@@ -229,7 +229,7 @@ impl<'p> Ledger<'p> {
 
     /// Whether nothing can have broken the path of `delivery` from its arrival until `until`. A consumer at the
     /// owner depends on the owner's process alone. A consumer elsewhere also depends on its own node, and on the
-    /// link. Those who hand out the messages of a lost disk may take them back at any time, to hand out more. And the
+    /// link. Those who serve the messages of a lost disk may take them back at any time, to serve more. And the
     /// owner may hear from another node that consumers have finished the message before.
     #[must_use]
     pub fn lasted(&self, delivery: &Delivery, until: Duration) -> bool {
@@ -271,7 +271,7 @@ impl<'p> Ledger<'p> {
             && !self.held_together(first.owner, again.node, first.at, again.at)
     }
 
-    /// Whether `again` may come from a node that was cut off from the owner for so long that it hands out the owner's messages,
+    /// Whether `again` may come from a node that was cut off from the owner for so long that it serves the owner's messages,
     /// since before it heard that this one was finished `at` that time.
     #[must_use]
     pub fn missed_a_finish(&self, at: Duration, again: &Delivery) -> bool {

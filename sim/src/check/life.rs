@@ -11,10 +11,10 @@ use crate::{
 /// How long before its end a process that was asked to stop may already have been giving up its links.
 const STOPPING: Duration = Duration::from_secs(2);
 
-/// Others hand out the messages of a node no sooner than this.
+/// Others serve the messages of a node no sooner than this.
 pub(super) const ADOPTED: Duration = Duration::from_secs(4);
 
-/// How long after the node's return others may still hand out its messages.
+/// How long after the node's return others may still serve its messages.
 pub(super) const RETURNING: Duration = Duration::from_secs(3);
 
 /// How long a message may be on its way before it arrives.
@@ -113,14 +113,14 @@ impl Life {
         self.turns.iter().rfind(|(at, _)| *at <= time).is_none_or(|(_, runs)| *runs)
     }
 
-    /// Whether the node has been gone for so long at `time` that others may hand out its messages.
+    /// Whether the node has been gone for so long at `time` that others may serve its messages.
     #[must_use]
     pub fn was_away(&self, time: Duration) -> bool {
         let before = time.saturating_sub(ADOPTED);
         !self.ran(before) && !self.ups.iter().any(|up| (before..=time).contains(up))
     }
 
-    /// Whether others may hand out the node's messages at `time` because it has been away, even if it is back.
+    /// Whether others may serve the node's messages at `time` because it has been away, even if it is back.
     #[must_use]
     pub fn is_stood_for(&self, time: Duration) -> bool {
         let just_before = |up: &Duration| up.saturating_sub(Duration::from_millis(1));

@@ -25,8 +25,8 @@ const HEALED_WITHIN: Duration = Duration::from_secs(40);
 /// relay.
 const ONE_BY_ONE: Duration = Duration::from_millis(6);
 
-/// How long until nodes hand out what others have left that do not come back. No statistics tell how much that is.
-const ADOPTED_WITHIN: Duration = Duration::from_secs(12);
+/// How long until nodes serve what others have left that do not come back. No statistics tell how much that is.
+const FAILOVER_WITHIN: Duration = Duration::from_secs(12);
 
 /// How long after the last consumer has left a node may still report messages in flight, or ephemeral channels.
 const LET_GO_WITHIN: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ impl End {
         self.sites[0].record(Event::Draining);
         self.sites[0].phases.set(Phase::Drain);
         if self.sites[0].plan.nodes.refuses_alone {
-            sleep(ADOPTED_WITHIN).await;
+            sleep(FAILOVER_WITHIN).await;
         }
         self.drained(drained_within(waiting.into_values().max().unwrap_or(0))).await
     }

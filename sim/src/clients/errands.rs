@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{Findings, PATIENCE, Survey};
+use super::{Findings, Survey, TIMEOUT};
 use crate::{
     body::{self, Key},
     check::{
@@ -139,7 +139,7 @@ impl Errands {
             Errand::AwaitFirst(nodes) => self.await_first(&format!("new{number}"), nodes).await,
             Errand::Pause(place, until) => self.pause(place, until).await,
             Errand::Retire(nodes) => self.retire(&format!("retired{number}"), nodes, dice).await,
-            Errand::WriteLetters(nodes) => self.write_letters(&format!("letters{number}"), nodes, dice).await,
+            Errand::DeadLetters(nodes) => self.dead_letters(&format!("letters{number}"), nodes, dice).await,
             Errand::Replay(node) => self.replay(&format!("history{number}"), node, dice).await,
             Errand::RepeatKeys(nodes) => self.repeat_keys(&format!("keyed{number}"), nodes, dice).await,
             Errand::Introduce(node) => {
@@ -337,7 +337,7 @@ impl Errands {
         let query = format!("topic={topic}&channel={channel}&nodes=here");
         for node in self.staying.iter().map(|at| &self.nodes[*at]) {
             let path = format!("/channel/pause?{query}");
-            if let Ok((200, _)) = http("POST", node.name(), &path, PATIENCE).await {
+            if let Ok((200, _)) = http("POST", node.name(), &path, TIMEOUT).await {
                 node.recorder.record(Event::Paused(place, true));
             }
         }
@@ -346,7 +346,7 @@ impl Errands {
         for at in &self.staying {
             self.nodes[*at].recorder.record(Event::Paused(place, false));
             let resume =
-                async || match http("POST", self.host(*at), &format!("/channel/unpause?{query}"), PATIENCE)
+                async || match http("POST", self.host(*at), &format!("/channel/unpause?{query}"), TIMEOUT)
                     .await?
                 {
                     (200 | 404, _) => Ok(()),
@@ -365,7 +365,7 @@ impl Errands {
             None => format!("/topic/delete?topic={topic}"),
             Some(channel) => format!("/channel/delete?topic={topic}&channel={channel}"),
         };
-        let delete = async || match http("POST", self.host(node), &path, PATIENCE).await? {
+        let delete = async || match http("POST", self.host(node), &path, TIMEOUT).await? {
             (200, _) => Ok(true),
             (404, _) if self.is_gone(topic, channel).await? => Ok(false),
             answer => Err(refused(answer)),
@@ -396,7 +396,7 @@ impl Errands {
     }
 
     pub(super) async fn post(&self, path: &str, node: usize) -> Result<(), Finding> {
-        let post = async || match http("POST", self.host(node), path, PATIENCE).await? {
+        let post = async || match http("POST", self.host(node), path, TIMEOUT).await? {
             (200, _) => Ok(()),
             answer => Err(refused(answer)),
         };
@@ -414,7 +414,7 @@ impl Errands {
 
     pub(super) async fn publish_once(&self, topic: &str, node: usize) -> io::Result<Key> {
         let key = self.nodes[node].recorder.new_key();
-        let mut client = Client::connect(self.host(node), PATIENCE, WISHES).await?;
+        let mut client = Client::connect(self.host(node), TIMEOUT, WISHES).await?;
         let mut out = Vec::new();
         nsq::put_publish(&mut out, topic, &body::write(key, 40));
         client.send(&out).await?;
@@ -423,7 +423,7 @@ impl Errands {
     }
 
     pub(super) async fn subscribe(&self, topic: &str, channel: &str, node: usize) -> io::Result<Client> {
-        let mut client = Client::connect(self.host(node), PATIENCE, WISHES).await?;
+        let mut client = Client::connect(self.host(node), TIMEOUT, WISHES).await?;
         client.subscribe(topic, channel).await?;
         let mut out = Vec::new();
         nsq::put_ready(&mut out, 10);

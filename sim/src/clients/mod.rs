@@ -1,10 +1,10 @@
 //! The clients of the nodes, and the phases of a run as they see them.
 
 mod consumer;
+mod dead_letters;
 mod end;
 mod errands;
 mod keyed;
-mod letters;
 mod publisher;
 mod replay;
 mod retire;
@@ -45,7 +45,7 @@ use crate::{
 pub type Findings = Arc<Mutex<Vec<Finding>>>;
 
 /// How long one request may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The phases of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl Site {
         let staying = self.plan.nodes.staying();
         let asked = &self.plan.nodes.names()[staying[dice.index(staying.len())]];
         let path = format!("/lookup?topic={}", topic.replace('#', "%23"));
-        let found = get_json(asked, &path, PATIENCE).await;
+        let found = get_json(asked, &path, TIMEOUT).await;
         let is_named = found.as_ref().is_ok_and(|found| {
             let here = |producer: &serde_json::Value| {
                 producer["broadcast_address"] == self.node.address.to_string()
@@ -179,7 +179,7 @@ impl Site {
     /// Return the node's counts for the channels whose messages are promised to be kept.
     async fn counts(&self, deadline: Instant) -> Result<Vec<(Place, Counts)>, String> {
         loop {
-            match get_json(self.host(), "/stats?format=json&include_clients=false", PATIENCE).await {
+            match get_json(self.host(), "/stats?format=json&include_clients=false", TIMEOUT).await {
                 Ok(stats) => return Ok(self.read_counts(&stats)),
                 Err(error) if Instant::now() > deadline => {
                     return Err(format!("{} gives no statistics: {error}", self.host()));

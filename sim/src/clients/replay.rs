@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, io, time::Duration};
 use tokio::time::sleep;
 
 use super::{
+    dead_letters::policies,
     errands::{Errands, take},
-    letters::policies,
 };
 use crate::{body::Key, check::Finding, dice::Dice};
 

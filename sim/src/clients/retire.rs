@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::{task::spawn_local, time::sleep};
 
 use super::{
-    PATIENCE,
+    TIMEOUT,
     errands::{Errands, take},
 };
 use crate::{body::Key, check::Finding, client::get_json, dice::Dice};
@@ -100,7 +100,7 @@ impl Errands {
 
 /// Count the unread messages that `host` holds itself, as `bruit drain --wait` does.
 async fn unread(host: &str) -> io::Result<u64> {
-    let queues = get_json(host, "/mesh/queues", PATIENCE).await?;
+    let queues = get_json(host, "/mesh/queues", TIMEOUT).await?;
     let list = |value: &Value, key: &str| value[key].as_array().cloned().unwrap_or_default();
     let topics = list(&queues, "topics");
     let channels = topics.iter().flat_map(|topic| list(topic, "channels"));

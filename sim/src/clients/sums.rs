@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{PATIENCE, errands::Errands};
+use super::{TIMEOUT, errands::Errands};
 use crate::{check::Finding, client::get_json};
 
 /// What each channel said first in a process of the node.
@@ -20,7 +20,7 @@ impl Sums {
     pub(super) async fn look(&mut self, errands: &Errands, topic: &str, node: usize) -> Result<(), Finding> {
         let life = errands.life(node);
         let path = format!("/stats?format=json&include_clients=false&topic={topic}");
-        let Ok(stats) = get_json(errands.host(node), &path, PATIENCE).await else { return Ok(()) };
+        let Ok(stats) = get_json(errands.host(node), &path, TIMEOUT).await else { return Ok(()) };
         if life != errands.life(node) {
             return Ok(());
         }

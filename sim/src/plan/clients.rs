@@ -71,7 +71,7 @@ pub enum Errand {
     /// Drain the first node while it takes publishes, with a consumer on the second, and throw the first one away.
     Retire([usize; 2]),
     /// Have a consumer of the first node fail, under policies that the second one is told.
-    WriteLetters([usize; 2]),
+    DeadLetters([usize; 2]),
     /// Consume messages of this node, and have them delivered again.
     Replay(usize),
     /// Publish messages with keys to a node, some of them twice, and consume them there and at the second one.

@@ -83,7 +83,7 @@ fn half_heard(plan: &mut Plan, dice: &mut Dice) {
     plan.clients.errands = (0..12).map(make).collect();
 }
 
-/// Whoever resumes the channel does not reach its owner any more, and nobody has adopted the messages yet.
+/// Whoever resumes the channel does not reach its owner any more, and nobody has taken over the messages yet.
 fn burnt_in_a_pause(plan: &mut Plan, dice: &mut Dice) {
     let Some(topic) = plan.topics.iter().position(|topic| topic.keeping == Keeping::Fsync) else { return };
     let paused = Place { topic, channel: 0 };

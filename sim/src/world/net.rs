@@ -135,7 +135,7 @@ mod tests {
     };
 
     const PORT: u16 = 4160;
-    const PATIENCE: Duration = Duration::from_millis(500);
+    const TIMEOUT: Duration = Duration::from_millis(500);
 
     /// Return two hosts, `near` at the first address and `far` at the second.
     fn world() -> (turmoil::Sim<'static>, Ether, [Machine; 2], [IpAddr; 2]) {
@@ -174,7 +174,7 @@ mod tests {
         let stage = wanted.clone();
         sim.client("near", async move {
             let connect =
-                || async { timeout(PATIENCE, near.env(1).net.connect(SocketAddr::new(there, PORT))).await };
+                || async { timeout(TIMEOUT, near.env(1).net.connect(SocketAddr::new(there, PORT))).await };
             let refused = connect().await?.err().ok_or("a connection to a closed port")?;
             assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
             for cut in 1..=3 {

@@ -10,7 +10,7 @@ use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_gossip::NodeId;
 use bruit_journal::Durability;
 use bruit_relay::LinkReport;
-use bruit_replication::CopiesReport;
+use bruit_replication::ReplicationReport;
 use bruit_wire::compress::Compression;
 use serde::{Serialize, Serializer};
 
@@ -29,7 +29,7 @@ pub(crate) struct Stats<'a> {
     durability: &'a str,
     journal: JournalJson<'a>,
     mesh: MeshJson,
-    copies: &'a CopiesReport,
+    copies: &'a ReplicationReport,
 }
 
 impl<'a> Stats<'a> {

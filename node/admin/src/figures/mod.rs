@@ -24,7 +24,7 @@ use bruit_env::Env;
 use bruit_gossip::NodeId;
 use bruit_journal::Durability;
 use bruit_relay::{LinkReport, RelayReport, Relays};
-use bruit_replication::{Copies, CopiesReport};
+use bruit_replication::{Replication, ReplicationReport};
 use bruit_wire::{ChannelName, TopicName};
 use tokio::time::Instant;
 
@@ -50,7 +50,7 @@ pub struct Sources {
     pub broker: Arc<Broker>,
     pub mesh: MeshHandle,
     pub relays: Arc<Relays>,
-    pub copies: Arc<Copies>,
+    pub copies: Arc<Replication>,
     pub watch: Arc<Watch>,
     pub auth: Option<Arc<Auth>>,
     /// When the node started, by the wall clock; for display.
@@ -102,7 +102,7 @@ struct NodeFigures {
     journal: JournalStats,
     mesh: MeshReport,
     relay: RelayReport,
-    copies: CopiesReport,
+    copies: ReplicationReport,
     /// Secrets checked, by outcome. `None` if everybody may do everything.
     auth: Option<[(&'static str, u64); 3]>,
 }
@@ -342,7 +342,7 @@ mod example {
             journal: JournalStats::default(),
             mesh: MeshReport::default(),
             relay: RelayReport::default(),
-            copies: CopiesReport::default(),
+            copies: ReplicationReport::default(),
             auth: None,
         };
         let durability = Durability::Fsync;

@@ -12,7 +12,7 @@ use bruit_broker::JournalStats;
 use bruit_cluster::MeshReport;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_relay::RelayReport;
-use bruit_replication::CopiesReport;
+use bruit_replication::ReplicationReport;
 
 use super::{NodeFigures, Sources, series::Series};
 
@@ -172,7 +172,7 @@ fn relay(out: &mut Exposition, report: &RelayReport) {
     }
 }
 
-fn copies(out: &mut Exposition, report: &CopiesReport) {
+fn copies(out: &mut Exposition, report: &ReplicationReport) {
     let help = "Nodes that are to keep each message, this one included.";
     out.single("copies_wanted", GAUGE, help, report.wanted);
     let help = "Nodes that keep each new message now, this one included.";
@@ -236,7 +236,7 @@ impl Exposition {
 mod tests {
     use super::*;
     use bruit_relay::PeerReport;
-    use bruit_replication::{Holder, Owner};
+    use bruit_replication::{Owner, ReplicaReport};
 
     #[test]
     fn every_sample_follows_the_type_of_its_family() {
@@ -251,10 +251,10 @@ mod tests {
         let peer = PeerReport { node, host: "h2".into(), received: 5, sent: 6, credit: 7, rtt };
         let links = [("open", 2)].into();
         relay(&mut out, &RelayReport { links, guests: 3, peers: vec![peer] });
-        let holder = Holder { node, host: "h2".into(), complete: true };
+        let holder = ReplicaReport { node, host: "h2".into(), complete: true };
         let owner = Owner { node, host: "h2".into(), messages: 9, handed_out: true };
         let (holders, owners) = (vec![holder], vec![owner]);
-        copies(&mut out, &CopiesReport { wanted: 3, have: 2, at_risk: 8, holders, owners });
+        copies(&mut out, &ReplicationReport { wanted: 3, have: 2, at_risk: 8, holders, owners });
         for expected in [
             "copies 2",
             "copies_at_risk 8",

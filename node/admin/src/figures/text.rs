@@ -210,7 +210,7 @@ fn rfc3339(time: SystemTime) -> String {
 mod tests {
     use super::*;
     use crate::figures::example;
-    use bruit_replication::CopiesReport;
+    use bruit_replication::ReplicationReport;
 
     #[test]
     fn latencies_have_the_unit_that_suits_them() {
@@ -270,7 +270,8 @@ Producers:
     #[test]
     fn copies_are_a_line_at_the_end() {
         let mut figures = example::figures();
-        figures.node.copies = CopiesReport { wanted: 2, have: 1, at_risk: 9, ..CopiesReport::default() };
+        figures.node.copies =
+            ReplicationReport { wanted: 2, have: 1, at_risk: 9, ..ReplicationReport::default() };
         let shown = render(&figures, true);
         assert!(shown.ends_with("\n\nCopies: 1 of 2, 9 messages at risk\n"), "{shown}");
     }

@@ -15,7 +15,7 @@ use bruit_config::{Config, Ports};
 use bruit_env::{Env, WallClock, exit, exit::Exit, real};
 use bruit_gossip::Identity;
 use bruit_relay::Relays;
-use bruit_replication::Copies;
+use bruit_replication::Replication;
 use http_body_util::BodyExt;
 use serde_json::Value;
 use tokio::{runtime::Handle, time::Instant};
@@ -97,7 +97,7 @@ impl Fixture {
         let mesh = bruit_cluster::start(joining, &exiting).await.unwrap().handle;
         config.log.set = Arc::new(|_| true);
         let config = Arc::new(config);
-        let copies = Copies::start(&config, &env, &broker, &mesh, exiting.clone()).await.unwrap();
+        let copies = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await.unwrap();
         let watch = Watch::start(&env, &config, &broker, &mesh, &copies, exiting.clone());
         let relays = Relays::start(&config, &env, &broker, &mesh, exiting);
         let figures = Sources {

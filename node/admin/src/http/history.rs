@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use bruit_access::http_client::escaped;
-use bruit_broker::{Channel, Picked, Selector, State, Topic, holds_letters};
+use bruit_broker::{Channel, MessageState, Picked, Selector, Topic, is_dead_letter_channel};
 use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
 use bruit_wire::{ChannelName, MessageId, TopicName};
 use jiff::tz::TimeZone;
@@ -119,7 +119,7 @@ async fn change(call: Call, body: Body, verb: Verb) -> Answer {
     // Only dead letters may be purged without a selection.
     if verb == Verb::Skip
         && wanted.selection.is_everything()
-        && !holds_letters(channel)
+        && !is_dead_letter_channel(channel)
         && !wanted.call.is_from_peer()
     {
         return Err(ApiError::bad(
@@ -160,7 +160,7 @@ async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Re
         (Some(Some(source)), None) => topic.skip(&source, selector, true).await,
         (None, None) => topic.count(selector).await,
         (Some(Some(source)), Some(channel)) => {
-            state.broker.redeliver(&topic, (&source, channel), selector, rate, dry).await
+            state.broker.redrive(&topic, (&source, channel), selector, rate, dry).await
         }
         (None, Some(channel)) if verb == Verb::Skip => topic.skip(channel, selector, dry).await,
         (None, Some(channel)) => topic.replay(channel, selector, rate, dry).await,
@@ -264,12 +264,12 @@ fn selected(
     Ok((selection, period))
 }
 
-fn state_of(text: &str) -> Result<State, String> {
+fn state_of(text: &str) -> Result<MessageState, String> {
     Ok(match text {
-        "waiting" => State::Waiting,
-        "deferred" => State::Deferred,
-        "in-flight" => State::InFlight,
-        "done" => State::Done,
+        "waiting" => MessageState::Waiting,
+        "deferred" => MessageState::Deferred,
+        "in-flight" => MessageState::InFlight,
+        "done" => MessageState::Done,
         _ => return Err(format!("{text:?} is not a state: write waiting, deferred, in-flight or done")),
     })
 }

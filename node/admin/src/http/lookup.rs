@@ -8,7 +8,7 @@ use axum::{
     http::{StatusCode, Uri},
     response::Response,
 };
-use bruit_broker::holds_letters;
+use bruit_broker::is_dead_letter_channel;
 use bruit_config::NSQ_VERSION;
 use bruit_lookupd::{FOR_A_NODE, known_channels};
 use bruit_wire::{ChannelName, TopicName};
@@ -44,9 +44,9 @@ pub(super) async fn lookup(
     let mut producers: Vec<_> =
         shown.map(|owner| item(&known.producer(owner.member, owner.about, client))).collect();
     // If nobody holds the topic any more, consumers go to those who hand out what is left. Otherwise relays bring it.
-    let adopters = if owners.is_empty() { known.view().adopters_of(&topic) } else { Vec::new() };
-    let adopters = adopters.into_iter();
-    producers.extend(adopters.filter_map(|member| {
+    let failover_nodes = if owners.is_empty() { known.view().failover_nodes_of(&topic) } else { Vec::new() };
+    let failover_nodes = failover_nodes.into_iter();
+    producers.extend(failover_nodes.filter_map(|member| {
         let about = member.about.as_deref()?;
         Some(item(&known.producer(member, about, client)))
     }));
@@ -72,7 +72,7 @@ pub(super) async fn channels(State(state): State<HttpState>, uri: Uri) -> Result
         channels.extend(known_channels(&state.lookups, &topic).await);
     }
     // An nsqd that asks would make them, and fill them with all that is published.
-    channels.retain(|channel| !holds_letters(channel));
+    channels.retain(|channel| !is_dead_letter_channel(channel));
     Ok(document(b"{\"channels\":[".to_vec(), channels.into_iter().map(|channel| item(&channel)), "]}"))
 }
 

@@ -1,6 +1,6 @@
 //! `/policies`: what users want of all topics and channels whose names match a pattern, in the whole mesh.
 
-use bruit_broker::{KEYS, Loss, Policies, Policy, Sifted, glob_for, letters_of};
+use bruit_broker::{KEYS, Loss, Policies, Policy, Sifted, dead_letter_channel, glob_for};
 use bruit_cluster::{
     ask::{At, Missing, SCAN, Who},
     policies,
@@ -144,7 +144,7 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
         let channels = view.channels(topic.as_str()).into_iter();
         for channel in channels.filter(|channel| policy.is_about(topic.as_str(), Some(channel.as_str()))) {
             is_about_any = true;
-            if letters_of(topic, &channel).is_none() {
+            if dead_letter_channel(topic, &channel).is_none() {
                 without.push(format!("{topic}/{channel}"));
             }
         }
@@ -159,7 +159,7 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
             meant.unwrap_or_default()
         ));
     }
-    if let Some(first) = without.first().filter(|_| policy.buries()) {
+    if let Some(first) = without.first().filter(|_| policy.makes_dead_letters()) {
         let more = if without.len() > 1 { format!(" and {} more", without.len() - 1) } else { String::new() };
         notes.push(format!("{first}{more} cannot have dead letters: the messages are dropped there"));
     }

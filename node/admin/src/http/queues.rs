@@ -55,7 +55,8 @@ pub(super) async fn queues(call: Call) -> Answer {
     let down = view.members().iter().filter(|member| member.state == MemberState::Down);
     let mut missing: Vec<_> = down.map(|member| absent(Missing::away(member, state.env.wall_ms()))).collect();
     // A node whose messages are all served by a replica leaves no gap.
-    missing.retain(|down| !down.topics.is_empty() || view.adopters(down.missing.at.node).next().is_none());
+    missing
+        .retain(|down| !down.topics.is_empty() || view.failover_nodes(down.missing.at.node).next().is_none());
     missing.extend(late.into_iter().map(absent));
     let is_known = !topics.is_empty() || missing.iter().any(|absent| !absent.topics.is_empty());
     if topic.is_some_and(|topic| !is_known && !view.knows(&topic)) {

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use bruit_broker::{Channel, ClientStats, Topic, held_for, letters_of};
-use bruit_replication::CopiesReport;
+use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, source_channel};
+use bruit_replication::ReplicationReport;
 use bruit_wire::{ChannelName, compress::Compression};
 use tokio::time::Instant;
 
@@ -42,7 +42,7 @@ pub(crate) struct Active {
     /// `own` plus what this node serves for absent owners.
     pub(crate) topics: Vec<TopicRow>,
     pub(super) dead_letters: Vec<DeadLetters>,
-    pub(super) copies: CopiesReport,
+    pub(super) copies: ReplicationReport,
 }
 
 impl Watch {
@@ -80,7 +80,7 @@ impl Watch {
         if wanted.sums {
             self.add_totals(wanted, &mut report);
         } else {
-            report.copies.holders = self.copies.holders();
+            report.copies.holders = self.copies.replicas();
         }
         for (name, topic) in self.served(Some(&wanted.topics)) {
             report.topics.push(self.detailed_row(name, &topic, wanted).await);
@@ -154,7 +154,7 @@ impl Watch {
         let (all, then) = (topic.channels(), self.now_ms().saturating_sub(ms(NEW)) / STEP_MS);
         let queues = channels.iter().zip(&row.channels).filter_map(|(channel, figures)| {
             Some(DeadLetters {
-                channel: held_for(channel.name(), all.iter().map(|channel| channel.name()))?.to_owned(),
+                channel: source_channel(channel.name(), all.iter().map(|channel| channel.name()))?.to_owned(),
                 topic: row.topic.clone(),
                 held_in: figures.channel.clone(),
                 count: figures.unfinished(),
@@ -170,7 +170,8 @@ impl Watch {
         let mut channels = topic.channels();
         match &wanted.channel {
             Some(name) => {
-                let dead = ChannelName::new(name).ok().and_then(|own| letters_of(topic.name(), &own));
+                let dead =
+                    ChannelName::new(name).ok().and_then(|own| dead_letter_channel(topic.name(), &own));
                 channels.retain(|one| one.name().as_str() == name || Some(one.name()) == dead.as_ref());
             }
             None if is_alone => channels.retain(|channel| channel.name().as_str().contains(&wanted.find)),

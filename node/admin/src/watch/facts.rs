@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Channel, Topic, holds_letters};
+use bruit_broker::{Channel, Topic, is_dead_letter_channel};
 
 use super::{
     Watch,
@@ -43,7 +43,7 @@ impl Watch {
         TopicRow {
             topic: name,
             paused: stats.paused,
-            copied: topic.is_copied(),
+            copied: topic.is_replicated(),
             depth: stats.depth,
             oldest_ms: self.oldest_of(topic.number()).filter(|_| stats.depth > 0),
             waiting: stats.depth + all.iter().map(|channel| channel.stats().depth).sum::<u64>(),
@@ -96,7 +96,7 @@ impl Watch {
             timeout_count: stats.timeout_count,
             consumers: stats.client_count,
             paused: stats.paused,
-            in_per_s: holds_letters(channel.name()).then(|| rates.arrived.rate(number)),
+            in_per_s: is_dead_letter_channel(channel.name()).then(|| rates.arrived.rate(number)),
             out_per_s: rates.counts.rate(number),
             oldest_ms: self.oldest_of(number).filter(|_| stats.depth + stats.in_flight_count > 0),
             idle_ms,

@@ -213,7 +213,7 @@ mod tests {
     use bruit_gossip::NodeId;
 
     use super::{super::rows::ChannelDetail, *};
-    use bruit_replication::{CopiesReport, Owner};
+    use bruit_replication::{Owner, ReplicationReport};
 
     fn told(snapshot: &Snapshot) -> Vec<String> {
         let mut snapshot = snapshot.clone();
@@ -338,7 +338,7 @@ mod tests {
         let id = NodeId::new(3);
         let owner = |messages| Owner { node: id, host: "h3".into(), messages, handed_out: true };
         let server = |host: &str, messages| {
-            let copies = CopiesReport { owners: vec![owner(messages)], ..CopiesReport::default() };
+            let copies = ReplicationReport { owners: vec![owner(messages)], ..ReplicationReport::default() };
             NodeRow { host: host.into(), state: "alive".into(), copies, ..NodeRow::default() }
         };
         let down =

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{ChannelStats, Topic, holds_letters};
+use bruit_broker::{ChannelStats, Topic, is_dead_letter_channel};
 use bruit_wire::copied_from;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ impl Watch {
         let mut next = old.next(Instant::now(), is_whole);
         next.free_bytes = self.env.disk.free_bytes(&self.config.data_path).await.ok();
         let (mut noted, mut waiting) = (Vec::new(), 0);
-        for topic in self.broker.topics().chain(self.broker.adopted_topics()) {
+        for topic in self.broker.topics().chain(self.broker.failover_topics()) {
             // First this: what moves meanwhile is looked at again.
             let (number, moves) = (topic.number(), topic.moves());
             let last = old.samples.get(&number).filter(|last| last.moves == moves);
@@ -70,7 +70,7 @@ impl Watch {
             noted.push((number, Measure::Failed, returned));
             next.finished_per_s += done;
             waiting += stats.depth;
-            if holds_letters(channel.name()) {
+            if is_dead_letter_channel(channel.name()) {
                 next.count_dead_letters(old, number, stats.message_count);
             }
             next.answers(old, number, &channel.answer_counts(), self.config.alarms.failing);

@@ -24,7 +24,7 @@ use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::{Env, Seldom, exit::Exiting};
 use bruit_gossip::NodeId;
-use bruit_replication::Copies;
+use bruit_replication::Replication;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -44,7 +44,7 @@ pub struct Watch {
     broker: Arc<Broker>,
     mesh: MeshHandle,
     started: Instant,
-    copies: Arc<Copies>,
+    copies: Arc<Replication>,
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,
@@ -67,7 +67,7 @@ impl Watch {
         config: &Arc<Config>,
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
-        copies: &Arc<Copies>,
+        copies: &Arc<Replication>,
         exit: Exiting,
     ) -> Arc<Self> {
         let watch = Arc::new(Self {
@@ -118,7 +118,7 @@ impl Watch {
 
     /// Every queue of this node, or those of one topic.
     pub(crate) async fn queues(&self, only: Option<&String>) -> QueueReport {
-        let (mut rows, is_replicated) = (Vec::new(), self.copies.is_whole_elsewhere());
+        let (mut rows, is_replicated) = (Vec::new(), self.copies.is_fully_replicated());
         for (name, topic) in self.served(only.map(std::slice::from_ref)) {
             let row = self.exact_row(name, &topic, &topic.channels()).await;
             rows.push(TopicRow { copied: row.copied && is_replicated, ..row });

@@ -48,7 +48,7 @@ pub(super) struct Neighbour {
 impl LastKnown {
     /// Keep only the topics that no replica serves.
     pub(crate) fn stranded(mut self, view: &View) -> Self {
-        let is_taken_over = view.adopters(self.node).next().is_some();
+        let is_taken_over = view.failover_nodes(self.node).next().is_some();
         self.topics.retain(|topic| !(is_taken_over && topic.copied));
         self
     }
@@ -57,7 +57,7 @@ impl LastKnown {
 impl Watch {
     /// This node's backlog, for a neighbour to remember.
     pub(crate) fn backlog(&self) -> QueueReport {
-        let (mut topics, is_replicated) = (self.active().own.clone(), self.copies.is_whole_elsewhere());
+        let (mut topics, is_replicated) = (self.active().own.clone(), self.copies.is_fully_replicated());
         let mut sizes: Vec<u64> =
             topics.iter().flat_map(|topic| &topic.channels).map(ChannelRow::unfinished).collect();
         sizes.sort_unstable_by(|one, other| other.cmp(one));

@@ -4,7 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use bruit_gossip::{NodeId, View};
-use bruit_replication::CopiesReport;
+use bruit_replication::ReplicationReport;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -53,7 +53,7 @@ pub(crate) struct NodeReport {
     pub(crate) troubled: Vec<String>,
     /// Channels with dead letters, those with most of them.
     pub(crate) letters: Vec<DeadLetters>,
-    pub(crate) copies: CopiesReport,
+    pub(crate) copies: ReplicationReport,
     pub(crate) topics: Vec<TopicRow>,
     pub(crate) clients: Vec<ClientRow>,
     /// Round trips to other nodes, µs.

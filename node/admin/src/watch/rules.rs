@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_broker::holds_letters;
+use bruit_broker::is_dead_letter_channel;
 use bruit_config::Alarms;
 use bruit_wire::ChannelName;
 
@@ -25,7 +25,7 @@ impl TopicRow {
 
 pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
     // Dead letters wait until somebody has time for them.
-    let is_dead_letter_queue = ChannelName::new(&row.channel).is_ok_and(|name| holds_letters(&name));
+    let is_dead_letter_queue = ChannelName::new(&row.channel).is_ok_and(|name| is_dead_letter_channel(&name));
     if row.paused || is_dead_letter_queue || row.unfinished() == 0 {
         return None;
     }

@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use bruit_gossip::{Member, MemberState, NodeId};
-use bruit_replication::CopiesReport;
+use bruit_replication::ReplicationReport;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -102,7 +102,7 @@ pub struct NodeRow {
     pub why: String,
     pub(crate) sums: Sums,
     pub(crate) figures: HostFigures,
-    pub(crate) copies: CopiesReport,
+    pub(crate) copies: ReplicationReport,
     /// What it holds of the topic that is shown.
     pub(crate) topic: Option<TopicRow>,
     /// Messages that it was last known to hold, if it is gone.

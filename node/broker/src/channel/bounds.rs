@@ -4,17 +4,15 @@ use std::{ops::Range, sync::Arc};
 
 use bruit_wire::copied_from;
 
-use super::{
-    super::{
-        letters::{Cause, letters_of},
-        policy::{
-            Policies,
-            bounds::{Bounds, Then},
-        },
-        queue::{Queue, choosing::Rules},
-        tail::Tail,
+use super::{Channel, ChannelCore};
+use crate::{
+    dead_letters::{Cause, dead_letter_channel},
+    log::tail::Tail,
+    policy::{
+        Policies,
+        bounds::{Bounds, Then},
     },
-    Channel, State,
+    queue::{Queue, filter::Rules},
 };
 
 /// What is too old in a channel.
@@ -35,7 +33,7 @@ impl Channel {
         let topic = self.topic_named();
         let mut max = policies.max_attempts(topic, self.name.as_str());
         // Where there can be no dead letters, the messages are dropped.
-        max.drop |= letters_of(&self.topic, &self.name).is_none();
+        max.drop |= dead_letter_channel(&self.topic, &self.name).is_none();
         let mut state = self.change();
         state.queue.max_attempts = max;
         state.queue.bounds = self.bounds(policies);
@@ -55,7 +53,11 @@ impl Channel {
             // Nobody publishes to what an absent node has left.
             bounds.max_depth = bounds.max_depth.filter(|(_, then)| *then != Then::Refuse);
         }
-        if letters_of(&self.topic, &self.name).is_some() { bounds } else { bounds.without_letters() }
+        if dead_letter_channel(&self.topic, &self.name).is_some() {
+            bounds
+        } else {
+            bounds.without_dead_letters()
+        }
     }
 
     /// The name by which policies know the topic, also if an absent node has left it.
@@ -71,7 +73,7 @@ impl Channel {
     }
 
     /// Refuse publishes while too many messages wait, if the policy says so; or else have the oldest taken out.
-    pub(super) fn watch_depth(&self, state: &mut State) {
+    pub(super) fn watch_depth(&self, state: &mut ChannelCore) {
         let Some((most, then)) = state.queue.bounds.max_depth else {
             return self.set_full(state, false);
         };
@@ -91,7 +93,7 @@ impl Channel {
         }
     }
 
-    pub(super) fn set_full(&self, state: &mut State, is_full: bool) {
+    pub(super) fn set_full(&self, state: &mut ChannelCore, is_full: bool) {
         if state.full != is_full {
             state.full = is_full;
             self.shared.full.set(&self.topic, &self.name, is_full);
@@ -99,7 +101,7 @@ impl Channel {
     }
 
     /// Have messages taken out that are too old or too many.
-    pub(super) fn note_excess(&self, state: &mut State) {
+    pub(super) fn note_excess(&self, state: &mut ChannelCore) {
         if !std::mem::replace(&mut state.excessive, true) {
             self.shared.excessive.note(&self.topic, &self.name);
         }
@@ -111,20 +113,20 @@ impl Channel {
     }
 
     /// Take out messages that are too old or too many, or some of them. Return whether there may be more.
-    pub(crate) fn hold_to_bounds(self: &Arc<Self>, age: Age) -> bool {
+    pub(crate) fn enforce_bounds(self: &Arc<Self>, age: Age) -> bool {
         let mut state = self.change();
         let found = state.too_old.take().map_or(0..0, |found| found..found + 1);
         let excessive = std::mem::take(&mut state.excessive);
-        let State { queue, .. } = &mut *state;
+        let ChannelCore { queue, .. } = &mut *state;
         queue.lowest_stamp = age.lowest_stamp;
         let tail = self.tail.lock();
         let expired = expire(queue, age.first..age.end, &tail) + expire(queue, found, &tail);
         let dropped = cut(queue, &tail);
         drop(tail);
-        self.note_pending(&mut state);
+        self.dispatch_pending(&mut state);
         self.watch_depth(&mut state);
         if excessive || expired + dropped > 0 {
-            state.seats.call_all();
+            state.waiters.wake_all();
         }
         expired + dropped > 0
     }
@@ -161,7 +163,7 @@ impl Channel {
 fn expire(queue: &mut Queue, old: Range<u64>, tail: &Tail) -> u64 {
     let Some((_, then)) = queue.bounds.expire.filter(|_| queue.lowest_stamp > 0) else { return 0 };
     let leaving = queue.too_old(&old, tail);
-    let count = queue.part_with(&leaving, Cause::Expired, then, tail);
+    let count = queue.remove_ranges(&leaving, Cause::Expired, then, tail);
     if then == Then::Drop {
         queue.expired_count += count;
     }
@@ -173,7 +175,7 @@ fn cut(queue: &mut Queue, tail: &Tail) -> u64 {
         return 0;
     };
     let leaving = queue.too_many(most, tail);
-    let count = queue.part_with(&leaving, Cause::TooMany, then, tail);
+    let count = queue.remove_ranges(&leaving, Cause::TooMany, then, tail);
     if then == Then::Drop {
         queue.dropped_count += count;
     }

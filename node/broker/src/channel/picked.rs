@@ -10,13 +10,10 @@ use bruit_journal::{
     ranges::{RangeMap, RangeSet},
 };
 
-use super::{
-    super::{
-        holding::Holding,
-        letters::{self, Cause, Dead},
-        queue::{in_order, ranges::Pace},
-    },
-    Channel, State,
+use super::{Channel, ChannelCore, unfinished::Unfinished};
+use crate::{
+    dead_letters::{self, Cause, DeadLetters},
+    queue::{in_order, ranges::Pace},
 };
 
 /// Messages that are given at a high rate come in parts of about this size: new ones wait behind a part, and each takes an entry
@@ -31,17 +28,17 @@ impl Channel {
     /// Finish all messages in `ranges` that have reached the channel, whoever has them, and return how many there were.
     /// A consumer that has one is refused when it answers. The journal is told with the next commit, as of any FIN.
     pub fn finish_ranges(self: &Arc<Self>, ranges: &RangeSet) -> u64 {
-        self.part_with(ranges, None)
+        self.remove_ranges(ranges, None)
     }
 
     /// Make dead letters of messages that the channel is not done with, wherever in it they are.
-    pub(crate) fn bury(self: &Arc<Self>, dead: &Dead) {
+    pub(crate) fn dead_letter(self: &Arc<Self>, dead: &DeadLetters) {
         for (cause, ranges) in dead {
-            self.part_with(ranges, Some(*cause));
+            self.remove_ranges(ranges, Some(*cause));
         }
     }
 
-    fn part_with(self: &Arc<Self>, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
+    fn remove_ranges(self: &Arc<Self>, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
         let mut state = self.change();
         let tail = self.tail.lock();
         let before = state.queue.unfinished(&tail);
@@ -49,17 +46,17 @@ impl Channel {
         let finished = before - state.queue.unfinished(&tail);
         state.queue.done_count += finished;
         drop(tail);
-        for client in state.seats.all() {
+        for client in state.waiters.all() {
             client.lost(lost.get(&client.id).copied().unwrap_or_default());
         }
-        self.note_pending(&mut state);
+        self.dispatch_pending(&mut state);
         finished
     }
 
     /// Drop those messages in `ranges` that no consumer has, and return how many there were. With `dry`, only count them.
     pub(crate) fn skip(self: &Arc<Self>, mut ranges: RangeSet, dry: bool) -> u64 {
         let mut state = self.change();
-        let State { queue, .. } = &mut *state;
+        let ChannelCore { queue, .. } = &mut *state;
         queue.flight.window.iter().for_each(|(sequence, _)| ranges.remove(sequence, sequence + 1));
         let tail = self.tail.lock();
         let count = queue.count(&ranges, &tail);
@@ -68,7 +65,7 @@ impl Channel {
             queue.done_count += count;
         }
         drop(tail);
-        self.note_pending(&mut state);
+        self.dispatch_pending(&mut state);
         count
     }
 
@@ -77,7 +74,7 @@ impl Channel {
     /// dead letters, if they become that.
     ///
     /// They are safe once everything so far is committed.
-    pub(crate) fn give(
+    pub(crate) fn redeliver(
         self: &Arc<Self>,
         ranges: &RangeSet,
         rate: u64,
@@ -90,24 +87,25 @@ impl Channel {
             return 0;
         }
         let mut tail = self.tail.lock();
-        let given = state.queue.givable(ranges, &tail);
-        let messages = given.iter().map(|(first, end)| end - first).sum();
+        let redeliveries = state.queue.redeliverable(ranges, &tail);
+        let messages = redeliveries.iter().map(|(first, end)| end - first).sum();
         if !dry {
             let (step, at_once) = steps(rate, messages);
-            let pace = Pace { now: clock.now(), since: letters::since(clock.wall(), cause), step, at_once };
-            tail.gifts += 1;
-            state.queue.give(&given, pace);
+            let pace =
+                Pace { now: clock.now(), since: dead_letters::since(clock.wall(), cause), step, at_once };
+            tail.redeliveries += 1;
+            state.queue.redeliver(&redeliveries, pace);
         }
         drop(tail);
-        self.note_pending(&mut state);
+        self.dispatch_pending(&mut state);
         self.schedule(&mut state);
-        state.seats.call();
+        state.waiters.wake_next();
         messages
     }
 
-    /// Deliver messages that the journal had lost, but for those `finished` at another node: all, if that has never heard of
+    /// Deliver messages that the journal had lost, except those `finished` at another node: all, if that has never heard of
     /// the channel and the channel gets what is published.
-    pub(crate) fn regain(self: &Arc<Self>, run: &Run, finished: Option<&RangeSet>) {
+    pub(crate) fn restore(self: &Arc<Self>, run: &Run, finished: Option<&RangeSet>) {
         let none = if self.follows { RangeSet::default() } else { RangeSet::from_iter([(0, u64::MAX)]) };
         let clock = &self.shared.clock;
         let at = (run.due > clock.wall()).then(|| clock.monotonic(run.due));
@@ -115,14 +113,14 @@ impl Channel {
         if state.deleted {
             return;
         }
-        state.queue.regain(run, finished.unwrap_or(&none), at);
-        self.note_pending(&mut state);
+        state.queue.restore(run, finished.unwrap_or(&none), at);
+        self.dispatch_pending(&mut state);
         self.schedule(&mut state);
-        state.seats.call();
+        state.waiters.wake_next();
     }
 
     /// What the channel is not done with, and which consumers have messages.
-    pub(crate) fn holding(&self) -> Holding {
+    pub(crate) fn holding(&self) -> Unfinished {
         let state = self.state.lock();
         let queue = &state.queue;
         let tail = self.tail.lock();
@@ -131,13 +129,13 @@ impl Channel {
         let held = queue.held();
         let since = if self.follows { RangeMap::default() } else { queue.since().clone() };
         let in_flight: Vec<_> = queue.flight.window.iter().map(|(at, slot)| (at, slot.client)).collect();
-        let clients = state.seats.all().to_vec();
+        let clients = state.waiters.all().to_vec();
         drop(state);
         let addresses: BTreeMap<u64, String> =
             clients.iter().map(|client| (client.id, client.stats().remote_address)).collect();
         let address = |client| addresses.get(&client).cloned().unwrap_or_default();
         let in_flight = in_flight.into_iter().map(|(sequence, client)| (sequence, address(client))).collect();
-        Holding { waiting, held: in_order(held), in_flight, since }
+        Unfinished { waiting, held: in_order(held), in_flight, since }
     }
 
     /// The messages in `ranges` that the channel is not done with and that no consumer has.
@@ -148,20 +146,20 @@ impl Channel {
         idle.iter().flat_map(|(first, end)| ranges.within(first, end)).collect()
     }
 
-    /// The messages that are to be dead letters, by the cause.
-    pub(crate) fn failed(&self) -> Dead {
+    /// The messages that should be dead letters, by the cause.
+    pub(crate) fn failed(&self) -> DeadLetters {
         self.state.lock().queue.failed.by_cause()
     }
 
     /// Deliver those of `failed` again that were not handed over, and see to those that have failed since. `count` were
     /// handed over.
-    pub(crate) fn end_failing(self: &Arc<Self>, failed: &Dead, count: u64) {
+    pub(crate) fn end_failing(self: &Arc<Self>, failed: &DeadLetters, count: u64) {
         let mut state = self.change();
         failed.values().for_each(|ranges| state.queue.try_again(ranges));
         state.queue.dead_count += count;
         state.failing = false;
-        self.note_pending(&mut state);
-        state.seats.call();
+        self.dispatch_pending(&mut state);
+        state.waiters.wake_next();
     }
 
     /// Why messages of this channel are dead letters, and since when the first of them, in ms since 1970. Looks at a limited
@@ -171,7 +169,7 @@ impl Channel {
             return (BTreeSet::new(), None);
         }
         let state = self.state.lock();
-        let deaths = state.queue.since().values().take(DEATHS_SEEN).filter_map(letters::death);
+        let deaths = state.queue.since().values().take(DEATHS_SEEN).filter_map(dead_letters::death);
         let deaths: Vec<(Cause, u64)> = deaths.collect();
         (deaths.iter().map(|(cause, _)| *cause).collect(), deaths.iter().map(|(_, at)| *at).min())
     }
@@ -181,7 +179,7 @@ impl Channel {
         self.state.lock().deleted
     }
 
-    /// Whether the channel gets what is published, and not only what it is given.
+    /// Whether the channel gets what is published, and not only redeliveries.
     pub(crate) const fn follows(&self) -> bool {
         self.follows
     }
@@ -194,7 +192,7 @@ fn steps(rate: u64, messages: u64) -> (u64, u64) {
     }
     // So many that they come in time.
     let rate = rate.max(messages.div_ceil(SPREAD_MAX));
-    let step = (1000 * PART / rate).next_multiple_of(letters::GRAIN).clamp(letters::GRAIN, 1000);
+    let step = (1000 * PART / rate).next_multiple_of(dead_letters::GRAIN).clamp(dead_letters::GRAIN, 1000);
     (step, (rate.saturating_mul(step) / 1000).max(1))
 }
 

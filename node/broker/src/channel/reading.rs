@@ -7,14 +7,15 @@ use std::{
 
 use bruit_journal::Run;
 
-use super::{super::queue::Reader, Channel, State};
+use super::{Channel, ChannelCore};
+use crate::queue::Reader;
 
 /// Shortest and longest pause before a failed read from the journal is tried again.
 const READ_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 impl Channel {
     /// Read a run back from the journal in the background, one run at a time.
-    pub(super) fn load(self: &Arc<Self>, state: &mut State, run: Run, reader: Reader) {
+    pub(super) fn load(self: &Arc<Self>, state: &mut ChannelCore, run: Run, reader: Reader) {
         if std::mem::replace(&mut state.loading, true) {
             return;
         }
@@ -46,11 +47,11 @@ impl Channel {
         let mut state = self.change();
         let mut tail = self.tail.lock();
         if tail.forget_unread(&run, &records) {
-            self.shared.describes_anew.store(true, Ordering::Relaxed);
+            self.shared.needs_resync.store(true, Ordering::Relaxed);
         }
         drop(tail);
         state.queue.loaded(reader, records);
         state.loading = false;
-        state.seats.call_all();
+        state.waiters.wake_all();
     }
 }

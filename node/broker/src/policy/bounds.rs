@@ -27,7 +27,7 @@ impl Bounds {
     }
 
     /// The same for a channel that can have no dead letters.
-    pub(crate) fn without_letters(self) -> Self {
+    pub(crate) fn without_dead_letters(self) -> Self {
         let without = |(limit, then)| (limit, if then == Then::Dead { Then::Drop } else { then });
         Self { expire: self.expire.map(without), max_depth: self.max_depth.map(without) }
     }
@@ -96,10 +96,13 @@ mod tests {
         let bounds = policies.bounds("orders", "c");
         assert_eq!(bounds.expire, Some((600_000, Then::Drop)));
         assert_eq!(bounds.max_depth, Some((100, Then::Dead)));
-        assert_eq!(bounds.without_letters().max_depth, Some((100, Then::Drop)));
+        assert_eq!(bounds.without_dead_letters().max_depth, Some((100, Then::Drop)));
         assert_eq!(policies.bounds("o", "c").expire, Some((3_600_000, Then::Dead)));
-        let letters = policies.bounds("orders", "c.dead");
-        assert_eq!((letters.expire, letters.max_depth), (Some((30 * 86_400_000, Then::Drop)), None));
+        let dead_channel = policies.bounds("orders", "c.dead");
+        assert_eq!(
+            (dead_channel.expire, dead_channel.max_depth),
+            (Some((30 * 86_400_000, Then::Drop)), None)
+        );
     }
 
     #[test]

@@ -47,7 +47,7 @@ impl Order {
     }
 
     /// The same number for all messages with one key. `None` if a message has no key, and so needs to wait for none.
-    pub(crate) fn lane(&self, body: &[u8]) -> Option<u64> {
+    pub(crate) fn key_hash(&self, body: &[u8]) -> Option<u64> {
         let Some(key) = &self.0 else { return Some(0) };
         let mut hasher = DefaultHasher::new();
         hasher.write(&key.read(body)?);
@@ -112,11 +112,11 @@ mod tests {
     #[test]
     fn messages_of_one_key_share_a_lane() {
         let order = Order::parse("by json:/id").unwrap();
-        let lane = |body: &str| order.lane(body.as_bytes());
-        assert_eq!(lane(r#"{"id":"a","n":1}"#), lane(r#"{"n":2,"id":"a"}"#));
-        assert_ne!(lane(r#"{"id":"a"}"#), lane(r#"{"id":"b"}"#));
-        assert_eq!(lane("{}"), None);
-        assert_eq!(Order::parse("all").unwrap().lane(b"x"), Some(0));
+        let key_hash = |body: &str| order.key_hash(body.as_bytes());
+        assert_eq!(key_hash(r#"{"id":"a","n":1}"#), key_hash(r#"{"n":2,"id":"a"}"#));
+        assert_ne!(key_hash(r#"{"id":"a"}"#), key_hash(r#"{"id":"b"}"#));
+        assert_eq!(key_hash("{}"), None);
+        assert_eq!(Order::parse("all").unwrap().key_hash(b"x"), Some(0));
         for wrong in ["", "by", "by ", "json:/id", "by id"] {
             assert_eq!(Order::parse(wrong), None, "{wrong}");
         }

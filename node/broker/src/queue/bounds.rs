@@ -8,10 +8,8 @@ use std::ops::Range;
 use bruit_journal::ranges::RangeSet;
 use bruit_wire::nsq;
 
-use super::{
-    super::{letters::Cause, policy::bounds::Then, tail::Tail},
-    Queue,
-};
+use super::Queue;
+use crate::{dead_letters::Cause, log::tail::Tail, policy::bounds::Then};
 
 /// Messages over which the edge moves at once, so that consumers never wait for long.
 const STRIDE: u64 = 100_000;
@@ -29,7 +27,7 @@ impl Queue {
     /// The lowest number of a message that waits to be delivered now.
     pub(crate) fn next_in_line(&self, tail: &Tail) -> Option<u64> {
         let waiting = (self.in_line(tail) > 0).then_some(self.cursor.next);
-        self.oldest_requeued().into_iter().chain(self.given.oldest()).chain(waiting).min()
+        self.oldest_requeued().into_iter().chain(self.redeliveries.oldest()).chain(waiting).min()
     }
 
     /// Number of messages that count for the limit of those that may wait.
@@ -41,7 +39,7 @@ impl Queue {
     pub(super) fn is_too_old(&self, sequence: u64, frames: &[u8], tail: &Tail) -> bool {
         let lowest = self.lowest_stamp;
         lowest > 0
-            && match self.given.since(sequence) {
+            && match self.redeliveries.since(sequence) {
                 Some(since) => since < lowest,
                 None => stamp(frames) < lowest && tail.due(sequence) < lowest,
             }
@@ -50,12 +48,12 @@ impl Queue {
     /// What is too old. `old` are the numbers that were published too early.
     pub(crate) fn too_old(&self, old: &Range<u64>, tail: &Tail) -> Leaving {
         let mut held = RangeSet::default();
-        for (first, to) in self.requeued.ranges().chain(self.given.ready()) {
-            for (first, to, since) in self.given.sinces(first, to) {
+        for (first, to) in self.requeued.ranges().chain(self.redeliveries.ready()) {
+            for (first, to, since) in self.redeliveries.sinces(first, to) {
                 match since {
                     Some(since) if since < self.lowest_stamp => held.insert(first, to),
                     Some(_) => {}
-                    None if self.keeping.in_memory => {
+                    None if self.storage.in_memory => {
                         let is_old =
                             |sequence: &u64| old.contains(sequence) || self.is_kept_too_long(*sequence);
                         let leaving = (first..to).filter(is_old);
@@ -92,7 +90,7 @@ impl Queue {
         if surplus == 0 {
             return leaving;
         }
-        let mut held: Vec<(u64, u64)> = self.requeued.ranges().chain(self.given.ready()).collect();
+        let mut held: Vec<(u64, u64)> = self.requeued.ranges().chain(self.redeliveries.ready()).collect();
         held.sort_unstable();
         for (first, end) in held {
             let count = surplus.min(end - first);
@@ -113,13 +111,13 @@ impl Queue {
     }
 
     /// Finish messages, or make dead letters of them. Return how many there were.
-    pub(crate) fn part_with(&mut self, leaving: &Leaving, cause: Cause, then: Then, tail: &Tail) -> u64 {
+    pub(crate) fn remove_ranges(&mut self, leaving: &Leaving, cause: Cause, then: Then, tail: &Tail) -> u64 {
         let cause = (then == Then::Dead).then_some(cause);
         let mut count = 0;
         if !leaving.held.is_empty() {
-            count += self.part_with_requeued(&leaving.held, cause);
-            for (first, end) in self.given.finish(&leaving.held) {
-                self.let_go_of(first, end, 0, cause);
+            count += self.remove_requeued(&leaving.held, cause);
+            for (first, end) in self.redeliveries.finish(&leaving.held) {
+                self.complete_range(first, end, 0, cause);
                 count += end - first;
             }
         }
@@ -131,7 +129,7 @@ impl Queue {
             count += end - first;
             match cause {
                 Some(cause) => self.failed.add(first, end, 0, cause),
-                None if self.keeping.journalled => self.pending.finish(first, end - first),
+                None if self.storage.journalled => self.pending.finish(first, end - first),
                 None => {}
             }
         }

@@ -8,14 +8,12 @@ use bruit_wire::nsq;
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    super::{
-        tail::{Lookup, Tail},
-        window::Slot,
-    },
     Output, Queue,
     source::{Current, Next, Source, from},
     turns::{FRONT, Reader},
+    window::Slot,
 };
+use crate::log::tail::{Lookup, Tail};
 
 /// Ranges of messages that wait to be delivered again, before new ones wait too: see [`Requeued::len`](super::Requeued).
 const AGAIN_MAX: usize = 1_000_000;
@@ -28,7 +26,7 @@ pub struct Want<'a> {
     pub messages: u64,
     /// Room in the client's output, bytes. Any room is enough for one message.
     pub bytes: usize,
-    /// The client's message time-out, ms.
+    /// The client's message timeout, ms.
     pub timeout: u32,
     /// Decides for each message whether the client gets it. `None` delivers all.
     pub sample: Option<&'a mut dyn FnMut() -> bool>,
@@ -60,7 +58,7 @@ pub(crate) struct Taken {
 }
 
 impl Queue {
-    /// Deliver messages to a consumer: new ones, those that the channel was given, and those to deliver again, in turns.
+    /// Deliver messages to a consumer: new ones, those that the channel has to redeliver, and those to deliver again, in turns.
     pub(crate) fn take(&mut self, now: u64, tail: &Tail, mut want: Want<'_>, out: &mut Output) -> Taken {
         let mut taken = 0;
         self.begin_turn();
@@ -84,7 +82,7 @@ impl Queue {
     }
 
     fn has_only_new(&self) -> bool {
-        self.requeued.is_empty() && self.given.front().is_none()
+        self.requeued.is_empty() && self.redeliveries.front().is_none()
     }
 
     /// Deliver from the source whose turn it is. One that waits for the disk is passed over, so that none stops the others.
@@ -98,9 +96,9 @@ impl Queue {
         let mut stop = Stop::Empty;
         for (place, reader) in self.line() {
             let step = match reader {
-                Reader::Again if self.rules.is_some() => self.redeliver_wanted(now, tail, want, out),
-                Reader::Again => self.redeliver(now, tail, want, out, u64::MAX),
-                Reader::Given | Reader::Cursor => self.step(reader, now, tail, want, out),
+                Reader::Again if self.rules.is_some() => self.retry_wanted(now, tail, want, out),
+                Reader::Again => self.retry(now, tail, want, out, u64::MAX),
+                Reader::Redeliveries | Reader::Cursor => self.step(reader, now, tail, want, out),
             };
             match step {
                 Ok(count) => {
@@ -119,23 +117,23 @@ impl Queue {
     /// The sources that have messages, in the order of their turns.
     fn line(&self) -> impl Iterator<Item = (u64, Reader)> + use<> {
         let again = self.requeued.front().map(|(place, _)| place);
-        let given = self.given.front().is_some();
+        let redeliveries = self.redeliveries.front().is_some();
         // Of messages with the same key, the older ones come first: those that nobody has seen since the start, and those that
         // the cursor has passed without a delivery.
         let (is_ordered, is_old) = (self.is_ordered(), again == Some(FRONT));
         let is_crowded = self.requeued.len() >= AGAIN_MAX;
-        let has_new = !(is_ordered && (given || is_old) || is_crowded);
-        let has_given = given && !(is_ordered && is_old || is_crowded);
+        let has_new = !(is_ordered && (redeliveries || is_old) || is_crowded);
+        let has_given = redeliveries && !(is_ordered && is_old || is_crowded);
         let mut line = [
             again.map(|place| (place.max(self.turns.place(Reader::Again)), Reader::Again)),
-            has_given.then(|| (self.turns.place(Reader::Given), Reader::Given)),
+            has_given.then(|| (self.turns.place(Reader::Redeliveries), Reader::Redeliveries)),
             has_new.then(|| (self.turns.place(Reader::Cursor), Reader::Cursor)),
         ];
         line.sort_unstable();
         line.into_iter().flatten()
     }
 
-    /// Deliver from the next record of the cursor, or of the given range.
+    /// Deliver from the next record of the cursor, or of the redelivered range.
     fn step(
         &mut self,
         reader: Reader,
@@ -145,7 +143,9 @@ impl Queue {
         out: &mut Output,
     ) -> Result<u64, Stop> {
         let next = match reader {
-            Reader::Given => self.given.with_front(|source| source.record(tail)).unwrap_or(Next::End),
+            Reader::Redeliveries => {
+                self.redeliveries.with_front(|source| source.record(tail)).unwrap_or(Next::End)
+            }
             Reader::Cursor | Reader::Again => self.cursor.record(tail),
         };
         let mut current = match next {
@@ -193,13 +193,13 @@ impl Queue {
             source.put_back(rest);
         };
         match reader {
-            Reader::Given => drop(self.given.with_front(source)),
+            Reader::Redeliveries => drop(self.redeliveries.with_front(source)),
             Reader::Cursor | Reader::Again => source(&mut self.cursor),
         }
     }
 
     /// Deliver the oldest entry of `requeued`, or up to `most` messages of it.
-    pub(super) fn redeliver(
+    pub(super) fn retry(
         &mut self,
         now: u64,
         tail: &Tail,
@@ -270,7 +270,7 @@ impl Queue {
     /// Finish the next message that is to be delivered again.
     pub(super) fn forget_requeued(&mut self) {
         if let Some((_, front)) = self.requeued.front() {
-            self.let_go(front.first);
+            self.complete(front.first);
             self.done_count += 1;
         }
         self.requeued.pass(1);
@@ -289,7 +289,7 @@ impl Queue {
                 _ => None,
             },
             Reader::Again => None,
-            Reader::Given => self.given.front()?.prefetch(tail, true).map(|run| (run, reader)),
+            Reader::Redeliveries => self.redeliveries.front()?.prefetch(tail, true).map(|run| (run, reader)),
             Reader::Cursor => self.cursor.prefetch(tail, true).map(|run| (run, reader)),
         })
     }

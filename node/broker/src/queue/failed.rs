@@ -5,7 +5,7 @@ use bruit_journal::{
     ranges::{RangeMap, RangeSet},
 };
 
-use super::super::letters::{Cause, Dead};
+use crate::dead_letters::{Cause, DeadLetters};
 
 #[derive(Debug, Default)]
 pub(crate) struct Failed {
@@ -32,8 +32,8 @@ impl Failed {
     }
 
     /// The messages by the cause.
-    pub(crate) fn by_cause(&self) -> Dead {
-        let mut causes = Dead::new();
+    pub(crate) fn by_cause(&self) -> DeadLetters {
+        let mut causes = DeadLetters::new();
         for (first, end, (_, cause)) in self.parts() {
             causes.entry(cause).or_default().insert(first, end);
         }

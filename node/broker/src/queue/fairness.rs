@@ -1,4 +1,4 @@
-//! How long a message waits for its turn, whatever consumers do with the others: they fail at them for ever, hang, or leave.
+//! How long a message waits for its turn, whatever consumers do with the others: they fail at them forever, hang, or leave.
 //!
 //! The bound is stated in [`most_others`], and holds for each message that can be delivered now.
 
@@ -10,16 +10,16 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::{
-    super::{
-        keeping::Keeping,
-        policy::{Policies, Policy},
-        tail::{Committed, Tail},
-    },
     Output, Queue,
-    choosing::Rules,
     delivery::{Stop, Want},
+    filter::Rules,
     ranges::Pace,
+    storage::Storage,
     turns::{FRONT, Turns},
+};
+use crate::{
+    log::tail::{Committed, Tail},
+    policy::{Policies, Policy},
 };
 
 /// Most messages that a consumer takes at once.
@@ -75,14 +75,14 @@ impl World {
     fn new(channel: Channel) -> Self {
         let tail = Tail::new(RunList::default(), 1, 1);
         let in_memory = channel.in_memory;
-        let keeping = Keeping {
+        let storage = Storage {
             journalled: !in_memory,
             follows: true,
             in_memory,
             newest: u64::MAX,
             deferred: usize::MAX,
         };
-        let mut queue = Queue::new(&tail, keeping);
+        let mut queue = Queue::new(&tail, storage);
         let policy = Policy { pattern: "t/*".into(), key: "order".into(), value: "by upto:|".into() };
         let policies = Policies::new(channel.is_ordered.then_some(policy).into_iter());
         queue.follow(Rules::of(&policies, "t", "c"));
@@ -111,8 +111,9 @@ impl World {
     fn replay(&mut self, count: u64) {
         let range = RangeSet::from_iter([(1, 1 + count)]);
         self.queue.finish_ranges(&range, None, &self.tail);
-        let given = self.queue.givable(&range, &self.tail);
-        self.queue.give(&given, Pace { now: self.now, since: self.now, at_once: u64::MAX, step: 0 });
+        let redeliveries = self.queue.redeliverable(&range, &self.tail);
+        self.queue
+            .redeliver(&redeliveries, Pace { now: self.now, since: self.now, at_once: u64::MAX, step: 0 });
     }
 
     /// Read back what the queue waits for, while it may go on with something else.

@@ -12,15 +12,15 @@ use bytes::BytesMut;
 use proptest::prelude::*;
 
 use super::{
-    super::{
-        keeping::Keeping,
-        policy::{Policies, Policy},
-        tail::{Committed, Tail},
-    },
     Output, Queue,
-    choosing::Rules,
     delivery::{Stop, Want},
+    filter::Rules,
     ranges::Pace,
+    storage::Storage,
+};
+use crate::{
+    log::tail::{Committed, Tail},
+    policy::{Policies, Policy},
 };
 
 /// Messages that an ephemeral channel keeps for their first delivery.
@@ -29,7 +29,7 @@ const TIMEOUT: u32 = 1000;
 const CLIENTS: u64 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Status {
     Ready,
     InFlight { client: u64, deadline: u64 },
     Deferred { due: u64 },
@@ -84,7 +84,7 @@ struct World {
     tail: Tail,
     now: u64,
     next: u64,
-    places: BTreeMap<u64, Place>,
+    places: BTreeMap<u64, Status>,
     /// Messages that wait for their first delivery.
     line: BTreeSet<u64>,
     attempts: BTreeMap<u64, u16>,
@@ -96,11 +96,11 @@ impl World {
     fn new(in_memory: bool, is_ordered: bool) -> Self {
         let tail = Tail::new(RunList::default(), 1, 1);
         let newest = if in_memory { NEWEST } else { u64::MAX };
-        let keeping =
-            Keeping { journalled: !in_memory, follows: true, in_memory, newest, deferred: usize::MAX };
+        let storage =
+            Storage { journalled: !in_memory, follows: true, in_memory, newest, deferred: usize::MAX };
         let mut world = Self {
             is_ordered,
-            queue: Queue::new(&tail, keeping),
+            queue: Queue::new(&tail, storage),
             tail,
             now: 5,
             next: 1,
@@ -124,7 +124,7 @@ impl World {
         let mut frames = BytesMut::new();
         for sequence in span.first..span.end() {
             nsq::put_message(&mut frames, 1, 1, MessageId::new(7, sequence), body(sequence).as_bytes());
-            let place = if delay > 0 { Place::Deferred { due: self.now + delay } } else { Place::Ready };
+            let place = if delay > 0 { Status::Deferred { due: self.now + delay } } else { Status::Ready };
             self.places.insert(sequence, place);
         }
         self.next = span.end();
@@ -132,14 +132,14 @@ impl World {
         let due = if delay > 0 { self.now + delay } else { 0 };
         let place = u32::try_from(span.first).expect("few messages");
         let run = Run { span, segment: 1, offset: place * 100, len: count * 100, own: count * 100, due };
-        let run = self.queue.keeping.journalled.then_some(run);
+        let run = self.queue.storage.journalled.then_some(run);
         self.tail.push(Committed { span, due, frames: frames.freeze(), run });
         for record in self.tail.advance() {
             self.queue.defer(&record, record.due);
         }
         let before = self.queue.cursor.next;
         self.queue.keep_newest(&self.tail);
-        if self.queue.keeping.in_memory {
+        if self.queue.storage.in_memory {
             self.tail.forget_below(self.queue.cursor.next);
         }
         if delay == 0 {
@@ -148,7 +148,7 @@ impl World {
         // What waits behind another of its key has left the line.
         let line: Vec<u64> = self.line.range(before..).copied().collect();
         let surplus =
-            line.len().saturating_sub(usize::try_from(self.queue.keeping.newest).unwrap_or(usize::MAX));
+            line.len().saturating_sub(usize::try_from(self.queue.storage.newest).unwrap_or(usize::MAX));
         for oldest in &line[..surplus] {
             self.line.remove(oldest);
             self.places.remove(oldest);
@@ -166,14 +166,19 @@ impl World {
             let message = nsq::MessageView::parse_frame(&frames).expect("a whole frame");
             let sequence = MessageId::from_hex(message.id).expect("our id").sequence();
             assert_eq!(message.body, body(sequence).as_bytes(), "the body is the message's own");
-            assert_eq!(self.places.get(&sequence), Some(&Place::Ready), "{sequence} was not to be delivered");
+            assert_eq!(
+                self.places.get(&sequence),
+                Some(&Status::Ready),
+                "{sequence} was not to be delivered"
+            );
             self.check_turn(sequence);
             let attempts = self.attempts.entry(sequence).or_default();
             *attempts += 1;
             self.line.remove(&sequence);
             self.delivered.insert(sequence);
             assert_eq!(message.attempts, *attempts, "{sequence}");
-            self.places.insert(sequence, Place::InFlight { client, deadline: self.now + u64::from(TIMEOUT) });
+            self.places
+                .insert(sequence, Status::InFlight { client, deadline: self.now + u64::from(TIMEOUT) });
             frames = rest;
             got += 1;
         }
@@ -181,7 +186,7 @@ impl World {
         assert_eq!(got, taken.messages);
         assert!(got <= messages, "never more than asked for");
         if taken.stop == Stop::Empty {
-            let ready = self.places.iter().filter(|(_, place)| **place == Place::Ready);
+            let ready = self.places.iter().filter(|(_, place)| **place == Status::Ready);
             let left: Vec<u64> = ready
                 .map(|(sequence, _)| *sequence)
                 .filter(|sequence| self.out(*sequence).is_none())
@@ -208,7 +213,7 @@ impl World {
     /// Pick a message in flight. Return its number and its client.
     fn in_flight(&self, nth: usize) -> Option<(u64, u64)> {
         let held = self.places.iter().filter_map(|(sequence, place)| match place {
-            Place::InFlight { client, .. } => Some((*sequence, *client)),
+            Status::InFlight { client, .. } => Some((*sequence, *client)),
             _ => None,
         });
         let held: Vec<_> = held.collect();
@@ -232,8 +237,8 @@ impl World {
                 self.queue
                     .requeue((self.now, self.now), sequence, owner, delay, &self.tail)
                     .expect("it is in flight");
-                let later = Place::Deferred { due: self.now + delay };
-                self.places.insert(sequence, if delay > 0 { later } else { Place::Ready });
+                let later = Status::Deferred { due: self.now + delay };
+                self.places.insert(sequence, if delay > 0 { later } else { Status::Ready });
             }
             Step::Touch { nth } => {
                 let Some((sequence, client)) = self.in_flight(nth) else { return };
@@ -241,18 +246,18 @@ impl World {
                 let delivered =
                     self.queue.flight.window.owned(sequence, client).expect("it is in flight").delivered;
                 let deadline = (self.now + u64::from(TIMEOUT)).min(delivered + u64::from(10 * TIMEOUT));
-                self.places.insert(sequence, Place::InFlight { client, deadline });
+                self.places.insert(sequence, Status::InFlight { client, deadline });
             }
             Step::Pass { ms } => self.pass(ms),
             Step::Release { client } => {
                 self.queue.release(client, &self.tail);
                 for place in self.places.values_mut() {
-                    if matches!(place, Place::InFlight { client: owner, .. } if *owner == client) {
-                        *place = Place::Ready;
+                    if matches!(place, Status::InFlight { client: owner, .. } if *owner == client) {
+                        *place = Status::Ready;
                     }
                 }
             }
-            Step::Restart if self.queue.keeping.in_memory => {}
+            Step::Restart if self.queue.storage.in_memory => {}
             Step::Restart => self.restart(),
             Step::Empty => {
                 self.queue.empty(&self.tail);
@@ -261,8 +266,8 @@ impl World {
             }
             Step::FinishRanges(ref ranges) => self.finish_ranges(ranges),
             // A topic in memory has nothing to give again.
-            Step::Give { .. } if self.queue.keeping.in_memory => {}
-            Step::Give { back, len, per_second } => self.give(back, len, per_second),
+            Step::Give { .. } if self.queue.storage.in_memory => {}
+            Step::Give { back, len, per_second } => self.redeliver(back, len, per_second),
         }
     }
 
@@ -275,7 +280,7 @@ impl World {
         });
         let held = |world: &Self, client: u64| {
             let has =
-                |place: &&Place| matches!(place, Place::InFlight { client: owner, .. } if *owner == client);
+                |place: &&Status| matches!(place, Status::InFlight { client: owner, .. } if *owner == client);
             world.places.values().filter(has).count() as u64
         };
         let before: Vec<u64> = (1..=CLIENTS).map(|client| held(self, client)).collect();
@@ -287,23 +292,23 @@ impl World {
         self.line.retain(|sequence| *sequence >= self.queue.cursor.next);
     }
 
-    fn give(&mut self, back: u64, len: u64, per_second: Option<u64>) {
+    fn redeliver(&mut self, back: u64, len: u64, per_second: Option<u64>) {
         let first = self.next.saturating_sub(back).max(1);
         let mut range = RangeSet::default();
         range.insert(first, first + len);
         let reached = self.queue.cursor.next.min(first + len);
-        let given =
+        let redeliveries =
             (first..reached).filter(|sequence| !self.places.contains_key(sequence)).collect::<Vec<_>>();
-        let ranges = self.queue.givable(&range, &self.tail);
+        let ranges = self.queue.redeliverable(&range, &self.tail);
         let numbers: Vec<u64> = ranges.iter().flat_map(|&(first, end)| first..end).collect();
-        assert_eq!(numbers, given, "all that the channel is done with, and nothing else");
+        assert_eq!(numbers, redeliveries, "all that the channel is done with, and nothing else");
         let at_once = per_second.unwrap_or(u64::MAX);
         let pace = Pace { now: self.now, since: self.now, at_once, step: 1000 };
-        self.queue.give(&ranges, pace);
-        for (place, sequence) in (0..).zip(given) {
+        self.queue.redeliver(&ranges, pace);
+        for (place, sequence) in (0..).zip(redeliveries) {
             let seconds = per_second.map_or(0, |per_second| place / per_second);
-            let later = Place::Deferred { due: self.now + seconds * 1000 };
-            self.places.insert(sequence, if seconds > 0 { later } else { Place::Ready });
+            let later = Status::Deferred { due: self.now + seconds * 1000 };
+            self.places.insert(sequence, if seconds > 0 { later } else { Status::Ready });
             self.attempts.remove(&sequence);
             self.delivered.remove(&sequence);
         }
@@ -315,13 +320,13 @@ impl World {
         let (queue, now) = (&self.queue, self.now);
         for (sequence, place) in &mut self.places {
             match *place {
-                Place::Deferred { due } if due <= now => *place = Place::Ready,
-                Place::InFlight { deadline, .. } => {
+                Status::Deferred { due } if due <= now => *place = Status::Ready,
+                Status::InFlight { deadline, .. } => {
                     let held = queue.flight.window.range(*sequence, sequence + 1).next().is_some();
                     assert!(held || deadline <= now, "{sequence} timed out early");
                     assert!(!held || deadline + 32 > now, "{sequence} timed out late");
                     if !held {
-                        *place = Place::Ready;
+                        *place = Status::Ready;
                     }
                 }
                 _ => {}
@@ -341,23 +346,23 @@ impl World {
         }
         let now = self.now;
         let monotonic = |due| (due > now).then_some(due);
-        self.queue = Queue::recovered(&state, &self.tail, self.queue.keeping, monotonic);
+        self.queue = Queue::recovered(&state, &self.tail, self.queue.storage, monotonic);
         self.follow();
         self.delivered.clear();
         let is_out = |sequence| self.attempts.get(sequence).is_some_and(|attempts| *attempts > 0);
         for (sequence, place) in &mut self.places {
-            if matches!(place, Place::InFlight { .. }) || (self.is_ordered && is_out(sequence)) {
-                *place = Place::Ready;
+            if matches!(place, Status::InFlight { .. }) || (self.is_ordered && is_out(sequence)) {
+                *place = Status::Ready;
             }
         }
     }
 
     fn check(&self) {
         let count =
-            |wanted: fn(&Place) -> bool| self.places.values().filter(|place| wanted(place)).count() as u64;
-        assert_eq!(self.queue.flight.window.len(), count(|place| matches!(place, Place::InFlight { .. })));
-        assert_eq!(self.queue.deferred_count(), count(|place| matches!(place, Place::Deferred { .. })));
-        assert_eq!(self.queue.depth(&self.tail), count(|place| *place == Place::Ready));
+            |wanted: fn(&Status) -> bool| self.places.values().filter(|place| wanted(place)).count() as u64;
+        assert_eq!(self.queue.flight.window.len(), count(|place| matches!(place, Status::InFlight { .. })));
+        assert_eq!(self.queue.deferred_count(), count(|place| matches!(place, Status::Deferred { .. })));
+        assert_eq!(self.queue.depth(&self.tail), count(|place| *place == Status::Ready));
         assert_eq!(self.queue.message_count(self.tail.mark()), self.next - 1);
     }
 }
@@ -380,7 +385,7 @@ fn what_a_crash_left_comes_in_order_whether_it_was_delivered_or_not() {
     // A checkpoint knows that 6 was waiting. Of 11, which has the same key, only the journal knows, and not how far it came.
     let held = [(6, 0), (11, 1)].map(|(first, attempts)| HeldRange { first, count: 1, due: 0, attempts });
     let state = ChannelState { name: "c".to_owned(), next: 12, held: held.into(), ..ChannelState::default() };
-    world.queue = Queue::recovered(&state, &world.tail, world.queue.keeping, |_| None);
+    world.queue = Queue::recovered(&state, &world.tail, world.queue.storage, |_| None);
     world.follow();
     let want = Want { client: 1, messages: 5, bytes: 10_000, timeout: TIMEOUT, sample: None };
     let taken = world.queue.take(world.now, &world.tail, want, &mut Output::new());
@@ -393,7 +398,7 @@ fn what_was_lost_and_came_back_is_counted_like_the_rest() {
     world.publish(9, 0);
     // All are done but for four, which the journal has lost.
     let state = ChannelState { name: "c".to_owned(), next: 10, message_count: 5, ..ChannelState::default() };
-    world.queue = Queue::recovered(&state, &world.tail, world.queue.keeping, |_| None);
+    world.queue = Queue::recovered(&state, &world.tail, world.queue.storage, |_| None);
     let sum = |world: &World| {
         let Queue { done_count, .. } = world.queue;
         let came = world.queue.message_count(world.tail.mark());
@@ -401,6 +406,6 @@ fn what_was_lost_and_came_back_is_counted_like_the_rest() {
     };
     let before = sum(&world);
     let run = Run { span: Span { first: 3, count: 4 }, segment: 1, offset: 0, len: 400, own: 400, due: 1 };
-    world.queue.regain(&run, &RangeSet::from_iter([(4, 5)]), None);
+    world.queue.restore(&run, &RangeSet::from_iter([(4, 5)]), None);
     assert_eq!((sum(&world), world.queue.unfinished(&world.tail)), (before, 3));
 }

@@ -5,14 +5,10 @@ use std::collections::BTreeMap;
 use bruit_journal::{Run, Span, ranges::RangeSet};
 use bytes::Bytes;
 
-use super::{
-    super::{
-        letters::Cause,
-        tail::{Lookup, Tail},
-    },
-    Queue,
-    source::from,
-    turns::FRONT,
+use super::{Queue, source::from, turns::FRONT};
+use crate::{
+    dead_letters::Cause,
+    log::tail::{Lookup, Tail},
 };
 
 /// When messages are given: the time now, and how many to deliver each second.
@@ -20,7 +16,7 @@ use super::{
 pub(crate) struct Pace {
     /// Node time in ms.
     pub(crate) now: u64,
-    /// The same by the wall clock: see `letters::since`.
+    /// The same by the wall clock: see `dead_letters::since`.
     pub(crate) since: u64,
     /// Messages to deliver at once, and the time between two such parts, ms.
     pub(crate) at_once: u64,
@@ -28,7 +24,7 @@ pub(crate) struct Pace {
 }
 
 impl Queue {
-    /// Finish all messages in `ranges` that have reached the channel: in flight, requeued, deferred, given, or waiting for
+    /// Finish all messages in `ranges` that have reached the channel: in flight, requeued, deferred, awaiting redelivery, or waiting for
     /// their first delivery. With a `cause`, make dead letters of them. Return how many messages each client had in flight.
     ///
     /// Costs as much as the channel holds there, not as much as the ranges are long.
@@ -44,30 +40,30 @@ impl Queue {
         for (sequence, client) in held {
             if let Ok(slot) = self.flight.window.take(sequence, client) {
                 *lost.entry(client).or_default() += 1;
-                self.let_go_of(sequence, sequence + 1, slot.attempts, cause);
+                self.complete_range(sequence, sequence + 1, slot.attempts, cause);
             }
         }
-        self.part_with_requeued(ranges, cause);
+        self.remove_requeued(ranges, cause);
         let deferred = self.deferred.keys().filter(|(_, sequence)| ranges.contains(*sequence));
         for key in deferred.copied().collect::<Vec<_>>() {
             let attempts = self.deferred.remove(&key).map_or(0, |deferred| deferred.attempts);
-            self.let_go_of(key.1, key.1 + 1, attempts, cause);
+            self.complete_range(key.1, key.1 + 1, attempts, cause);
         }
-        for (first, end) in self.given.finish(ranges) {
-            self.let_go_of(first, end, 0, cause);
+        for (first, end) in self.redeliveries.finish(ranges) {
+            self.complete_range(first, end, 0, cause);
         }
         for held in self.failed.take(ranges) {
-            self.let_go_of(held.first, held.first + held.count, held.attempts, cause);
+            self.complete_range(held.first, held.first + held.count, held.attempts, cause);
         }
         self.finish_waiting(ranges, cause, tail);
         lost
     }
 
     /// Finish messages that wait to be delivered again, or make dead letters of them. Return how many there were.
-    pub(super) fn part_with_requeued(&mut self, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
+    pub(super) fn remove_requeued(&mut self, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
         let taken = self.requeued.take(ranges);
         for held in &taken {
-            self.let_go_of(held.first, held.first + held.count, held.attempts, cause);
+            self.complete_range(held.first, held.first + held.count, held.attempts, cause);
         }
         taken.iter().map(|held| held.count).sum()
     }
@@ -82,8 +78,8 @@ impl Queue {
             for (first, end) in tail.waiting(first, end) {
                 self.cursor.passed += end - first;
                 match finished {
-                    Some(()) if cause.is_some() => self.let_go_of(first, end, 0, cause),
-                    Some(()) if self.keeping.journalled => self.pending.finish(first, end - first),
+                    Some(()) if cause.is_some() => self.complete_range(first, end, 0, cause),
+                    Some(()) if self.storage.journalled => self.pending.finish(first, end - first),
                     Some(()) => {}
                     None if self.kept.is_some() => self.keep_aside(first, end, tail),
                     None => aside.push((first, end, 0)),
@@ -92,9 +88,9 @@ impl Queue {
         }
         self.cursor.next = to;
         self.forget_records();
-        aside.iter().for_each(|&(first, end, _)| self.given.add(first, end));
-        if self.keeping.journalled {
-            self.pending.give(&aside);
+        aside.iter().for_each(|&(first, end, _)| self.redeliveries.add(first, end));
+        if self.storage.journalled {
+            self.pending.redeliver(&aside);
         }
     }
 
@@ -111,9 +107,9 @@ impl Queue {
         }
     }
 
-    /// Finish messages that were delivered, requeued, deferred or given, or make dead letters of them.
-    pub(super) fn let_go_of(&mut self, first: u64, end: u64, attempts: u16, cause: Option<Cause>) {
-        self.leave_lanes(first, end);
+    /// Finish messages that were delivered, requeued, deferred or awaiting redelivery, or make dead letters of them.
+    pub(super) fn complete_range(&mut self, first: u64, end: u64, attempts: u16, cause: Option<Cause>) {
+        self.release_keys(first, end);
         if let Some(cause) = cause {
             self.failed.add(first, end, attempts, cause);
             return;
@@ -121,10 +117,10 @@ impl Queue {
         if let Some(kept) = &mut self.kept {
             (first..end).for_each(|sequence| kept.finish(sequence));
         }
-        if self.keeping.journalled {
+        if self.storage.journalled {
             self.pending.finish(first, end - first);
         } else {
-            self.given.forget(std::iter::once((first, end)));
+            self.redeliveries.forget(std::iter::once((first, end)));
         }
     }
 
@@ -138,7 +134,7 @@ impl Queue {
     }
 
     /// The messages in `ranges` that the channel is done with, and that the topic still has.
-    pub(crate) fn givable(&self, ranges: &RangeSet, tail: &Tail) -> Vec<(u64, u64)> {
+    pub(crate) fn redeliverable(&self, ranges: &RangeSet, tail: &Tail) -> Vec<(u64, u64)> {
         let reached = self.cursor.next.min(tail.mark());
         let mut wanted: RangeSet = ranges.iter().map(|(first, end)| (first, end.min(reached))).collect();
         self.held().iter().for_each(|held| wanted.remove(held.first, held.first + held.count));
@@ -147,55 +143,55 @@ impl Queue {
 
     /// Deliver the messages of `run`, which the journal had lost: now, or `at` node time if they were deferred. The channel
     /// is done with those in `finished`.
-    pub(crate) fn regain(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>) {
-        let mut given = Vec::new();
+    pub(crate) fn restore(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>) {
+        let mut redeliveries = Vec::new();
         for (first, end, is_finished) in finished.parts(run.span.first, run.span.end()) {
             match at {
-                _ if is_finished.is_some() => self.let_go_of(first, end, 0, None),
+                _ if is_finished.is_some() => self.complete_range(first, end, 0, None),
                 None => {
-                    self.given.add(first, end);
-                    given.push((first, end, 0));
+                    self.redeliveries.add(first, end);
+                    redeliveries.push((first, end, 0));
                 }
                 Some(at) => {
-                    self.given.add_later(first, end, at, run.due);
-                    given.push((first, end, run.due));
+                    self.redeliveries.add_later(first, end, at, run.due);
+                    redeliveries.push((first, end, run.due));
                 }
             }
         }
         // What was lost counts neither as come nor as finished so far.
         let (all, left) =
-            (u64::from(run.span.count), given.iter().map(|(first, end, _)| end - first).sum::<u64>());
+            (u64::from(run.span.count), redeliveries.iter().map(|(first, end, _)| end - first).sum::<u64>());
         if self.follows() {
             self.count_base = self.count_base.saturating_sub(all);
             self.done_count += all - left;
         } else {
-            self.given.total += left;
+            self.redeliveries.total += left;
         }
-        if self.keeping.journalled {
-            self.pending.give(&given);
+        if self.storage.journalled {
+            self.pending.redeliver(&redeliveries);
         }
     }
 
     /// Have messages delivered that the channel was done with, as if for the first time. `ranges` are what
-    /// [`givable`](Self::givable) returned.
-    pub(crate) fn give(&mut self, ranges: &[(u64, u64)], pace: Pace) {
+    /// [`redeliverable`](Self::redeliverable) returned.
+    pub(crate) fn redeliver(&mut self, ranges: &[(u64, u64)], pace: Pace) {
         let count = ranges.iter().map(|(first, end)| end - first).sum::<u64>();
-        self.given.total += count;
+        self.redeliveries.total += count;
         self.given_count += count;
-        let mut given = Vec::new();
+        let mut redeliveries = Vec::new();
         let (mut later, mut room) = (0, pace.at_once);
         for &(first, end) in ranges {
             let mut at = first;
             while at < end {
                 let to = end.min(at.saturating_add(room));
                 let due = pace.since + later;
-                self.given.begin(at, to, due);
+                self.redeliveries.begin(at, to, due);
                 if later == 0 {
-                    self.given.add(at, to);
+                    self.redeliveries.add(at, to);
                 } else {
-                    self.given.add_later(at, to, pace.now + later, due);
+                    self.redeliveries.add_later(at, to, pace.now + later, due);
                 }
-                given.push((at, to, due));
+                redeliveries.push((at, to, due));
                 room -= to - at;
                 at = to;
                 if room == 0 {
@@ -203,8 +199,8 @@ impl Queue {
                 }
             }
         }
-        if self.keeping.journalled {
-            self.pending.give(&given);
+        if self.storage.journalled {
+            self.pending.redeliver(&redeliveries);
         }
     }
 }

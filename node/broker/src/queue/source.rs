@@ -1,5 +1,5 @@
 //! Messages that are delivered in the order of their numbers, and what was read ahead of them: those at a channel's
-//! cursor, or a range that the channel was given. Pure.
+//! cursor, or a range that the channel has to redeliver. Pure.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use bruit_journal::{Run, store::ReadBack};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
-use super::super::tail::{Lookup, Tail};
+use crate::log::tail::{Lookup, Tail};
 
 /// The next run is read back once fewer bytes than this are ready.
 const AHEAD_LOW: usize = 512 * 1024;
@@ -16,7 +16,7 @@ const AHEAD_LOW: usize = 512 * 1024;
 pub(crate) struct Source {
     /// The next sequence number to deliver.
     pub(crate) next: u64,
-    /// Where a given range ends. `None` for the cursor, which ends at the fan-out mark.
+    /// Where a redelivered range ends. `None` for the cursor, which ends at the fan-out mark.
     pub(super) end: Option<u64>,
     /// Messages that it has passed. For the cursor, the part of `Tail::seen` that is below it.
     pub(super) passed: u64,

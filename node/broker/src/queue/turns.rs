@@ -15,8 +15,8 @@ pub(super) const FRONT: u64 = 0;
 pub(crate) enum Reader {
     /// What consumers gave back.
     Again,
-    /// The range that was given to the channel and is being delivered.
-    Given,
+    /// The range that was queued for redelivery in the channel and is being delivered.
+    Redeliveries,
     Cursor,
 }
 

@@ -152,19 +152,19 @@ async fn dead_letters_say_why_and_since_when_they_are_dead() {
     wait_for_depth(&topic, "c.dead", 3).await;
     let seen = async |node: &Fixture| {
         let topic = node.topic("t");
-        let letters = topic.channel("c.dead").unwrap();
-        let seen = topic.look(Some((&letters, None)), &Selector::default(), (9, 1 << 20)).await.unwrap();
+        let dead_channel = topic.channel("c.dead").unwrap();
+        let seen = topic.look(Some((&dead_channel, None)), &Selector::default(), (9, 1 << 20)).await.unwrap();
         let died = seen.iter().map(|seen| seen.died.unwrap());
         died.map(|(cause, at)| (cause, at + 16 > began)).collect::<Vec<_>>()
     };
     let expected = [(Cause::Expired, true), (Cause::TooMany, true), (Cause::TooMany, true)];
     assert_eq!(seen(&node).await, expected);
     // They are as old as they are dead, and so stay for an hour.
-    let letters = node.consumer(&topic, "c.dead");
-    let held = letters.hold(1).await;
-    letters.channel.requeue(&letters.client, held[0].0, 0).unwrap();
+    let dead_channel = node.consumer(&topic, "c.dead");
+    let held = dead_channel.hold(1).await;
+    dead_channel.channel.requeue(&dead_channel.client, held[0].0, 0).unwrap();
     assert_eq!(seen(&node.killed().await).await, expected);
-    assert_eq!(letters.consume(3).await.len(), 3);
+    assert_eq!(dead_channel.consume(3).await.len(), 3);
     assert_eq!(consumer.consume(1).await, ["3"]);
 }
 

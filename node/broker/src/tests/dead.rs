@@ -43,15 +43,15 @@ async fn a_message_that_fails_too_often_is_a_dead_letter_and_can_be_tried_again(
     assert_eq!(other.consume(2).await, ["bad", "good"], "another channel is not concerned");
 
     let after = node.killed().await;
-    let letters = after.topic("t").channel("c.dead").unwrap().stats();
-    assert_eq!((letters.depth, letters.message_count), (1, 1));
+    let dead_channel = after.topic("t").channel("c.dead").unwrap().stats();
+    assert_eq!((dead_channel.depth, dead_channel.message_count), (1, 1));
     assert_eq!(after.consumer(&after.topic("t"), "c").consume(1).await, ["good"]);
     assert_eq!(after.consumer(&after.topic("t"), "c.dead").consume(1).await, ["bad"]);
 
     let dead = topic.channel("c.dead").unwrap();
     let all = Selector::default();
     let back =
-        async |dry| node.broker.redeliver(&topic, (&dead, &consumer.channel), &all, 0, dry).await.unwrap();
+        async |dry| node.broker.redrive(&topic, (&dead, &consumer.channel), &all, 0, dry).await.unwrap();
     assert_eq!(
         (back(true).await.messages, back(false).await.messages, back(false).await.messages),
         (1, 1, 0)
@@ -115,7 +115,7 @@ async fn a_topic_keeps_what_its_policy_says_and_others_do_not() {
             consumer.consume(1).await;
         }
         published += 1;
-        crate::reclaim::pass(&node.broker).await;
+        crate::tasks::reclaim::pass(&node.broker).await;
     }
     assert_eq!(left(&consumers[0], &kept).await, published);
 }
@@ -137,7 +137,7 @@ async fn a_little_history_does_not_keep_what_lies_in_between() {
             node.publish(topic, &[body]).await;
             consumer.consume(1).await;
         }
-        crate::reclaim::pass(&node.broker).await;
+        crate::tasks::reclaim::pass(&node.broker).await;
         most = most.max(node.broker.shared().store.usage().0);
     }
     assert!(most < 15, "{most} segments for 30 MB, of which 20 KB are needed");

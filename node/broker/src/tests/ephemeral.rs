@@ -13,21 +13,21 @@ async fn what_is_held_or_deferred_stays_however_many_pass() {
     let node = Fixture::start(ten()).await;
     for (topic, channel) in [("t#ephemeral", "c"), ("t", "c#ephemeral")] {
         let topic = node.topic(topic);
-        let (holder, reader) = (node.consumer(&topic, channel), node.consumer(&topic, channel));
+        let (replica, reader) = (node.consumer(&topic, channel), node.consumer(&topic, channel));
         node.publish(&topic, &["held"]).await;
-        let held = holder.hold(1).await;
+        let held = replica.hold(1).await;
         node.try_publish(&topic, &["deferred"], Some(Duration::from_millis(50))).await.unwrap();
         let mut others = Vec::new();
         for _ in 0..20 {
             node.publish(&topic, &["x"; 5]).await;
             others.extend(reader.consume(5).await);
         }
-        holder.channel.requeue(&holder.client, held[0].0, 0).unwrap();
+        replica.channel.requeue(&replica.client, held[0].0, 0).unwrap();
         others.extend(reader.consume(2).await);
         others.retain(|body| body != "x");
         others.sort();
         assert_eq!(others, ["deferred", "held"]);
-        assert_eq!(holder.channel.stats().in_flight_count, 0);
+        assert_eq!(replica.channel.stats().in_flight_count, 0);
     }
 }
 

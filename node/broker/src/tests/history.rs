@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Consumer, Fixture};
-use crate::{Limits, Picked, Selector, State, Topic, Whereabouts};
+use crate::{Limits, MessageState, Picked, Selector, Topic, Whereabouts};
 
 const ALL: Selector = Selector { from_ms: 0, to_ms: None, numbers: None, contains: Vec::new() };
 
@@ -89,10 +89,13 @@ async fn messages_are_picked_by_number_and_by_what_they_say() {
     assert_eq!(topic.skip(&consumer.channel, &apples, false).await.unwrap().messages, 2);
     assert_eq!(topic.skip(&consumer.channel, &apples, false).await.unwrap().messages, 0);
     assert_eq!(look(&apples, None).await, []);
-    assert_eq!(look(&apples, Some(State::Done)).await, [(1, Whereabouts::Done), (3, Whereabouts::Done)]);
+    assert_eq!(
+        look(&apples, Some(MessageState::Done)).await,
+        [(1, Whereabouts::Done), (3, Whereabouts::Done)]
+    );
     let held = consumer.hold(2).await;
     assert_eq!(held.len(), 2);
-    assert_eq!(look(&ALL, Some(State::InFlight)).await.len(), 2);
+    assert_eq!(look(&ALL, Some(MessageState::InFlight)).await.len(), 2);
     assert_eq!(topic.skip(&consumer.channel, &ALL, false).await.unwrap().messages, 0, "a consumer has them");
     assert_eq!(replay(&topic, &consumer, &numbers(&[1, 2, 99]), 0).await, 1);
     assert_eq!(consumer.consume(1).await, ["apple"]);

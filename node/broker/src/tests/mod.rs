@@ -1,28 +1,32 @@
 //! A broker with its journal in a temporary directory, and consumers without sockets.
 
-mod adoption;
 mod bounds;
 mod checkpoints;
 mod committing;
-mod copying;
 mod dead;
 mod ephemeral;
+mod failover;
 mod history;
 mod limits;
 mod ranges;
+mod replicas;
 
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use bruit_env::{AlignedBuf, Env, Open, exit, exit::Exit, real};
+use bruit_env::{
+    AlignedBuf, Env, Open,
+    exit::{self, Exit},
+    real,
+};
 use bruit_journal::JournalConfig;
 use bruit_wire::{ChannelName, MessageId, TopicName, nsq};
 use tokio::runtime::Handle;
 
-use super::{
-    Broker, Channel, Client, CopiesConfig, LatencyConfig, Limits, Opening, Output, Refused, Topic, Want,
+use crate::{
+    Broker, Channel, Client, LatencyConfig, Limits, Opening, Output, Refused, ReplicationConfig, Topic, Want,
     shared::Shared,
 };
 
@@ -56,7 +60,7 @@ impl Fixture {
             limits,
             journal,
             latency: LatencyConfig::default(),
-            copies: CopiesConfig::default(),
+            copies: ReplicationConfig::default(),
             leave_out: 0,
         };
         let (exit, exiting) = exit::channel();

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{super::latency::Sketch, Topic};
+use super::Topic;
+use crate::channel::latency::Sketch;
 
 /// A topic's figures (PROTOCOL.md, "Figures").
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,7 +45,7 @@ impl Topic {
 
     /// A snapshot for `/stats`.
     pub fn stats(&self) -> TopicStats {
-        let repeat_count = self.stage.lock().repeats.as_ref().map_or(0, |repeats| repeats.found);
+        let repeat_count = self.stage.lock().dedupe.as_ref().map_or(0, |dedupe| dedupe.found);
         let core = self.core.lock();
         let tail = self.tail.lock();
         let (waiting, deferred) = tail.unseen();

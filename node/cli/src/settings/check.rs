@@ -7,7 +7,7 @@ use bruit_env::ALIGNMENT;
 use bruit_gossip::{ADDRESSES_MAX, TEXT_MAX};
 use bruit_journal::JournalConfig;
 use bruit_lookupd::LOOKUPDS_MAX;
-use bruit_node::{Config, CopiesConfig};
+use bruit_node::{Config, ReplicationConfig};
 
 use super::{
     auth, figures,
@@ -83,12 +83,12 @@ fn addresses(config: &Config, problems: &mut Vec<String>) {
     }
 }
 
-fn copies(copies: &CopiesConfig, problems: &mut Vec<String>) {
-    let CopiesConfig { copies, synced, .. } = *copies;
+fn copies(copies: &ReplicationConfig, problems: &mut Vec<String>) {
+    let ReplicationConfig { copies, synced, .. } = *copies;
     if copies == 0 || copies > COPIES_MAX {
         problems.push(out_of_range("copies", copies.to_string(), 1, COPIES_MAX.to_string()));
     }
-    if synced == 0 || (synced > copies && synced != CopiesConfig::default().synced) {
+    if synced == 0 || (synced > copies && synced != ReplicationConfig::default().synced) {
         let most = copies.to_string();
         problems.push(out_of_range("copies-synced", synced.to_string(), 1, most));
     }

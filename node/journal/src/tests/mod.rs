@@ -24,7 +24,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::record::{Gift, Held, NewRecord, Op, Span};
+use super::record::{Held, NewRecord, Op, Redelivery, Span};
 
 /// A record that owns its content. The frames of its messages are derived from their numbers.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub(super) enum Entry {
     Messages { topic: &'static str, first: u64, count: u32, due: u64 },
     Finished { topic: &'static str, channel: &'static str, spans: Vec<Span> },
     Requeued { topic: &'static str, channel: &'static str, held: Vec<Held> },
-    Given { topic: &'static str, channel: &'static str, gifts: Vec<Gift> },
+    Redelivered { topic: &'static str, channel: &'static str, redeliveries: Vec<Redelivery> },
     Control { topic: &'static str, channel: &'static str, op: Op, number: u64, a: u64, b: u64 },
 }
 
@@ -48,7 +48,9 @@ impl Entry {
                 use_it(&NewRecord::Finished { topic, channel, spans })
             }
             Self::Requeued { topic, channel, held } => use_it(&NewRecord::Requeued { topic, channel, held }),
-            Self::Given { topic, channel, gifts } => use_it(&NewRecord::Given { topic, channel, gifts }),
+            Self::Redelivered { topic, channel, redeliveries } => {
+                use_it(&NewRecord::Redelivered { topic, channel, redeliveries })
+            }
             &Self::Control { topic, channel, op, number, a, b } => {
                 use_it(&NewRecord::Control { topic, channel, op, number, a, b })
             }
@@ -114,8 +116,8 @@ fn name_of(path: &Path) -> String {
 impl MemoryDisk {
     /// A disk that holds copies of `files`.
     pub(super) fn of(files: &BTreeMap<String, Vec<u8>>) -> Self {
-        let copies = files.iter().map(|(name, bytes)| (name.clone(), Arc::new(Mutex::new(bytes.clone()))));
-        Self { files: Arc::new(Mutex::new(copies.collect())), faults: Arc::default() }
+        let replicas = files.iter().map(|(name, bytes)| (name.clone(), Arc::new(Mutex::new(bytes.clone()))));
+        Self { files: Arc::new(Mutex::new(replicas.collect())), faults: Arc::default() }
     }
 
     /// Copies of all files.

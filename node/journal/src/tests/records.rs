@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::super::{
     Run, RunList,
     record::{
-        Decoded, Foreign, Found, Gift, HEADER, Held, IndexRun, NewRecord, Op, PAD, Record, Span, Walk,
-        decode, stamp_of_first,
+        Decoded, Found, HEADER, Held, IndexRun, NewRecord, Op, PAD, RawRecord, Record, Redelivery, Span,
+        Walk, decode, stamp_of_first,
     },
     replay::Replay,
 };
@@ -46,10 +46,10 @@ fn the_layout_of_format_1_never_changes() {
         "140000004fcd23f1 8877665544332211 0300010101000000 0000000000000000 7463050000000000 0000020100000000 0000070000000000",
     );
     golden(
-        NewRecord::Given {
+        NewRecord::Redelivered {
             topic: "t",
             channel: "c",
-            gifts: &[Gift { span: Span { first: 5, count: 6 }, due: 0x0102 }],
+            redeliveries: &[Redelivery { span: Span { first: 5, count: 6 }, due: 0x0102 }],
         },
         "160000007dded8be 8877665544332211 0600010101000000 0000000000000000 7463050000000000 0000060000000201 0000000000000000",
     );
@@ -74,7 +74,7 @@ struct Parts {
     channel: String,
     spans: Vec<Span>,
     held: Vec<Held>,
-    gifts: Vec<Gift>,
+    redeliveries: Vec<Redelivery>,
     runs: Vec<IndexRun>,
     frames: Vec<u8>,
     op: Op,
@@ -92,7 +92,7 @@ impl Parts {
             }
             1 => NewRecord::Finished { topic, channel, spans: &self.spans },
             2 => NewRecord::Requeued { topic, channel, held: &self.held },
-            4 => NewRecord::Given { topic, channel, gifts: &self.gifts },
+            4 => NewRecord::Redelivered { topic, channel, redeliveries: &self.redeliveries },
             3 => {
                 let b = if self.op == Op::TopicEmptied { b } else { 0 };
                 NewRecord::Control { topic, channel, op: self.op, number, a, b }
@@ -115,9 +115,9 @@ impl Parts {
                 Record::Requeued { topic: t, channel: c, held: read },
             ) => (topic, channel) == (t, c) && read.iter().eq(held.iter().copied()),
             (
-                NewRecord::Given { topic, channel, gifts },
-                Record::Given { topic: t, channel: c, gifts: read },
-            ) => (topic, channel) == (t, c) && read.iter().eq(gifts.iter().copied()),
+                NewRecord::Redelivered { topic, channel, redeliveries },
+                Record::Redelivered { topic: t, channel: c, redeliveries: read },
+            ) => (topic, channel) == (t, c) && read.iter().eq(redeliveries.iter().copied()),
             (NewRecord::Control { topic, channel, op, number, a, b }, read) => {
                 read == Record::Control { topic, channel, op, number, a, b }
             }
@@ -159,7 +159,7 @@ prop_compose! {
             kind, topic, channel, frames, op, numbers,
             spans: spans.into_iter().map(|(first, count)| span(first, count)).collect(),
             held: held.into_iter().map(|(sequence, due, attempts)| Held { sequence, due, attempts }).collect(),
-            gifts: runs.iter().map(|&(first, count, .., due)| Gift { span: span(first, count), due }).collect(),
+            redeliveries: runs.iter().map(|&(first, count, .., due)| Redelivery { span: span(first, count), due }).collect(),
             runs: runs.into_iter().map(|(first, count, offset, len, due)| {
                 IndexRun { span: span(first, count), offset, len, due }
             }).collect(),
@@ -193,9 +193,9 @@ proptest! {
         parts.frames.resize(parts.frames.len() + long, 7);
         let original = encoded(&parts.record(), STAMP);
         let mut copy = AlignedBuf::default();
-        let foreign = Foreign::new(&original).unwrap();
-        foreign.encode(&name, stamp, &mut copy);
-        prop_assert_eq!(copy.len(), foreign.encoded_len(&name));
+        let incoming = RawRecord::new(&original).unwrap();
+        incoming.encode(&name, stamp, &mut copy);
+        prop_assert_eq!(copy.len(), incoming.encoded_len(&name));
         parts.topic = name;
         prop_assert_eq!(copy.as_slice(), encoded(&parts.record(), stamp));
     }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::{
     super::{
         checkpoint::{ChannelState, Checkpoint, HeldRange, TopicState},
-        record::{Gift, Held, Op, Span, decode},
+        record::{Held, Op, Redelivery, Span, decode},
         replay::{Recovered, Replay, push_held},
     },
     Entry,
@@ -228,8 +228,9 @@ impl Topic {
                 for &at in &done {
                     found.held.insert(at, Holding { due, attempts: 0, recorded: Some((due, 0)) });
                 }
-                let gifts = done.iter().map(|&first| Gift { span: Span { first, count: 1 }, due }).collect();
-                Some(Entry::Given { topic: name, channel, gifts })
+                let redeliveries =
+                    done.iter().map(|&first| Redelivery { span: Span { first, count: 1 }, due }).collect();
+                Some(Entry::Redelivered { topic: name, channel, redeliveries })
             }
             _ => None,
         }

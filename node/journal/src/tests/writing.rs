@@ -7,7 +7,7 @@ use bruit_wire::TopicName;
 use super::{
     super::{
         Opened, Run, RunList, open,
-        record::{Gift, NewRecord, Op, Span},
+        record::{NewRecord, Op, Redelivery, Span},
         segment::{FIRST_RECORD, FORMAT, FileKind, LATER, kind_of, segment_name},
         writer::{Full, Writer},
     },
@@ -54,7 +54,8 @@ fn spares(disk: &MemoryDisk) -> usize {
 #[tokio::test]
 async fn a_segment_names_the_format_that_its_records_need() {
     let span = Span { first: 1, count: 1 };
-    let given = NewRecord::Given { topic: "t", channel: "c", gifts: &[Gift { span, due: 0 }] };
+    let given =
+        NewRecord::Redelivered { topic: "t", channel: "c", redeliveries: &[Redelivery { span, due: 0 }] };
     let created =
         |b| NewRecord::Control { topic: "t", channel: "c", op: Op::ChannelCreated, number: 1, a: 1, b };
     for (record, format) in [(given, LATER), (created(1), LATER), (created(0), FORMAT)] {

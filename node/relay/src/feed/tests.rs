@@ -23,7 +23,7 @@ struct Model {
 #[derive(Debug)]
 enum Talk {
     Messages(Vec<u64>),
-    State(Tell),
+    FeedState(Tell),
 }
 
 fn id(number: u64) -> NodeId {
@@ -77,7 +77,7 @@ impl Model {
         let state =
             Tell::State { serial: self.serial, limit: self.limit, waiting: self.backlog, served: false };
         if owes || count > 0 || self.backlog > 0 {
-            self.talk.push(Talk::State(state));
+            self.talk.push(Talk::FeedState(state));
         }
     }
 
@@ -89,7 +89,7 @@ impl Model {
                     let count = sequences.len() as u32;
                     feed.arrive(id(owner), frames(owner as u16, &sequences), count).unwrap();
                 }
-                Talk::State(tell) => feed.told(id(owner), tell).unwrap(),
+                Talk::FeedState(tell) => feed.told(id(owner), tell).unwrap(),
             }
         }
     }

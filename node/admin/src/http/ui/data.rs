@@ -169,7 +169,7 @@ impl Round<'_> {
             // The second question only goes to nodes that serve one of the topics.
             for topic in &wanted.topics {
                 let owners = view.producers(topic).into_iter().map(|producer| producer.member);
-                ids.extend(owners.chain(view.adopters_of(topic)).map(|member| member.peer.id));
+                ids.extend(owners.chain(view.failover_nodes_of(topic)).map(|member| member.peer.id));
             }
             ids.retain(|id| self.reports.contains_key(id));
         }

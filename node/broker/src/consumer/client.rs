@@ -1,0 +1,302 @@
+//! What the broker knows of a connection: its identity, its messages in flight, and how to wake its task.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
+    },
+    time::SystemTime,
+};
+
+use bruit_wire::{TlsSession, TopicName, compress::Compression};
+use parking_lot::Mutex;
+
+use super::{
+    proximity::{Location, Proximity},
+    wait_queue::{Consumer, WaitState, Waiter},
+};
+use crate::signal::Signal;
+
+/// Lowest rank of a relay.
+const RELAY_RANK: u8 = 3;
+
+/// A connection, shared between its task, its channel and the statistics.
+#[derive(Debug)]
+pub struct Client {
+    /// Unique over the node's life, from 1.
+    pub id: u64,
+    /// Wakes the connection's task.
+    pub signal: Arc<Signal>,
+    /// Messages delivered to the client but not yet answered.
+    pub in_flight: AtomicU64,
+    /// The client's RDY.
+    pub ready: AtomicU64,
+    /// The client's message timeout, ms.
+    pub msg_timeout: AtomicU32,
+    waiter: Waiter,
+    /// The state that `/stats` shows: 0 init, 3 subscribed, 4 closing.
+    pub state: AtomicU8,
+    /// Messages sent to the client.
+    pub message_count: AtomicU64,
+    /// Messages that the client has finished.
+    pub finish_count: AtomicU64,
+    /// Messages that the client has requeued.
+    pub requeue_count: AtomicU64,
+    closing: AtomicBool,
+    remote_ip: IpAddr,
+    about: Mutex<ClientInfo>,
+}
+
+/// What a client says about itself, and what it has published.
+#[derive(Debug)]
+struct ClientInfo {
+    remote_address: String,
+    client_id: String,
+    hostname: String,
+    user_agent: String,
+    sample_rate: u8,
+    topology_region: String,
+    topology_zone: String,
+    connected: SystemTime,
+    published: BTreeMap<TopicName, u64>,
+    compression: Option<Compression>,
+    session: Option<TlsSession>,
+    identity: Option<Identity>,
+}
+
+/// The owner of a client's secret, as shown to people.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// The owner's name.
+    pub name: String,
+    /// Address of a page with more about the owner; may be empty.
+    pub url: String,
+}
+
+/// A connection as `/stats` shows it (PROTOCOL.md, "Figures").
+#[derive(Debug, Clone)]
+pub struct ClientStats {
+    /// Unique over the node's life.
+    pub id: u64,
+    /// The id that the client gave, or its address if it never identified itself.
+    pub client_id: String,
+    /// The client's host name, or likewise its address.
+    pub hostname: String,
+    /// The client's user agent.
+    pub user_agent: String,
+    /// Address and port.
+    pub remote_address: String,
+    /// 0 init, 3 subscribed, 4 closing.
+    pub state: u8,
+    /// RDY.
+    pub ready_count: u64,
+    /// Messages delivered but not yet answered.
+    pub in_flight_count: u64,
+    /// Messages delivered in total.
+    pub message_count: u64,
+    /// Messages finished in total.
+    pub finish_count: u64,
+    /// Messages requeued in total.
+    pub requeue_count: u64,
+    /// When the client connected.
+    pub connected: SystemTime,
+    /// Percentage of messages that the client wants; 0 means all.
+    pub sample_rate: u8,
+    /// The region that the client gave.
+    pub topology_region: String,
+    /// The zone that the client gave.
+    pub topology_zone: String,
+    /// How the connection is compressed, if it is.
+    pub compression: Option<Compression>,
+    /// TLS version and cipher suite, if the connection is encrypted.
+    pub tls: Option<(&'static str, String)>,
+    /// Messages published, by topic.
+    pub pub_counts: Vec<(TopicName, u64)>,
+    /// The owner of the secret that the client has shown.
+    pub identity: Option<Identity>,
+    /// Whether this is another node, which consumes for its own clients.
+    pub is_relay: bool,
+}
+
+impl Client {
+    /// Describe a new connection.
+    pub fn new(id: u64, remote_address: String, remote_ip: String, connected: SystemTime) -> Self {
+        let ip = remote_address.parse().map_or(Ipv4Addr::UNSPECIFIED.into(), |from: SocketAddr| from.ip());
+        let about = ClientInfo {
+            remote_address,
+            client_id: remote_ip.clone(),
+            hostname: remote_ip,
+            user_agent: String::new(),
+            sample_rate: 0,
+            topology_region: String::new(),
+            topology_zone: String::new(),
+            connected,
+            published: BTreeMap::new(),
+            compression: None,
+            session: None,
+            identity: None,
+        };
+        Self {
+            id,
+            signal: Arc::default(),
+            in_flight: AtomicU64::new(0),
+            ready: AtomicU64::new(0),
+            msg_timeout: AtomicU32::new(0),
+            waiter: Waiter::default(),
+            state: AtomicU8::new(0),
+            message_count: AtomicU64::new(0),
+            finish_count: AtomicU64::new(0),
+            requeue_count: AtomicU64::new(0),
+            closing: AtomicBool::new(false),
+            remote_ip: ip,
+            about: Mutex::new(about),
+        }
+    }
+
+    /// Store what IDENTIFY said.
+    pub fn identified(&self, identify: &bruit_wire::nsq::Identify) {
+        let mut about = self.about.lock();
+        about.client_id = identify.client_id.clone().unwrap_or_default();
+        about.hostname = identify.hostname.clone().unwrap_or_default();
+        about.user_agent.clone_from(&identify.user_agent);
+        about.sample_rate = identify.sample_rate;
+        about.topology_region.clone_from(&identify.topology_region);
+        about.topology_zone.clone_from(&identify.topology_zone);
+    }
+
+    /// Record how the connection is compressed from now on.
+    pub fn packed(&self, compression: Option<Compression>) {
+        self.about.lock().compression = compression;
+    }
+
+    /// Record how the connection is encrypted from now on, if it is.
+    pub fn secured(&self, session: Option<TlsSession>) {
+        self.about.lock().session = session;
+    }
+
+    /// The connection's TLS session; `None` without TLS.
+    pub fn session(&self) -> Option<TlsSession> {
+        self.about.lock().session.clone()
+    }
+
+    /// Record the owner of the secret that the client has shown.
+    pub fn authorized(&self, identity: Identity) {
+        self.about.lock().identity = Some(identity);
+    }
+
+    /// The client's IP address.
+    pub const fn remote_ip(&self) -> IpAddr {
+        self.remote_ip
+    }
+
+    /// Rank the client by its distance from a node at `here`. Clients connected directly are preferred to relays.
+    pub fn locate(&self, here: &Location, region: &str, zone: &str, relay: bool) {
+        let rank = here.proximity(region, zone) as u8 + if relay { RELAY_RANK } else { 0 };
+        self.waiter.set_rank(rank);
+    }
+
+    /// Describe the client as a node that consumes for its own clients.
+    pub fn relays_for(&self, host: &str, region: &str, zone: &str) {
+        let mut about = self.about.lock();
+        host.clone_into(&mut about.client_id);
+        host.clone_into(&mut about.hostname);
+        about.user_agent = concat!("bruit-relay/", env!("CARGO_PKG_VERSION")).to_owned();
+        region.clone_into(&mut about.topology_region);
+        zone.clone_into(&mut about.topology_zone);
+    }
+
+    /// Whether the client is another node, which consumes for its own clients.
+    pub(crate) fn is_relay(&self) -> bool {
+        self.waiter.rank() >= RELAY_RANK
+    }
+
+    /// How near the client is to this node.
+    pub(crate) fn proximity(&self) -> Proximity {
+        match self.waiter.rank() % RELAY_RANK {
+            0 => Proximity::Zone,
+            1 => Proximity::Region,
+            _ => Proximity::Any,
+        }
+    }
+
+    /// The client's state in its channel.
+    pub fn wait_state(&self) -> WaitState {
+        self.waiter.wait_state()
+    }
+
+    /// How many more messages the client is ready for.
+    pub fn free(&self) -> u64 {
+        self.ready.load(Ordering::Relaxed).saturating_sub(self.in_flight.load(Ordering::Relaxed))
+    }
+
+    /// Count messages published to `topic`.
+    pub fn published(&self, topic: &TopicName, count: u64) {
+        *self.about.lock().published.entry(topic.clone()).or_default() += count;
+    }
+
+    /// Ask the connection to close.
+    pub fn close(&self) {
+        self.closing.store(true, Ordering::Release);
+        self.signal.wake();
+    }
+
+    /// Whether the client has this address and port.
+    pub fn is_at(&self, address: &str) -> bool {
+        self.about.lock().remote_address == address
+    }
+
+    /// Whether the connection was asked to close.
+    pub fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Acquire)
+    }
+
+    /// Subtract `count` messages from those in flight, and wake the client, which may have room again.
+    pub fn lost(&self, count: u64) {
+        self.in_flight.fetch_sub(count, Ordering::Relaxed);
+        self.signal.wake();
+    }
+
+    /// A snapshot for `/stats`.
+    pub fn stats(&self) -> ClientStats {
+        let about = self.about.lock();
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        ClientStats {
+            id: self.id,
+            client_id: about.client_id.clone(),
+            hostname: about.hostname.clone(),
+            user_agent: about.user_agent.clone(),
+            remote_address: about.remote_address.clone(),
+            state: self.state.load(Ordering::Relaxed),
+            ready_count: load(&self.ready),
+            in_flight_count: load(&self.in_flight),
+            message_count: load(&self.message_count),
+            finish_count: load(&self.finish_count),
+            requeue_count: load(&self.requeue_count),
+            connected: about.connected,
+            sample_rate: about.sample_rate,
+            topology_region: about.topology_region.clone(),
+            topology_zone: about.topology_zone.clone(),
+            compression: about.compression,
+            tls: about.session.as_ref().map(|session| (session.version, session.cipher_suite.clone())),
+            pub_counts: about.published.iter().map(|(topic, count)| (topic.clone(), *count)).collect(),
+            identity: about.identity.clone(),
+            is_relay: self.is_relay(),
+        }
+    }
+}
+
+impl Consumer for Client {
+    fn waiter(&self) -> &Waiter {
+        &self.waiter
+    }
+
+    fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Relaxed) > 0
+    }
+
+    fn wake(&self) {
+        self.signal.wake();
+    }
+}

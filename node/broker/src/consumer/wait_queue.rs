@@ -1,0 +1,578 @@
+//! Decides which of a channel's consumers looks for messages, and when. Pure: time is an argument.
+//!
+//! Consumers take messages themselves. A consumer that finds none sleeps until the channel wakes it. Consumers of
+//! a lower rank are preferred. [`WaitQueue`] keeps the lists, and [`WaitState`] is a consumer's state:
+//!
+//! | from | to | when |
+//! |---|---|---|
+//! | `Free` | `Waiting` | the consumer has room, but found nothing to take |
+//! | `Free` | `Reading` | the consumer has room, but the messages must first be read back from the journal |
+//! | `Free` | `Watching` | the consumer has no room, and wants to hear of messages that no other consumer takes |
+//! | `Free` | `Parked` | the same, but preferred consumers are taking the messages now |
+//! | `Waiting`, `Reading` | `Woken` | there are messages, and it is the consumer's turn |
+//! | `Watching` | `Free` | there are messages, and no consumer waits for them |
+//! | `Parked` | `Free` | it is time to check whether preferred consumers still take the messages |
+//! | any | `Free` | the consumer looks for messages, passes on a call for lack of room, or leaves |
+//!
+//! **Invariants:** a consumer is in the list of its state and in no other. A state with a list changes only under
+//! the channel's lock. While messages wait, no consumer with room sleeps.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
+    },
+};
+
+/// A ready consumer that has taken nothing for this long is stuck, ms.
+const STALLED: u64 = 1_000;
+
+/// A consumer's state in its channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitState {
+    /// The consumer looks for messages as soon as it has room.
+    Free,
+    /// The consumer is queued, and is woken when there are messages.
+    Waiting,
+    /// The same, while messages are being read back from the journal.
+    Reading,
+    /// The channel has woken the consumer, which has not looked yet.
+    Woken,
+    /// The consumer has no room, and is told of messages that no other consumer takes. It is not queued, because
+    /// two consumers without room would keep calling each other.
+    Watching,
+    /// The same, while preferred consumers take the messages. The consumer checks now and then whether they still
+    /// do.
+    Parked,
+}
+
+impl WaitState {
+    const ALL: [Self; 6] =
+        [Self::Free, Self::Waiting, Self::Reading, Self::Woken, Self::Watching, Self::Parked];
+
+    /// Whether the channel will wake the consumer when there are messages for it.
+    pub const fn is_queued(self) -> bool {
+        matches!(self, Self::Waiting | Self::Reading)
+    }
+
+    /// Whether the consumer has no room, and will be told of messages that no other consumer takes.
+    pub const fn is_watching(self) -> bool {
+        matches!(self, Self::Watching | Self::Parked)
+    }
+
+    /// Whether the module's table allows the change.
+    const fn may_become(self, next: Self) -> bool {
+        match next {
+            Self::Free => true,
+            Self::Woken => self.is_queued(),
+            Self::Waiting | Self::Reading | Self::Watching | Self::Parked => matches!(self, Self::Free),
+        }
+    }
+}
+
+/// What a channel needs to schedule a consumer.
+#[derive(Debug, Default)]
+pub(crate) struct Waiter {
+    wait_state: AtomicU8,
+    /// Whether the consumer has room. If so, consumers of a higher rank leave messages to it.
+    has_room: AtomicBool,
+    /// When the consumer last took messages, node time in ms.
+    took: AtomicU64,
+    /// Consumers of a lower rank are preferred.
+    rank: AtomicU8,
+}
+
+/// What a consumer must do when its task runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Look for messages.
+    Look,
+    /// Do nothing: the channel will wake the consumer, or it has no room.
+    Sleep,
+    /// Wake the next consumer: this one was woken but has no room.
+    WakeNext,
+    /// Wake another consumer if ranks differ. Others may have left messages to this consumer, which has just run
+    /// out of room.
+    MakeWay,
+}
+
+impl Waiter {
+    pub(crate) fn wait_state(&self) -> WaitState {
+        WaitState::ALL.get(usize::from(self.wait_state.load(Relaxed))).copied().unwrap_or(WaitState::Free)
+    }
+
+    fn set(&self, next: WaitState) {
+        debug_assert!(self.wait_state().may_become(next), "from {:?} to {next:?}", self.wait_state());
+        self.wait_state.store(next as u8, Relaxed);
+    }
+
+    pub(crate) fn rank(&self) -> u8 {
+        self.rank.load(Relaxed)
+    }
+
+    pub(crate) fn set_rank(&self, rank: u8) {
+        self.rank.store(rank, Relaxed);
+    }
+
+    /// Record whether the consumer has room, and return what it must do.
+    pub(crate) fn poll(&self, has_room: bool) -> Action {
+        let had_room = self.has_room.load(Relaxed);
+        if had_room != has_room {
+            self.has_room.store(has_room, Relaxed);
+        }
+        match self.wait_state() {
+            wait_state if has_room => {
+                if wait_state.is_queued() {
+                    Action::Sleep
+                } else {
+                    Action::Look
+                }
+            }
+            WaitState::Woken => {
+                self.set(WaitState::Free);
+                Action::WakeNext
+            }
+            _ if had_room => Action::MakeWay,
+            _ => Action::Sleep,
+        }
+    }
+}
+
+/// What [`WaitQueue`] needs of a consumer.
+pub(crate) trait Consumer {
+    fn waiter(&self) -> &Waiter;
+    /// Whether the consumer wants messages at all: its RDY is not 0.
+    fn is_ready(&self) -> bool;
+    fn wake(&self);
+}
+
+/// A channel's consumers.
+#[derive(Debug)]
+pub(crate) struct WaitQueue<C> {
+    all: Vec<Arc<C>>,
+    /// Consumers to call, in the order in which they began to wait.
+    queue: VecDeque<Arc<C>>,
+    /// The last consumer that was woken.
+    woken: Option<Arc<C>>,
+    watching: Vec<Arc<C>>,
+    parked: Vec<Arc<C>>,
+    /// When the parked consumers must check again, node time in ms.
+    look_at: Option<u64>,
+    /// Whether the ranks of consumers differ, or once did.
+    ranked: bool,
+}
+
+impl<C> Default for WaitQueue<C> {
+    fn default() -> Self {
+        Self {
+            all: Vec::new(),
+            queue: VecDeque::new(),
+            woken: None,
+            watching: Vec::new(),
+            parked: Vec::new(),
+            look_at: None,
+            ranked: false,
+        }
+    }
+}
+
+impl<C: Consumer> WaitQueue<C> {
+    pub(crate) fn all(&self) -> &[Arc<C>] {
+        &self.all
+    }
+
+    /// Whether the ranks of consumers differ, or once did.
+    pub(crate) const fn is_ranked(&self) -> bool {
+        self.ranked
+    }
+
+    /// When to call [`Self::look_again`], node time in ms.
+    pub(crate) const fn look_at(&self) -> Option<u64> {
+        self.look_at
+    }
+
+    pub(crate) fn join(&mut self, consumer: &Arc<C>) {
+        let rank = consumer.waiter().rank();
+        self.ranked |= self.all.iter().any(|other| other.waiter().rank() != rank);
+        self.all.push(Arc::clone(consumer));
+    }
+
+    pub(crate) fn leave(&mut self, consumer: &Arc<C>) {
+        self.unlink(consumer);
+        self.all.retain(|other| !Arc::ptr_eq(other, consumer));
+        self.woken.take_if(|woken| Arc::ptr_eq(woken, consumer));
+        // The consumer may have been woken, so pass the call on.
+        self.wake_next();
+    }
+
+    /// Empty the lists, because there will be no more messages.
+    pub(crate) fn dissolve(&mut self) {
+        self.woken = None;
+        let lists = self.queue.drain(..).chain(self.watching.drain(..)).chain(self.parked.drain(..));
+        lists.for_each(|consumer| consumer.waiter().set(WaitState::Free));
+    }
+
+    /// Wake the preferred consumer that has waited longest, and return whether there was one. If not, wake the
+    /// watching consumers.
+    pub(crate) fn wake_next(&mut self) -> bool {
+        let first = match self.ranked {
+            false => 0,
+            true => {
+                let ranks = self.queue.iter().map(|consumer| consumer.waiter().rank()).enumerate();
+                ranks.min_by_key(|&(_, rank)| rank).map_or(0, |(at, _)| at)
+            }
+        };
+        let Some(consumer) = self.queue.remove(first) else {
+            free(&mut self.watching);
+            return false;
+        };
+        consumer.waiter().set(WaitState::Woken);
+        consumer.wake();
+        self.woken = Some(consumer);
+        true
+    }
+
+    /// Wake all waiting consumers, and wake the watching ones.
+    pub(crate) fn wake_all(&mut self) {
+        while self.wake_next() {}
+    }
+
+    /// Whether a consumer must leave the messages to preferred ones that have room, or to others that have waited longer. If
+    /// so, queue it, and see that one of those is woken.
+    pub(crate) fn yield_to_others(&mut self, consumer: &Arc<C>, has_more: impl FnOnce() -> bool) -> bool {
+        let rank = consumer.waiter().rank();
+        let is_woken = consumer.waiter().wait_state() == WaitState::Woken;
+        // Those in the queue have room, and began to wait before this one came.
+        let waits = !is_woken && self.queue.iter().any(|other| other.waiter().rank() <= rank);
+        let comes = self.woken.as_ref().is_some_and(|other| {
+            !is_woken && other.waiter().wait_state() == WaitState::Woken && other.waiter().rank() <= rank
+        });
+        let comes_first = |other: &Arc<C>| other.waiter().has_room.load(Relaxed);
+        if !(waits || comes || self.comes_after(consumer, comes_first)) || !has_more() {
+            return false;
+        }
+        self.wait(consumer, WaitState::Waiting);
+        if waits && !comes
+            || self.queue.iter().any(|other| other.waiter().rank() < rank && comes_first(other))
+        {
+            self.wake_next();
+        }
+        true
+    }
+
+    /// Note that a consumer has filled its room, or has taken as much as it may at once.
+    pub(crate) fn served(&mut self, consumer: &Arc<C>, has_room: bool) {
+        self.unlink(consumer);
+        consumer.waiter().has_room.store(has_room, Relaxed);
+    }
+
+    /// Queue a consumer that has found nothing. `wait_state` is `Waiting` or `Reading`.
+    pub(crate) fn wait(&mut self, consumer: &Arc<C>, wait_state: WaitState) {
+        self.unlink(consumer);
+        consumer.waiter().set(wait_state);
+        self.queue.push_back(Arc::clone(consumer));
+    }
+
+    /// Note that a consumer took messages.
+    pub(crate) fn took(&self, consumer: &Arc<C>, now: u64) {
+        if self.ranked {
+            consumer.waiter().took.store(now, Relaxed);
+        }
+    }
+
+    /// Have a consumer without room told of messages that no other consumer takes, unless there are such messages
+    /// now. Return whether preferred consumers are taking the messages that wait.
+    pub(crate) fn watch(&mut self, consumer: &Arc<C>, has_more: bool, now: u64) -> bool {
+        let is_woken = consumer.waiter().wait_state() == WaitState::Woken;
+        self.unlink(consumer);
+        let is_busy = |other: &Arc<C>| {
+            let waiter = other.waiter();
+            let takes = waiter.has_room.load(Relaxed) || now < waiter.took.load(Relaxed) + STALLED;
+            other.is_ready() && takes
+        };
+        let taken = has_more && self.comes_after(consumer, is_busy);
+        if taken {
+            consumer.waiter().set(WaitState::Parked);
+            self.parked.push(Arc::clone(consumer));
+            self.look_at.get_or_insert(now + STALLED);
+        } else if !has_more {
+            consumer.waiter().set(WaitState::Watching);
+            self.watching.push(Arc::clone(consumer));
+        }
+        if is_woken {
+            self.wake_next();
+        }
+        taken
+    }
+
+    /// If it is time, wake the parked consumers to check whether preferred ones still take the messages.
+    pub(crate) fn look_again(&mut self, now: u64) {
+        if self.look_at.is_some_and(|at| at <= now) {
+            self.look_at = None;
+            free(&mut self.parked);
+        }
+    }
+
+    /// Whether some consumer preferred to `consumer` satisfies `wanted`.
+    fn comes_after(&self, consumer: &Arc<C>, wanted: impl Fn(&Arc<C>) -> bool) -> bool {
+        let rank = consumer.waiter().rank();
+        self.ranked && self.all.iter().any(|other| other.waiter().rank() < rank && wanted(other))
+    }
+
+    /// Take a consumer out of its list.
+    fn unlink(&mut self, consumer: &Arc<C>) {
+        let others = |other: &Arc<C>| !Arc::ptr_eq(other, consumer);
+        match consumer.waiter().wait_state() {
+            WaitState::Free => return,
+            WaitState::Woken => {}
+            WaitState::Waiting | WaitState::Reading => self.queue.retain(others),
+            WaitState::Watching => self.watching.retain(others),
+            WaitState::Parked => self.parked.retain(others),
+        }
+        consumer.waiter().set(WaitState::Free);
+    }
+}
+
+/// Empty a list, and wake its consumers to look once.
+fn free<C: Consumer>(list: &mut Vec<Arc<C>>) {
+    for consumer in list.drain(..) {
+        consumer.waiter().set(WaitState::Free);
+        consumer.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Messages that fit a consumer's output at once.
+    const BATCH: u64 = 2;
+
+    /// A consumer, and what its task remembers.
+    #[derive(Debug, Default)]
+    struct Sitter {
+        waiter: Waiter,
+        room: AtomicU64,
+        woken: AtomicBool,
+        /// Whether the consumer stands for another node, which wants to know how many messages wait.
+        watches: bool,
+        /// Whether the other node was told that messages wait.
+        told: AtomicBool,
+    }
+
+    impl Consumer for Sitter {
+        fn waiter(&self) -> &Waiter {
+            &self.waiter
+        }
+
+        fn is_ready(&self) -> bool {
+            self.room.load(Relaxed) > 0
+        }
+
+        fn wake(&self) {
+            self.woken.store(true, Relaxed);
+        }
+    }
+
+    /// A channel reduced to its consumers and a number of messages.
+    #[derive(Default)]
+    struct Hall {
+        waiters: WaitQueue<Sitter>,
+        messages: u64,
+        now: u64,
+    }
+
+    impl Hall {
+        fn join(&mut self, rank: u8, watches: bool) {
+            let sitter = Arc::new(Sitter { watches, ..Sitter::default() });
+            sitter.waiter.set_rank(rank);
+            sitter.wake();
+            self.waiters.join(&sitter);
+        }
+
+        /// Run a consumer's task once.
+        fn run(&mut self, sitter: &Arc<Sitter>) {
+            let room = sitter.room.load(Relaxed);
+            match sitter.waiter.poll(room > 0) {
+                Action::Look => self.look(sitter, room),
+                Action::Sleep => {}
+                Action::WakeNext | Action::MakeWay => drop(self.waiters.wake_next()),
+            }
+            let is_full = sitter.room.load(Relaxed) == 0;
+            if sitter.watches && is_full && !sitter.waiter.wait_state().is_watching() {
+                let taken = self.waiters.watch(sitter, self.messages > 0, self.now);
+                sitter.told.store(self.messages > 0 && !taken, Relaxed);
+            }
+        }
+
+        fn look(&mut self, sitter: &Arc<Sitter>, room: u64) {
+            if self.waiters.yield_to_others(sitter, || self.messages > 0) {
+                return;
+            }
+            let taken = room.min(self.messages).min(BATCH);
+            self.messages -= taken;
+            sitter.room.store(room - taken, Relaxed);
+            if taken > 0 {
+                self.waiters.took(sitter, self.now);
+            }
+            if taken < room.min(BATCH) {
+                return self.waiters.wait(sitter, WaitState::Waiting);
+            }
+            self.waiters.served(sitter, taken < room);
+            if taken < room {
+                // The consumer continues once its output is written.
+                sitter.wake();
+            }
+            if self.messages > 0 {
+                self.waiters.wake_next();
+            }
+        }
+
+        /// Run woken consumers, one per step, chosen by `picks`. Return whether all sleep within `steps` steps.
+        fn settle(&mut self, steps: usize, picks: &mut impl Iterator<Item = usize>) -> bool {
+            for _ in 0..steps {
+                let woken = self.waiters.all().iter().filter(|sitter| sitter.woken.load(Relaxed));
+                let woken: Vec<_> = woken.cloned().collect();
+                let Some(sitter) = picks.next().and_then(|pick| woken.get(pick % woken.len().max(1))) else {
+                    return true;
+                };
+                sitter.woken.store(false, Relaxed);
+                self.run(sitter);
+                self.assert_listed();
+            }
+            false
+        }
+
+        fn assert_listed(&self) {
+            for sitter in self.waiters.all() {
+                let is_in = |list: &mut dyn Iterator<Item = &Arc<Sitter>>| {
+                    list.filter(|other| Arc::ptr_eq(other, sitter)).count()
+                };
+                let WaitQueue { queue, watching, parked, .. } = &self.waiters;
+                let places = [
+                    &mut queue.iter() as &mut dyn Iterator<Item = _>,
+                    &mut watching.iter(),
+                    &mut parked.iter(),
+                ];
+                let expected = match sitter.waiter.wait_state() {
+                    WaitState::Free | WaitState::Woken => [0, 0, 0],
+                    WaitState::Waiting | WaitState::Reading => [1, 0, 0],
+                    WaitState::Watching => [0, 1, 0],
+                    WaitState::Parked => [0, 0, 1],
+                };
+                assert_eq!(places.map(is_in), expected, "{sitter:?}");
+            }
+        }
+    }
+
+    #[derive(Debug, Clone)]
+    enum Event {
+        Join {
+            rank: u8,
+            watches: bool,
+        },
+        Leave(usize),
+        Publish(u64),
+        /// A consumer's room becomes this, through RDY, a FIN or credit.
+        Room(usize, u64),
+        Pass(u64),
+    }
+
+    fn events() -> impl Strategy<Value = Event> {
+        prop_oneof![
+            2 => (0..3_u8).prop_map(|rank| Event::Join { rank, watches: false }),
+            1 => (3..5_u8).prop_map(|rank| Event::Join { rank, watches: true }),
+            1 => any::<usize>().prop_map(Event::Leave),
+            4 => (1..5_u64).prop_map(Event::Publish),
+            6 => (any::<usize>(), 0..4_u64).prop_map(|(who, room)| Event::Room(who, room)),
+            2 => (1..2 * STALLED).prop_map(Event::Pass),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn no_message_waits_beside_a_consumer_with_room(
+            // After each event, the consumers run for the given number of steps, or until all sleep.
+            events in prop::collection::vec((events(), prop::option::of(0..3_usize)), 1..60),
+            picks in prop::collection::vec(any::<usize>(), 1..20),
+        ) {
+            let (mut hall, mut picks) = (Hall::default(), picks.into_iter().cycle());
+            for (event, steps) in events {
+                let count = hall.waiters.all().len().max(1);
+                let sitter = |who: usize| hall.waiters.all().get(who % count).cloned();
+                match event {
+                    Event::Join { rank, watches } => hall.join(rank, watches),
+                    Event::Leave(who) => if let Some(sitter) = sitter(who) { hall.waiters.leave(&sitter) },
+                    Event::Publish(count) => {
+                        hall.messages += count;
+                        hall.waiters.wake_next();
+                    }
+                    Event::Room(who, room) => if let Some(sitter) = sitter(who) {
+                        sitter.room.store(room, Relaxed);
+                        sitter.wake();
+                    },
+                    Event::Pass(time) => {
+                        hall.now += time;
+                        hall.waiters.look_again(hall.now);
+                    }
+                }
+                let all_sleep = hall.settle(steps.unwrap_or(1_000), &mut picks);
+                if steps.is_some() {
+                    continue;
+                }
+                prop_assert!(all_sleep, "consumers wake each other for ever");
+                for sitter in hall.waiters.all().iter().filter(|_| hall.messages > 0) {
+                    prop_assert_eq!(sitter.room.load(Relaxed), 0, "{:?}", sitter);
+                    let hears = sitter.told.load(Relaxed) || hall.waiters.look_at().is_some();
+                    prop_assert!(!sitter.watches || hears, "nobody tells that messages wait: {:?}", sitter);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn idle_consumers_are_served_in_turn_however_fast_the_first_ones_are() {
+        let mut hall = Hall::default();
+        (0..30).for_each(|_| hall.join(0, false));
+        let sitters: Vec<Arc<Sitter>> = hall.waiters.all().to_vec();
+        sitters.iter().for_each(|sitter| sitter.room.store(1, Relaxed));
+        assert!(hall.settle(100, &mut std::iter::repeat(0)));
+        hall.messages = 30;
+        hall.waiters.wake_next();
+        let mut taken = [0; 30];
+        // Whoever has finished its message runs again before the others.
+        while let Some(at) = sitters.iter().position(|sitter| sitter.woken.swap(false, Relaxed)) {
+            hall.run(&sitters[at]);
+            if sitters[at].room.swap(1, Relaxed) == 0 {
+                taken[at] += 1;
+                sitters[at].wake();
+            }
+        }
+        assert_eq!((hall.messages, taken), (0, [1; 30]));
+    }
+
+    #[test]
+    fn a_consumer_that_comes_first_keeps_its_place_while_it_takes_messages() {
+        let mut hall = Hall::default();
+        hall.join(0, false);
+        hall.join(3, true);
+        let [first, relay] = [0, 1].map(|at| Arc::clone(&hall.waiters.all()[at]));
+        hall.messages = 5;
+        first.room.store(2, Relaxed);
+        hall.run(&first);
+        assert_eq!((hall.messages, first.waiter.wait_state()), (3, WaitState::Free));
+        // The first consumer has room again as soon as it has answered.
+        first.room.store(1, Relaxed);
+        hall.run(&relay);
+        assert_eq!(relay.waiter.wait_state(), WaitState::Parked);
+        assert_eq!(hall.waiters.look_at(), Some(STALLED));
+        hall.now = STALLED;
+        hall.waiters.look_again(hall.now);
+        hall.run(&relay);
+        assert_eq!(relay.waiter.wait_state(), WaitState::Free, "the first one is stuck");
+        assert!(relay.told.load(Relaxed), "so the messages are for the relay");
+    }
+}

@@ -1,0 +1,181 @@
+//! Which channels hold dead letters, why a message is one, and which channels a task has to look at.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bruit_journal::ranges::RangeSet;
+use bruit_wire::{ChannelName, TopicName};
+use parking_lot::Mutex;
+use siphasher::sip::SipHasher13;
+use tokio::sync::Notify;
+
+/// Ends the name of a channel of dead letters.
+pub(super) const SUFFIX: &str = ".dead";
+/// Longest name of a channel, in bytes.
+const NAME_MAX: usize = 64;
+/// The times at which messages are queued for redelivery in a channel are multiples of this, in ms. What is added to one says why the
+/// message died.
+pub(super) const GRAIN: u64 = 8;
+
+/// Messages of a channel that are dead letters, by the cause.
+pub type DeadLetters = BTreeMap<Cause, RangeSet>;
+
+/// Why a message is a dead letter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// A consumer requeued it too often.
+    Requeued,
+    /// Its last consumer did not answer in time.
+    TimedOut,
+    /// Its last consumer lost the connection.
+    ConnectionLost,
+    /// It was too old.
+    Expired,
+    /// Too many messages waited.
+    TooMany,
+}
+
+impl Cause {
+    const ALL: [Self; 5] =
+        [Self::Requeued, Self::TimedOut, Self::ConnectionLost, Self::Expired, Self::TooMany];
+
+    /// What users read.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Requeued => "requeued",
+            Self::TimedOut => "timed out",
+            Self::ConnectionLost => "connection lost",
+            Self::Expired => "expired",
+            Self::TooMany => "too many",
+        }
+    }
+}
+
+/// When a message is queued for redelivery in a channel, as the journal keeps it: `wall_ms` or shortly before, and why it died.
+///
+/// The journal has one time for each redelivered range: when to deliver it. One that has passed means at once, so it can say
+/// since when the channel has the message. Versions that do not know that deliver at once too.
+pub(super) fn since(wall_ms: u64, cause: Option<Cause>) -> u64 {
+    let code = cause.and_then(|cause| Cause::ALL.iter().position(|known| *known == cause));
+    (wall_ms / GRAIN).saturating_sub(1) * GRAIN + code.map_or(0, |code| code as u64 + 1)
+}
+
+/// The first time from `wall_ms` on that says nothing about a death.
+pub(super) const fn no_death(wall_ms: u64) -> u64 {
+    wall_ms.next_multiple_of(GRAIN)
+}
+
+/// Why and when a message died that was queued for redelivery in a channel of dead letters then. `None` if nobody knows.
+pub(super) fn death(since: u64) -> Option<(Cause, u64)> {
+    let code = usize::try_from(since % GRAIN).ok()?;
+    Cause::ALL.get(code.checked_sub(1)?).map(|cause| (*cause, since / GRAIN * GRAIN))
+}
+
+/// Whether a channel holds dead letters, and so gets only what is handed over to it.
+pub fn is_dead_letter_channel(channel: &ChannelName) -> bool {
+    channel.as_str().ends_with(SUFFIX)
+}
+
+/// The channel for the dead letters of another. `None` if it can have none: it is ephemeral, or has dead letters itself.
+pub fn dead_letter_channel(topic: &TopicName, channel: &ChannelName) -> Option<ChannelName> {
+    if topic.is_ephemeral() || channel.is_ephemeral() || is_dead_letter_channel(channel) {
+        return None;
+    }
+    ChannelName::new(&named_after(channel.as_str())).ok()
+}
+
+/// The name for the dead letters of a channel. If there is no room for the suffix, a number made from the whole name
+/// stands in place of its end.
+fn named_after(channel: &str) -> String {
+    let name = format!("{channel}{SUFFIX}");
+    if name.len() <= NAME_MAX {
+        return name;
+    }
+    let end = format!("-{:08x}{SUFFIX}", SipHasher13::new().hash(channel.as_bytes()) as u32);
+    let begin = channel.get(..NAME_MAX - end.len()).unwrap_or_default();
+    format!("{begin}{end}")
+}
+
+/// The channel whose dead letters are in this one. `None` if it holds none. `channels` are those of the topic: a long name
+/// can only be found among them.
+pub fn source_channel<'a>(
+    dead_channel: &'a ChannelName,
+    channels: impl IntoIterator<Item = &'a ChannelName>,
+) -> Option<&'a str> {
+    let begin = dead_channel.as_str().strip_suffix(SUFFIX).filter(|begin| !begin.is_empty())?;
+    let is_full = dead_channel.as_str().len() == NAME_MAX;
+    let mut long = channels.into_iter().filter(|channel| is_full && channel.as_str().len() > begin.len());
+    let found = long.find(|channel| named_after(channel.as_str()) == dead_channel.as_str());
+    Some(found.map_or(begin, |channel| channel.as_str()))
+}
+
+/// The messages of `ranges` that are no dead letters.
+pub(super) fn without(ranges: &RangeSet, dead: &DeadLetters) -> RangeSet {
+    let mut others = ranges.clone();
+    dead.values().flat_map(RangeSet::iter).for_each(|(first, end)| others.remove(first, end));
+    others
+}
+
+/// Channels that a task has to look at.
+#[derive(Debug, Default)]
+pub(super) struct Worklist {
+    channels: Mutex<BTreeSet<(TopicName, ChannelName)>>,
+    woken: Notify,
+}
+
+impl Worklist {
+    pub(super) fn note(&self, topic: &TopicName, channel: &ChannelName) {
+        self.channels.lock().insert((topic.clone(), channel.clone()));
+        self.woken.notify_one();
+    }
+
+    /// Wait for such channels.
+    pub(super) async fn next(&self) -> BTreeSet<(TopicName, ChannelName)> {
+        loop {
+            let channels = std::mem::take(&mut *self.channels.lock());
+            if !channels.is_empty() {
+                return channels;
+            }
+            self.woken.notified().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_channel_has_a_name_for_its_dead_letters_that_leads_back() {
+        let name = |name: &str| ChannelName::new(name).unwrap();
+        let topic = TopicName::new("t").unwrap();
+        let long = |end: &str| name(&format!("{}{end}", "c".repeat(64 - end.len())));
+        let channels = [name("c"), name(&"c".repeat(59)), name(&"c".repeat(60)), long("a"), long("b")];
+        let dead_channel: Vec<ChannelName> =
+            channels.iter().map(|channel| dead_letter_channel(&topic, channel).unwrap()).collect();
+        assert_eq!(dead_channel[0].as_str(), "c.dead");
+        assert_eq!(dead_channel[1].as_str(), format!("{}.dead", "c".repeat(59)));
+        // Every version and node has to find the same name.
+        assert_eq!(dead_channel[3].as_str(), format!("{}-184a09fd.dead", "c".repeat(50)));
+        for (channel, dead_channel) in channels.iter().zip(&dead_channel) {
+            assert!(
+                is_dead_letter_channel(dead_channel) && dead_letter_channel(&topic, dead_channel).is_none()
+            );
+            assert_eq!(source_channel(dead_channel, &channels), Some(channel.as_str()));
+        }
+        assert_eq!(source_channel(&dead_channel[4], &[]), dead_channel[4].as_str().strip_suffix(SUFFIX));
+        assert_eq!(source_channel(&channels[4], &channels), None);
+    }
+
+    #[test]
+    fn a_time_that_has_passed_says_why_a_message_died() {
+        for wall in [8, 1_800_000_000_001, 1_800_000_000_007, 1_800_000_000_008] {
+            for cause in Cause::ALL {
+                let since = since(wall, Some(cause));
+                assert!(since < wall && wall - since < 2 * GRAIN);
+                assert_eq!(death(since), Some((cause, since / GRAIN * GRAIN)));
+            }
+            assert_eq!((death(since(wall, None)), death(no_death(wall))), (None, None));
+            assert!(no_death(wall) >= wall);
+        }
+    }
+}

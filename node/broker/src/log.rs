@@ -1,0 +1,11 @@
+//! The write path. A publish passes [`dedupe`], is staged ([`stage`]), waits in [`commits`] with what channels have
+//! [`pending`], goes to replicas through the [`outbox`], and ends up in its topic's [`tail`] for as long as
+//! [`retention`] requires.
+
+pub(crate) mod commits;
+pub(crate) mod dedupe;
+pub(crate) mod outbox;
+pub(crate) mod pending;
+pub(crate) mod retention;
+pub(crate) mod stage;
+pub(crate) mod tail;

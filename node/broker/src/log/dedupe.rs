@@ -1,0 +1,188 @@
+//! Finds publishes that repeat an earlier one. Pure.
+//!
+//! Of each message the topic remembers a keyed hash of its key, for as long as the policy says. A collision would lose a
+//! message, so the hash has 128 bits, and nobody outside knows what it is keyed with.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use hashbrown::{HashTable, hash_table::Entry};
+use siphasher::sip128::SipHasher13;
+
+use crate::policy::Dedupe;
+
+/// Messages that a topic remembers. Beyond that, the oldest are forgotten early.
+pub(crate) const REMEMBERED_MAX: usize = 1_000_000;
+
+/// Messages to forget at once, if there are too many, and at most. The processor waits for the memory of several of them at
+/// the same time.
+const FORGOTTEN: (usize, usize) = (64, 4096);
+
+/// What a topic remembers of the messages that were published.
+#[derive(Debug)]
+pub(crate) struct DedupeWindow {
+    pub(crate) policy: Arc<Dedupe>,
+    secret: [u8; 16],
+    /// The messages, oldest first.
+    seen: VecDeque<Published>,
+    /// The number of the oldest one. The others follow, and start again at 0 one day.
+    first: u32,
+    /// Where to find them by their hash.
+    places: HashTable<TableEntry>,
+    /// Publishes that repeated an earlier one.
+    pub(crate) found: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Published {
+    hash: u128,
+    /// When it is forgotten, node time in ms.
+    until: u64,
+    /// The batch that took it; 0 if it was on disk when the node started.
+    pub(crate) batch: u64,
+}
+
+/// A message in the table. The part of the hash saves a look at the message.
+#[derive(Debug, Clone, Copy)]
+struct TableEntry {
+    tag: u32,
+    number: u32,
+}
+
+impl DedupeWindow {
+    pub(crate) fn new(policy: Arc<Dedupe>, secret: [u8; 16]) -> Self {
+        let (seen, places) = (VecDeque::new(), HashTable::new());
+        Self { policy, secret, seen, first: 0, places, found: 0 }
+    }
+
+    /// The hash of a message's key; `None` if it has no key, and repeats nothing.
+    pub(crate) fn hash(&self, body: &[u8]) -> Option<u128> {
+        let key = self.policy.key.read(body)?;
+        Some(SipHasher13::new_with_key(&self.secret).hash(&key).as_u128())
+    }
+
+    /// The batch of the message that was published with this hash, if that is still remembered.
+    pub(crate) fn find(&self, now: u64, hash: u128) -> Option<u64> {
+        let tag = tag(hash);
+        let is_same = |place: &TableEntry| place.tag == tag && self.at(place.number).hash == hash;
+        let place = self.places.find(spread(tag), is_same)?;
+        Some(self.at(place.number)).filter(|seen| seen.until > now).map(|seen| seen.batch)
+    }
+
+    /// Remember a message that is published now. Return false if the same batch has one with this hash already.
+    pub(crate) fn add(&mut self, now: u64, hash: u128, batch: u64) -> bool {
+        self.remember(now, hash, now + self.policy.within, batch)
+    }
+
+    /// Remember a message that was published `ago` ms ago, before the node started. The earliest comes first.
+    pub(crate) fn add_earlier(&mut self, now: u64, hash: u128, ago: u64) {
+        let until = (now + self.policy.within).saturating_sub(ago);
+        if until > now {
+            self.remember(now, hash, until, 0);
+        }
+    }
+
+    fn remember(&mut self, now: u64, hash: u128, until: u64, batch: u64) -> bool {
+        if self.seen.len() >= REMEMBERED_MAX || self.seen.front().is_some_and(|seen| seen.until <= now) {
+            self.forget_oldest(now);
+        }
+        let (seen, first, tag) = (&self.seen, self.first, tag(hash));
+        let at = |place: &TableEntry| seen[place.number.wrapping_sub(first) as usize];
+        let is_same = |place: &TableEntry| place.tag == tag && at(place).hash == hash;
+        let place = self.places.entry(spread(tag), is_same, |place| spread(place.tag));
+        if let Entry::Occupied(place) = &place
+            && batch > 0
+            && at(place.get()).batch == batch
+        {
+            return false;
+        }
+        // From now on the hash leads to this message, and no longer to an earlier one.
+        place.insert(TableEntry { tag, number: first.wrapping_add(seen.len() as u32) });
+        self.seen.push_back(Published { hash, until, batch });
+        true
+    }
+
+    fn at(&self, number: u32) -> Published {
+        self.seen[number.wrapping_sub(self.first) as usize]
+    }
+
+    /// Forget messages whose time is over, or some if there are too many.
+    fn forget_oldest(&mut self, now: u64) {
+        let surplus = if self.seen.len() >= REMEMBERED_MAX { FORGOTTEN.0 } else { 0 };
+        let oldest = self.seen.iter().take(FORGOTTEN.1).enumerate();
+        let count = oldest.take_while(|(at, seen)| *at < surplus || seen.until <= now).count();
+        for oldest in self.seen.drain(..count) {
+            let number = self.first;
+            // A later message with the same key may have taken the place.
+            if let Ok(place) =
+                self.places.find_entry(spread(tag(oldest.hash)), |place| place.number == number)
+            {
+                place.remove();
+            }
+            self.first = number.wrapping_add(1);
+        }
+    }
+}
+
+/// As much of a hash as the table keeps.
+const fn tag(hash: u128) -> u32 {
+    hash as u32
+}
+
+/// A hash for the table, which looks at the highest and the lowest bits.
+const fn spread(tag: u32) -> u64 {
+    (tag as u64) << 32 | tag as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn dedupe(within: u64) -> DedupeWindow {
+        DedupeWindow::new(Arc::new(Dedupe::parse(&format!("{within}ms by body")).unwrap()), [7; 16])
+    }
+
+    proptest! {
+        #[test]
+        fn a_message_is_remembered_for_as_long_as_the_policy_says(
+            steps in prop::collection::vec((0_u64..30, 0_u8..20), 1..200),
+            mut earlier in prop::collection::vec((0_u8..20, 0_u64..150), 0..30),
+        ) {
+            let (mut dedupe, mut model, mut now) = (dedupe(100), BTreeMap::new(), 1_000);
+            dedupe.first = u32::MAX - 10;
+            earlier.sort_by_key(|(_, ago)| std::cmp::Reverse(*ago));
+            for (key, ago) in earlier {
+                let hash = dedupe.hash(&[key]).unwrap();
+                dedupe.add_earlier(now, hash, ago);
+                model.insert(key, (now + 100 - ago.min(100), 0));
+            }
+            for (batch, (pause, key)) in (1..).zip(steps) {
+                now += pause;
+                let hash = dedupe.hash(&[key]).unwrap();
+                let known = model.get(&key).filter(|(until, _)| *until > now).map(|(_, batch)| *batch);
+                prop_assert_eq!(dedupe.find(now, hash), known);
+                if known.is_none() {
+                    dedupe.add(now, hash, batch);
+                    model.insert(key, (now + 100, batch));
+                }
+            }
+            dedupe.add(now + 200, 1, 1);
+            prop_assert_eq!((dedupe.seen.len(), dedupe.places.len()), (1, 1));
+        }
+    }
+
+    #[test]
+    fn the_oldest_are_forgotten_beyond_the_limit() {
+        let mut dedupe = dedupe(1_000);
+        for hash in 0..=REMEMBERED_MAX as u128 {
+            dedupe.add(5, hash, 1);
+        }
+        let forgotten = FORGOTTEN.0 as u128;
+        assert_eq!((dedupe.find(5, forgotten - 1), dedupe.find(5, forgotten)), (None, Some(1)));
+        let left = REMEMBERED_MAX + 1 - FORGOTTEN.0;
+        assert_eq!((dedupe.seen.len(), dedupe.places.len()), (left, left));
+    }
+}

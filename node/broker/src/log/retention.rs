@@ -1,0 +1,126 @@
+//! Which messages of a topic its channels still need. Pure.
+
+use std::collections::BTreeSet;
+
+use bruit_journal::{Run, Span, checkpoint::HeldRange, store::ReadBack};
+
+pub(crate) struct Retention {
+    /// `Tail::redeliveries` before the channels were asked.
+    pub(crate) redeliveries: u64,
+    /// The fan-out mark: no channel has seen the messages above it.
+    pub(crate) mark: u64,
+    /// Each channel's cursor, and its messages in flight, requeued or deferred, in order.
+    pub(crate) channels: Vec<(u64, Vec<HeldRange>)>,
+    /// What the topic keeps although everybody is done with it: the lowest number, and the oldest segment. History in
+    /// older segments has given way to new messages.
+    pub(crate) kept: Option<(u64, u64)>,
+}
+
+impl Retention {
+    /// Whether any message of `run` is needed.
+    pub(crate) fn needs(&self, run: &Run) -> bool {
+        let (first, end) = (run.span.first, run.span.end());
+        let holds = |(_, held): &(u64, Vec<HeldRange>)| overlap(held, first, end).next().is_some();
+        end > self.from(run) || self.channels.iter().any(holds)
+    }
+
+    /// Everybody is done with the messages below this number.
+    pub(crate) fn lowest(&self) -> u64 {
+        let held = self.channels.iter().filter_map(|(_, held)| held.first()).map(|range| range.first);
+        self.channels.iter().map(|(next, _)| *next).chain(held).min().unwrap_or(self.mark).min(self.mark)
+    }
+
+    /// From which number on all messages of `run` are needed.
+    fn from(&self, run: &Run) -> u64 {
+        let kept = self.kept.filter(|(_, segment)| run.segment >= *segment).map(|(from, _)| from);
+        self.channels.iter().map(|(next, _)| *next).chain(kept).min().unwrap_or(self.mark).min(self.mark)
+    }
+
+    /// Estimate how many bytes of `run` are needed.
+    pub(crate) fn live_bytes(&self, run: &Run) -> u64 {
+        let (first, end) = (run.span.first, run.span.end());
+        let from = self.from(run);
+        if first >= from {
+            return run.own.into();
+        }
+        let ahead = end.saturating_sub(from);
+        let held = self.channels.iter().flat_map(|(_, held)| overlap(held, first, end));
+        let held: u64 = held.map(|(first, end)| end - first).sum();
+        run.bytes_of((ahead + held).min(run.span.count.into())).into()
+    }
+
+    /// The needed messages of `record` that are also part of `run`.
+    pub(crate) fn needed(&self, run: &Run, record: &ReadBack) -> Vec<Span> {
+        let first = run.span.first.max(record.span.first);
+        let end = run.span.end().min(record.span.end());
+        let from = self.from(run);
+        let ahead = (from.max(first) < end).then(|| (from.max(first), end));
+        let held = self.channels.iter().flat_map(|(_, held)| overlap(held, first, end));
+        let numbers: BTreeSet<u64> = held.chain(ahead).flat_map(|(first, end)| first..end).collect();
+        let mut spans: Vec<Span> = Vec::new();
+        for number in numbers {
+            match spans.last_mut().filter(|last| last.end() == number) {
+                Some(last) => last.count += 1,
+                None => spans.push(Span { first: number, count: 1 }),
+            }
+        }
+        spans
+    }
+}
+
+/// The parts of `held`, which is sorted, that lie in `first..end`.
+fn overlap(held: &[HeldRange], first: u64, end: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
+    let from = held.partition_point(|range| range.first + range.count <= first);
+    let within = held[from..].iter().take_while(move |range| range.first < end);
+    within.map(move |range| (range.first.max(first), (range.first + range.count).min(end)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(first: u64, count: u32) -> Run {
+        Run { span: Span { first, count }, segment: 1, offset: 0, len: count * 10, own: count * 10, due: 0 }
+    }
+
+    fn held(first: u64, count: u64) -> HeldRange {
+        HeldRange { first, count, due: 0, attempts: 1 }
+    }
+
+    #[test]
+    fn a_run_is_needed_by_a_cursor_a_held_message_or_the_mark() {
+        let needs = Retention {
+            redeliveries: 0,
+            mark: 100,
+            channels: vec![(80, vec![held(5, 1)]), (90, vec![])],
+            kept: None,
+        };
+        assert!(needs.needs(&run(0, 10)));
+        assert!(!needs.needs(&run(10, 70)));
+        assert!(needs.needs(&run(70, 11)));
+        assert!(needs.needs(&run(100, 5)));
+        let kept = Retention { kept: Some((40, 1)), ..needs };
+        assert!(kept.needs(&run(40, 1)) && !kept.needs(&run(30, 10)));
+        assert!(!Retention { kept: Some((40, 2)), ..kept }.needs(&run(40, 1)), "its segment has given way");
+        let unread = Retention { redeliveries: 0, mark: 3, channels: vec![], kept: None };
+        assert!(!unread.needs(&run(0, 3)));
+        assert!(unread.needs(&run(2, 2)));
+    }
+
+    #[test]
+    fn only_survivors_are_copied() {
+        let needs = Retention {
+            redeliveries: 0,
+            mark: 100,
+            channels: vec![(20, vec![held(3, 2), held(9, 1)])],
+            kept: None,
+        };
+        let record = ReadBack { span: Span { first: 0, count: 30 }, due: 0, frames: bytes::Bytes::new() };
+        let spans = needs.needed(&run(0, 25), &record);
+        assert_eq!(
+            spans,
+            [Span { first: 3, count: 2 }, Span { first: 9, count: 1 }, Span { first: 20, count: 5 }]
+        );
+        assert_eq!(needs.live_bytes(&run(0, 25)), 250 * 8 / 25);
+    }
+}

@@ -1,0 +1,273 @@
+//! Looks at each message before it is delivered: for consumers that want a sample, and channels that want only some or one after
+//! the other. Pure.
+
+use std::sync::Arc;
+
+use bruit_journal::Span;
+use bruit_wire::nsq::{self, MESSAGE_OVERHEAD};
+use bytes::Bytes;
+
+use super::{
+    Deferred, NO_TIME, Output, Queue,
+    delivery::{Stop, Want},
+    key_order::{KeyOrder, Turn},
+    source::Current,
+    turns::{FRONT, Reader},
+    window::Slot,
+};
+use crate::{
+    log::tail::Tail,
+    policy::{Only, Policies},
+};
+
+/// Bytes of messages to look at in vain before others have their turn.
+const TURN: usize = 256 * 1024;
+
+/// What a channel looks for in messages.
+#[derive(Debug)]
+pub(crate) struct Rules {
+    /// The messages that it wants; `None` for all.
+    only: Option<Arc<Only>>,
+    /// Those that it delivers one after the other; `None` if it delivers them as they come.
+    key_order: Option<KeyOrder>,
+    /// Bytes that it may still look at in this turn.
+    room: usize,
+}
+
+/// What becomes of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Deliver,
+    /// Nobody wants it.
+    Finish,
+    /// It waits behind another.
+    Wait,
+    /// It stays where it is, and what comes after it too.
+    Stay,
+}
+
+impl Rules {
+    /// What the policies want of a channel, if it has to look at its messages for that.
+    pub(crate) fn of(policies: &Policies, topic: &str, channel: &str) -> Option<Self> {
+        let (only, order) = (policies.only(topic, channel), policies.order(topic, channel));
+        let is_needed = only.is_some() || order.is_some();
+        is_needed.then(|| Self { only, key_order: order.map(KeyOrder::new), room: 0 })
+    }
+
+    /// Decide about a message. One that the channel `has_passed` cannot stay where it is.
+    fn decide(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
+        let body = frame.get(MESSAGE_OVERHEAD..).unwrap_or_default();
+        if self.only.as_ref().is_some_and(|only| !only.fits(body)) {
+            return Fate::Finish;
+        }
+        match self
+            .key_order
+            .as_mut()
+            .map_or(Turn::Now, |key_order| key_order.enter(sequence, body, has_passed))
+        {
+            Turn::Now => Fate::Deliver,
+            Turn::Later => Fate::Wait,
+            Turn::Stuck => Fate::Stay,
+        }
+    }
+}
+
+impl Queue {
+    /// Look for this in messages from now on.
+    pub(crate) fn follow(&mut self, rules: Option<Rules>) {
+        let before = self.rules.take().and_then(|rules| rules.key_order);
+        self.rules = rules.map(Box::new);
+        let key_order = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut());
+        match (key_order, before) {
+            // Another policy has changed.
+            (Some(key_order), Some(before)) if key_order.order == before.order => *key_order = before,
+            (None, None) => {}
+            (key_order, _) => {
+                let is_ordered = key_order.is_some();
+                for ((_, sequence), deferred) in self.deferred.split_off(&(NO_TIME, 0)) {
+                    self.requeued.put(FRONT, sequence, 1, deferred.attempts);
+                }
+                if is_ordered {
+                    self.line_up();
+                }
+            }
+        }
+    }
+
+    /// Have what waits for a delivery out of line come in the order of its numbers, and now: nobody knows yet what has to wait
+    /// behind it. What was given again keeps its pace.
+    fn line_up(&mut self) {
+        let early = std::mem::take(&mut self.requeued);
+        early.iter().for_each(|held| self.requeued.put(FRONT, held.first, held.count, held.attempts));
+        for (key, deferred) in std::mem::take(&mut self.deferred) {
+            if deferred.attempts > 0 {
+                self.requeued.put(FRONT, key.1, 1, deferred.attempts);
+            } else {
+                self.deferred.insert(key, deferred);
+            }
+        }
+        for (first, end) in self.redeliveries.take_passed() {
+            self.requeued.put(FRONT, first, end - first, 0);
+        }
+    }
+
+    fn key_order(&self) -> Option<&KeyOrder> {
+        self.rules.as_ref()?.key_order.as_ref()
+    }
+
+    fn key_order_mut(&mut self) -> Option<&mut KeyOrder> {
+        self.rules.as_mut()?.key_order.as_mut()
+    }
+
+    /// Whether messages with the same key are delivered one after the other.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.key_order().is_some()
+    }
+
+    /// Whether nothing can be delivered for the first time before the channel is done with some message.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.key_order().is_some_and(KeyOrder::is_stuck)
+    }
+
+    /// Number of messages that wait behind others of their key.
+    pub(super) fn blocked_by_key(&self) -> usize {
+        self.key_order().map_or(0, KeyOrder::waiting)
+    }
+
+    /// Let those have their turn that wait behind these messages.
+    pub(super) fn release_keys(&mut self, first: u64, end: u64) {
+        if let Some(key_order) = self.key_order_mut() {
+            key_order.complete(first, end);
+        }
+    }
+
+    /// Return whether a consumer has to be woken, and clear that flag.
+    pub(crate) fn take_wakeup(&mut self) -> bool {
+        self.key_order_mut().is_some_and(KeyOrder::take_wakeup)
+    }
+
+    /// Make ready what has its turn now.
+    pub(super) fn begin_turn(&mut self) {
+        if let Some(rules) = &mut self.rules {
+            rules.room = TURN;
+        }
+        while let Some(sequence) = self.key_order_mut().and_then(KeyOrder::take_next) {
+            if let Some(deferred) = self.deferred.remove(&(NO_TIME, sequence)) {
+                self.requeued.put(self.turns.behind(0, 0), sequence, 1, deferred.attempts);
+            }
+        }
+    }
+
+    /// Deliver the messages of a record that are wanted, as far as the consumer has room, and finish the others. Neighbours
+    /// are delivered together.
+    pub(super) fn choose(
+        &mut self,
+        reader: Reader,
+        mut rest: Current,
+        now: u64,
+        want: &mut Want<'_>,
+        out: &mut Output,
+    ) -> Result<u64, Stop> {
+        if self.rules.as_ref().is_some_and(|rules| rules.room == 0) {
+            self.go_on(reader, rest);
+            return Err(Stop::Turn);
+        }
+        let slot = Slot { client: want.client, attempts: 1, delivered: now, timeout: want.timeout };
+        let (mut delivered, mut count, mut len) = (0, 0, 0);
+        loop {
+            let has_room = want.messages > 0 && want.bytes > 0 && rest.next + count < rest.end;
+            let next = rest.frames.get(len..).filter(|_| has_room);
+            let next = next.and_then(|next| next.get(..nsq::message_frame_len(next)?));
+            let fate = next.map(|frame| self.decide(rest.next + count, frame, want));
+            if let (Some(frame), Some(Fate::Deliver)) = (next, fate) {
+                count += 1;
+                len += frame.len();
+                want.messages -= 1;
+                want.bytes = want.bytes.saturating_sub(frame.len());
+                continue;
+            }
+            let size = next.map_or(0, <[u8]>::len);
+            if count > 0 {
+                let frames = rest.frames.split_to(len);
+                self.deliver(rest.next, count, slot, &frames);
+                out.push_back(frames);
+                rest.next += count;
+                delivered += count;
+                (count, len) = (0, 0);
+            }
+            let Some(fate) = fate else {
+                if has_room {
+                    // The frames are malformed, although the checksum matches. Skip them.
+                    rest.next = rest.end;
+                }
+                break;
+            };
+            if fate == Fate::Stay {
+                self.go_on(reader, rest);
+                return if delivered > 0 { Ok(delivered) } else { Err(Stop::Empty) };
+            }
+            let frame = rest.frames.split_to(size);
+            self.put_away(rest.next, &frame, fate);
+            rest.next += 1;
+            if !self.spend_turn(size) {
+                break;
+            }
+        }
+        self.go_on(reader, rest);
+        Ok(delivered)
+    }
+
+    fn decide(&mut self, sequence: u64, frame: &[u8], want: &mut Want<'_>) -> Fate {
+        if want.sample.as_mut().is_some_and(|keep| !keep()) {
+            return Fate::Finish;
+        }
+        self.rules.as_mut().map_or(Fate::Deliver, |rules| rules.decide(sequence, frame, false))
+    }
+
+    /// Have a message that was never delivered meet its fate.
+    fn put_away(&mut self, sequence: u64, frame: &Bytes, fate: Fate) {
+        self.done_count += u64::from(fate == Fate::Finish);
+        if fate == Fate::Wait {
+            self.deferred.insert((NO_TIME, sequence), Deferred { attempts: 0, due: 0 });
+            if let Some(kept) = &mut self.kept {
+                kept.defer(Span { first: sequence, count: 1 }, &Bytes::copy_from_slice(frame));
+            }
+        } else if self.storage.journalled {
+            self.pending.finish(sequence, 1);
+        }
+    }
+
+    /// Count what was looked at, and return whether to go on.
+    fn spend_turn(&mut self, looked_at: usize) -> bool {
+        let Some(rules) = &mut self.rules else { return true };
+        rules.room = rules.room.saturating_sub(looked_at);
+        rules.room > 0
+    }
+
+    /// Deliver the oldest requeued message, unless it has to wait or the channel does not want it.
+    pub(super) fn retry_wanted(
+        &mut self,
+        now: u64,
+        tail: &Tail,
+        want: &mut Want<'_>,
+        out: &mut Output,
+    ) -> Result<u64, Stop> {
+        let Some((_, next)) = self.requeued.front() else { return Err(Stop::Empty) };
+        let record = self.record_of(next.first, tail)?;
+        let frame = record.as_ref().and_then(|record| {
+            let frames = &record.frames;
+            frames.get(..nsq::message_frame_len(frames)?)
+        });
+        let fate = frame.zip(self.rules.as_mut()).map(|(frame, rules)| rules.decide(next.first, frame, true));
+        match fate {
+            Some(Fate::Finish) => self.forget_requeued(),
+            Some(Fate::Wait) => {
+                self.requeued.pass(1);
+                let waiting = Deferred { attempts: next.attempts, due: 0 };
+                self.deferred.insert((NO_TIME, next.first), waiting);
+            }
+            _ => return self.retry(now, tail, want, out, 1),
+        }
+        Ok(0)
+    }
+}

@@ -1,0 +1,5 @@
+//! The broker's side of replication. The streams between nodes are in the crate `bruit-replication`.
+
+pub(crate) mod catchup;
+pub(crate) mod replicas;
+pub(crate) mod restore;

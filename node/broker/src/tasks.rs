@@ -1,0 +1,8 @@
+//! The broker's tasks: the commit loop, and the maintenance that runs beside it.
+
+pub(crate) mod bounds;
+pub(crate) mod checkpoints;
+pub(crate) mod committer;
+pub(crate) mod dead_lettering;
+pub(crate) mod dedupe_recovery;
+pub(crate) mod reclaim;

@@ -1,0 +1,209 @@
+//! Takes messages out of channels that are too old, or too many, as policies say.
+//!
+//! A channel notices by itself that the next message is too old, and delivers none until this task has taken out all that
+//! are. Besides, the task looks at every channel with bounds once a second, for a channel without consumers ages too.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bruit_env::exit::Exiting;
+use bruit_wire::nsq::MESSAGE_OVERHEAD;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{
+    channel::{Channel, bounds::Age},
+    policy::{Keep, Policies, Policy, bounds::Then},
+    registry::Broker,
+    topic::Topic,
+};
+
+/// Time between two looks at all channels.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time between two looks for what came since messages with stamps in the future.
+const RECHECK_MAX: Duration = Duration::from_secs(60);
+/// Most topics, and most messages and bytes of each, on which a policy `only` is tried.
+const SIFTED: (usize, u64, usize) = (100, 1000, 4 << 20);
+
+/// What is known of messages whose stamps lie in the future.
+#[derive(Debug, Clone, Copy)]
+struct Ahead {
+    /// The first one that waits in the channel.
+    first: u64,
+    /// When it is worth a look whether it is too old.
+    look_at: Instant,
+}
+
+/// Hold channels to their bounds until the node exits.
+pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
+    let mut round = Instant::now() + INTERVAL;
+    let mut ahead = BTreeMap::new();
+    loop {
+        let excessive = &broker.shared().excessive;
+        tokio::select! {
+            biased;
+            () = exit.told() => return,
+            () = tokio::time::sleep_until(round) => {
+                look_at_all(&broker, &mut ahead).await;
+                round = Instant::now() + INTERVAL;
+            }
+            channels = excessive.next() => {
+                for (topic, name) in channels {
+                    let Some(topic) = broker.topic_here(topic.as_str()) else { continue };
+                    let Some(channel) = topic.channel(name.as_str()) else { continue };
+                    let age = topic.age_of(&channel).await;
+                    enforce(&channel, age).await;
+                }
+            }
+        }
+    }
+}
+
+/// Look at every channel with bounds. `ahead` has those whose next message has a stamp in the future, by their number.
+async fn look_at_all(broker: &Broker, ahead: &mut BTreeMap<u64, Ahead>) {
+    if !broker.shared().policies().have_bounds() {
+        return ahead.clear();
+    }
+    let before = std::mem::take(ahead);
+    for topic in broker.topics().chain(broker.failover_topics()) {
+        for channel in topic.channels().iter().filter(|channel| channel.has_bounds()) {
+            let known = before.get(&channel.number()).filter(|known| known.look_at > Instant::now());
+            if let Some(known) = known.filter(|known| channel.next_in_line() == Some(known.first)) {
+                ahead.insert(channel.number(), *known);
+                enforce(channel, Age::default()).await;
+                continue;
+            }
+            let age = topic.age_of(channel).await;
+            if age.is_ahead {
+                let recheck = Duration::from_millis(channel.age_limit().unwrap_or_default() / 10);
+                let look_at = Instant::now() + recheck.min(RECHECK_MAX);
+                ahead.insert(channel.number(), Ahead { first: age.first, look_at });
+            }
+            enforce(channel, age).await;
+        }
+    }
+}
+
+async fn enforce(channel: &Arc<Channel>, age: Age) {
+    while channel.enforce_bounds(age) {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Messages that a change of policies takes out of a queue at once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    /// The topic.
+    pub topic: String,
+    /// The channel. `None` if everybody was done with the messages, and the topic kept them.
+    pub channel: Option<String>,
+    /// How many.
+    pub messages: u64,
+    /// Whether they become dead letters.
+    pub dead: bool,
+}
+
+/// What a policy `only` makes of the last messages.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sifted {
+    /// How many were looked at.
+    pub messages: u64,
+    /// How many of them channels would get.
+    pub fit: u64,
+}
+
+impl Broker {
+    /// What the policy would have made of the last messages of its topics. `None` if it lets all through.
+    pub async fn sift(&self, policy: &Policy) -> Option<Sifted> {
+        let only = policy.only()?;
+        let mut sifted = Sifted::default();
+        for topic in self.topics().filter(|topic| policy.matches_topic(topic.name().as_str())).take(SIFTED.0)
+        {
+            let first = topic.end().saturating_sub(SIFTED.1);
+            // What cannot be read says nothing.
+            let last = topic.browse(first, usize::MAX, SIFTED.2).await.unwrap_or_default();
+            let bodies = last.messages.iter().filter_map(|(_, frame)| frame.get(MESSAGE_OVERHEAD..));
+            for body in bodies {
+                sifted.messages += 1;
+                sifted.fit += u64::from(only.fits(body));
+            }
+        }
+        Some(sifted)
+    }
+
+    /// What this node would lose at once if these policies held, and not those that do.
+    pub async fn losses(&self, policies: &Policies) -> Vec<Loss> {
+        let now = self.shared().policies();
+        let mut losses = Vec::new();
+        for topic in self.topics() {
+            let name = topic.name().as_str();
+            let mut note = |channel: Option<&Channel>, messages, then| {
+                if messages > 0 {
+                    let channel = channel.map(|channel| channel.name().as_str().to_owned());
+                    losses.push(Loss { topic: name.to_owned(), channel, messages, dead: then == Then::Dead });
+                }
+            };
+            let [before, after] = [&now, policies].map(|policies| policies.keep(name));
+            if before != after {
+                note(None, topic.history_between(before, after).await, Then::Drop);
+            }
+            for channel in topic.channels() {
+                let bounds = channel.bounds(policies);
+                if bounds == channel.bounds(&now) {
+                    continue;
+                }
+                let age = match bounds.expire {
+                    Some((age, _)) => topic.too_old(age, &channel).await,
+                    None => Age::default(),
+                };
+                for (messages, then) in channel.beyond(bounds, age) {
+                    note(Some(&channel), messages, then);
+                }
+            }
+        }
+        losses
+    }
+}
+
+impl Topic {
+    /// Count the messages that `before` keeps although everybody is done with them, and `after` does not.
+    async fn history_between(&self, before: Option<Keep>, after: Option<Keep>) -> u64 {
+        let needed = self.needs().lowest();
+        let mut from = [needed; 2];
+        for (from, keep) in from.iter_mut().zip([before, after]) {
+            if let Some(keep) = keep {
+                *from = self.kept_from(keep).await.min(needed);
+            }
+        }
+        let ranges = self.with_tail(|tail| tail.existing(from[0], from[1].max(from[0])));
+        ranges.into_iter().map(|(first, end)| end - first).sum()
+    }
+
+    /// What is too old in a channel by its policy.
+    async fn age_of(&self, channel: &Channel) -> Age {
+        match channel.age_limit() {
+            Some(age) => self.too_old(age, channel).await,
+            None => Age::default(),
+        }
+    }
+
+    /// Find what was published more than `age` ms ago, if the channel may have such messages.
+    async fn too_old(&self, age: u64, channel: &Channel) -> Age {
+        let clock = &self.shared().clock;
+        let (lowest_stamp, now) = (clock.stamp_before(age), clock.wall());
+        let met = channel.met_too_old();
+        let Some(first) = met.or_else(|| channel.next_in_line()) else {
+            return Age { lowest_stamp, ..Age::default() };
+        };
+        let nothing = Age { lowest_stamp, first, end: first, is_ahead: false };
+        if !self.is_journalled() {
+            return Age { end: self.with_tail(|tail| tail.came_before(first, lowest_stamp, now)), ..nothing };
+        }
+        // Mostly nothing is too old, which costs one look.
+        let published = self.published_ms(first).await;
+        if met.is_none() && published.is_none_or(|published| (lowest_stamp..=now).contains(&published)) {
+            return nothing;
+        }
+        let end = self.came_before(first, lowest_stamp).await;
+        Age { end, is_ahead: end == first && published > Some(now), ..nothing }
+    }
+}

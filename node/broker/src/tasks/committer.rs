@@ -1,0 +1,497 @@
+//! The commit loop: writes everything that waits to the journal, with one write and one sync.
+//!
+//! While one batch is written, the next one fills. Publishes wait for no timer and no minimum size. Only this loop
+//! holds the journal's writer.
+
+use std::{
+    collections::VecDeque,
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bruit_env::{ALIGNMENT, exit::Exiting};
+use bruit_journal::{
+    Durability, NewRecord, Run, Span, Writer,
+    admission::Refused,
+    record::{Found, Record, Walk},
+    upkeep,
+    writer::Full,
+};
+use bruit_wire::{TopicName, copied_from};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::checkpoints;
+use crate::{
+    log::{
+        commits::{Batch, Change, ChannelProgress, CommitSource, Move, ReplicaRecords, Stored},
+        outbox::RecordBuffer,
+        pending::Pending,
+        stage::Staged,
+        tail::Committed,
+    },
+    registry::Broker,
+};
+
+/// Shortest and longest pause before a failed disk is tried again.
+const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// How long records of finished messages may stay written but not synced. After a power cut, a few more messages
+/// are delivered again, but a slow consumer does not cost one sync per message.
+const FINISHED_SYNC: Duration = Duration::from_secs(1);
+/// What a record takes beside its frames, bytes; an estimate.
+const RECORD_OVERHEAD: usize = 128;
+/// Entries of one record of finished or requeued messages.
+const ENTRIES_MAX: usize = 4096;
+
+pub(crate) struct Committer {
+    broker: Arc<Broker>,
+    writer: Writer,
+    exit: Exiting,
+    /// The topics and sizes of the records in memory, oldest first.
+    cached: VecDeque<(Arc<dyn CommitSource>, usize)>,
+    cached_bytes: usize,
+    retry: Option<(Instant, Duration)>,
+    /// When to sync records of finished messages, unless a publish does so earlier.
+    sync_at: Option<Instant>,
+    /// What other nodes should keep of the batch, if any keeps something.
+    outgoing: Option<RecordBuffer>,
+}
+
+/// A batch on its way to disk.
+#[derive(Default)]
+struct Written {
+    topics: Vec<Publishes>,
+    moved: Vec<(Arc<dyn Stored>, u64, Run)>,
+    /// Changes and progress of replicas that this node serves, as the journal has them.
+    served: RecordBuffer,
+    pending: Vec<(Arc<dyn ChannelProgress>, Pending)>,
+    changes: Vec<Change>,
+    /// Whether anything goes to disk.
+    writes: bool,
+    /// Whether the batch must be synced before its waiters are answered.
+    syncs: bool,
+}
+
+/// A record of another node: the name of the replica, and where it lies: segment, offset and length.
+pub(crate) type Appended<'a> = (TopicName, (u64, u32, u32), Record<'a>);
+
+/// A topic's staged messages, and the parts of them appended so far.
+struct Publishes {
+    topic: Arc<dyn CommitSource>,
+    staged: Staged,
+    parts: Vec<Committed>,
+}
+
+impl Committer {
+    pub(crate) fn new(broker: Arc<Broker>, writer: Writer, exit: Exiting) -> Self {
+        Self {
+            broker,
+            writer,
+            exit,
+            cached: VecDeque::new(),
+            cached_bytes: 0,
+            retry: None,
+            sync_at: None,
+            outgoing: None,
+        }
+    }
+
+    /// Commit until the node exits, then write the rest and a last checkpoint.
+    pub(crate) async fn run(mut self) {
+        self.reopen().await;
+        while self.wait().await {
+            // Let every ready connection stage its messages first.
+            tokio::task::yield_now().await;
+            self.commit_batch().await;
+        }
+        self.commit_batch().await;
+        if self.broker.commits().waiting() != (false, None) {
+            self.commit_batch().await;
+        }
+        if let Err(error) = self.writer.seal().await {
+            tracing::error!("cannot seal the journal: {error}");
+        }
+        let checkpoint = checkpoints::build(&self.broker, self.writer.segment()).await;
+        if let Err(error) = upkeep::write_checkpoint(&self.broker.shared().store, &checkpoint).await {
+            tracing::error!("cannot write the last checkpoint: {error}; the next start replays more");
+        }
+    }
+
+    /// Wait until there is something to write. Return false when the node exits.
+    async fn wait(&mut self) -> bool {
+        let shared = Arc::clone(self.broker.shared());
+        loop {
+            if self.exit.is_told() {
+                return false;
+            }
+            if let Some((at, _)) = self.retry.filter(|(at, _)| Instant::now() < *at) {
+                tokio::select! {
+                    biased;
+                    () = self.exit.told() => return false,
+                    () = tokio::time::sleep_until(at) => {}
+                }
+                continue;
+            }
+            let (urgent, finished_since) = shared.commits.waiting();
+            // Even without an open segment: the batch then begins one, or fails and tells its waiters.
+            if urgent {
+                return true;
+            }
+            if !self.writer.is_open() {
+                self.reopen().await;
+                continue;
+            }
+            // What failed may have been the next segment. Nobody publishes to a node that says it is ill.
+            if self.retry.is_some() && self.writer.is_ready() {
+                self.recovered();
+            }
+            let delay = u64::try_from(shared.journal.finish_delay.as_millis()).unwrap_or(u64::MAX);
+            let finish_at = finished_since.map(|since| shared.clock.instant(since.saturating_add(delay)));
+            let commit_at = finish_at.into_iter().chain(self.sync_at).min();
+            tokio::select! {
+                biased;
+                () = self.exit.told() => return false,
+                () = shared.commits.changed.notified() => {}
+                () = tokio::time::sleep_until(commit_at.unwrap_or_else(Instant::now)), if commit_at.is_some() => {
+                    return true;
+                }
+            }
+        }
+    }
+
+    async fn commit_batch(&mut self) {
+        let shared = Arc::clone(self.broker.shared());
+        let mut batch = shared.commits.take();
+        let (number, waiters) = (batch.number, batch.waiters.clone());
+        let incoming = std::mem::take(&mut batch.incoming);
+        shared.commits.unstaged(incoming.iter().map(|incoming| incoming.chunk.records.len()).sum());
+        let mut kept = Vec::new();
+        let (mut written, outcome) = self.write(batch, &incoming, &mut kept).await;
+        match &outcome {
+            Ok(()) => {
+                self.publish(&mut written);
+                self.broker.apply_to_replicas(&kept, std::mem::take(&mut written.served));
+            }
+            Err(_) => self.give_back(&mut written),
+        }
+        shared.commits.settle(number, outcome);
+        for publishes in written.topics {
+            if publishes.topic.is_replicated() {
+                shared.commits.outbox.wake_once_replicated(number, publishes.staged.waiters);
+            } else {
+                publishes.staged.waiters.iter().for_each(|signal| signal.wake());
+            }
+        }
+        waiters.iter().for_each(|signal| signal.wake());
+        self.tell_segment();
+    }
+
+    /// Append a batch and commit it.
+    async fn write<'a>(
+        &mut self,
+        batch: Batch,
+        incoming: &'a [ReplicaRecords],
+        kept: &mut Vec<Appended<'a>>,
+    ) -> (Written, Result<(), Refused>) {
+        let Batch { number, topics, channels, changes, moves, .. } = batch;
+        let take = |topic: Arc<dyn CommitSource>| Publishes {
+            staged: topic.take_staged(),
+            topic,
+            parts: Vec::new(),
+        };
+        // Take everything before anything can fail, so that all waiters of this batch learn of a failure.
+        let mut written = Written {
+            topics: topics.into_iter().map(take).collect(),
+            pending: channels
+                .into_iter()
+                .map(|channel| (Arc::clone(&channel), channel.take_pending()))
+                .collect(),
+            changes,
+            ..Written::default()
+        };
+        let shared = Arc::clone(self.broker.shared());
+        let outbox = &shared.commits.outbox;
+        self.outgoing = outbox.is_on().then(RecordBuffer::default);
+        let own = written.topics.iter().map(|publishes| publishes.staged.bytes());
+        let others = incoming.iter().map(|incoming| incoming.chunk.records.len());
+        let bytes: usize = own.chain(others).map(|bytes| bytes + bytes / 512 + RECORD_OVERHEAD).sum();
+        // Room for whole blocks too.
+        self.writer.expect(bytes + 2 * ALIGNMENT);
+        let mut result = self.append(&mut written, moves).await;
+        if result.is_ok() {
+            result = self.append_incoming(&mut written, incoming, kept).await;
+        }
+        // Before the write, so that others write at the same time. Of a batch that fails, they keep nothing.
+        if let Some(outgoing) = self.outgoing.take() {
+            let outgoing = if result.is_ok() { outgoing } else { RecordBuffer::default() };
+            outbox.post(number, outgoing, shared.clock.now());
+        }
+        let overdue = self.sync_at.is_some_and(|at| at <= Instant::now());
+        let result = match result {
+            Ok(()) if written.writes || overdue => self.commit(written.syncs || overdue).await,
+            other => other,
+        };
+        (written, result.map_err(|error| self.failed(&error)))
+    }
+
+    async fn append(&mut self, written: &mut Written, moves: Vec<Move>) -> io::Result<()> {
+        // The order matters: a change precedes the messages that rely on it.
+        let served = &mut written.served;
+        let shared = Arc::clone(self.broker.shared());
+        for change in &written.changes {
+            let Change { topic, channel, op, number, a, b } = change;
+            let name = TopicName::parse_copy(topic).or_else(|| TopicName::new(topic).ok());
+            let copied = name.is_some_and(|name| shared.commits.outbox.config().covers(&name));
+            let record = NewRecord::Control { topic, channel, op: *op, number: *number, a: *a, b: *b };
+            self.append_record(&record, copied, served).await?;
+            (written.writes, written.syncs) = (true, true);
+        }
+        // Messages of a topic that was deleted meanwhile are dropped.
+        for Publishes { topic, staged, parts } in
+            written.topics.iter_mut().filter(|publishes| !publishes.topic.is_closed())
+        {
+            self.append_topic(&**topic, staged, parts).await?;
+            written.writes |= topic.durability() != Durability::Memory;
+            written.syncs |= topic.durability() == Durability::Fsync;
+        }
+        for Move { topic, from, span, due, frames } in
+            moves.into_iter().filter(|moved| !moved.topic.is_closed())
+        {
+            let run = self.append_messages(&*topic, span, due, &frames).await?;
+            if from == 0 {
+                self.gather(run.offset.into());
+            }
+            written.moved.push((topic, from, run));
+            (written.writes, written.syncs) = (true, true);
+        }
+        let policies = shared.policies();
+        for (channel, pending) in &written.pending {
+            let served = &mut written.served;
+            let copied = shared.replicates(channel.topic(), &policies);
+            let (topic, name) = (channel.topic().as_str(), channel.name().as_str());
+            for redeliveries in pending.redeliveries.chunks(ENTRIES_MAX) {
+                let record = NewRecord::Redelivered { topic, channel: name, redeliveries };
+                self.append_record(&record, copied, served).await?;
+                // Elsewhere the same messages may be finished as soon as this is settled.
+                written.syncs = true;
+            }
+            for spans in pending.finished.chunks(ENTRIES_MAX) {
+                let record = NewRecord::Finished { topic, channel: name, spans };
+                self.append_record(&record, copied, served).await?;
+            }
+            for held in pending.held.chunks(ENTRIES_MAX) {
+                let record = NewRecord::Requeued { topic, channel: name, held };
+                self.append_record(&record, copied, served).await?;
+            }
+            written.writes |= !pending.is_empty();
+            if !pending.is_empty() && shared.journal.durability == Durability::Fsync {
+                self.sync_at.get_or_insert_with(|| Instant::now() + FINISHED_SYNC);
+            }
+        }
+        Ok(())
+    }
+
+    async fn append_topic(
+        &mut self,
+        topic: &dyn CommitSource,
+        staged: &Staged,
+        parts: &mut Vec<Committed>,
+    ) -> io::Result<()> {
+        for (span, due, frames) in staged.parts() {
+            let journalled = topic.durability() != Durability::Memory;
+            let run =
+                if journalled { Some(self.append_messages(topic, span, due, &frames).await?) } else { None };
+            if let Some(run) = run.filter(|_| topic.is_replicated()) {
+                self.gather(run.offset.into());
+            }
+            parts.push(Committed { span, due, frames, run });
+        }
+        Ok(())
+    }
+
+    async fn append_messages(
+        &mut self,
+        topic: &dyn Stored,
+        span: Span,
+        due: u64,
+        frames: &Bytes,
+    ) -> io::Result<Run> {
+        loop {
+            match self.writer.append_messages(topic.name(), span, due, frames) {
+                Ok(run) => return Ok(run),
+                Err(Full::Roll) => self.writer.roll().await?,
+            }
+        }
+    }
+
+    /// Append a record, and have other nodes keep it if it is `copied`. A record of a replica goes to `served` too.
+    async fn append_record(
+        &mut self,
+        record: &NewRecord<'_>,
+        copied: bool,
+        served: &mut RecordBuffer,
+    ) -> io::Result<()> {
+        let offset = loop {
+            match self.writer.append(record) {
+                Ok((offset, _)) => break offset,
+                Err(Full::Roll) => self.writer.roll().await?,
+            }
+        };
+        let owner = copied_from(record.topic()).map(|(owner, _)| owner);
+        if copied && owner.is_none_or(|owner| self.broker.commits().outbox.sends_on_behalf_of(owner)) {
+            self.gather(offset);
+        }
+        if owner.is_some()
+            && let Some((stamp, record)) = self.writer.appended(offset)
+        {
+            served.add(stamp, record);
+        }
+        Ok(())
+    }
+
+    /// Note the record at `offset`, the last one appended, for other nodes.
+    fn gather(&mut self, offset: u64) {
+        let Some(outgoing) = &mut self.outgoing else { return };
+        if let Some((stamp, record)) = self.writer.appended(offset) {
+            outgoing.add(stamp, record);
+        }
+    }
+
+    /// Append records of other nodes, each under the name of its copy.
+    async fn append_incoming<'a>(
+        &mut self,
+        written: &mut Written,
+        incoming: &'a [ReplicaRecords],
+        kept: &mut Vec<Appended<'a>>,
+    ) -> io::Result<()> {
+        for ReplicaRecords { owner, chunk, left_out } in incoming {
+            for found in Walk::checked(&chunk.records, chunk.stamp) {
+                let Found::Record { offset, record, .. } = found else { continue };
+                let name = TopicName::parse_copy(record.topic());
+                let Some(name) = name.or_else(|| TopicName::of_copy(*owner, record.topic())) else {
+                    continue;
+                };
+                if copied_from(name.as_str()).is_some_and(|(owner, _)| left_out.contains(&owner)) {
+                    continue;
+                }
+                let bytes = &chunk.records[offset..];
+                let place = loop {
+                    match self.writer.append_replica(&name, &record, bytes) {
+                        Ok(place) => break place,
+                        Err(Full::Roll) => self.writer.roll().await?,
+                    }
+                };
+                written.writes = true;
+                written.syncs |= matches!(
+                    record,
+                    Record::Messages { .. } | Record::Control { .. } | Record::Redelivered { .. }
+                );
+                kept.push((name, place, record));
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit(&mut self, sync: bool) -> io::Result<()> {
+        self.writer.commit(sync).await?;
+        self.sync_at = self.sync_at.filter(|_| !sync);
+        self.broker.commit_count.fetch_add(1, Ordering::Relaxed);
+        self.broker.sync_count.fetch_add(u64::from(sync), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Show the written messages to channels, and drop messages from memory beyond the budget.
+    fn publish(&mut self, written: &mut Written) {
+        for Publishes { topic, parts, .. } in &mut written.topics {
+            if topic.durability() != Durability::Memory {
+                for part in parts.iter() {
+                    self.cached_bytes += part.frames.len();
+                    self.cached.push_back((Arc::clone(topic), part.frames.len()));
+                }
+            }
+            topic.committed(std::mem::take(parts));
+        }
+        for (topic, from, run) in written.moved.drain(..) {
+            topic.moved(from, run);
+        }
+        while self.cached_bytes > self.broker.shared().journal.cache_bytes {
+            let Some((topic, bytes)) = self.cached.pop_front() else { break };
+            topic.evict_oldest();
+            self.cached_bytes -= bytes;
+        }
+        if written.writes {
+            self.recovered();
+        }
+    }
+
+    /// Keep the changes and the channels' progress of a failed batch for the next one. Its publishes are lost, and
+    /// their publishers are told.
+    fn give_back(&mut self, written: &mut Written) {
+        for (channel, pending) in written.pending.drain(..) {
+            channel.restore_pending(pending);
+        }
+        self.broker.commits().restore(std::mem::take(&mut written.changes));
+    }
+
+    /// Record a failure, and return what to tell publishers.
+    fn failed(&mut self, error: &io::Error) -> Refused {
+        self.writer.rollback();
+        // Records that were written but not synced are in doubt. The checkpoint of the next segment contains them.
+        self.sync_at = None;
+        let admission = &self.broker.shared().admission;
+        let is_full = error.kind() == io::ErrorKind::StorageFull;
+        let why: Arc<str> = match error.get_ref() {
+            None if is_full => {
+                let dir = self.broker.shared().store.dir().display();
+                format!("disk full: no space left in {dir}; free some space").into()
+            }
+            _ => error.to_string().into(),
+        };
+        self.broker.set_last_error(Some(Arc::clone(&why)));
+        if is_full {
+            // Small writes may still fit, so try again soon. Upkeep reports when there is more room.
+            admission.set_disk_full(Some(Arc::clone(&why)));
+            self.retry = Some((Instant::now() + RETRY.0, RETRY.0));
+            return Refused::DiskFull(why);
+        }
+        tracing::error!("cannot write to the journal: {error}");
+        let pause = self.retry.map_or(RETRY.0, |(_, pause)| (pause * 2).min(RETRY.1));
+        self.retry = Some((Instant::now() + pause, pause));
+        // If sealing the last segment failed, the next one is already open. Publishes must not be refused then,
+        // because no write would follow that accepts them again.
+        if !self.writer.is_open() {
+            admission.set_failed(Some(Arc::clone(&why)));
+        }
+        Refused::Failed(why)
+    }
+
+    /// Accept publishes again, because the disk works.
+    fn recovered(&mut self) {
+        if self.retry.take().is_some() {
+            self.broker.shared().admission.set_failed(None);
+            self.broker.set_last_error(None);
+        }
+    }
+
+    /// Try to begin a new segment.
+    async fn reopen(&mut self) {
+        match self.writer.roll().await {
+            Ok(()) => {
+                self.recovered();
+                self.tell_segment();
+            }
+            Err(error) => {
+                self.failed(&error);
+            }
+        }
+    }
+
+    /// Announce the segment that is being written, now that the topics contain everything before it. A new segment
+    /// costs this loop no more than that, however many topics there are.
+    fn tell_segment(&self) {
+        if self.writer.is_open() {
+            self.broker.segment_begun.raise(self.writer.segment());
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Dead letters: messages that a channel has delivered as often as its policy allows, without success, or that were too old or
+//! too many.
+//!
+//! They are in a channel of the same topic, named like the one that gave up, with `.dead` behind it. A channel with such a
+//! name gets nothing that is published, only what is handed over to it; in all else it is a channel like any other.
+//!
+//! To hand over is to give a message to one channel, and to finish it in the other once that is on disk. A crash in between
+//! leaves it in both, never in neither.
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_env::exit::Exiting;
+use bruit_journal::{admission::Refused, ranges::RangeSet};
+use bruit_wire::copied_from;
+
+use crate::{
+    channel::Channel,
+    dead_letters::{DeadLetters, dead_letter_channel},
+    registry::Broker,
+    topic::{
+        Topic,
+        history::{Picked, Selector},
+    },
+};
+
+/// Pause before messages that could not be handed over are delivered again.
+const BACKOFF: Duration = Duration::from_secs(1);
+
+/// Hand messages over that have failed for the last time, until the node exits.
+pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
+    loop {
+        let failing = &broker.shared().failing;
+        let channels = tokio::select! {
+            biased;
+            () = exit.told() => return,
+            channels = failing.next() => channels,
+        };
+        for (topic, name) in channels {
+            let Some(topic) = broker.topic_here(topic.as_str()) else { continue };
+            let Some(channel) = topic.channel(name.as_str()) else { continue };
+            let failed = channel.failed();
+            let dead_lettered = dead_letter(&broker, &topic, &channel, &failed).await;
+            if let Err(why) = &dead_lettered {
+                tracing::warn!(
+                    "{topic_name}/{name} tries messages once more that should be dead letters: {why}",
+                    topic_name = topic.name()
+                );
+                tokio::time::sleep(BACKOFF).await;
+            }
+            channel.end_failing(&failed, dead_lettered.unwrap_or_default());
+        }
+    }
+}
+
+async fn dead_letter(
+    broker: &Broker,
+    topic: &Arc<Topic>,
+    channel: &Arc<Channel>,
+    failed: &DeadLetters,
+) -> Result<u64, Refused> {
+    let Some(name) = dead_letter_channel(topic.name(), channel.name()) else { return Ok(0) };
+    let dead_channel = topic.channel_or_create(&name)?;
+    if let Some((_, bare)) = copied_from(topic.name().as_str()) {
+        // An absent node has left them. Whoever looks for its dead letters finds them by this node's own topic.
+        broker.topic(bare).map(|own| own.channel_or_create(&name)).transpose()?;
+    }
+    let is_first = dead_channel.unfinished() == 0;
+    for (cause, ranges) in failed {
+        dead_channel.redeliver(ranges, 0, Some(*cause), false);
+    }
+    let all: RangeSet = failed.values().flat_map(RangeSet::iter).collect();
+    let count = broker.finish_moved(channel, &dead_channel, &all).await?;
+    let why: Vec<&str> = failed.keys().map(|cause| cause.name()).collect();
+    let (topic, channel, why) = (topic.name(), channel.name(), why.join(", "));
+    if is_first {
+        tracing::warn!(%topic, %channel, count, why, "messages are dead letters now: bruit peek {topic}/{name} shows them");
+    } else {
+        // A channel that fails fails again and again.
+        tracing::debug!(%topic, %channel, count, why, "more messages are dead letters now");
+    }
+    Ok(count)
+}
+
+impl Broker {
+    /// Give messages of a channel to another one of the topic, and finish them once that is on disk. Return how many there
+    /// were. `rate` of them are delivered each second, or all at once if that is 0.
+    async fn hand_over(
+        &self,
+        from: &Arc<Channel>,
+        to: &Arc<Channel>,
+        ranges: &RangeSet,
+        rate: u64,
+    ) -> Result<u64, Refused> {
+        to.redeliver(ranges, rate, None, false);
+        self.finish_moved(from, to, ranges).await
+    }
+
+    /// Finish messages of a channel that were given to another one, once that is on disk. Return how many there were.
+    async fn finish_moved(
+        &self,
+        from: &Arc<Channel>,
+        to: &Arc<Channel>,
+        ranges: &RangeSet,
+    ) -> Result<u64, Refused> {
+        self.settled(self.barrier()).await?;
+        if to.is_deleted() {
+            return Err(Refused::Failed("the other channel was deleted".into()));
+        }
+        Ok(from.finish_ranges(ranges))
+    }
+
+    /// Hand selected messages of a channel over to another one, except those that a consumer has. With `dry`, only count
+    /// them.
+    ///
+    /// # Errors
+    /// The journal cannot be written, or the disk cannot be read.
+    pub async fn redrive(
+        &self,
+        topic: &Topic,
+        (from, to): (&Arc<Channel>, &Arc<Channel>),
+        wanted: &Selector,
+        rate: u64,
+        dry: bool,
+    ) -> std::io::Result<Picked> {
+        let (ranges, next_ms) = topic.select(wanted).await?;
+        let ranges = from.idle(&ranges);
+        let messages = if dry {
+            ranges.iter().map(|(first, end)| end - first).sum()
+        } else {
+            // Other nodes may know only that the channel was done with them.
+            topic.note_redeliveries(to);
+            self.hand_over(from, to, &ranges, rate)
+                .await
+                .map_err(|why| std::io::Error::other(why.to_string()))?
+        };
+        Ok(Picked { messages, next_ms })
+    }
+}

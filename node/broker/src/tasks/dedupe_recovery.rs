@@ -1,0 +1,52 @@
+//! Learns at the start of a node what was published before, so that publishes that repeat it are found.
+
+use std::io;
+
+use bruit_wire::nsq::MessageView;
+
+use crate::{log::dedupe::REMEMBERED_MAX, policy::Dedupe, registry::Broker, topic::Topic};
+
+/// Bytes of the journal to read at once.
+const READ: usize = 4 * 1024 * 1024;
+
+impl Broker {
+    /// Learn from the journal what was published before this start, so that repeats of it are found. Call this before publishes
+    /// are taken.
+    pub async fn recover_dedupe(&self) {
+        for topic in self.topics() {
+            if let Some(policy) = self.shared().policies().dedupe(topic.name().as_str())
+                && let Err(error) = topic.recover_dedupe(&policy).await
+            {
+                tracing::warn!(
+                    "what was published to {} before cannot be read: publishes that repeat it count as new: {error}",
+                    topic.name()
+                );
+            }
+        }
+    }
+}
+
+impl Topic {
+    async fn recover_dedupe(&self, policy: &Dedupe) -> io::Result<()> {
+        let clock = &self.shared().clock;
+        let since = self.sequence_at(clock.wall().saturating_sub(policy.within)).await;
+        let mut next = since.max(self.end().saturating_sub(REMEMBERED_MAX as u64));
+        loop {
+            let browsed = self.browse(next, usize::MAX, READ).await?;
+            if browsed.next == next {
+                return Ok(());
+            }
+            next = browsed.next;
+            self.with_dedupe(|dedupe| {
+                for message in
+                    browsed.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame))
+                {
+                    let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
+                    if let Some(hash) = dedupe.hash(message.body) {
+                        dedupe.add_earlier(clock.now(), hash, clock.wall().saturating_sub(published));
+                    }
+                }
+            });
+        }
+    }
+}

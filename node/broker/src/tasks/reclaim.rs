@@ -1,0 +1,281 @@
+//! Frees disk space: drops segments that no channel needs, and copies the survivors of mostly dead segments
+//! forward.
+//!
+//! Most messages are short-lived. Each of the others would pin a whole segment. Copied forward, they end up
+//! together, and disk use stays within a small factor of the live bytes.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bruit_env::exit::Exiting;
+use bruit_journal::{Op, Run, Span, checkpoint::SealedSegment, store::ReadBack};
+use bruit_wire::{TopicName, nsq};
+
+use crate::{
+    log::{
+        commits::{Change, Move, Stored},
+        retention::Retention,
+    },
+    registry::Broker,
+    topic::Topic,
+};
+
+/// Pause between two checks for unneeded segments. Each checkpoint triggers a check as well.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A segment is cleaned when less than one part in this many of it is needed.
+const LIVE_PART: u64 = 2;
+/// No segment is cleaned until the sealed segments take more than this many times their needed bytes...
+const SLACK_FACTOR: u64 = 2;
+/// ...plus this many segments.
+const SLACK_SEGMENTS: u64 = 2;
+/// Segments for which there is to be room, beside what has to stay free, before topics keep anything.
+const ROOM: u64 = 4;
+/// Bytes copied forward in one commit.
+const MOVE_MAX: usize = 1024 * 1024;
+
+/// How much of a segment is needed.
+#[derive(Debug, Default)]
+struct Live {
+    bytes: u64,
+}
+
+/// Drop and clean segments until the node exits, from the time on at which the policies are known.
+pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
+    // Until then, nobody knows what topics should keep.
+    tokio::select! {
+        biased;
+        () = exit.told() => return,
+        () = broker.shared().have_policies.notified() => {}
+    }
+    loop {
+        tokio::select! {
+            biased;
+            () = exit.told() => return,
+            () = next_pass(&broker) => {}
+        }
+    }
+}
+
+async fn next_pass(broker: &Arc<Broker>) {
+    tokio::select! {
+        biased;
+        () = broker.checkpoint_written() => {}
+        () = tokio::time::sleep(INTERVAL) => {}
+    }
+    pass(broker).await;
+}
+
+/// What a topic's channels need, and what its policy keeps.
+pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
+    let mut needs = topic.needs();
+    if let Some(keep) = broker.shared().policies().keep(topic.name().as_str()) {
+        let from = topic.kept_from(keep).await;
+        needs.kept = Some((from, broker.history_from.load(Ordering::Relaxed)));
+    }
+    needs
+}
+
+/// Give up the oldest history before the disk is so full that publishes are refused.
+async fn make_room(broker: &Broker, sealed: &[SealedSegment]) {
+    let shared = broker.shared();
+    let free = shared.env.disk.free_bytes(shared.store.dir()).await.unwrap_or(u64::MAX);
+    let wanted = shared.journal.min_free_bytes + ROOM * shared.store.segment_size;
+    let Some(oldest) = sealed.get(ROOM as usize).or(sealed.last()).filter(|_| free < wanted) else { return };
+    if broker.history_from.fetch_max(oldest.number, Ordering::Relaxed) < oldest.number {
+        tracing::warn!("the disk is nearly full: what topics keep in segments before {} goes", oldest.number);
+    }
+}
+
+pub(crate) async fn pass(broker: &Arc<Broker>) {
+    let shared = broker.shared();
+    let sealed = shared.store.sealed_below(broker.replay_from());
+    if sealed.is_empty() {
+        return;
+    }
+    make_room(broker, &sealed).await;
+    let mut live: BTreeMap<u64, Live> = BTreeMap::new();
+    for topic in broker.topics().filter(|topic| topic.is_journalled()) {
+        let needs = retention_of(broker, &topic).await;
+        topic.with_tail(|tail| {
+            // A channel may have been given messages since it was asked.
+            if tail.redeliveries == needs.redeliveries {
+                tail.retain_runs(needs.lowest(), |run| needs.needs(run));
+            }
+            for run in tail.runs() {
+                live.entry(run.segment).or_default().bytes += needs.live_bytes(run);
+            }
+        });
+    }
+    for name in broker.replica_keys() {
+        broker
+            .replicas
+            .lock()
+            .reclaim(&name, |run, bytes| live.entry(run.segment).or_default().bytes += bytes);
+    }
+    broker.live_bytes.store(live.values().map(|live| live.bytes).sum(), Ordering::Relaxed);
+    let (dead, used): (Vec<_>, Vec<_>) =
+        sealed.into_iter().partition(|sealed| !live.contains_key(&sealed.number));
+    for segment in dead {
+        drop_segment(broker, segment.number).await;
+    }
+    if let Some(number) = worst(&used, &live, shared.store.segment_size) {
+        clean(broker, number).await;
+    }
+}
+
+/// Journal that a segment is gone, then release its file. The next start then does not report the segment as
+/// missing.
+async fn drop_segment(broker: &Arc<Broker>, number: u64) {
+    let shared = broker.shared();
+    // From here on no checkpoint lists the segment. If the node dies now, the next start removes the file.
+    let Some(retired) = shared.store.retire(number) else { return };
+    let change = Change {
+        topic: String::new(),
+        channel: String::new(),
+        op: Op::SegmentDropped,
+        number: shared.commits.next_change(),
+        a: number,
+        b: 0,
+    };
+    let ticket = shared.commits.change(change);
+    if broker.settled(ticket).await.is_err() {
+        shared.store.restore(retired);
+        return;
+    }
+    if let Err(error) = shared.store.release(&retired).await {
+        tracing::warn!("cannot remove segment {number}: {error}; the next start will");
+    }
+}
+
+/// The sparsest segment, if any is worth cleaning.
+fn worst(sealed: &[SealedSegment], live: &BTreeMap<u64, Live>, segment_size: u64) -> Option<u64> {
+    let needed = |segment: &SealedSegment| live.get(&segment.number).map_or(0, |live| live.bytes);
+    let taken: u64 = sealed.iter().map(|segment| segment.end.max(segment_size)).sum();
+    let needed_in_all: u64 = sealed.iter().map(needed).sum();
+    if taken <= SLACK_FACTOR * needed_in_all + SLACK_SEGMENTS * segment_size {
+        return None;
+    }
+    let sparse = sealed.iter().filter(|segment| needed(segment) * LIVE_PART < segment.end.max(segment_size));
+    sparse.min_by_key(|segment| (needed(segment), segment.number)).map(|segment| segment.number)
+}
+
+/// Copy the needed messages of a segment forward, so that the next pass can drop the segment.
+async fn clean(broker: &Arc<Broker>, number: u64) {
+    let here = |run: &&Run| run.segment == number;
+    for topic in broker.topics() {
+        let needs = retention_of(broker, &topic).await;
+        let runs: Vec<Run> = topic.with_tail(|tail| tail.runs().filter(here).copied().collect());
+        if !move_forward(broker, topic, &runs, |run, record| needs.needed(run, record)).await {
+            return;
+        }
+    }
+    for name in broker.replica_keys() {
+        let runs: Vec<Run> = broker.replicas.lock().runs(&name).iter().filter(here).copied().collect();
+        let copy = Arc::new(Copy { broker: Arc::clone(broker), name });
+        let needed = |run: &Run, record: &ReadBack| {
+            let first = run.span.first.max(record.span.first);
+            let end = run.span.end().min(record.span.end());
+            let needed = broker.replicas.lock().needed(&copy.name, first, end);
+            needed.into_iter().flat_map(|(first, end)| Span::over(first, end)).collect()
+        };
+        if !move_forward(broker, Arc::clone(&copy) as _, &runs, needed).await {
+            return;
+        }
+    }
+}
+
+/// Copy what is `needed` of the messages in `runs` forward. Return false if that failed.
+async fn move_forward(
+    broker: &Arc<Broker>,
+    topic: Arc<dyn Stored>,
+    runs: &[Run],
+    needed: impl Fn(&Run, &ReadBack) -> Vec<Span>,
+) -> bool {
+    let mut moves = Moves { broker, topic, moves: Vec::new(), bytes: 0 };
+    for run in runs {
+        let Ok(records) = broker.shared().store.read(moves.topic.name(), run).await else { return false };
+        for record in &records {
+            for span in needed(run, record) {
+                if !moves.add(run.segment, record, span).await {
+                    return false;
+                }
+            }
+        }
+    }
+    moves.flush().await
+}
+
+/// A copy of another node's topic.
+#[derive(Debug)]
+struct Copy {
+    broker: Arc<Broker>,
+    name: TopicName,
+}
+
+impl Stored for Copy {
+    fn name(&self) -> &TopicName {
+        &self.name
+    }
+
+    fn is_closed(&self) -> bool {
+        !self.broker.replicas.lock().contains(&self.name)
+    }
+
+    fn moved(&self, from: u64, run: Run) {
+        self.broker.replica_moved(&self.name, from, run);
+    }
+}
+
+struct Moves<'a> {
+    broker: &'a Arc<Broker>,
+    topic: Arc<dyn Stored>,
+    moves: Vec<Move>,
+    bytes: usize,
+}
+
+impl Moves<'_> {
+    /// Add part of a record. Return false if a commit failed.
+    async fn add(&mut self, from: u64, record: &ReadBack, span: Span) -> bool {
+        let Some(frames) = part(record, span) else { return true };
+        self.bytes += frames.len();
+        self.moves.push(Move { topic: Arc::clone(&self.topic), from, span, due: record.due, frames });
+        self.bytes < MOVE_MAX || self.flush().await
+    }
+
+    async fn flush(&mut self) -> bool {
+        if self.moves.is_empty() {
+            return true;
+        }
+        self.bytes = 0;
+        let ticket = self.broker.shared().commits.relocate(std::mem::take(&mut self.moves));
+        self.broker.settled(ticket).await.is_ok()
+    }
+}
+
+/// The frames of `span` in a record, or `None` if the frames are malformed.
+pub(crate) fn part(record: &ReadBack, span: Span) -> Option<bytes::Bytes> {
+    let skip = |frames: &[u8], count: u64| {
+        (0..count).try_fold(0, |at, _| Some(at + nsq::message_frame_len(frames.get(at..)?)?))
+    };
+    let start = skip(&record.frames, span.first.checked_sub(record.span.first)?)?;
+    let len = skip(&record.frames[start..], u64::from(span.count))?;
+    Some(record.frames.slice(start..start + len))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_emptiest_segment_is_cleaned_once_there_is_slack() {
+        let sealed = |number| SealedSegment { number, stamp: 1, end: 1000, index: 0 };
+        let live = |bytes: &[u64]| (1..).zip(bytes.iter().map(|&bytes| Live { bytes })).collect();
+        let segments: Vec<_> = (1..=5).map(sealed).collect();
+        assert_eq!(worst(&segments, &live(&[900, 100, 50, 900, 900]), 1000), None);
+        assert_eq!(worst(&segments, &live(&[100, 100, 50, 100, 100]), 1000), Some(3));
+        assert_eq!(worst(&segments[..1], &live(&[1]), 1000), None);
+    }
+}

@@ -1,0 +1,63 @@
+//! What a node makes of what others say of their copies.
+
+use std::sync::Arc;
+
+use bruit_env::AlignedBuf;
+use bruit_journal::{
+    NewRecord, Op,
+    checkpoint::{ChannelState, TopicState},
+    replicas,
+};
+use bruit_wire::TopicName;
+
+use super::Fixture;
+use crate::{Chunk, Limits, ReplicaRecords, Signal};
+
+/// Describe a replica with these channels, of which each begins with the message of this number.
+fn described(name: &TopicName, channels: &[(&str, u64)], number: u64) -> Chunk {
+    let channels = channels.iter().map(|(name, next)| ChannelState {
+        name: (*name).to_owned(),
+        next: *next,
+        ..ChannelState::default()
+    });
+    let name = name.as_str().to_owned();
+    let state = TopicState { name, next: 9, channels: channels.collect(), ..TopicState::default() };
+    let mut records = AlignedBuf::default();
+    replicas::describe(&state, number, 1, &mut records);
+    Chunk { stamp: 1, records: records.freeze() }
+}
+
+#[tokio::test]
+async fn channels_and_finishes_that_only_another_node_knows_are_taken_over_however_old_its_copy_is() {
+    let node = Fixture::start(Limits::default()).await;
+    let name = TopicName::of_copy(7, "t").unwrap();
+    let keep = async |chunk| {
+        let incoming = ReplicaRecords { owner: 7, chunk, left_out: Arc::default() };
+        node.broker.settled(node.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
+    };
+    keep(described(&name, &[("first", 2)], 1_000)).await;
+    let theirs = described(&name, &[("first", 4), ("second", 5)], 10);
+    let news = node.broker.replica_news(&theirs, |owner, topic, _| (owner, topic) == (7, "t"));
+    keep(news.expect("the second channel")).await;
+    let channels = node.broker.replica_state(&name).unwrap().channels;
+    let finished = channels.iter().map(|channel| (channel.name.as_str(), &channel.finished[..]));
+    assert_eq!(finished.collect::<Vec<_>>(), [("first", &[(0, 4)][..]), ("second", &[(0, 5)])]);
+    let other = described(&TopicName::of_copy(8, "t").unwrap(), &[], 1);
+    assert!(node.broker.replica_news(&other, |_, _, _| false).is_none(), "nobody wants it");
+    assert!(node.broker.replica_news(&other, |_, _, _| true).is_some());
+}
+
+#[tokio::test]
+async fn a_number_from_another_node_does_not_decide_how_much_is_written() {
+    let node = Fixture::start(Limits::default()).await;
+    let name = TopicName::of_copy(7, "t").unwrap();
+    let incoming =
+        ReplicaRecords { owner: 7, chunk: described(&name, &[("c", 2)], 1), left_out: Arc::default() };
+    node.broker.settled(node.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
+    let mut records = AlignedBuf::default();
+    let (topic, op) = (name.as_str(), Op::ChannelCreated);
+    NewRecord::Control { topic, channel: "c", op, number: 9, a: u64::MAX, b: 0 }.encode(1, &mut records);
+    let theirs = Chunk { stamp: 1, records: records.freeze() };
+    let news = node.broker.replica_news(&theirs, |_, _, _| true).unwrap();
+    assert!(news.records.len() < 1 << 17, "{} bytes", news.records.len());
+}

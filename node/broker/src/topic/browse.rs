@@ -1,0 +1,108 @@
+//! Reading a topic beside its channels: nothing is taken from a consumer, and nothing changes.
+
+use std::{io, sync::Arc};
+
+use bruit_journal::Run;
+use bruit_wire::nsq;
+use bytes::Bytes;
+
+use super::Topic;
+use crate::{channel::Channel, log::tail::Lookup};
+
+/// Messages of a topic in the order of their numbers.
+#[derive(Debug, Default)]
+pub struct Browsed {
+    /// Each message with its number, as the frame that a consumer would get.
+    pub messages: Vec<(u64, Bytes)>,
+    /// Where to go on.
+    pub next: u64,
+}
+
+impl Topic {
+    /// The number of the next message that is committed.
+    pub fn end(&self) -> u64 {
+        self.with_tail(|tail| tail.end())
+    }
+
+    /// Read messages from number `from` on, up to `count` messages or somewhat more than `bytes`.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn browse(&self, from: u64, count: usize, bytes: usize) -> io::Result<Browsed> {
+        let mut browsed = Browsed { messages: Vec::new(), next: from };
+        let mut size = 0;
+        while browsed.messages.len() < count && size < bytes {
+            let found = self.with_tail(|tail| tail.browse(browsed.next));
+            let records = match found {
+                Lookup::Cached(span, frames) => vec![(span, frames)],
+                Lookup::Cold(run) => self.read_run(&run).await?,
+                Lookup::Skip(_) | Lookup::End => break,
+            };
+            let end = records.last().map(|(span, _)| span.end());
+            for (span, frames) in records {
+                for (sequence, frame) in (span.first..span.end()).zip(split(&frames)) {
+                    if sequence < browsed.next || browsed.messages.len() >= count {
+                        continue;
+                    }
+                    size += frame.len();
+                    browsed.next = sequence + 1;
+                    browsed.messages.push((sequence, frame));
+                }
+            }
+            if browsed.messages.len() < count {
+                // Also past what is damaged.
+                browsed.next = end.unwrap_or(browsed.next + 1).max(browsed.next);
+            }
+        }
+        Ok(browsed)
+    }
+
+    pub(crate) async fn read_run(&self, run: &Run) -> io::Result<Vec<(bruit_journal::Span, Bytes)>> {
+        let records = self.store().read(self.name(), run).await?;
+        let found: Vec<_> = records.into_iter().map(|record| (record.span, record.frames)).collect();
+        Ok(if found.is_empty() { vec![(run.span, Bytes::new())] } else { found })
+    }
+
+    /// When the message `sequence`, or one shortly before it, was published, in milliseconds since 1970. `None` if it is
+    /// gone, or cannot be read.
+    pub async fn published_ms(&self, sequence: u64) -> Option<u64> {
+        let nanoseconds = match self.with_tail(|tail| tail.browse(sequence)) {
+            Lookup::Cached(_, frames) => nsq::MessageView::parse_frame(&split(&frames).next()?)?.timestamp,
+            Lookup::Cold(run) => self.store().published(&run).await.ok()?,
+            Lookup::Skip(_) | Lookup::End => return None,
+        };
+        u64::try_from(nanoseconds / 1_000_000).ok()
+    }
+
+    /// When the oldest message was published that waits in the channel to be delivered or answered, in milliseconds since
+    /// 1970. Deferred messages do not count.
+    pub async fn oldest_ms(&self, channel: &Channel) -> Option<u64> {
+        self.published_ms(channel.oldest()?).await
+    }
+
+    /// The number from which on no channel sees the messages yet.
+    pub fn unseen_from(&self) -> u64 {
+        self.with_tail(|tail| tail.mark())
+    }
+
+    /// Drop messages that were published up to `time_ms` and that no channel sees yet.
+    pub async fn empty_until(self: &Arc<Self>, time_ms: u64) {
+        let end = self.sequence_at(time_ms).await;
+        self.empty_below(end);
+    }
+
+    /// Drop the channel's messages that were published up to `time_ms`.
+    pub async fn empty_channel_until(self: &Arc<Self>, channel: &Channel, time_ms: u64) {
+        let end = self.sequence_at(time_ms).await;
+        self.empty_channel_below(channel, end);
+    }
+}
+
+/// The single frames in `frames`.
+pub(crate) fn split(frames: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
+    let mut rest = frames.clone();
+    std::iter::from_fn(move || {
+        let len = nsq::message_frame_len(&rest)?;
+        (len <= rest.len()).then(|| rest.split_to(len))
+    })
+}

@@ -1,0 +1,243 @@
+//! Picks messages of a topic: to look at them, to have a channel skip them, or to have it deliver them again.
+
+use std::{io, sync::Arc};
+
+use bruit_journal::ranges::RangeSet;
+use bruit_wire::nsq::MessageView;
+use bytes::Bytes;
+
+use super::Topic;
+use crate::{
+    channel::{
+        Channel,
+        unfinished::{MessageState, Whereabouts},
+    },
+    dead_letters::{self, Cause},
+    policy::Keep,
+};
+
+/// Bytes that one search looks through. The answer says where to go on.
+const SEARCHED_MAX: usize = 64 << 20;
+/// Bytes and messages to read at once while searching.
+const STRETCH: (usize, usize) = (10_000, 1 << 20);
+
+/// Which messages are meant. All that is set has to hold.
+#[derive(Debug, Default, Clone)]
+pub struct Selector {
+    /// Published at this time or later, in milliseconds since 1970.
+    pub from_ms: u64,
+    /// Published before this time.
+    pub to_ms: Option<u64>,
+    /// With one of these numbers.
+    pub numbers: Option<Vec<u64>>,
+    /// With these bytes in the body.
+    pub contains: Vec<u8>,
+}
+
+/// How many messages were picked.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Picked {
+    /// Messages that were finished or given, or would have been.
+    pub messages: u64,
+    /// Where the search for a text goes on, if it has not come to the end: when the next message was published, in
+    /// milliseconds since 1970.
+    pub next_ms: Option<u64>,
+}
+
+/// A message of a topic, and where it is in a channel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Seen {
+    /// Its number.
+    pub sequence: u64,
+    /// The frame that a consumer would get.
+    pub frame: Bytes,
+    /// Where it is in the channel; `None` if no channel was named.
+    pub whereabouts: Option<Whereabouts>,
+    /// How often the channel has delivered it.
+    pub attempts: u16,
+    /// Why it is a dead letter and since when, in milliseconds since 1970, if it is one.
+    pub died: Option<(Cause, u64)>,
+}
+
+impl Selector {
+    /// Whether the message has the time and text that are wanted.
+    fn fits(&self, message: &MessageView<'_>) -> bool {
+        let at = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
+        let contains =
+            |text: &[u8]| text.is_empty() || message.body.windows(text.len()).any(|part| part == text);
+        self.from_ms <= at && self.to_ms.is_none_or(|to| at < to) && contains(&self.contains)
+    }
+}
+
+impl Topic {
+    /// Have a channel drop the selected messages, except those that a consumer has. With `dry`, only count them.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn skip(&self, channel: &Arc<Channel>, wanted: &Selector, dry: bool) -> io::Result<Picked> {
+        let (ranges, next_ms) = self.select(wanted).await?;
+        Ok(Picked { messages: channel.skip(ranges, dry), next_ms })
+    }
+
+    /// Have a channel deliver those of the selected messages again that it is done with: `rate` of them a second, or at
+    /// once if that is 0. With `dry`, only count them. They are safe once everything so far is committed.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn replay(
+        &self,
+        channel: &Arc<Channel>,
+        wanted: &Selector,
+        rate: u64,
+        dry: bool,
+    ) -> io::Result<Picked> {
+        let (ranges, next_ms) = self.select(wanted).await?;
+        let messages = channel.redeliver(&ranges, rate, None, dry);
+        if messages > 0 && !dry {
+            self.note_redeliveries(channel);
+        }
+        Ok(Picked { messages, next_ms })
+    }
+
+    /// Count the selected messages that the topic still has: what a new channel would be given.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn count(&self, wanted: &Selector) -> io::Result<Picked> {
+        let (ranges, next_ms) = self.select(wanted).await?;
+        let messages = self.with_tail(|tail| {
+            let existing = ranges.iter().flat_map(|(first, end)| tail.existing(first, end));
+            existing.map(|(first, end)| end - first).sum()
+        });
+        Ok(Picked { messages, next_ms })
+    }
+
+    /// Look at the first `count` selected messages, or about `bytes` of them: those of the topic, or those that are in
+    /// `state` in a channel. Without a state, these are all that the channel is not done with.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn look(
+        &self,
+        channel: Option<(&Channel, Option<MessageState>)>,
+        wanted: &Selector,
+        (count, bytes): (usize, usize),
+    ) -> io::Result<Vec<Seen>> {
+        let holding = channel.map(|(channel, state)| (channel.holding(), state));
+        let (mut ranges, end) = (self.between(wanted).await, self.end());
+        if let Some((holding, state)) = &holding {
+            let all = std::mem::take(&mut ranges);
+            let held = holding.ranges(*state, end);
+            ranges = held.iter().flat_map(|(first, end)| all.within(first, end)).collect();
+        }
+        let mut seen = Vec::new();
+        let mut room = bytes;
+        let search = self.search(&ranges, wanted, |sequence, frame| {
+            let (whereabouts, attempts) = match &holding {
+                Some((holding, _)) => Some(holding.find(sequence)).unzip(),
+                None => (None, None),
+            };
+            let died =
+                holding.as_ref().and_then(|(holding, _)| dead_letters::death(holding.since.at(sequence)?));
+            room = room.saturating_sub(frame.len());
+            seen.push(Seen { sequence, frame, whereabouts, attempts: attempts.unwrap_or_default(), died });
+            seen.len() < count && room > 0
+        });
+        search.await?;
+        Ok(seen)
+    }
+
+    /// Give a new channel the history with which its policy has it begin: what was published before number `end`. A crash at
+    /// this moment may lose that.
+    pub(crate) fn begin_in_the_past(self: &Arc<Self>, channel: &Arc<Channel>, end: u64) {
+        let shared = self.shared();
+        let start = shared.policies().start(self.name().as_str(), channel.name().as_str());
+        let Some(ago) = start.filter(|_| channel.follows() && self.is_journalled()) else { return };
+        let wanted = Selector { from_ms: shared.clock.wall().saturating_sub(ago), ..Selector::default() };
+        let (topic, channel) = (Arc::clone(self), Arc::clone(channel));
+        shared.env.background.spawn(Box::pin(async move {
+            let mut past = topic.between(&wanted).await;
+            past.remove(end, u64::MAX);
+            channel.redeliver(&past, 0, None, false);
+        }));
+    }
+
+    /// The lowest number that is kept although everybody is done with it.
+    pub(crate) async fn kept_from(&self, keep: Keep) -> u64 {
+        let young = match keep.age {
+            Some(age) => self.sequence_at(self.shared().clock.stamp_before(age)).await,
+            None => 0,
+        };
+        young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.newest(bytes))))
+    }
+
+    /// The numbers that are selected, and where to go on if there may be more.
+    pub(crate) async fn select(&self, wanted: &Selector) -> io::Result<(RangeSet, Option<u64>)> {
+        let ranges = self.between(wanted).await;
+        // A topic in memory has no index of times.
+        if wanted.contains.is_empty() && self.is_journalled() {
+            return Ok((ranges, None));
+        }
+        let mut found = RangeSet::default();
+        let next = self.search(&ranges, wanted, |sequence, _| {
+            found.insert(sequence, sequence + 1);
+            true
+        });
+        let next = next.await?;
+        Ok((found, next))
+    }
+
+    /// The numbers that are selected by time and number.
+    async fn between(&self, wanted: &Selector) -> RangeSet {
+        let mut ranges = RangeSet::from_iter([(0, self.end())]);
+        if self.is_journalled() {
+            if let Some(to_ms) = wanted.to_ms {
+                ranges = self.stamped_before(to_ms).await;
+            }
+            if wanted.from_ms > 0 {
+                let earlier = self.stamped_before(wanted.from_ms).await;
+                earlier.iter().for_each(|(first, end)| ranges.remove(first, end));
+            }
+        }
+        match &wanted.numbers {
+            None => ranges,
+            Some(numbers) => {
+                let among = numbers.iter().filter(|number| ranges.contains(**number));
+                among.map(|&number| (number, number + 1)).collect()
+            }
+        }
+    }
+
+    /// Call `take` with the wanted messages in `ranges`, until it returns false. Return when the message was published at
+    /// which a search that takes too long has stopped.
+    async fn search(
+        &self,
+        ranges: &RangeSet,
+        wanted: &Selector,
+        mut take: impl FnMut(u64, Bytes) -> bool,
+    ) -> io::Result<Option<u64>> {
+        let mut searched = 0;
+        for (first, end) in ranges.iter().collect::<Vec<_>>() {
+            let mut at = first;
+            while at < end {
+                let count = usize::try_from(end - at).unwrap_or(usize::MAX).min(STRETCH.0);
+                let browsed = self.browse(at, count, STRETCH.1).await?;
+                for (sequence, frame) in browsed.messages.iter().filter(|(sequence, _)| *sequence < end) {
+                    let Some(message) = MessageView::parse_frame(frame) else { continue };
+                    if searched >= SEARCHED_MAX {
+                        return Ok(u64::try_from(message.timestamp / 1_000_000).ok());
+                    }
+                    searched += frame.len();
+                    if wanted.fits(&message) && !take(*sequence, frame.clone()) {
+                        return Ok(None);
+                    }
+                }
+                if browsed.next <= at {
+                    break;
+                }
+                at = browsed.next;
+            }
+        }
+        Ok(None)
+    }
+}

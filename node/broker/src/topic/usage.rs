@@ -1,0 +1,65 @@
+//! Who needs how much of a topic's messages on disk.
+
+use std::sync::Arc;
+
+use super::Topic;
+use crate::log::retention::Retention;
+
+/// Why messages are on disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Why {
+    /// This channel is not done with them.
+    Channel(String),
+    /// No channel has received them yet.
+    Waiting,
+    /// Everybody is done with them: the topic keeps them, or they are not cleared away yet.
+    History,
+}
+
+/// What one of them needs. Two channels may need the same bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Usage {
+    /// Who or what needs them.
+    pub why: Why,
+    /// An estimate of the bytes on disk.
+    pub bytes: u64,
+    /// When the oldest of them was published, in milliseconds since 1970, if that is known.
+    pub since_ms: Option<u64>,
+}
+
+impl Topic {
+    /// List who needs messages of the topic on disk.
+    pub async fn usage(self: &Arc<Self>) -> Vec<Usage> {
+        let bytes = |needs: &Retention| -> u64 {
+            self.with_tail(|tail| tail.runs().map(|run| needs.live_bytes(run)).sum())
+        };
+        let all = self.needs();
+        let mark = all.mark;
+        let waiting = Retention { redeliveries: 0, mark, channels: Vec::new(), kept: None };
+        let (total, first) = self.with_tail(|tail| {
+            (
+                tail.runs().map(|run| u64::from(run.own)).sum::<u64>(),
+                tail.runs().next().map(|run| run.span.first),
+            )
+        });
+        let mut usage = Vec::new();
+        for channel in self.channels() {
+            let one =
+                Retention { redeliveries: 0, mark: u64::MAX, channels: vec![channel.needs()], kept: None };
+            let why = Why::Channel(channel.name().as_str().to_owned());
+            usage.push(Usage { why, bytes: bytes(&one), since_ms: self.oldest_ms(&channel).await });
+        }
+        usage.push(Usage {
+            why: Why::Waiting,
+            bytes: bytes(&waiting),
+            since_ms: self.published_ms(mark).await,
+        });
+        let since_ms = match first {
+            Some(first) => self.published_ms(first).await,
+            None => None,
+        };
+        usage.push(Usage { why: Why::History, bytes: total.saturating_sub(bytes(&all)), since_ms });
+        usage.retain(|usage| usage.bytes > 0);
+        usage
+    }
+}

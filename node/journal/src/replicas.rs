@@ -1,0 +1,266 @@
+//! Copies of other nodes' topics: what a start rebuilds of them, kept up to date while the node runs. Pure.
+//!
+//! A node writes the records of other nodes into its own journal, under names that tell whose they are
+//! ([`TopicName::of_copy`]), and applies them here by the code that a start uses.
+//!
+//! **Invariant:** what a channel has finished is a set, never a cursor. A node that lacks some messages must not say
+//! that they are finished.
+
+use std::ops::Bound;
+
+use bruit_env::AlignedBuf;
+use bruit_wire::TopicName;
+
+use super::{
+    checkpoint::{ChannelState, HeldRange, TopicState},
+    index::Run,
+    ranges::RangeSet,
+    record::{Held, NewRecord, Op, Record, Redelivery, Span},
+    replay::{RecoveredTopic, Replay, TopicReplay},
+};
+
+/// Entries of one record of finished or requeued messages.
+const ENTRIES_MAX: usize = 4096;
+/// A topic that another node describes uses fewer numbers for changes than this.
+pub const CHANGES_MAX: u64 = 1 << 16;
+
+/// The copies that a node keeps.
+#[derive(Debug, Default)]
+pub struct Replicas {
+    replay: Replay,
+}
+
+impl Replicas {
+    pub(crate) const fn new(replay: Replay) -> Self {
+        Self { replay }
+    }
+
+    /// Apply a record that the journal has, under the name of the replica.
+    pub fn apply(&mut self, segment: u64, offset: u32, len: u32, record: &Record<'_>) {
+        self.replay.record(segment, offset, len, record);
+        if matches!(record, Record::Control { op: Op::TopicDeleted, .. }) {
+            // Only a start meets older records of a topic that is gone.
+            self.replay.deleted.clear();
+        }
+    }
+
+    /// Up to `count` names behind `name`, in order.
+    pub fn names_after(&self, name: &str, count: usize) -> Vec<TopicName> {
+        let behind = (Bound::Excluded(name), Bound::Unbounded);
+        let names = self.replay.topics.range::<str, _>(behind).take(count);
+        names.filter_map(|(name, _)| TopicName::parse_copy(name)).collect()
+    }
+
+    /// Whether there is a replica of this name.
+    pub fn contains(&self, name: &TopicName) -> bool {
+        self.get(name).is_some()
+    }
+
+    /// Whether a replica has this channel.
+    pub fn has_channel(&self, name: &TopicName, channel: &str) -> bool {
+        self.get(name).is_some_and(|topic| topic.channels.contains_key(channel))
+    }
+
+    /// The number of the latest change of a replica; 0 if there is no such replica.
+    pub fn last_change(&self, name: &TopicName) -> u64 {
+        self.get(name).map_or(0, |topic| topic.state.control)
+    }
+
+    fn get(&self, name: &TopicName) -> Option<&TopicReplay> {
+        self.replay.topics.get(name.as_str())
+    }
+
+    /// The state of a replica, for a checkpoint and for other nodes.
+    pub fn state(&self, name: &TopicName) -> Option<TopicState> {
+        let topic = self.get(name)?;
+        let channels = topic.channels.iter().map(|(name, channel)| {
+            // One that gets only redeliveries is done with all that it does not hold.
+            let (next, finished) = match channel.follows() {
+                true => (0, channel.finished.iter().collect()),
+                false => (u64::MAX, channel.ended().iter().collect()),
+            };
+            let (held, message_count) = (channel.known().collect(), channel.message_count(topic.state.mark));
+            ChannelState { name: name.clone(), next, paused: channel.paused, held, finished, message_count }
+        });
+        Some(TopicState { channels: channels.collect(), ..topic.state.clone() })
+    }
+
+    /// What a start would make of a replica, to deliver its messages.
+    pub fn recovered(&self, name: &TopicName) -> Option<RecoveredTopic> {
+        self.get(name).map(TopicReplay::for_failover)
+    }
+
+    /// The messages in `first..end` that some channel still needs.
+    pub fn needed(&self, name: &TopicName, first: u64, end: u64) -> Vec<(u64, u64)> {
+        self.get(name).map_or_else(Vec::new, |topic| needed(topic, first, end))
+    }
+
+    /// Forget where messages lie that nobody needs. Show the others to `keep`, with an estimate of the bytes needed.
+    pub fn reclaim(&mut self, name: &TopicName, mut keep: impl FnMut(&Run, u64)) {
+        let Some(mut topic) = self.replay.topics.remove(name.as_str()) else { return };
+        let mut runs = std::mem::take(&mut topic.runs);
+        runs.retain(|run| {
+            let left =
+                needed(&topic, run.span.first, run.span.end()).into_iter().map(|(first, end)| end - first);
+            let left: u64 = left.sum();
+            if left > 0 {
+                keep(run, run.bytes_of(left).into());
+            }
+            left > 0
+        });
+        topic.runs = runs;
+        self.replay.topics.insert(name.as_str().to_owned(), topic);
+    }
+
+    /// Where the messages of a replica lie.
+    pub fn runs(&self, name: &TopicName) -> Vec<Run> {
+        self.get(name).map_or_else(Vec::new, |topic| topic.runs.iter().copied().collect())
+    }
+
+    /// Point the index to where the cleaner has moved messages from segment `from`.
+    pub fn moved(&mut self, name: &TopicName, from: u64, run: Run) {
+        let Some(topic) = self.replay.topics.get_mut(name.as_str()) else { return };
+        if topic.runs.lies_in(from, run.span) {
+            topic.runs.push(run);
+        }
+    }
+}
+
+/// The parts of `first..end` that some channel of the topic has not finished; all of it if no channel has seen it.
+fn needed(topic: &TopicReplay, first: u64, end: u64) -> Vec<(u64, u64)> {
+    let channels = topic.channels.values();
+    let mut needed: RangeSet = channels.flat_map(|channel| channel.finished.missing(first, end)).collect();
+    if topic.channels.is_empty() {
+        needed.insert(first.max(topic.state.mark), end);
+    }
+    needed.iter().collect()
+}
+
+/// Append the records that tell another node the state of a topic, its messages left out. The changes among them
+/// get the numbers from `number` on, of which there are at most [`CHANGES_MAX`].
+pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBuf) {
+    let topic = state.name.as_str();
+    let mut numbers = number..;
+    let mut change = |channel: &str, op, a, b, out: &mut AlignedBuf| {
+        let number = numbers.next().unwrap_or(u64::MAX);
+        NewRecord::Control { topic, channel, op, number, a, b }.encode(stamp, out);
+    };
+    change("", Op::TopicCreated, state.next, 0, out);
+    change("", Op::TopicPaused, state.mark, u64::from(state.paused), out);
+    for channel in &state.channels {
+        let name = channel.name.as_str();
+        let redeliveries = redeliveries(channel);
+        if channel.next == u64::MAX {
+            // It gets only redeliveries, and is done with everything else.
+            change(name, Op::ChannelCreated, 0, 1, out);
+            if channel.paused {
+                change(name, Op::ChannelPaused, 0, 1, out);
+            }
+            put_finished(topic, name, channel.finished.iter().copied(), stamp, out);
+            put_redeliveries(topic, name, &redeliveries, stamp, out);
+            continue;
+        }
+        let finished = finished(channel);
+        // The first range is usually all but a few of the numbers, and more than an entry can hold.
+        let begin = finished.iter().next().filter(|(first, _)| *first == 0).map_or(0, |(_, end)| end);
+        change(name, Op::ChannelCreated, begin, 0, out);
+        if channel.paused {
+            change(name, Op::ChannelPaused, 0, 1, out);
+        }
+        put_finished(topic, name, finished.iter().filter(|(_, end)| *end > begin), stamp, out);
+        put_redeliveries(topic, name, &redeliveries, stamp, out);
+        // A message that was delivered once, or never, needs no words.
+        let told =
+            channel.held.iter().filter(|held| (held.due > 0 && held.attempts > 0) || held.attempts > 1);
+        let held: Vec<Held> = told.flat_map(each).collect();
+        for held in held.chunks(ENTRIES_MAX) {
+            NewRecord::Requeued { topic, channel: name, held }.encode(stamp, out);
+        }
+    }
+}
+
+/// What the channel was given, or is to deliver later for the first time; all that it holds if it gets nothing else.
+fn redeliveries(channel: &ChannelState) -> Vec<Redelivery> {
+    let is_apart = channel.next == u64::MAX;
+    let held = channel.held.iter().filter(|held| is_apart || (held.due > 0 && held.attempts == 0));
+    let ranges = held.map(|held| (held.first, held.first.saturating_add(held.count), held.due));
+    ranges
+        .flat_map(|(first, end, due)| Span::over(first, end).map(move |span| Redelivery { span, due }))
+        .collect()
+}
+
+fn put_finished(
+    topic: &str,
+    channel: &str,
+    ranges: impl Iterator<Item = (u64, u64)>,
+    stamp: u64,
+    out: &mut AlignedBuf,
+) {
+    let spans: Vec<Span> = ranges.flat_map(|(first, end)| Span::over(first, end)).collect();
+    for spans in spans.chunks(ENTRIES_MAX) {
+        NewRecord::Finished { topic, channel, spans }.encode(stamp, out);
+    }
+}
+
+fn put_redeliveries(
+    topic: &str,
+    channel: &str,
+    redeliveries: &[Redelivery],
+    stamp: u64,
+    out: &mut AlignedBuf,
+) {
+    for redeliveries in redeliveries.chunks(ENTRIES_MAX) {
+        NewRecord::Redelivered { topic, channel, redeliveries }.encode(stamp, out);
+    }
+}
+
+fn finished(channel: &ChannelState) -> RangeSet {
+    let mut finished = RangeSet::default();
+    finished.insert(0, channel.next);
+    channel.finished.iter().for_each(|&(first, end)| finished.insert(first, end));
+    channel.held.iter().for_each(|held| finished.remove(held.first, held.first.saturating_add(held.count)));
+    finished
+}
+
+fn each(range: &HeldRange) -> impl Iterator<Item = Held> + use<> {
+    let HeldRange { first, count, due, attempts } = *range;
+    (first..first.saturating_add(count)).map(move |sequence| Held { sequence, due, attempts })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::record::{Found, Walk},
+        *,
+    };
+
+    #[test]
+    fn a_channel_of_dead_letters_is_described_by_what_it_holds() {
+        let (name, mut replicas) = (TopicName::of_copy(7, "t").unwrap(), Replicas::default());
+        let topic = name.as_str();
+        let control = |channel, op, number, a, b| Record::Control { topic, channel, op, number, a, b };
+        replicas.apply(1, 0, 0, &control("", Op::TopicCreated, 1, 0, 0));
+        replicas.apply(1, 0, 0, &control("c.dead", Op::ChannelCreated, 2, 0, 1));
+        let mut records = AlignedBuf::default();
+        let redeliveries = [Redelivery { span: Span { first: 3, count: 2 }, due: 9 }];
+        NewRecord::Redelivered { topic, channel: "c.dead", redeliveries: &redeliveries }
+            .encode(1, &mut records);
+        let spans = [Span { first: 4, count: 4 }];
+        NewRecord::Finished { topic, channel: "c.dead", spans: &spans }.encode(1, &mut records);
+        let redeliveries = [Redelivery { span: Span { first: 4, count: 3 }, due: 9 }];
+        NewRecord::Redelivered { topic, channel: "c.dead", redeliveries: &redeliveries }
+            .encode(1, &mut records);
+        for found in Walk::new(records.as_slice(), 1, 0) {
+            if let Found::Record { record, .. } = found {
+                replicas.apply(1, 0, 0, &record);
+            }
+        }
+        let state = replicas.state(&name).unwrap();
+        let held = vec![HeldRange { first: 3, count: 4, due: 9, attempts: 0 }];
+        assert_eq!((state.channels[0].next, &state.channels[0].held), (u64::MAX, &held));
+        assert_eq!(state.channels[0].finished, [(7, 8)], "what it has finished itself");
+        let mut out = AlignedBuf::default();
+        describe(&state, 1, 1, &mut out);
+        assert!(out.as_slice().len() < 4096);
+    }
+}

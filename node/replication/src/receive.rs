@@ -1,0 +1,298 @@
+//! The other end of a stream: keep what a server sends, and confirm it once it is synced.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    future::poll_fn,
+    io,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
+
+use bruit_broker::{ReplicaRecords, Signal, Ticket};
+use bruit_cluster::PeerStream;
+use bruit_env::exit::{self, Exiting};
+use bruit_gossip::{NodeId, rank};
+use bruit_journal::ranges::RangeSet;
+use bruit_wire::{TopicName, replication::Frame};
+use parking_lot::Mutex;
+use quinn::SendStream;
+use tokio::{select, time::timeout};
+
+use super::{
+    Inbound, Replication, Streams,
+    check::check,
+    frames::{Frames, Received, present, put, put_records},
+    send::Pieces,
+};
+
+/// How long the server may take to say whom it sends on behalf of.
+const STEP: Duration = Duration::from_secs(5);
+/// Bytes of descriptions that are sent at once.
+const STATE_PIECE: usize = 256 * 1024;
+/// Most servers whose messages a node keeps.
+const INBOUND_MAX: usize = 256;
+
+/// What is to be confirmed.
+#[derive(Default)]
+struct Owed {
+    /// The latest records, and the marks behind the batches that have them.
+    latest: Ticket,
+    marks: VecDeque<(Ticket, u64)>,
+}
+
+/// Keep copies for a server until the stream ends.
+///
+/// # Errors
+/// The stream broke, the server sent something invalid, or the disk failed.
+pub(super) async fn serve(replication: &Replication, from: NodeId, stream: PeerStream) -> io::Result<()> {
+    let (mut send, recv, _connection) = stream.into_halves();
+    let mut frames = Frames::new(recv);
+    let opened = timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let Received::Frame(Frame::Open { generation, owners }) = opened else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    let owners: Vec<NodeId> = owners.into_iter().map(NodeId::new).collect();
+    if owners.first() != Some(&from) {
+        return Err(io::Error::other("it speaks for another node"));
+    }
+    if let Some(why) = replication.refusal(from).await {
+        put(&mut send, &[Frame::Refuse(why)]).await?;
+        drop(send.finish());
+        let _ = timeout(STEP, send.stopped()).await;
+        return Ok(());
+    }
+    let (taken, left_out) = replication.divide(from, owners);
+    let (number, stop) = replication.begin_inbound(from, generation, &taken);
+    let outcome = select! {
+        biased;
+        () = stop.told() => Err(io::Error::other("the server is gone, or has opened another stream")),
+        outcome = keep(replication, from, &taken, left_out, &mut send, frames) => outcome,
+    };
+    replication.end_inbound(from, number);
+    if let Err(error) = &outcome {
+        // The server may still be there, and then tells its operator.
+        let _ = timeout(STEP, put(&mut send, &[Frame::Refuse(error.to_string())])).await;
+    }
+    outcome
+}
+
+async fn keep(
+    replication: &Replication,
+    from: NodeId,
+    owners: &[NodeId],
+    left_out: Arc<BTreeSet<u64>>,
+    send: &mut SendStream,
+    mut frames: Frames,
+) -> io::Result<()> {
+    for owner in owners {
+        replication.yield_to(*owner, from).await;
+    }
+    tell(replication, owners, send).await?;
+    give(replication, send, &mut frames).await?;
+    let (owed, signal) = (Mutex::default(), Arc::default());
+    select! {
+        biased;
+        outcome = hear(replication, owners, &left_out, frames, &owed, &signal) => outcome,
+        outcome = confirm(replication, send, &owed, &signal) => outcome,
+    }
+}
+
+/// Say what this node has of the owners' messages.
+async fn tell(replication: &Replication, owners: &[NodeId], send: &mut SendStream) -> io::Result<()> {
+    let mut pieces = Pieces::default();
+    for owner in owners {
+        for name in replication.broker.replicas_of(owner.bits()) {
+            if let Some(chunk) = replication.broker.describe_replica(&name) {
+                pieces.add(chunk);
+            }
+            if pieces.size > STATE_PIECE {
+                put_records(send, std::mem::take(&mut pieces).chunks, None).await?;
+            }
+        }
+    }
+    put_records(send, pieces.chunks, Some(0)).await
+}
+
+/// Send the messages that the server asks for: it serves what an absent owner has left, and lacks them.
+async fn give(replication: &Replication, send: &mut SendStream, frames: &mut Frames) -> io::Result<()> {
+    let mut wanted: BTreeMap<TopicName, RangeSet> = BTreeMap::new();
+    loop {
+        match timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?? {
+            Received::Records(chunk) => {
+                for (name, ranges) in present(&chunk) {
+                    if let Some(name) = TopicName::parse_copy(&name) {
+                        wanted.insert(name, ranges);
+                    }
+                }
+            }
+            Received::Frame(Frame::Mark(_)) => break,
+            Received::Frame(_) => {}
+        }
+    }
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    for (name, ranges) in wanted {
+        let Some(mut lacking) = replication.broker.read_replica(&name, &ranges) else { continue };
+        while let Some(chunk) = lacking.read(1).await? {
+            put_records(send, [chunk], None).await?;
+        }
+    }
+    put(send, &[Frame::Mark(0)]).await
+}
+
+/// Hand what comes to the commit loop.
+async fn hear(
+    replication: &Replication,
+    owners: &[NodeId],
+    left_out: &Arc<BTreeSet<u64>>,
+    mut frames: Frames,
+    owed: &Mutex<Owed>,
+    signal: &Arc<Signal>,
+) -> io::Result<()> {
+    let me = replication.mesh.node_id();
+    let owner = owners.first().copied().unwrap_or(me);
+    loop {
+        match frames.next().await? {
+            Received::Records(chunk) => {
+                check(&chunk, owners, left_out).map_err(io::Error::other)?;
+                replication.broker.wait_for_room().await;
+                let ticket = replication.broker.keep(
+                    ReplicaRecords { owner: owner.bits(), chunk, left_out: Arc::clone(left_out) },
+                    signal,
+                );
+                owed.lock().latest = ticket;
+            }
+            Received::Frame(Frame::Mark(mark)) => {
+                let mut owed = owed.lock();
+                let latest = owed.latest;
+                owed.marks.push_back((latest, mark));
+                drop(owed);
+                signal.wake();
+            }
+            Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
+                // What the server has said of its topics comes first: it would make the copies again.
+                let latest = owed.lock().latest;
+                replication.broker.settled(latest).await.map_err(io::Error::other)?;
+                let deleted = replication.broker.release_replicas(released);
+                replication.broker.settled(deleted).await.map_err(io::Error::other)?;
+                tracing::info!("{} needs no copies here any more", NodeId::new(released));
+            }
+            Received::Frame(_) => {}
+        }
+    }
+}
+
+/// Confirm marks once everything before them is synced.
+async fn confirm(
+    replication: &Replication,
+    send: &mut SendStream,
+    owed: &Mutex<Owed>,
+    signal: &Arc<Signal>,
+) -> io::Result<()> {
+    let commits = replication.broker.commits();
+    loop {
+        let reached = poll_fn(|cx| {
+            signal.register(cx);
+            let settled = commits.settled();
+            let mut owed = owed.lock();
+            let until = owed.marks.partition_point(|(ticket, _)| settled.covers(*ticket));
+            let reached: Vec<(Ticket, u64)> = owed.marks.drain(..until).collect();
+            if reached.is_empty() { Poll::Pending } else { Poll::Ready(reached) }
+        })
+        .await;
+        for (ticket, _) in &reached {
+            commits.outcome(*ticket).map_err(io::Error::other)?;
+        }
+        if let Some((_, mark)) = reached.last() {
+            put(send, &[Frame::Mark(*mark)]).await?;
+        }
+    }
+}
+
+impl Streams {
+    fn has_room_for(&self, server: NodeId) -> bool {
+        self.inbound.len() < INBOUND_MAX || self.inbound.contains_key(&server)
+    }
+}
+
+impl Replication {
+    /// Why this node keeps no copies for a server, if it does not.
+    async fn refusal(&self, server: NodeId) -> Option<String> {
+        if !self.broker.commits().outbox.config().hold {
+            return Some("it keeps no copies (--hold-copies=false)".to_owned());
+        }
+        if !self.state.lock().has_room_for(server) {
+            return Some(format!("it keeps copies for {INBOUND_MAX} nodes already"));
+        }
+        let free = self.env.disk.free_bytes(&self.dir).await.unwrap_or(u64::MAX);
+        (free < self.min_free.saturating_mul(2)).then(|| {
+            let free = free >> 20;
+            format!("its disk has {free} MiB free, and it keeps copies only above twice --min-free-disk")
+        })
+    }
+
+    /// Divide the owners for which a server speaks into those whose messages this node takes from it, and the others.
+    ///
+    /// Several nodes may have copies of an absent owner and speak for it. This node follows the one that comes first by
+    /// rank, and nobody else: what only another one has would otherwise seem to be served already.
+    fn divide(&self, from: NodeId, owners: Vec<NodeId>) -> (Vec<NodeId>, Arc<BTreeSet<u64>>) {
+        let me = self.mesh.node_id();
+        let known: BTreeSet<u64> = self.broker.replica_owners().into_iter().collect();
+        let mut state = self.state.lock();
+        let (taken, left_out): (Vec<NodeId>, Vec<NodeId>) = owners.into_iter().partition(|owner| {
+            let is_new = !known.contains(&owner.bits()) || state.last_sender.get(owner) == Some(&from);
+            let comes_first = |other: NodeId| other != *owner && rank(*owner, from) > rank(*owner, other);
+            let mut others = state.inbound.iter().filter(|(server, _)| **server != from);
+            let is_first =
+                others.all(|(server, stream)| !stream.owners.contains(owner) || comes_first(*server));
+            *owner != me && (*owner == from || (is_first && (is_new || comes_first(me))))
+        });
+        // Whoever else has spoken for them begins again, and is told that this node does not take them from it.
+        state.inbound.retain(|server, stream| {
+            *server == from || !taken.iter().any(|owner| owner != server && stream.owners.contains(owner))
+        });
+        state.last_sender.extend(taken.iter().map(|owner| (*owner, from)));
+        (taken, Arc::new(left_out.into_iter().map(NodeId::bits).collect()))
+    }
+
+    /// Note that a server feeds this node. An earlier stream of the same server ends.
+    fn begin_inbound(&self, from: NodeId, generation: u64, owners: &[NodeId]) -> (u64, Exiting) {
+        let (stop, stopped) = exit::channel();
+        let mut state = self.state.lock();
+        let number = state.inbound.get(&from).map_or(0, |stream| stream.number + 1);
+        // Nobody may look while a short stream is open. It would then seem as if the owner had been silent all along.
+        state.failover.heard_of(owners);
+        state.inbound.insert(
+            from,
+            Inbound { peer_generation: generation, owners: owners.to_vec(), number, _stop: stop },
+        );
+        (number, stopped)
+    }
+
+    fn end_inbound(&self, from: NodeId, number: u64) {
+        let mut state = self.state.lock();
+        if state.inbound.get(&from).is_some_and(|stream| stream.number == number) {
+            state.inbound.remove(&from);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_too_many_finds_room_once_another_has_gone() {
+        let mut state = Streams::default();
+        let stream =
+            || Inbound { peer_generation: 1, owners: Vec::new(), number: 0, _stop: exit::channel().0 };
+        state.inbound.extend((0..INBOUND_MAX as u64).map(|server| (NodeId::new(server), stream())));
+        let more = NodeId::new(INBOUND_MAX as u64);
+        assert!(state.has_room_for(NodeId::new(7)), "it opens its stream anew");
+        assert!(!state.has_room_for(more));
+        state.inbound.remove(&NodeId::new(7));
+        assert!(state.has_room_for(more));
+    }
+}

@@ -1,0 +1,168 @@
+//! A stream on which one node, the replica, keeps copies of what another one, the server, writes to its journal.
+//!
+//! The server opens the stream. The replica answers with what it has of the server's messages, as records, and a mark;
+//! or it refuses. From then on the server sends records and marks, and the replica confirms each mark once everything
+//! before it is synced. A mark is a number that the server counts up on this stream; a confirmation covers all earlier
+//! ones. All integers are little-endian.
+//!
+//! ```text
+//! frame     kind u8 | length u32 | content
+//! 1         open       version u8 = 1 | generation u64 | owners, a u64 each: whose messages the server sends on behalf of
+//! 2         records    stamp u64 | journal records that carry it
+//! 3         mark       number u64
+//! 4         refuse     a sentence for people
+//! 5         release    owner u64: the replica need not keep this owner's messages any more
+//! ```
+//!
+//! A node skips frames of kinds that it does not know, and bytes behind those that it reads.
+
+/// Version of the open.
+const VERSION: u8 = 1;
+/// Length of a frame before its content.
+pub const HEAD: usize = 5;
+/// Maximum length of any frame but records.
+const SHORT_MAX: u32 = 64 * 1024;
+/// Most owners in one open.
+const OWNERS_MAX: usize = 4_096;
+
+/// What either end sends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Frame {
+    /// The server's first frame.
+    Open {
+        /// The server's generation.
+        generation: u64,
+        /// Whose messages the server sends on behalf of: its own id, and the ids of those whose copies it serves.
+        owners: Vec<u64>,
+    },
+    /// Journal records follow, `len` bytes long.
+    Records {
+        /// The stamp that each record carries.
+        stamp: u64,
+        /// Bytes that follow.
+        len: u32,
+    },
+    /// The replica confirms this number once everything before it is synced.
+    Mark(u64),
+    /// The replica keeps nothing for this server, for this reason.
+    Refuse(String),
+    /// The replica may drop an owner's copies.
+    Release(u64),
+    /// Something that newer nodes send; skip it.
+    Later,
+}
+
+/// The bytes are no frame, or a longer one than is accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the other node does not speak as one that copies messages")]
+pub struct InvalidReplicationFrame;
+
+impl Frame {
+    /// Append the frame. The content of records has to follow.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        let (kind, content, more) = match self {
+            Self::Open { generation, owners } => {
+                let mut content = vec![VERSION];
+                content.extend_from_slice(&generation.to_le_bytes());
+                owners
+                    .iter()
+                    .take(OWNERS_MAX)
+                    .for_each(|owner| content.extend_from_slice(&owner.to_le_bytes()));
+                (1, content, 0)
+            }
+            Self::Records { stamp, len } => (2, stamp.to_le_bytes().to_vec(), *len),
+            Self::Mark(number) => (3, number.to_le_bytes().to_vec(), 0),
+            Self::Refuse(why) => (4, why.chars().take(1_000).collect::<String>().into_bytes(), 0),
+            Self::Release(owner) => (5, owner.to_le_bytes().to_vec(), 0),
+            Self::Later => return,
+        };
+        out.push(kind);
+        let len = u32::try_from(content.len()).unwrap_or(SHORT_MAX).saturating_add(more);
+        out.extend_from_slice(&len.to_le_bytes());
+        out.extend_from_slice(&content);
+    }
+
+    /// Read the frame at the start of `input`, and how many bytes it takes, the content of records left out. `None` if
+    /// more bytes are needed. Records may be up to `records_max` bytes long.
+    ///
+    /// # Errors
+    /// The bytes are not a frame.
+    pub fn decode(input: &[u8], records_max: u32) -> Result<Option<(Self, usize)>, InvalidReplicationFrame> {
+        let Some((&[kind, len @ ..], rest)) = input.split_first_chunk::<HEAD>() else { return Ok(None) };
+        let len = u32::from_le_bytes(len);
+        if kind == 2 {
+            let Some(len) = len.checked_sub(8).filter(|len| *len <= records_max) else {
+                return Err(InvalidReplicationFrame);
+            };
+            return Ok(rest
+                .first_chunk()
+                .map(|stamp| (Self::Records { stamp: u64::from_le_bytes(*stamp), len }, HEAD + 8)));
+        }
+        if len > SHORT_MAX {
+            return Err(InvalidReplicationFrame);
+        }
+        let Some(content) = rest.get(..len as usize) else { return Ok(None) };
+        let number =
+            || content.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)).ok_or(InvalidReplicationFrame);
+        let frame = match kind {
+            1 => Self::open(content).ok_or(InvalidReplicationFrame)?,
+            3 => Self::Mark(number()?),
+            4 => Self::Refuse(String::from_utf8_lossy(content).into_owned()),
+            5 => Self::Release(number()?),
+            _ => Self::Later,
+        };
+        Ok(Some((frame, HEAD + len as usize)))
+    }
+
+    fn open(content: &[u8]) -> Option<Self> {
+        let (&VERSION, content) = content.split_first()? else { return None };
+        let (generation, owners) = content.split_first_chunk()?;
+        let (owners, _) = owners.as_chunks();
+        let owners = owners.iter().take(OWNERS_MAX).map(|owner| u64::from_le_bytes(*owner));
+        Some(Self::Open { generation: u64::from_le_bytes(*generation), owners: owners.collect() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bytes(frame: &Frame) -> Vec<u8> {
+        let mut out = Vec::new();
+        frame.put(&mut out);
+        out
+    }
+
+    #[test]
+    fn golden_frames() {
+        let golden: [(Frame, &[u8]); 5] = [
+            (
+                Frame::Open { generation: 2, owners: vec![1, 3] },
+                b"\x01\x19\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
+            ),
+            (Frame::Records { stamp: 7, len: 3 }, b"\x02\x0b\0\0\0\x07\0\0\0\0\0\0\0"),
+            (Frame::Mark(9), b"\x03\x08\0\0\0\x09\0\0\0\0\0\0\0"),
+            (Frame::Refuse("no".to_owned()), b"\x04\x02\0\0\0no"),
+            (Frame::Release(5), b"\x05\x08\0\0\0\x05\0\0\0\0\0\0\0"),
+        ];
+        for (frame, golden) in golden {
+            assert_eq!(bytes(&frame), golden);
+            assert_eq!(Frame::decode(golden, 100), Ok(Some((frame, golden.len()))));
+            for cut in 0..golden.len() {
+                assert_eq!(Frame::decode(&golden[..cut], 100), Ok(None), "{cut}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_is_too_long_or_too_short_is_refused_and_what_is_new_is_skipped() {
+        let records = bytes(&Frame::Records { stamp: 7, len: 101 });
+        assert_eq!(Frame::decode(&records, 100), Err(InvalidReplicationFrame));
+        for bad in
+            [b"\x02\x07\0\0\0".as_slice(), b"\x03\0\0\x01\x01", b"\x03\x01\0\0\0x", b"\x01\x01\0\0\0\x02"]
+        {
+            assert_eq!(Frame::decode(bad, 100), Err(InvalidReplicationFrame), "{bad:?}");
+        }
+        assert_eq!(Frame::decode(b"\x63\x01\0\0\0x", 100), Ok(Some((Frame::Later, 6))));
+    }
+}
