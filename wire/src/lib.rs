@@ -46,12 +46,14 @@ pub mod replication;
 mod size;
 mod text;
 mod tls;
+mod topic_key;
 
 pub use duration::{InvalidDuration, parse_duration, show_duration};
 pub use endpoint::{Endpoint, InvalidEndpoint, InvalidListening, Listening};
 pub use id::MessageId;
-pub use name::{ChannelName, InvalidName, TopicName, copied_from, is_valid_name};
+pub use name::{ChannelName, InvalidName, TopicName, is_valid_name};
 pub use quote::go_quote;
 pub use size::{InvalidSize, parse_size, show_size};
 pub use text::{Encoding, NotText, Utf16, decode_text};
 pub use tls::TlsSession;
+pub use topic_key::TopicKey;

@@ -112,30 +112,6 @@ name_type! {
     ChannelName
 }
 
-/// Digits of the owner's id in the name of a copy.
-const OWNER_LEN: usize = 16;
-
-/// The owner's id and the topic, if `name` is the name of a copy.
-pub fn copied_from(name: &str) -> Option<(u64, &str)> {
-    let (owner, topic) = name.split_once('/')?;
-    let is_id = owner.len() == OWNER_LEN && owner.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    let is_kept = is_valid_name(topic.as_bytes()) && !topic.ends_with(EPHEMERAL_SUFFIX);
-    Some((u64::from_str_radix(owner, 16).ok().filter(|_| is_id && is_kept)?, topic))
-}
-
-impl TopicName {
-    /// The name under which a node keeps its copy of another node's topic: `OWNER/TOPIC`. No client can use it.
-    /// `None` if no node may have such a topic, or if it is ephemeral.
-    pub fn of_copy(owner: u64, topic: &str) -> Option<Self> {
-        Self::parse_copy(&format!("{owner:016x}/{topic}"))
-    }
-
-    /// The name of a copy, as [`of_copy`](Self::of_copy) made it.
-    pub fn parse_copy(name: &str) -> Option<Self> {
-        copied_from(name).map(|_| Self(name.into()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,21 +131,6 @@ mod tests {
             assert!(!is_valid_name(bad.as_bytes()), "{bad:?}");
         }
         assert!(!is_valid_name(b"\xff"));
-    }
-
-    #[test]
-    fn a_copy_has_a_name_that_no_client_can_use() {
-        let name = TopicName::of_copy(0xab, "orders").unwrap();
-        assert_eq!(name.as_str(), "00000000000000ab/orders");
-        assert_eq!(copied_from(name.as_str()), Some((0xab, "orders")));
-        assert_eq!(TopicName::parse_copy(name.as_str()), Some(name.clone()));
-        assert!(TopicName::new(name.as_str()).is_err());
-        for bad in ["orders", "ab/orders", "00000000000000AB/a", "+0000000000000ab/a", "00000000000000ab/a/b"]
-        {
-            assert_eq!(copied_from(bad), None, "{bad}");
-        }
-        assert_eq!(TopicName::of_copy(1, "a#ephemeral"), None);
-        assert_eq!(TopicName::of_copy(1, ""), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use bruit_journal::checkpoint::{ChannelState, HeldRange};
-use bruit_wire::{ChannelName, TopicName, relay::GiveBack};
+use bruit_wire::{ChannelName, TopicKey, relay::GiveBack};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -43,7 +43,7 @@ pub(crate) mod unfinished;
 #[derive(Debug)]
 pub struct Channel {
     number: u64,
-    topic: TopicName,
+    topic: TopicKey,
     name: ChannelName,
     shared: Arc<Shared>,
     tail: Arc<Mutex<Tail>>,
@@ -132,7 +132,7 @@ pub enum SubscribeError {
 impl Channel {
     pub(super) fn new(
         number: u64,
-        topic: TopicName,
+        topic: TopicKey,
         name: ChannelName,
         shared: Arc<Shared>,
         (tail, moves): (Arc<Mutex<Tail>>, Arc<AtomicU64>),
@@ -564,7 +564,7 @@ impl Timed for Channel {
 }
 
 impl ChannelProgress for Channel {
-    fn topic(&self) -> &TopicName {
+    fn topic(&self) -> &TopicKey {
         &self.topic
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_journal::ranges::RangeSet;
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 use siphasher::sip::SipHasher13;
 use tokio::sync::Notify;
@@ -118,18 +118,18 @@ pub(super) fn without(ranges: &RangeSet, dead: &DeadLetters) -> RangeSet {
 /// Channels that a task has to look at.
 #[derive(Debug, Default)]
 pub(super) struct Worklist {
-    channels: Mutex<BTreeSet<(TopicName, ChannelName)>>,
+    channels: Mutex<BTreeSet<(TopicKey, ChannelName)>>,
     woken: Notify,
 }
 
 impl Worklist {
-    pub(super) fn note(&self, topic: &TopicName, channel: &ChannelName) {
+    pub(super) fn note(&self, topic: &TopicKey, channel: &ChannelName) {
         self.channels.lock().insert((topic.clone(), channel.clone()));
         self.woken.notify_one();
     }
 
     /// Wait for such channels.
-    pub(super) async fn next(&self) -> BTreeSet<(TopicName, ChannelName)> {
+    pub(super) async fn next(&self) -> BTreeSet<(TopicKey, ChannelName)> {
         loop {
             let channels = std::mem::take(&mut *self.channels.lock());
             if !channels.is_empty() {

@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use bruit_wire::{ChannelName, copied_from};
+use bruit_wire::ChannelName;
 
 use crate::{
     channel::Channel, consumer::client::Client, log::commits::Ticket, registry::Broker, topic::Topic,
@@ -31,7 +31,7 @@ impl Topic {
     ) -> Option<Arc<Channel>> {
         let found = self.channel(name.as_str());
         // The mesh cannot create channels of a topic whose owner is away. The first one gets all its messages.
-        let is_first = || copied_from(self.name().as_str()).is_some() && self.channels().is_empty();
+        let is_first = || self.key().is_replica() && self.channels().is_empty();
         let is_needed = || (self.name().is_ephemeral() || is_first()) && mesh_knows();
         if found.is_some() || !(name.is_ephemeral() || is_needed()) {
             return found;
@@ -52,7 +52,7 @@ impl Broker {
     /// with its last channel. Return `None` if the channel with this number is gone.
     pub fn delete_channel(&self, topic: &Arc<Topic>, name: &str, number: u64) -> Option<Ticket> {
         let ticket = topic.delete_channel(name, number)?;
-        for left in self.left_of(topic.name().as_str()) {
+        for left in self.left_of(topic.key().as_str()) {
             if let Some(channel) = left.channel(name) {
                 left.delete_channel(name, channel.number());
             }

@@ -115,7 +115,7 @@ impl Broker {
         let broker = Arc::new(Self::new(Arc::clone(&shared), floors, replay_from, kept));
         for topic in recovered.topics {
             let Ok(name) = TopicName::new(&topic.state.name) else { continue };
-            broker.topics.insert(Topic::recovered(name, &shared, topic));
+            broker.topics.insert(Topic::recovered(name.into(), &shared, topic));
         }
         let committer = Committer::new(Arc::clone(&broker), writer, exit.clone());
         let committed = watched(&env.spawn, committer.run());

@@ -191,10 +191,6 @@ impl Policy {
 
     /// Whether it decides for a topic or channel, unless another one does.
     pub fn is_about(&self, topic: &str, channel: Option<&str>) -> bool {
-        // A copy of another node's topic only fills in for it until it is back.
-        if topic.contains('/') {
-            return false;
-        }
         match (self.pattern.split_once('/'), channel) {
             (None, _) => matches(&self.pattern, topic),
             (Some((topics, channels)), Some(channel)) => {

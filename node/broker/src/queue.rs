@@ -19,6 +19,7 @@ mod model;
 pub(crate) mod ranges;
 mod redeliveries;
 mod requeued;
+mod snapshot;
 mod source;
 pub(crate) mod storage;
 pub(crate) mod timeouts;
@@ -28,7 +29,7 @@ pub(crate) mod window;
 use std::collections::{BTreeMap, VecDeque};
 
 use bruit_journal::{
-    Held, Span,
+    Held,
     checkpoint::{ChannelState, HeldRange},
     ranges::{RangeMap, RangeSet},
     replay::push_held,
@@ -104,54 +105,6 @@ struct Deferred {
     attempts: u16,
     /// The due time by the wall clock, for the journal.
     due: u64,
-}
-
-/// A copy of the channel's state for a checkpoint. Clients wait for the channel's lock, so the rest of the work is
-/// done after it is released.
-#[derive(Debug)]
-pub(super) struct Snapshot {
-    next: u64,
-    paused: bool,
-    message_count: u64,
-    /// Unsorted.
-    held: Vec<HeldRange>,
-    /// When some of them were queued for redelivery in the channel.
-    since: RangeMap<u64>,
-    /// Ranges between cursor and mark without a message.
-    gaps: Vec<(u64, u64)>,
-    /// The topic's deferred messages between cursor and mark.
-    deferred: Vec<Span>,
-}
-
-impl Snapshot {
-    /// The state of the channel `name`.
-    pub(super) fn state(self, name: &str) -> ChannelState {
-        let Self { next, paused, message_count, held, since, gaps: mut finished, deferred } = self;
-        let begun = |range: HeldRange| {
-            let parts = since.parts(range.first, range.first + range.count).into_iter();
-            parts.map(move |(first, end, since)| {
-                let due = if range.due == 0 { since.unwrap_or(0) } else { range.due };
-                HeldRange { first, count: end - first, due, ..range }
-            })
-        };
-        let held = in_order(if since.is_empty() { held } else { held.into_iter().flat_map(begun).collect() });
-        // Deferred messages above the cursor that are no longer held were finished or emptied. They must not come
-        // back, although the segments still have them.
-        for span in deferred {
-            let mut at = span.first;
-            let from = held.partition_point(|range| range.first + range.count <= span.first);
-            for range in held[from..].iter().take_while(|range| range.first < span.end()) {
-                if at < range.first {
-                    finished.push((at, range.first));
-                }
-                at = range.first + range.count;
-            }
-            if at < span.end() {
-                finished.push((at, span.end()));
-            }
-        }
-        ChannelState { name: name.to_owned(), next, paused, held, finished, message_count }
-    }
 }
 
 /// Sort ranges by number, and merge neighbours that are alike.
@@ -537,20 +490,6 @@ impl Queue {
         });
         let others = self.redeliveries.held().chain(self.failed.held());
         in_flight.chain(self.requeued.iter()).chain(deferred).chain(others).collect()
-    }
-
-    /// Copy the channel's state for a checkpoint.
-    pub(super) fn snapshot(&self, tail: &Tail) -> Snapshot {
-        let (next, mark) = (self.cursor.next, tail.mark());
-        Snapshot {
-            next,
-            paused: self.paused,
-            message_count: self.message_count(mark),
-            held: self.held(),
-            since: self.since().clone(),
-            gaps: tail.gaps(next, mark),
-            deferred: tail.deferred_in(next, mark).map(|run| run.span).collect(),
-        }
     }
 
     /// Number of messages that have reached the channel when the topic's fan-out mark is at `mark`.

@@ -226,7 +226,7 @@ impl Broker {
         *floor = next.max(*floor);
         drop(floors);
         for left in self.left_of(name) {
-            self.served.remove(left.name().as_str(), left.number());
+            self.served.remove(left.key().as_str(), left.number());
             left.delete();
         }
         Some(ticket)

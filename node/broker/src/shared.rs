@@ -7,7 +7,7 @@ use std::sync::{
 
 use bruit_env::Env;
 use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
-use bruit_wire::TopicName;
+use bruit_wire::{TopicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -67,8 +67,11 @@ impl Shared {
     }
 
     /// Whether other nodes should keep a topic's messages.
-    pub(super) fn replicates(&self, topic: &TopicName, policies: &Policies) -> bool {
-        let config = self.commits.outbox.config();
+    pub(super) fn replicates(&self, key: &TopicKey, policies: &Policies) -> bool {
+        let (config, topic) = (self.commits.outbox.config(), key.name());
+        if key.is_replica() {
+            return config.copies > 1;
+        }
         match policies.copied(topic.as_str()) {
             Some(copied) => copied && config.copies > 1 && !topic.is_ephemeral(),
             None => config.covers(topic),

@@ -12,7 +12,7 @@ use bruit_journal::{
     Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet,
     replay::RecoveredTopic, replicas::CHANGES_MAX,
 };
-use bruit_wire::{ChannelName, TopicName, copied_from};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 
 use crate::{
@@ -47,7 +47,7 @@ pub use figures::TopicStats;
 #[derive(Debug)]
 pub struct Topic {
     number: u64,
-    name: TopicName,
+    key: TopicKey,
     /// Whether a publish is synced before `OK`. Ephemeral topics are not even written.
     syncs: AtomicBool,
     /// Whether other nodes should keep its messages.
@@ -88,36 +88,36 @@ impl Topic {
     /// Create a topic whose first message gets the number `first`.
     pub(super) fn new(name: TopicName, shared: Arc<Shared>, first: u64, is_restored: bool) -> Arc<Self> {
         let tail = Tail::new(bruit_journal::RunList::default(), first, first);
-        Self::build(name, shared, first, tail, is_restored)
+        Self::build(name.into(), shared, first, tail, is_restored)
     }
 
-    fn build(name: TopicName, shared: Arc<Shared>, next: u64, tail: Tail, is_restored: bool) -> Arc<Self> {
+    fn build(key: TopicKey, shared: Arc<Shared>, next: u64, tail: Tail, is_restored: bool) -> Arc<Self> {
         let policies = shared.policies();
         let mut stage = Stage::new(shared.node, next);
-        stage.follow(policies.dedupe(name.as_str()), &shared.secret);
+        stage.follow(policies.dedupe(key.name().as_str()), &shared.secret);
         let stage = Mutex::new(stage);
         let tail = Arc::new(Mutex::new(tail));
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
-        let syncs = AtomicBool::new(shared.syncs(&name, &policies));
-        let is_replicated = AtomicBool::new(shared.replicates(&name, &policies));
+        let syncs = AtomicBool::new(shared.syncs(key.name(), &policies));
+        let is_replicated = AtomicBool::new(shared.replicates(&key, &policies));
         let (core, moves) = (Mutex::default(), Arc::default());
-        Arc::new(Self { number, name, syncs, is_replicated, is_restored, shared, stage, core, tail, moves })
+        Arc::new(Self { number, key, syncs, is_replicated, is_restored, shared, stage, core, tail, moves })
     }
 
     /// Restore a topic from the journal.
-    pub(super) fn recovered(name: TopicName, shared: &Arc<Shared>, recovered: RecoveredTopic) -> Arc<Self> {
+    pub(super) fn recovered(key: TopicKey, shared: &Arc<Shared>, recovered: RecoveredTopic) -> Arc<Self> {
         let RecoveredTopic { state, runs, lost } = recovered;
         let mut tail = Tail::new(runs, state.next, state.mark);
         tail.lost = lost;
         tail.message_count = state.message_count;
         tail.message_bytes = state.message_bytes;
-        let topic = Self::build(name, Arc::clone(shared), state.next, tail, false);
+        let topic = Self::build(key, Arc::clone(shared), state.next, tail, false);
         let mut core = topic.core.lock();
         core.paused = state.paused;
         core.change = state.control;
         let mut held = state.channels.iter().flat_map(|channel| &channel.held);
         // Nodes that keep copies of an absent owner number its changes each for itself.
-        let is_own = copied_from(topic.name.as_str()).is_none();
+        let is_own = !topic.key.is_replica();
         core.redelivered_at =
             if is_own && held.any(|held| topic.tail.lock().is_redelivery(held)) { state.control } else { 0 };
         for channel in &state.channels {
@@ -141,7 +141,12 @@ impl Topic {
 
     /// The topic's name.
     pub const fn name(&self) -> &TopicName {
-        &self.name
+        self.key.name()
+    }
+
+    /// The topic's name and owner.
+    pub const fn key(&self) -> &TopicKey {
+        &self.key
     }
 
     /// What `OK` promises for the topic's messages.
@@ -155,14 +160,14 @@ impl Topic {
 
     /// Whether the topic is kept on disk.
     pub(super) fn is_journalled(&self) -> bool {
-        !self.name.is_ephemeral()
+        !self.name().is_ephemeral()
     }
 
     /// Take and deliver messages as the policies say from now on.
     pub(super) fn follow_policies(&self, policies: &Policies) {
-        self.stage.lock().follow(policies.dedupe(self.name.as_str()), &self.shared.secret);
-        self.syncs.store(self.shared.syncs(&self.name, policies), Ordering::Relaxed);
-        let is_replicated = self.shared.replicates(&self.name, policies);
+        self.stage.lock().follow(policies.dedupe(self.name().as_str()), &self.shared.secret);
+        self.syncs.store(self.shared.syncs(self.name(), policies), Ordering::Relaxed);
+        let is_replicated = self.shared.replicates(&self.key, policies);
         if self.is_replicated.swap(is_replicated, Ordering::Relaxed) != is_replicated {
             self.shared.needs_resync.store(true, Ordering::Relaxed);
         }
@@ -244,7 +249,7 @@ impl Topic {
         let channel = self.make_channel(name.clone(), queue);
         core.channels.insert(name.clone(), Arc::clone(&channel));
         channel.follow_policies(&self.shared.policies());
-        self.change(&mut core, Some(name), Op::ChannelCreated, start, u64::from(!channel.follows()));
+        self.change(&mut core, Some(name), Op::ChannelCreated { first: start, follows: channel.follows() });
         self.advance(&core);
         if let Some(finished) = core.finished_elsewhere.remove(name) {
             channel.finish_ranges(&finished);
@@ -262,8 +267,8 @@ impl Topic {
         // A clock may be very wrong, and no node makes that many changes: this is the year 2109.
         let time = self.shared.clock.wall().min(1 << 42);
         self.shared.commits.pass_change(time * CHANGES_MAX);
-        let paused = u64::from(channel.stats().paused);
-        self.change(&mut core, Some(channel.name()), Op::ChannelPaused, 0, paused);
+        let paused = channel.stats().paused;
+        self.change(&mut core, Some(channel.name()), Op::ChannelPaused { paused });
         core.redelivered_at = core.change;
     }
 
@@ -294,13 +299,13 @@ impl Topic {
     }
 
     fn storage(&self, channel: &ChannelName) -> Storage {
-        Storage::of(&self.name, channel, &self.shared.limits)
+        Storage::of(self.name(), channel, &self.shared.limits)
     }
 
     fn make_channel(&self, name: ChannelName, queue: Queue) -> Arc<Channel> {
         let number = self.shared.numbers.fetch_add(1, Ordering::Relaxed);
         let shown = (Arc::clone(&self.tail), Arc::clone(&self.moves));
-        Channel::new(number, self.name.clone(), name, Arc::clone(&self.shared), shown, queue)
+        Channel::new(number, self.key.clone(), name, Arc::clone(&self.shared), shown, queue)
     }
 
     /// Delete a channel with all its messages, and close its consumers' connections. Return `None` if the channel
@@ -312,7 +317,7 @@ impl Topic {
         self.note_change();
         channel.delete();
         let mark = self.tail.lock().mark();
-        Some(self.change(&mut core, Some(channel.name()), Op::ChannelDeleted, mark, 0))
+        Some(self.change(&mut core, Some(channel.name()), Op::ChannelDeleted { mark }))
     }
 
     /// Pause or resume fan-out to the channels.
@@ -320,7 +325,7 @@ impl Topic {
         let mut core = self.core.lock();
         core.paused = paused;
         let mark = self.tail.lock().mark();
-        let ticket = self.change(&mut core, None, Op::TopicPaused, mark, u64::from(paused));
+        let ticket = self.change(&mut core, None, Op::TopicPaused { mark, paused });
         self.advance(&core);
         ticket
     }
@@ -348,14 +353,14 @@ impl Topic {
         let mut tail = self.tail.lock();
         let (from, to) = tail.drop_backlog_below(end);
         drop(tail);
-        self.change(&mut core, None, Op::TopicEmptied, from, to)
+        self.change(&mut core, None, Op::TopicEmptied { from, to })
     }
 
     /// Pause or resume a channel.
     pub fn set_channel_paused(self: &Arc<Self>, channel: &Channel, paused: bool) -> Ticket {
         let mut core = self.core.lock();
         channel.set_paused(paused);
-        self.change(&mut core, Some(channel.name()), Op::ChannelPaused, 0, u64::from(paused))
+        self.change(&mut core, Some(channel.name()), Op::ChannelPaused { paused })
     }
 
     /// Drop all messages of a channel, including those in flight and deferred.
@@ -368,7 +373,7 @@ impl Topic {
         let mut core = self.core.lock();
         let end = self.tail.lock().mark().min(end);
         channel.empty_below(end);
-        self.change(&mut core, Some(channel.name()), Op::ChannelEmptied, end, 0)
+        self.change(&mut core, Some(channel.name()), Op::ChannelEmptied { end })
     }
 
     /// Refuse further messages, and delete all channels. Return the ticket, and the sequence number after the last
@@ -381,16 +386,16 @@ impl Topic {
         let mut core = self.core.lock();
         core.deleted = true;
         std::mem::take(&mut core.channels).into_values().for_each(|channel| channel.delete());
-        (self.change(&mut core, None, Op::TopicDeleted, next, 0), next)
+        (self.change(&mut core, None, Op::TopicDeleted { end: next }), next)
     }
 
     /// Record in the journal that the topic exists.
     pub(super) fn created(self: &Arc<Self>, first: u64) {
         let mut core = self.core.lock();
-        self.change(&mut core, None, Op::TopicCreated, first, 0);
+        self.change(&mut core, None, Op::TopicCreated { first });
     }
 
-    fn change(&self, core: &mut Core, channel: Option<&ChannelName>, op: Op, a: u64, b: u64) -> Ticket {
+    fn change(&self, core: &mut Core, channel: Option<&ChannelName>, op: Op) -> Ticket {
         self.moves.fetch_add(1, Ordering::Relaxed);
         if !channel.map_or(self.is_journalled(), |name| self.storage(name).journalled) {
             return self.shared.commits.barrier();
@@ -400,8 +405,8 @@ impl Topic {
         let number = self.shared.commits.next_change();
         core.change = number;
         let channel = channel.map_or_else(String::new, |name| name.as_str().to_owned());
-        let topic = self.name.as_str().to_owned();
-        self.shared.commits.change(Change { topic, channel, op, number, a, b })
+        let topic = self.key.to_string();
+        self.shared.commits.change(Change { topic, channel, op, number })
     }
 
     /// Show all committed messages to the channels, if the topic flows.
@@ -467,7 +472,7 @@ impl Topic {
         let channels = channels.iter().map(|channel| channel.snapshot()).collect();
         let tail = self.tail.lock();
         Some(TopicState {
-            name: self.name.as_str().to_owned(),
+            name: self.key.to_string(),
             next: tail.end(),
             mark: tail.mark(),
             paused: core.paused,
@@ -500,7 +505,7 @@ impl Topic {
         self.wait();
         for channel in channels {
             if let Err(refused) = self.channel_or_create(channel) {
-                tracing::warn!("the topic {} begins without the channel {channel}: {refused}", self.name);
+                tracing::warn!("the topic {} begins without the channel {channel}: {refused}", self.name());
             }
         }
         self.release();
@@ -520,15 +525,15 @@ impl Topic {
 
     /// Tell the mesh that the topic's channels have changed, unless the topic is another node's.
     fn note_change(&self) {
-        if copied_from(self.name.as_str()).is_none() {
-            self.shared.changes.note(&self.name);
+        if !self.key.is_replica() {
+            self.shared.changes.note(self.name());
         }
     }
 }
 
 impl Stored for Topic {
-    fn name(&self) -> &TopicName {
-        &self.name
+    fn key(&self) -> &TopicKey {
+        &self.key
     }
 
     fn is_closed(&self) -> bool {

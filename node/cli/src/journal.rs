@@ -210,8 +210,9 @@ fn line(output: &mut impl Write, name: &str, offset: usize, record: &Record<'_>)
                 .collect();
             writeln!(output, "given topic={topic} channel={channel} messages={}", redeliveries.join(","))
         }
-        Record::Control { topic, channel, op, number, a, b } => {
-            writeln!(output, "control topic={topic} channel={channel} op={op:?} number={number} a={a} b={b}")
+        Record::Control { topic, channel, op, number } => {
+            let (op, (_, a, b)) = (op.name(), op.encode());
+            writeln!(output, "control topic={topic} channel={channel} op={op} number={number} a={a} b={b}")
         }
         Record::Index { topic, runs } => {
             let runs: Vec<String> = runs

@@ -11,6 +11,7 @@ pub mod admission;
 pub mod checkpoint;
 mod config;
 pub(crate) mod index;
+mod op;
 mod open;
 pub mod ranges;
 pub mod record;

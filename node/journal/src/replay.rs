@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_wire::{copied_from, nsq::MESSAGE_OVERHEAD};
+use bruit_wire::{TopicKey, nsq::MESSAGE_OVERHEAD};
 
 use super::{
     checkpoint::{ChannelState, Checkpoint, HeldRange, TopicState},
@@ -171,91 +171,53 @@ impl Replay {
                     channel.known.set(span.first, span.end(), (due, 0));
                 }
             }
-            Record::Control { topic, channel, op, number, a, b } => {
+            Record::Control { topic, channel, op, number } => {
                 self.control = self.control.max(number);
-                self.change(topic, channel, op, number, a, b);
+                self.change(topic, channel, op, number);
             }
             Record::Index { .. } | Record::Unknown { .. } => {}
         }
     }
 
-    fn change(&mut self, name: &str, channel: &str, op: Op, number: u64, a: u64, b: u64) {
-        if op == Op::SegmentDropped {
-            self.dropped.insert(a);
-            return;
-        }
-        if op == Op::TopicDeleted {
-            if copied_from(name).is_none() {
-                self.sequence_floor = self.sequence_floor.max(a);
-            }
-            if self.topics.get(name).is_none_or(|topic| topic.state.control < number) {
-                self.topics.remove(name);
-                self.deleted.insert(name.to_owned(), Deleted { number, end: a });
-            }
-            return;
-        }
-        let Some(topic) = self.changed(name, op, number, a) else { return };
-        if topic.state.control >= number {
-            topic.finish_again(channel, op, a);
-            return;
-        }
-        topic.state.control = number;
+    fn change(&mut self, name: &str, channel: &str, op: Op, number: u64) {
         match op {
-            Op::TopicCreated | Op::TopicDeleted | Op::SegmentDropped => {}
-            Op::TopicPaused => {
-                topic.state.paused = b != 0;
-                topic.state.mark = a;
-            }
-            Op::TopicEmptied => {
-                topic.state.mark = topic.state.mark.max(b);
-                for channel in topic.channels.values_mut() {
-                    channel.finish(a, b);
-                    channel.skipped.insert(a, b);
+            Op::SegmentDropped { segment } => drop(self.dropped.insert(segment)),
+            Op::TopicDeleted { end } => {
+                if TopicKey::parse_replica(name).is_none() {
+                    self.sequence_floor = self.sequence_floor.max(end);
+                }
+                if self.topics.get(name).is_none_or(|topic| topic.state.control < number) {
+                    self.topics.remove(name);
+                    self.deleted.insert(name.to_owned(), Deleted { number, end });
                 }
             }
-            Op::ChannelCreated => {
-                // A channel that gets only redeliveries has its cursor behind everything.
-                let start = if b == 0 { a } else { u64::MAX };
-                let mut created = ChannelReplay { counted_to: start, ..ChannelReplay::default() };
-                created.finish(0, start);
-                topic.channels.insert(channel.to_owned(), Box::new(created));
-            }
-            Op::ChannelDeleted => {
-                topic.channels.remove(channel);
-                topic.state.mark = a;
-            }
-            Op::ChannelPaused => {
-                if let Some(channel) = topic.channels.get_mut(channel) {
-                    channel.paused = b != 0;
-                }
-            }
-            Op::ChannelEmptied => {
-                if let Some(channel) = topic.channels.get_mut(channel) {
-                    channel.finish(0, a);
-                }
-            }
+            _ => match self.changed(name, op, number) {
+                Some(topic) if topic.state.control >= number => topic.finish_again(channel, op),
+                Some(topic) => topic.change(channel, op, number),
+                None => {}
+            },
         }
     }
 
     /// The topic that a change is about. `None` if the topic was deleted and the change is a copy of an old one,
     /// or crossed with the deletion.
-    fn changed(&mut self, name: &str, op: Op, number: u64, a: u64) -> Option<&mut TopicReplay> {
+    fn changed(&mut self, name: &str, op: Op, number: u64) -> Option<&mut TopicReplay> {
         if !self.topics.contains_key(name) {
             let deleted = self.deleted.get(name);
             // These changes create a topic, or show that it existed although its creation record was lost to
             // damage.
             let begins = match op {
-                Op::TopicCreated | Op::ChannelCreated => {
+                Op::TopicCreated { .. } | Op::ChannelCreated { .. } => {
                     deleted.is_none_or(|deleted| deleted.number < number)
                 }
-                Op::TopicPaused => deleted.is_none(),
+                Op::TopicPaused { .. } => deleted.is_none(),
                 _ => false,
             };
             if !begins {
                 return None;
             }
         }
-        Some(self.topic(name, a))
+        Some(self.topic(name, op.sequence()))
     }
 
     /// The topic `name`. If no record has created it, that record was lost to damage, and the topic begins at
@@ -299,7 +261,7 @@ impl Replay {
     /// Take out the copies of other nodes' topics.
     pub(crate) fn take_replicas(&mut self) -> Self {
         let topics = std::mem::take(&mut self.topics).into_iter();
-        let (replicas, own) = topics.partition(|(name, _)| copied_from(name).is_some());
+        let (replicas, own) = topics.partition(|(name, _)| TopicKey::parse_replica(name).is_some());
         self.topics = own;
         Self { topics: replicas, ..Self::default() }
     }
@@ -420,10 +382,39 @@ impl RecoveredTopic {
 impl TopicReplay {
     /// Apply a change that the state contains already, and that comes behind records of messages which the channel was
     /// given and which it dropped: those were just given once more.
-    fn finish_again(&mut self, channel: &str, op: Op, a: u64) {
-        let ends = matches!(op, Op::ChannelCreated | Op::ChannelEmptied);
-        if let Some(channel) = self.channels.get_mut(channel).filter(|_| ends) {
-            channel.finish(0, a);
+    fn finish_again(&mut self, channel: &str, op: Op) {
+        if let Op::ChannelCreated { first: end, .. } | Op::ChannelEmptied { end } = op
+            && let Some(channel) = self.channels.get_mut(channel)
+        {
+            channel.finish(0, end);
+        }
+    }
+
+    fn change(&mut self, name: &str, op: Op, number: u64) {
+        self.state.control = number;
+        match (op, self.channels.get_mut(name)) {
+            (Op::TopicPaused { mark, paused }, _) => (self.state.mark, self.state.paused) = (mark, paused),
+            (Op::TopicEmptied { from, to }, _) => {
+                self.state.mark = self.state.mark.max(to);
+                for channel in self.channels.values_mut() {
+                    channel.finish(from, to);
+                    channel.skipped.insert(from, to);
+                }
+            }
+            (Op::ChannelCreated { first, follows }, _) => {
+                // A channel that gets only redeliveries has its cursor past everything.
+                let start = if follows { first } else { u64::MAX };
+                let mut created = ChannelReplay { counted_to: start, ..ChannelReplay::default() };
+                created.finish(0, start);
+                self.channels.insert(name.to_owned(), Box::new(created));
+            }
+            (Op::ChannelDeleted { mark }, _) => {
+                self.channels.remove(name);
+                self.state.mark = mark;
+            }
+            (Op::ChannelPaused { paused }, Some(channel)) => channel.paused = paused,
+            (Op::ChannelEmptied { end }, Some(channel)) => channel.finish(0, end),
+            _ => {}
         }
     }
 
@@ -505,14 +496,14 @@ mod tests {
     }
 
     fn control(channel: &str, op: Op, number: u64) -> NewRecord<'_> {
-        NewRecord::Control { topic: "t", channel, op, number, a: 1, b: 0 }
+        NewRecord::Control { topic: "t", channel, op, number }
     }
 
     #[test]
     fn numbers_of_finished_messages_are_not_used_again_although_their_record_is_lost() {
         let recovered = replayed(&[
-            control("", Op::TopicCreated, 1),
-            control("c", Op::ChannelCreated, 2),
+            control("", Op::TopicCreated { first: 1 }, 1),
+            control("c", Op::ChannelCreated { first: 1, follows: true }, 2),
             NewRecord::Finished { topic: "t", channel: "c", spans: &[Span { first: 1, count: 3 }] },
         ]);
         let topic = &recovered.topics[0].state;

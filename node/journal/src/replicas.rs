@@ -1,7 +1,7 @@
 //! Copies of other nodes' topics: what a start rebuilds of them, kept up to date while the node runs. Pure.
 //!
 //! A node writes the records of other nodes into its own journal, under names that tell whose they are
-//! ([`TopicName::of_copy`]), and applies them here by the code that a start uses.
+//! ([`TopicKey`]), and applies them here by the code that a start uses.
 //!
 //! **Invariant:** what a channel has finished is a set, never a cursor. A node that lacks some messages must not say
 //! that they are finished.
@@ -9,7 +9,7 @@
 use std::ops::Bound;
 
 use bruit_env::AlignedBuf;
-use bruit_wire::TopicName;
+use bruit_wire::TopicKey;
 
 use super::{
     checkpoint::{ChannelState, HeldRange, TopicState},
@@ -38,40 +38,40 @@ impl Replicas {
     /// Apply a record that the journal has, under the name of the replica.
     pub fn apply(&mut self, segment: u64, offset: u32, len: u32, record: &Record<'_>) {
         self.replay.record(segment, offset, len, record);
-        if matches!(record, Record::Control { op: Op::TopicDeleted, .. }) {
+        if matches!(record, Record::Control { op: Op::TopicDeleted { .. }, .. }) {
             // Only a start meets older records of a topic that is gone.
             self.replay.deleted.clear();
         }
     }
 
     /// Up to `count` names behind `name`, in order.
-    pub fn names_after(&self, name: &str, count: usize) -> Vec<TopicName> {
+    pub fn names_after(&self, name: &str, count: usize) -> Vec<TopicKey> {
         let behind = (Bound::Excluded(name), Bound::Unbounded);
         let names = self.replay.topics.range::<str, _>(behind).take(count);
-        names.filter_map(|(name, _)| TopicName::parse_copy(name)).collect()
+        names.filter_map(|(name, _)| TopicKey::parse_replica(name)).collect()
     }
 
     /// Whether there is a replica of this name.
-    pub fn contains(&self, name: &TopicName) -> bool {
+    pub fn contains(&self, name: &TopicKey) -> bool {
         self.get(name).is_some()
     }
 
     /// Whether a replica has this channel.
-    pub fn has_channel(&self, name: &TopicName, channel: &str) -> bool {
+    pub fn has_channel(&self, name: &TopicKey, channel: &str) -> bool {
         self.get(name).is_some_and(|topic| topic.channels.contains_key(channel))
     }
 
     /// The number of the latest change of a replica; 0 if there is no such replica.
-    pub fn last_change(&self, name: &TopicName) -> u64 {
+    pub fn last_change(&self, name: &TopicKey) -> u64 {
         self.get(name).map_or(0, |topic| topic.state.control)
     }
 
-    fn get(&self, name: &TopicName) -> Option<&TopicReplay> {
+    fn get(&self, name: &TopicKey) -> Option<&TopicReplay> {
         self.replay.topics.get(name.as_str())
     }
 
     /// The state of a replica, for a checkpoint and for other nodes.
-    pub fn state(&self, name: &TopicName) -> Option<TopicState> {
+    pub fn state(&self, name: &TopicKey) -> Option<TopicState> {
         let topic = self.get(name)?;
         let channels = topic.channels.iter().map(|(name, channel)| {
             // One that gets only redeliveries is done with all that it does not hold.
@@ -86,17 +86,17 @@ impl Replicas {
     }
 
     /// What a start would make of a replica, to deliver its messages.
-    pub fn recovered(&self, name: &TopicName) -> Option<RecoveredTopic> {
+    pub fn recovered(&self, name: &TopicKey) -> Option<RecoveredTopic> {
         self.get(name).map(TopicReplay::for_failover)
     }
 
     /// The messages in `first..end` that some channel still needs.
-    pub fn needed(&self, name: &TopicName, first: u64, end: u64) -> Vec<(u64, u64)> {
+    pub fn needed(&self, name: &TopicKey, first: u64, end: u64) -> Vec<(u64, u64)> {
         self.get(name).map_or_else(Vec::new, |topic| needed(topic, first, end))
     }
 
     /// Forget where messages lie that nobody needs. Show the others to `keep`, with an estimate of the bytes needed.
-    pub fn reclaim(&mut self, name: &TopicName, mut keep: impl FnMut(&Run, u64)) {
+    pub fn reclaim(&mut self, name: &TopicKey, mut keep: impl FnMut(&Run, u64)) {
         let Some(mut topic) = self.replay.topics.remove(name.as_str()) else { return };
         let mut runs = std::mem::take(&mut topic.runs);
         runs.retain(|run| {
@@ -113,12 +113,12 @@ impl Replicas {
     }
 
     /// Where the messages of a replica lie.
-    pub fn runs(&self, name: &TopicName) -> Vec<Run> {
+    pub fn runs(&self, name: &TopicKey) -> Vec<Run> {
         self.get(name).map_or_else(Vec::new, |topic| topic.runs.iter().copied().collect())
     }
 
     /// Point the index to where the cleaner has moved messages from segment `from`.
-    pub fn moved(&mut self, name: &TopicName, from: u64, run: Run) {
+    pub fn moved(&mut self, name: &TopicKey, from: u64, run: Run) {
         let Some(topic) = self.replay.topics.get_mut(name.as_str()) else { return };
         if topic.runs.lies_in(from, run.span) {
             topic.runs.push(run);
@@ -141,20 +141,20 @@ fn needed(topic: &TopicReplay, first: u64, end: u64) -> Vec<(u64, u64)> {
 pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBuf) {
     let topic = state.name.as_str();
     let mut numbers = number..;
-    let mut change = |channel: &str, op, a, b, out: &mut AlignedBuf| {
+    let mut change = |channel: &str, op, out: &mut AlignedBuf| {
         let number = numbers.next().unwrap_or(u64::MAX);
-        NewRecord::Control { topic, channel, op, number, a, b }.encode(stamp, out);
+        NewRecord::Control { topic, channel, op, number }.encode(stamp, out);
     };
-    change("", Op::TopicCreated, state.next, 0, out);
-    change("", Op::TopicPaused, state.mark, u64::from(state.paused), out);
+    change("", Op::TopicCreated { first: state.next }, out);
+    change("", Op::TopicPaused { mark: state.mark, paused: state.paused }, out);
     for channel in &state.channels {
         let name = channel.name.as_str();
         let redeliveries = redeliveries(channel);
         if channel.next == u64::MAX {
             // It gets only redeliveries, and is done with everything else.
-            change(name, Op::ChannelCreated, 0, 1, out);
+            change(name, Op::ChannelCreated { first: 0, follows: false }, out);
             if channel.paused {
-                change(name, Op::ChannelPaused, 0, 1, out);
+                change(name, Op::ChannelPaused { paused: true }, out);
             }
             put_finished(topic, name, channel.finished.iter().copied(), stamp, out);
             put_redeliveries(topic, name, &redeliveries, stamp, out);
@@ -163,9 +163,9 @@ pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBu
         let finished = finished(channel);
         // The first range is usually all but a few of the numbers, and more than an entry can hold.
         let begin = finished.iter().next().filter(|(first, _)| *first == 0).map_or(0, |(_, end)| end);
-        change(name, Op::ChannelCreated, begin, 0, out);
+        change(name, Op::ChannelCreated { first: begin, follows: true }, out);
         if channel.paused {
-            change(name, Op::ChannelPaused, 0, 1, out);
+            change(name, Op::ChannelPaused { paused: true }, out);
         }
         put_finished(topic, name, finished.iter().filter(|(_, end)| *end > begin), stamp, out);
         put_redeliveries(topic, name, &redeliveries, stamp, out);
@@ -236,11 +236,12 @@ mod tests {
 
     #[test]
     fn a_channel_of_dead_letters_is_described_by_what_it_holds() {
-        let (name, mut replicas) = (TopicName::of_copy(7, "t").unwrap(), Replicas::default());
+        let (name, mut replicas) =
+            (TopicKey::replica(7, &"t".parse().unwrap()).unwrap(), Replicas::default());
         let topic = name.as_str();
-        let control = |channel, op, number, a, b| Record::Control { topic, channel, op, number, a, b };
-        replicas.apply(1, 0, 0, &control("", Op::TopicCreated, 1, 0, 0));
-        replicas.apply(1, 0, 0, &control("c.dead", Op::ChannelCreated, 2, 0, 1));
+        let control = |channel, op, number| Record::Control { topic, channel, op, number };
+        replicas.apply(1, 0, 0, &control("", Op::TopicCreated { first: 0 }, 1));
+        replicas.apply(1, 0, 0, &control("c.dead", Op::ChannelCreated { first: 0, follows: false }, 2));
         let mut records = AlignedBuf::default();
         let redeliveries = [Redelivery { span: Span { first: 3, count: 2 }, due: 9 }];
         NewRecord::Redelivered { topic, channel: "c.dead", redeliveries: &redeliveries }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bruit_env::{AlignedBuf, Disk, DiskFile, Env, Open};
-use bruit_wire::TopicName;
+use bruit_wire::TopicKey;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -159,7 +159,7 @@ impl Store {
     ///
     /// # Errors
     /// Disk errors, and [`io::ErrorKind::NotFound`] if the segment is no longer there.
-    pub async fn read(&self, topic: &TopicName, run: &Run) -> io::Result<Vec<ReadBack>> {
+    pub async fn read(&self, topic: &TopicKey, run: &Run) -> io::Result<Vec<ReadBack>> {
         let (file, stamp) = self.reader(run.segment).await?;
         let mut found = Vec::new();
         let least = if run.own < run.len { READ_STEP } else { run.len };
@@ -189,7 +189,7 @@ impl Store {
     /// record ends.
     fn pick(
         &self,
-        topic: &TopicName,
+        topic: &TopicKey,
         run: &Run,
         at: u32,
         (bytes, stamp): (&Bytes, u64),
@@ -227,7 +227,7 @@ impl Store {
         published(&bytes, stamp).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn note_damaged_run(&self, topic: &TopicName, run: &Run, offset: usize, len: usize) {
+    fn note_damaged_run(&self, topic: &TopicKey, run: &Run, offset: usize, len: usize) {
         let at = u64::from(run.offset) + offset as u64;
         self.note_damage(&format!(
             "segment {} at {at}: {len} bytes unreadable in topic {topic}",

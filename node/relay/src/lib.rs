@@ -28,10 +28,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use bruit_broker::{Broker, Client, Limits, Location};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Relay};
+use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{NodeId, Peer, View, rank};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -39,17 +41,16 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-pub use self::{
-    feed::{Feed, Handed},
-    report::{LinkReport, PeerReport, RelayReport},
-};
 use self::{
     keep_alive::KeepAlives,
     link::{Ended, Stop},
     report::Totals,
 };
-use bruit_broker::{Broker, Client, Limits, Location};
-use bruit_env::{Env, exit::Exiting};
+
+pub use self::{
+    feed::{Feed, Handed},
+    report::{LinkReport, PeerReport, RelayReport},
+};
 
 /// Shortest and longest pause before a failed or lost link is tried again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
@@ -106,8 +107,8 @@ impl Origin {
 
     /// The name under which the node that serves the messages has the topic.
     fn name_of(&self, topic: &TopicName) -> String {
-        let copy = TopicName::of_copy(self.owner.bits(), topic.as_str()).filter(|_| self.owner != self.at.id);
-        copy.as_ref().unwrap_or(topic).as_str().to_owned()
+        let key = TopicKey::from(topic.clone());
+        key.translate(self.owner.bits(), self.at.id.bits()).unwrap_or(key).to_string()
     }
 }
 

@@ -7,7 +7,7 @@ use bruit_broker::{Channel, Client, Output, SubscribeError, Topic, Want, millis}
 use bruit_cluster::{PeerStream, read_more};
 use bruit_gossip::NodeId;
 use bruit_wire::{
-    ChannelName, copied_from,
+    ChannelName,
     relay::{Ask, FINISH_MAX, GiveBack, OPEN_MAX, Open, Tell},
 };
 use bytes::{Buf, Bytes, BytesMut};
@@ -65,7 +65,7 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, mut stream: PeerStream)
     let standing =
         RemoteConsumer { node: from, generation: open.generation, client: Arc::clone(&guest.client) };
     relays.guests.lock().insert(guest.client.id, standing);
-    let owner = copied_from(&open.topic).map(|(owner, _)| NodeId::new(owner).tag());
+    let owner = guest.topic.key().owner().map(|owner| NodeId::new(owner).tag());
     let opened = bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) });
     let outcome = async {
         send.write_all(&opened).await?;
@@ -101,9 +101,9 @@ impl<'a> Guest<'a> {
             return None;
         }
         let name = ChannelName::new(&open.channel).ok()?;
-        let bare = copied_from(&open.topic).map_or(open.topic.as_str(), |(_, bare)| bare);
-        let mesh_knows = || relays.mesh.view().knows_channel(bare, &open.channel);
         let topic = relays.broker.topic_here(&open.topic)?;
+        let mesh_knows = || relays.mesh.view().knows_channel(topic.name().as_str(), &open.channel);
+
         let channel = topic.channel_for_relay(&name, mesh_knows)?;
         let view = relays.mesh.view();
         let address =

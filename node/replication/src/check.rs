@@ -8,7 +8,7 @@ use bruit_journal::{
     Op, Span,
     record::{Found, Record, Walk},
 };
-use bruit_wire::{ChannelName, MessageId, TopicName, copied_from, nsq};
+use bruit_wire::{ChannelName, MessageId, TopicKey, nsq};
 
 /// No message has this number or a higher one: ids have 48 bits for it.
 const SEQUENCE_END: u64 = 1 << 48;
@@ -23,7 +23,9 @@ pub(super) fn check(chunk: &Chunk, owners: &[NodeId], left_out: &BTreeSet<u64>) 
     let mut walk = Walk::new(&chunk.records, chunk.stamp, 0);
     for found in walk.by_ref() {
         let Found::Record { record, .. } = found else { return Err("records are damaged") };
-        let is_left_out = copied_from(record.topic()).is_some_and(|(owner, _)| left_out.contains(&owner));
+        let is_left_out = TopicKey::parse_replica(record.topic())
+            .and_then(|key| key.owner())
+            .is_some_and(|owner| left_out.contains(&owner));
         if !is_left_out {
             check_record(&record, owners)?;
         }
@@ -32,11 +34,9 @@ pub(super) fn check(chunk: &Chunk, owners: &[NodeId], left_out: &BTreeSet<u64>) 
 }
 
 fn check_record(record: &Record<'_>, owners: &[NodeId]) -> Result<(), &'static str> {
-    let owner = match copied_from(record.topic()) {
-        Some((owner, _)) => NodeId::new(owner),
-        None if TopicName::new(record.topic()).is_ok() => *owners.first().ok_or("nobody is spoken for")?,
-        None => return Err("a topic has no valid name"),
-    };
+    let key = TopicKey::parse(record.topic()).ok_or("a topic has no valid name")?;
+    let owner =
+        key.owner().map(NodeId::new).or(owners.first().copied()).ok_or("the stream names no owner")?;
     if !owners.contains(&owner) {
         return Err("records are of a node that is not spoken for");
     }
@@ -51,11 +51,13 @@ fn check_record(record: &Record<'_>, owners: &[NodeId]) -> Result<(), &'static s
         {
             Ok(())
         }
-        Record::Control { op: Op::SegmentDropped, .. } => Err("a change is about no topic"),
+        Record::Control { op: Op::SegmentDropped { .. }, .. } => Err("a change is about no topic"),
         Record::Control { number, .. } if number >= CHANGE_MAX => {
             Err("a change has a number from the future")
         }
-        Record::Control { a, .. } if a >= SEQUENCE_END => Err("a message has a number from the future"),
+        Record::Control { op, .. } if op.sequence() >= SEQUENCE_END => {
+            Err("a message has a number from the future")
+        }
         Record::Control { channel, .. } if channel.is_empty() || is_channel(channel) => Ok(()),
         Record::Finished { .. }
         | Record::Requeued { .. }
@@ -110,8 +112,8 @@ mod tests {
         frames
     }
 
-    fn change<'a>(topic: &'a str, channel: &'a str, op: Op, number: u64, a: u64) -> NewRecord<'a> {
-        NewRecord::Control { topic, channel, op, number, a, b: 0 }
+    fn change<'a>(topic: &'a str, channel: &'a str, op: Op, number: u64) -> NewRecord<'a> {
+        NewRecord::Control { topic, channel, op, number }
     }
 
     #[test]
@@ -144,13 +146,13 @@ mod tests {
 
     #[test]
     fn changes_of_the_journal_itself_or_from_the_future_are_refused() {
-        let created = Op::ChannelCreated;
-        assert_eq!(verdict(change("t", "c", created, 1, 5)), Ok(()));
+        let created = |first| Op::ChannelCreated { first, follows: true };
+        assert_eq!(verdict(change("t", "c", created(5), 1)), Ok(()));
         for (record, why) in [
-            (change("t", "c", created, CHANGE_MAX, 5), "a change has a number from the future"),
-            (change("t", "c", created, 1, SEQUENCE_END), "a message has a number from the future"),
-            (change("t", "not a channel", created, 1, 5), "a channel has no valid name"),
-            (change("t", "", Op::SegmentDropped, 1, 5), "a change is about no topic"),
+            (change("t", "c", created(5), CHANGE_MAX), "a change has a number from the future"),
+            (change("t", "c", created(SEQUENCE_END), 1), "a message has a number from the future"),
+            (change("t", "not a channel", created(5), 1), "a channel has no valid name"),
+            (change("t", "", Op::SegmentDropped { segment: 5 }, 1), "a change is about no topic"),
             (NewRecord::Finished { topic: "t", channel: "", spans: &[] }, "a channel has no valid name"),
             (
                 NewRecord::Index { topic: "t", runs: &[] as &[IndexRun] },
@@ -166,7 +168,7 @@ mod tests {
         let frames = frames(OWNER, &[5, 6]);
         let span = Span { first: 5, count: 2 };
         let whole = chunk(&[
-            change("t", "c", Op::ChannelCreated, 1, 5),
+            change("t", "c", Op::ChannelCreated { first: 5, follows: true }, 1),
             NewRecord::Messages { topic: "t", span, due: 0, frames: &frames },
         ]);
         let judge = |records: Vec<u8>| {

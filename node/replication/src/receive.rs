@@ -14,7 +14,7 @@ use bruit_cluster::PeerStream;
 use bruit_env::exit::{self, Exiting};
 use bruit_gossip::{NodeId, rank};
 use bruit_journal::ranges::RangeSet;
-use bruit_wire::{TopicName, replication::Frame};
+use bruit_wire::{TopicKey, replication::Frame};
 use parking_lot::Mutex;
 use quinn::SendStream;
 use tokio::{select, time::timeout};
@@ -116,12 +116,12 @@ async fn tell(replication: &Replication, owners: &[NodeId], send: &mut SendStrea
 
 /// Send the messages that the server asks for: it serves what an absent owner has left, and lacks them.
 async fn give(replication: &Replication, send: &mut SendStream, frames: &mut Frames) -> io::Result<()> {
-    let mut wanted: BTreeMap<TopicName, RangeSet> = BTreeMap::new();
+    let mut wanted: BTreeMap<TopicKey, RangeSet> = BTreeMap::new();
     loop {
         match timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?? {
             Received::Records(chunk) => {
                 for (name, ranges) in present(&chunk) {
-                    if let Some(name) = TopicName::parse_copy(&name) {
+                    if let Some(name) = TopicKey::parse_replica(&name) {
                         wanted.insert(name, ranges);
                     }
                 }

@@ -8,7 +8,6 @@ use std::{
 
 use bruit_broker::Topic;
 use bruit_gossip::{NodeId, View};
-use bruit_wire::copied_from;
 use serde::{Deserialize, Serialize};
 
 use super::{Replication, handover::is_leaving};
@@ -129,10 +128,10 @@ impl Replication {
         let view = self.mesh.view();
         let mut backlogs = BTreeMap::<String, Vec<Arc<Topic>>>::new();
         for topic in self.broker.failover_topics() {
-            let Some((owner, name)) = copied_from(topic.name().as_str()) else { continue };
+            let Some(owner) = topic.key().owner() else { continue };
             let first = view.failover_nodes(NodeId::new(owner)).next();
             if first.is_none_or(|first| first.peer.id == view.me()) {
-                backlogs.entry(name.to_owned()).or_default().push(Arc::clone(&topic));
+                backlogs.entry(topic.name().to_string()).or_default().push(Arc::clone(&topic));
             }
         }
         backlogs

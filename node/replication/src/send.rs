@@ -19,7 +19,7 @@ use bruit_journal::{
     ranges::RangeSet,
     record::{Found, Record, Walk},
 };
-use bruit_wire::{ChannelName, TopicName, copied_from, replication::Frame};
+use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
 use parking_lot::Mutex;
 use quinn::SendStream;
 use tokio::{
@@ -192,7 +192,7 @@ async fn fetch_missing(
     had: &BTreeMap<String, ReplicaState>,
 ) -> Result<(), Ended> {
     let me = replication.mesh.node_id();
-    let lacking = had.iter().filter_map(|(name, had)| match TopicName::parse_copy(name) {
+    let lacking = had.iter().filter_map(|(name, had)| match TopicKey::parse_replica(name) {
         Some(name) => replication.broker.ask_for_replica(&name, &had.present),
         None => ask_for_lost(replication, name, had),
     });
@@ -252,31 +252,34 @@ fn own_topic(replication: &Replication, chunk: &Chunk) -> Option<Arc<Topic>> {
     let Some(Found::Record { record, .. }) = Walk::new(&chunk.records, chunk.stamp, 0).next() else {
         return None;
     };
-    let (owner, name) = copied_from(record.topic())?;
-    (owner == replication.mesh.node_id().bits()).then(|| replication.broker.topic(name)).flatten()
+    let key = TopicKey::parse_replica(record.topic())?;
+    replication
+        .broker
+        .topic(key.name().as_str())
+        .filter(|_| key.owner() == Some(replication.mesh.node_id().bits()))
 }
 
 fn learn_from(replication: &Replication, chunk: &Chunk, had: &mut BTreeMap<String, ReplicaState>) {
     let me = replication.mesh.node_id().bits();
+    let local = |text| TopicKey::parse_replica(text)?.translate(me, me);
     for found in Walk::new(&chunk.records, chunk.stamp, 0) {
         let Found::Record { record, .. } = found else { continue };
-        let Some((owner, bare)) = copied_from(record.topic()) else { continue };
-        let name = if owner == me { bare } else { record.topic() };
-        let had = had.entry(name.to_owned()).or_default();
+        let Some(name) = local(record.topic()) else { continue };
+        let had = had.entry(name.to_string()).or_default();
         match record {
             Record::Index { runs, .. } => {
                 runs.iter().for_each(|run| had.present.insert(run.span.first, run.span.end()));
             }
-            Record::Control { number, channel, op, a, b, .. } => {
+            Record::Control { number, channel, op, .. } => {
                 replication.broker.pass_change(number);
-                if op == Op::TopicCreated {
+                if let Op::TopicCreated { .. } = op {
                     // A description begins with it, and numbers on from there.
                     had.change = number;
                 }
-                if op == Op::ChannelCreated {
+                if let Op::ChannelCreated { first, follows } = op {
                     had.channels.insert(channel.to_owned());
-                    // A channel that gets only redeliveries (`b` = 1) is done with everything else.
-                    had.finish(channel, [(0, if b == 0 { a } else { u64::MAX })]);
+                    // A channel that gets only redeliveries is done with everything else.
+                    had.finish(channel, [(0, if follows { first } else { u64::MAX })]);
                 }
             }
             Record::Redelivered { channel, redeliveries, .. } => {
@@ -300,8 +303,8 @@ fn learn_from(replication: &Replication, chunk: &Chunk, had: &mut BTreeMap<Strin
         }
     }
     for ((topic, channel), dead) in dead_letters_in(chunk) {
-        let name = copied_from(topic).filter(|(owner, _)| *owner == me).map_or(topic, |(_, bare)| bare);
-        if let (Some(had), Ok(channel)) = (had.get_mut(name), ChannelName::new(channel)) {
+        let Some(name) = local(topic) else { continue };
+        if let (Some(had), Ok(channel)) = (had.get_mut(name.as_str()), ChannelName::new(channel)) {
             had.dead.insert(channel, dead);
         }
     }
@@ -359,7 +362,7 @@ impl Sender<'_> {
         let mut lacking: VecDeque<CatchUp> = self
             .topics()
             .map(|topic| {
-                let present = had.remove(topic.name().as_str()).unwrap_or_default().present;
+                let present = had.remove(topic.key().as_str()).unwrap_or_default().present;
                 CatchUp::new(topic, present)
             })
             .collect();

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bruit_broker::{ChannelStats, Topic, is_dead_letter_channel};
-use bruit_wire::copied_from;
 use tokio::time::Instant;
 
 use super::{
@@ -54,7 +53,7 @@ impl Watch {
 
     /// Measure a topic and its channels. Return how many messages wait in these, and for the first one.
     async fn sample(&self, topic: &Topic, old: &Rates, next: &mut Rates, noted: &mut Noted) -> u64 {
-        let is_adopted = copied_from(topic.name().as_str()).is_some();
+        let is_adopted = topic.key().is_replica();
         let published = next.count(old, topic.number(), topic.stats().message_count, is_adopted);
         noted.push((topic.number(), Measure::Published, published));
         next.published_per_s += published;

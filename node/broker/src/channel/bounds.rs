@@ -2,8 +2,6 @@
 
 use std::{ops::Range, sync::Arc};
 
-use bruit_wire::copied_from;
-
 use super::{Channel, ChannelCore};
 use crate::{
     dead_letters::{Cause, dead_letter_channel},
@@ -30,10 +28,10 @@ pub(crate) struct Age {
 impl Channel {
     /// Deliver, keep and refuse messages as the policies say from now on.
     pub(crate) fn follow_policies(self: &Arc<Self>, policies: &Policies) {
-        let topic = self.topic_named();
+        let topic = self.topic.name().as_str();
         let mut max = policies.max_attempts(topic, self.name.as_str());
         // Where there can be no dead letters, the messages are dropped.
-        max.drop |= dead_letter_channel(&self.topic, &self.name).is_none();
+        max.drop |= dead_letter_channel(self.topic.name(), &self.name).is_none();
         let mut state = self.change();
         state.queue.max_attempts = max;
         state.queue.bounds = self.bounds(policies);
@@ -48,21 +46,16 @@ impl Channel {
 
     /// The bounds that the policies set for this channel.
     pub(crate) fn bounds(&self, policies: &Policies) -> Bounds {
-        let mut bounds = policies.bounds(self.topic_named(), self.name.as_str());
-        if copied_from(self.topic.as_str()).is_some() {
+        let mut bounds = policies.bounds(self.topic.name().as_str(), self.name.as_str());
+        if self.topic.is_replica() {
             // Nobody publishes to what an absent node has left.
             bounds.max_depth = bounds.max_depth.filter(|(_, then)| *then != Then::Refuse);
         }
-        if dead_letter_channel(&self.topic, &self.name).is_some() {
+        if dead_letter_channel(self.topic.name(), &self.name).is_some() {
             bounds
         } else {
             bounds.without_dead_letters()
         }
-    }
-
-    /// The name by which policies know the topic, also if an absent node has left it.
-    fn topic_named(&self) -> &str {
-        copied_from(self.topic.as_str()).map_or(self.topic.as_str(), |(_, bare)| bare)
     }
 
     /// Before a delivery: note which messages are too old now.
@@ -96,7 +89,7 @@ impl Channel {
     pub(super) fn set_full(&self, state: &mut ChannelCore, is_full: bool) {
         if state.full != is_full {
             state.full = is_full;
-            self.shared.full.set(&self.topic, &self.name, is_full);
+            self.shared.full.set(self.topic.name(), &self.name, is_full);
         }
     }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bruit_journal::{Durability, Op, Run, Span, admission::Refused};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -63,7 +63,7 @@ impl Settled {
 /// What the commit loop needs of messages that the cleaner moves.
 pub(crate) trait Stored: Debug + Send + Sync {
     /// The name under which the journal has them.
-    fn name(&self) -> &TopicName;
+    fn key(&self) -> &TopicKey;
     /// Whether the topic was deleted.
     fn is_closed(&self) -> bool;
     /// Point the index to where the cleaner has moved messages.
@@ -85,7 +85,7 @@ pub(crate) trait CommitSource: Stored {
 
 /// What the commit loop needs of a channel.
 pub(crate) trait ChannelProgress: Debug + Send + Sync {
-    fn topic(&self) -> &TopicName;
+    fn topic(&self) -> &TopicKey;
     fn name(&self) -> &ChannelName;
     /// Take the messages that were finished or requeued since the last commit.
     fn take_pending(&self) -> Pending;
@@ -100,8 +100,6 @@ pub(crate) struct Change {
     pub(crate) channel: String,
     pub(crate) op: Op,
     pub(crate) number: u64,
-    pub(crate) a: u64,
-    pub(crate) b: u64,
 }
 
 /// Messages that the cleaner copies forward, or that another node had.

@@ -7,7 +7,7 @@ use bruit_env::AlignedBuf;
 use bruit_journal::{
     NewRecord, Op, Run, Span, ranges::RangeSet, record::IndexRun, replicas, store::ReadBack,
 };
-use bruit_wire::TopicName;
+use bruit_wire::TopicKey;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
@@ -54,15 +54,16 @@ impl Broker {
 
     /// Say that a topic is gone, or one of its channels.
     pub fn describe_deleted(&self, topic: &str, channel: &str, stamp: u64) -> Chunk {
-        let op = if channel.is_empty() { Op::TopicDeleted } else { Op::ChannelDeleted };
+        let op =
+            if channel.is_empty() { Op::TopicDeleted { end: 0 } } else { Op::ChannelDeleted { mark: 0 } };
         let number = self.commits().next_change();
         let mut records = AlignedBuf::default();
-        NewRecord::Control { topic, channel, op, number, a: 0, b: 0 }.encode(stamp, &mut records);
+        NewRecord::Control { topic, channel, op, number }.encode(stamp, &mut records);
         Chunk { stamp, records: records.freeze() }
     }
 
     /// Describe a replica to its owner: its state, and which messages this node has.
-    pub fn describe_replica(&self, name: &TopicName) -> Option<Chunk> {
+    pub fn describe_replica(&self, name: &TopicKey) -> Option<Chunk> {
         let (stamp, mut records) = (1, AlignedBuf::default());
         let state = self.replica_state(name)?;
         replicas::describe(&state, state.control, stamp, &mut records);
@@ -72,7 +73,7 @@ impl Broker {
 
     /// Ask for those of the messages in `present` that some channel of a replica needs and this node lacks. `None` if there
     /// are none. Consumers may have finished all that this node has of the replica.
-    pub fn ask_for_replica(&self, name: &TopicName, present: &RangeSet) -> Option<Chunk> {
+    pub fn ask_for_replica(&self, name: &TopicKey, present: &RangeSet) -> Option<Chunk> {
         let here = self.present(name);
         let lacking = present.iter().flat_map(|(first, end)| here.missing(first, end).collect::<Vec<_>>());
         let needed = lacking.flat_map(|(first, end)| self.replicas.lock().needed(name, first, end));
@@ -80,12 +81,12 @@ impl Broker {
     }
 
     /// The messages of a replica that this node has.
-    fn present(&self, name: &TopicName) -> RangeSet {
+    fn present(&self, name: &TopicKey) -> RangeSet {
         self.replica_runs(name).iter().map(|run| (run.span.first, run.span.end())).collect()
     }
 
     /// Read the `wanted` messages of a replica.
-    pub fn read_replica(&self, name: &TopicName, wanted: &RangeSet) -> Option<CatchUp> {
+    pub fn read_replica(&self, name: &TopicKey, wanted: &RangeSet) -> Option<CatchUp> {
         let recovered = self.replicas.lock().recovered(name)?;
         let topic = Topic::recovered(name.clone(), self.shared(), recovered);
         let others = wanted.missing(0, topic.end()).collect();
@@ -104,14 +105,14 @@ impl Broker {
 }
 
 /// Ask for messages of a replica, if there are any to ask for.
-pub(crate) fn ask(name: &TopicName, wanted: &RangeSet) -> Option<Chunk> {
+pub(crate) fn ask(name: &TopicKey, wanted: &RangeSet) -> Option<Chunk> {
     let (stamp, mut records) = (1, AlignedBuf::default());
     put_numbers(name, wanted, stamp, &mut records);
     (!records.as_slice().is_empty()).then(|| Chunk { stamp, records: records.freeze() })
 }
 
 /// Write which messages of a replica are meant, as an index without places.
-fn put_numbers(name: &TopicName, numbers: &RangeSet, stamp: u64, out: &mut AlignedBuf) {
+fn put_numbers(name: &TopicKey, numbers: &RangeSet, stamp: u64, out: &mut AlignedBuf) {
     let spans = numbers.iter().flat_map(|(first, end)| Span::over(first, end));
     let runs: Vec<IndexRun> = spans.map(|span| IndexRun { span, offset: 0, len: 0, due: 0 }).collect();
     for runs in runs.chunks(ENTRIES_MAX) {
@@ -141,7 +142,7 @@ impl CatchUp {
             if !self.needs.needs(&run) || self.has.missing(first, end).next().is_none() {
                 continue;
             }
-            let records = match self.topic.store().read(self.topic.name(), &run).await {
+            let records = match self.topic.store().read(self.topic.key(), &run).await {
                 Ok(records) => records,
                 // The cleaner has moved the messages meanwhile. The index says where to, unless it is an old copy.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && self.gone != Some(run) => {
@@ -161,7 +162,7 @@ impl CatchUp {
         if parts.is_empty() {
             return Ok(None);
         }
-        let (topic, mut records) = (self.topic.name().as_str(), AlignedBuf::with_capacity(size));
+        let (topic, mut records) = (self.topic.key().as_str(), AlignedBuf::with_capacity(size));
         for Part { span, due, frames } in &parts {
             NewRecord::Messages { topic, span: *span, due: *due, frames }.encode(stamp, &mut records);
         }

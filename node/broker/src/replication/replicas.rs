@@ -17,7 +17,7 @@ use bruit_journal::{
     ranges::RangeSet,
     record::{Found, Record, Walk},
 };
-use bruit_wire::{ChannelName, TopicName, copied_from};
+use bruit_wire::{ChannelName, TopicKey};
 
 use crate::{
     dead_letters::{Cause, DeadLetters, SUFFIX, dead_letter_channel, death, without},
@@ -59,7 +59,7 @@ impl Broker {
         let (mut owners, mut last) = (Vec::new(), String::new());
         loop {
             let next = self.replicas.lock().names_after(&last, 1);
-            let Some((owner, _)) = next.first().and_then(|name| copied_from(name.as_str())) else { break };
+            let Some(owner) = next.first().and_then(TopicKey::owner) else { break };
             owners.push(owner);
             // `0` comes right behind the `/` that ends the owner's id.
             last = format!("{owner:016x}0");
@@ -88,11 +88,11 @@ impl Broker {
     }
 
     /// The names of all replicas. Those that come or go meanwhile may be missed.
-    pub fn replica_keys(&self) -> impl Iterator<Item = TopicName> + '_ {
+    pub fn replica_keys(&self) -> impl Iterator<Item = TopicKey> + '_ {
         self.replicas_after(String::new())
     }
 
-    fn replicas_after(&self, mut last: String) -> impl Iterator<Item = TopicName> + '_ {
+    fn replicas_after(&self, mut last: String) -> impl Iterator<Item = TopicKey> + '_ {
         let mut page = Vec::new().into_iter();
         std::iter::from_fn(move || {
             if page.as_slice().is_empty() {
@@ -104,18 +104,18 @@ impl Broker {
     }
 
     /// The names of an owner's copies.
-    pub fn replicas_of(&self, owner: u64) -> impl Iterator<Item = TopicName> + '_ {
-        let is_its = move |name: &TopicName| copied_from(name.as_str()).is_some_and(|(id, _)| id == owner);
+    pub fn replicas_of(&self, owner: u64) -> impl Iterator<Item = TopicKey> + '_ {
+        let is_its = move |name: &TopicKey| name.owner() == Some(owner);
         self.replicas_after(format!("{owner:016x}/")).take_while(is_its)
     }
 
     /// The state of a replica.
-    pub fn replica_state(&self, name: &TopicName) -> Option<TopicState> {
+    pub fn replica_state(&self, name: &TopicKey) -> Option<TopicState> {
         self.replicas.lock().state(name)
     }
 
     /// The number of a replica's next change.
-    fn next_change_of(&self, name: &TopicName) -> u64 {
+    fn next_change_of(&self, name: &TopicKey) -> u64 {
         let last = self.replicas.lock().last_change(name);
         self.commits().pass_change(last);
         self.commits().next_change()
@@ -132,9 +132,8 @@ impl Broker {
         for found in Walk::new(&chunk.records, chunk.stamp, 0) {
             let Found::Record { offset, len, record } = found else { continue };
             let (topic, channel) = (record.topic(), record.channel());
-            let (Some((owner, bare)), Some(name)) = (copied_from(topic), TopicName::parse_copy(topic)) else {
-                continue;
-            };
+            let Some(name) = TopicKey::parse_replica(topic) else { continue };
+            let (owner, bare) = (name.owner().unwrap_or_default(), name.name().as_str());
             let (is_known, has_channel) = {
                 let replicas = self.replicas.lock();
                 (replicas.contains(&name), channel.is_empty() || replicas.has_channel(&name, channel))
@@ -143,28 +142,33 @@ impl Broker {
                 continue;
             }
             let own = ChannelName::new(channel).ok().filter(|_| !dead_channel.is_empty());
-            let held_in = own.and_then(|own| dead_letter_channel(&name, &own));
+            let held_in = own.and_then(|own| dead_letter_channel(name.name(), &own));
             let dead = held_in.as_ref().and_then(|held_in| dead_channel.get(&(topic, held_in.as_str())));
             let alive = |ranges: RangeSet| match dead {
                 Some(dead) => without(&ranges, dead),
                 None => ranges,
             };
             match record {
-                Record::Control { op: Op::ChannelCreated, a, b: 0, .. } if is_known && has_channel => {
-                    let finished = alive(RangeSet::from_iter([(0, a)]));
+                Record::Control { op: Op::ChannelCreated { first, follows: true }, .. }
+                    if is_known && has_channel =>
+                {
+                    let finished = alive(RangeSet::from_iter([(0, first)]));
                     put_finished((topic, channel), &finished, chunk.stamp, &mut news);
                 }
-                Record::Control { op, a, b: 0, number, .. } if op == Op::ChannelCreated && dead.is_some() => {
+                Record::Control { op: Op::ChannelCreated { first, follows: true }, number, .. }
+                    if dead.is_some() =>
+                {
+                    let op = Op::ChannelCreated { first: 0, follows: true };
                     let number = if is_known { self.next_change_of(&name) } else { number };
-                    let created = NewRecord::Control { topic, channel, op, number, a: 0, b: 0 };
+                    let created = NewRecord::Control { topic, channel, op, number };
                     created.encode(chunk.stamp, &mut news);
-                    let finished = alive(RangeSet::from_iter([(0, a)]));
+                    let finished = alive(RangeSet::from_iter([(0, first)]));
                     put_finished((topic, channel), &finished, chunk.stamp, &mut news);
                 }
                 // Changes with lower numbers than the replica's own would count as old.
-                Record::Control { op, a, b, .. } if is_known && !has_channel => {
+                Record::Control { op, .. } if is_known && !has_channel => {
                     let number = self.next_change_of(&name);
-                    NewRecord::Control { topic, channel, op, number, a, b }.encode(chunk.stamp, &mut news);
+                    NewRecord::Control { topic, channel, op, number }.encode(chunk.stamp, &mut news);
                 }
                 Record::Finished { spans, .. } if dead.is_some() => {
                     let finished = alive(spans.iter().map(|span| (span.first, span.end())).collect());
@@ -179,22 +183,22 @@ impl Broker {
     }
 
     /// Where the messages of a replica lie.
-    pub fn replica_runs(&self, name: &TopicName) -> Vec<Run> {
+    pub fn replica_runs(&self, name: &TopicKey) -> Vec<Run> {
         self.replicas.lock().runs(name)
     }
 
     /// Messages of a replica that some channel has not finished.
-    pub fn replica_unfinished(&self, name: &TopicName) -> u64 {
+    pub fn replica_unfinished(&self, name: &TopicKey) -> u64 {
         self.unfinished_parts(name).sum()
     }
 
     /// Whether some channel has not finished a replica.
-    pub fn has_unfinished(&self, name: &TopicName) -> bool {
+    pub fn has_unfinished(&self, name: &TopicKey) -> bool {
         self.unfinished_parts(name).any(|messages| messages > 0)
     }
 
     /// Count the messages of a replica that are not finished, in steps for each of which the commit loop may have to wait.
-    fn unfinished_parts<'a>(&'a self, name: &'a TopicName) -> impl Iterator<Item = u64> + 'a {
+    fn unfinished_parts<'a>(&'a self, name: &'a TopicKey) -> impl Iterator<Item = u64> + 'a {
         let mut runs = self.replica_runs(name).into_iter();
         std::iter::from_fn(move || {
             let step: Vec<Run> = runs.by_ref().take(PAGE).collect();
@@ -204,7 +208,7 @@ impl Broker {
         })
     }
 
-    pub(crate) fn replica_moved(&self, name: &TopicName, from: u64, run: Run) {
+    pub(crate) fn replica_moved(&self, name: &TopicKey, from: u64, run: Run) {
         self.replicas.lock().moved(name, from, run);
         if let Some(topic) = self.served.get(name.as_str()) {
             topic.with_tail(|tail| tail.moved(from, run));
@@ -217,8 +221,8 @@ impl Broker {
         for name in self.replicas_of(owner) {
             let Some(state) = self.replica_state(&name) else { continue };
             let (topic, number, op) =
-                (name.as_str().to_owned(), self.next_change_of(&name), Op::TopicDeleted);
-            self.commits().change(Change { topic, channel: String::new(), op, number, a: state.next, b: 0 });
+                (name.as_str().to_owned(), self.next_change_of(&name), Op::TopicDeleted { end: state.next });
+            self.commits().change(Change { topic, channel: String::new(), op, number });
         }
         self.barrier()
     }
@@ -235,22 +239,21 @@ impl Broker {
     ) -> usize {
         let mut served = 0;
         for name in self.replicas_of(owner) {
-            let bare = copied_from(name.as_str()).map_or("", |(_, bare)| bare).to_owned();
-            if is_gone(&bare) || !self.has_unfinished(&name) {
+            let bare = name.name().clone();
+            if is_gone(bare.as_str()) || !self.has_unfinished(&name) {
                 continue;
             }
             let Some(recovered) = self.replicas.lock().recovered(&name) else { continue };
             let topic = Topic::recovered(name, self.shared(), recovered);
             if topic.channels().is_empty() {
-                topic.begin(&beginnings(&bare));
+                topic.begin(&beginnings(bare.as_str()));
             }
             // Clients that look up the topic come here for it then, and whoever pauses, empties or deletes it reaches it.
-            match TopicName::new(&bare).map(|name| self.topic_or_new(&name, true)) {
-                Ok(Ok(own)) => pause_like(&topic, &own),
-                Ok(Err(refused)) => {
+            match self.topic_or_new(&bare, true) {
+                Ok(own) => pause_like(&topic, &own),
+                Err(refused) => {
                     tracing::warn!("what an absent node has left of {bare} is not looked up here: {refused}");
                 }
-                Err(_) => {}
             }
             self.served.insert(topic);
             served += 1;
@@ -261,7 +264,7 @@ impl Broker {
     /// Serve nothing more of an owner's messages, and take back what consumers have not answered.
     pub fn step_down(&self, owner: u64) {
         for topic in self.served_for(owner) {
-            self.served.remove(topic.name().as_str(), topic.number());
+            self.served.remove(topic.key().as_str(), topic.number());
             topic.stop_serving();
         }
     }
@@ -279,8 +282,7 @@ impl Broker {
 
     /// The topics of an owner that this node has taken over.
     pub fn served_for(&self, owner: u64) -> impl Iterator<Item = Arc<Topic>> + '_ {
-        let is_its =
-            move |topic: &Arc<Topic>| copied_from(topic.name().as_str()).is_some_and(|(id, _)| id == owner);
+        let is_its = move |topic: &Arc<Topic>| topic.key().owner() == Some(owner);
         self.served.walk().filter(is_its)
     }
 
@@ -291,9 +293,7 @@ impl Broker {
 
     /// What absent owners have left of a topic, as far as this node serves it.
     pub(crate) fn left_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Arc<Topic>> + 'a {
-        let is_its = move |topic: &Arc<Topic>| {
-            copied_from(topic.name().as_str()).is_some_and(|(_, bare)| bare == name)
-        };
+        let is_its = move |topic: &Arc<Topic>| topic.name().as_str() == name;
         self.served.walk().filter(is_its)
     }
 

@@ -11,7 +11,7 @@ use bruit_journal::{
     ranges::RangeSet,
     record::{Found, Record, Walk},
 };
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
 
 use super::catchup::ask;
 use crate::{
@@ -34,8 +34,8 @@ struct Restored {
 }
 
 impl Stored for Restored {
-    fn name(&self) -> &TopicName {
-        self.topic.name()
+    fn key(&self) -> &TopicKey {
+        self.topic.key()
     }
 
     fn is_closed(&self) -> bool {
@@ -53,7 +53,7 @@ impl Broker {
         let lost = topic.with_tail(|tail| {
             present.iter().flat_map(|(first, end)| tail.lost.within(first, end)).collect::<RangeSet>()
         });
-        ask(&TopicName::of_copy(owner, topic.name().as_str())?, &lost)
+        ask(&TopicKey::replica(owner, topic.name())?, &lost)
     }
 
     /// Make a topic that this node has lost, since another node has messages of it.

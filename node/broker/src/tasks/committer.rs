@@ -18,7 +18,7 @@ use bruit_journal::{
     upkeep,
     writer::Full,
 };
-use bruit_wire::{TopicName, copied_from};
+use bruit_wire::TopicKey;
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -74,7 +74,7 @@ struct Written {
 }
 
 /// A record of another node: the name of the replica, and where it lies: segment, offset and length.
-pub(crate) type Appended<'a> = (TopicName, (u64, u32, u32), Record<'a>);
+pub(crate) type Appended<'a> = (TopicKey, (u64, u32, u32), Record<'a>);
 
 /// A topic's staged messages, and the parts of them appended so far.
 struct Publishes {
@@ -240,10 +240,10 @@ impl Committer {
         let served = &mut written.served;
         let shared = Arc::clone(self.broker.shared());
         for change in &written.changes {
-            let Change { topic, channel, op, number, a, b } = change;
-            let name = TopicName::parse_copy(topic).or_else(|| TopicName::new(topic).ok());
-            let copied = name.is_some_and(|name| shared.commits.outbox.config().covers(&name));
-            let record = NewRecord::Control { topic, channel, op: *op, number: *number, a: *a, b: *b };
+            let Change { topic, channel, op, number } = change;
+            let copied =
+                TopicKey::parse(topic).is_some_and(|key| shared.replicates(&key, &shared.policies()));
+            let record = NewRecord::Control { topic, channel, op: *op, number: *number };
             self.append_record(&record, copied, served).await?;
             (written.writes, written.syncs) = (true, true);
         }
@@ -318,7 +318,7 @@ impl Committer {
         frames: &Bytes,
     ) -> io::Result<Run> {
         loop {
-            match self.writer.append_messages(topic.name(), span, due, frames) {
+            match self.writer.append_messages(topic.key(), span, due, frames) {
                 Ok(run) => return Ok(run),
                 Err(Full::Roll) => self.writer.roll().await?,
             }
@@ -338,7 +338,7 @@ impl Committer {
                 Err(Full::Roll) => self.writer.roll().await?,
             }
         };
-        let owner = copied_from(record.topic()).map(|(owner, _)| owner);
+        let owner = TopicKey::parse_replica(record.topic()).and_then(|key| key.owner());
         if copied && owner.is_none_or(|owner| self.broker.commits().outbox.sends_on_behalf_of(owner)) {
             self.gather(offset);
         }
@@ -368,11 +368,12 @@ impl Committer {
         for ReplicaRecords { owner, chunk, left_out } in incoming {
             for found in Walk::checked(&chunk.records, chunk.stamp) {
                 let Found::Record { offset, record, .. } = found else { continue };
-                let name = TopicName::parse_copy(record.topic());
-                let Some(name) = name.or_else(|| TopicName::of_copy(*owner, record.topic())) else {
+                let name = TopicKey::parse_replica(record.topic());
+                let Some(name) = name.or_else(|| TopicKey::replica(*owner, &record.topic().parse().ok()?))
+                else {
                     continue;
                 };
-                if copied_from(name.as_str()).is_some_and(|(owner, _)| left_out.contains(&owner)) {
+                if name.owner().is_some_and(|owner| left_out.contains(&owner)) {
                     continue;
                 }
                 let bytes = &chunk.records[offset..];

@@ -11,7 +11,6 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
-use bruit_wire::copied_from;
 
 use crate::{
     channel::Channel,
@@ -60,9 +59,9 @@ async fn dead_letter(
 ) -> Result<u64, Refused> {
     let Some(name) = dead_letter_channel(topic.name(), channel.name()) else { return Ok(0) };
     let dead_channel = topic.channel_or_create(&name)?;
-    if let Some((_, bare)) = copied_from(topic.name().as_str()) {
+    if topic.key().is_replica() {
         // An absent node has left them. Whoever looks for its dead letters finds them by this node's own topic.
-        broker.topic(bare).map(|own| own.channel_or_create(&name)).transpose()?;
+        broker.topic(topic.name().as_str()).map(|own| own.channel_or_create(&name)).transpose()?;
     }
     let is_first = dead_channel.unfinished() == 0;
     for (cause, ranges) in failed {

@@ -12,7 +12,7 @@ use std::{
 
 use bruit_env::exit::Exiting;
 use bruit_journal::{Op, Run, Span, checkpoint::SealedSegment, store::ReadBack};
-use bruit_wire::{TopicName, nsq};
+use bruit_wire::{TopicKey, nsq};
 
 use crate::{
     log::{
@@ -135,10 +135,8 @@ async fn drop_segment(broker: &Arc<Broker>, number: u64) {
     let change = Change {
         topic: String::new(),
         channel: String::new(),
-        op: Op::SegmentDropped,
+        op: Op::SegmentDropped { segment: number },
         number: shared.commits.next_change(),
-        a: number,
-        b: 0,
     };
     let ticket = shared.commits.change(change);
     if broker.settled(ticket).await.is_err() {
@@ -196,7 +194,7 @@ async fn move_forward(
 ) -> bool {
     let mut moves = Moves { broker, topic, moves: Vec::new(), bytes: 0 };
     for run in runs {
-        let Ok(records) = broker.shared().store.read(moves.topic.name(), run).await else { return false };
+        let Ok(records) = broker.shared().store.read(moves.topic.key(), run).await else { return false };
         for record in &records {
             for span in needed(run, record) {
                 if !moves.add(run.segment, record, span).await {
@@ -212,11 +210,11 @@ async fn move_forward(
 #[derive(Debug)]
 struct Copy {
     broker: Arc<Broker>,
-    name: TopicName,
+    name: TopicKey,
 }
 
 impl Stored for Copy {
-    fn name(&self) -> &TopicName {
+    fn key(&self) -> &TopicKey {
         &self.name
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bruit_journal::ranges::RangeSet;
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicKey};
 
 use super::{Fixture, dead::follow};
 use crate::{
@@ -60,7 +60,8 @@ async fn die_elsewhere(name: &ChannelName) {
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
 
     replica.broker.step_down(OWNER);
-    let told = replica.broker.describe_replica(&TopicName::of_copy(OWNER, "t").unwrap()).unwrap();
+    let told =
+        replica.broker.describe_replica(&TopicKey::replica(OWNER, &"t".parse().unwrap()).unwrap()).unwrap();
     let told = dead_letters_in(&told);
     let copied = format!("{OWNER:016x}/t");
     let dead_lettered: &DeadLetters = &told[&(copied.as_str(), dead)];
@@ -91,7 +92,11 @@ async fn what_is_delivered_again_is_not_finished_by_a_node_that_has_not_heard_of
 
     assert_eq!(consumer.consume(3).await.len(), 3);
     assert_eq!(topic.replay(&consumer.channel, &Selector::default(), 0, false).await.unwrap().messages, 3);
-    let heard = replica.broker.replica_state(&TopicName::of_copy(OWNER, "t").unwrap()).unwrap().control;
+    let heard = replica
+        .broker
+        .replica_state(&TopicKey::replica(OWNER, &"t".parse().unwrap()).unwrap())
+        .unwrap()
+        .control;
     let name = ChannelName::new("c").unwrap();
     let finished = RangeSet::from_iter([(0, u64::MAX)]);
     topic.finish_elsewhere(&name, &finished, &DeadLetters::new(), heard);

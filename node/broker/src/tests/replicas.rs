@@ -8,13 +8,13 @@ use bruit_journal::{
     checkpoint::{ChannelState, TopicState},
     replicas,
 };
-use bruit_wire::TopicName;
+use bruit_wire::TopicKey;
 
 use super::Fixture;
 use crate::{Chunk, Limits, ReplicaRecords, Signal};
 
 /// Describe a replica with these channels, of which each begins with the message of this number.
-fn described(name: &TopicName, channels: &[(&str, u64)], number: u64) -> Chunk {
+fn described(name: &TopicKey, channels: &[(&str, u64)], number: u64) -> Chunk {
     let channels = channels.iter().map(|(name, next)| ChannelState {
         name: (*name).to_owned(),
         next: *next,
@@ -30,7 +30,7 @@ fn described(name: &TopicName, channels: &[(&str, u64)], number: u64) -> Chunk {
 #[tokio::test]
 async fn channels_and_finishes_that_only_another_node_knows_are_taken_over_however_old_its_copy_is() {
     let node = Fixture::start(Limits::default()).await;
-    let name = TopicName::of_copy(7, "t").unwrap();
+    let name = TopicKey::replica(7, &"t".parse().unwrap()).unwrap();
     let keep = async |chunk| {
         let incoming = ReplicaRecords { owner: 7, chunk, left_out: Arc::default() };
         node.broker.settled(node.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
@@ -42,7 +42,7 @@ async fn channels_and_finishes_that_only_another_node_knows_are_taken_over_howev
     let channels = node.broker.replica_state(&name).unwrap().channels;
     let finished = channels.iter().map(|channel| (channel.name.as_str(), &channel.finished[..]));
     assert_eq!(finished.collect::<Vec<_>>(), [("first", &[(0, 4)][..]), ("second", &[(0, 5)])]);
-    let other = described(&TopicName::of_copy(8, "t").unwrap(), &[], 1);
+    let other = described(&TopicKey::replica(8, &"t".parse().unwrap()).unwrap(), &[], 1);
     assert!(node.broker.replica_news(&other, |_, _, _| false).is_none(), "nobody wants it");
     assert!(node.broker.replica_news(&other, |_, _, _| true).is_some());
 }
@@ -50,13 +50,13 @@ async fn channels_and_finishes_that_only_another_node_knows_are_taken_over_howev
 #[tokio::test]
 async fn a_number_from_another_node_does_not_decide_how_much_is_written() {
     let node = Fixture::start(Limits::default()).await;
-    let name = TopicName::of_copy(7, "t").unwrap();
+    let name = TopicKey::replica(7, &"t".parse().unwrap()).unwrap();
     let incoming =
         ReplicaRecords { owner: 7, chunk: described(&name, &[("c", 2)], 1), left_out: Arc::default() };
     node.broker.settled(node.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
     let mut records = AlignedBuf::default();
-    let (topic, op) = (name.as_str(), Op::ChannelCreated);
-    NewRecord::Control { topic, channel: "c", op, number: 9, a: u64::MAX, b: 0 }.encode(1, &mut records);
+    let (topic, op) = (name.as_str(), Op::ChannelCreated { first: u64::MAX, follows: true });
+    NewRecord::Control { topic, channel: "c", op, number: 9 }.encode(1, &mut records);
     let theirs = Chunk { stamp: 1, records: records.freeze() };
     let news = node.broker.replica_news(&theirs, |_, _, _| true).unwrap();
     assert!(news.records.len() < 1 << 17, "{} bytes", news.records.len());

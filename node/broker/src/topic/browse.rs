@@ -58,7 +58,7 @@ impl Topic {
     }
 
     pub(crate) async fn read_run(&self, run: &Run) -> io::Result<Vec<(bruit_journal::Span, Bytes)>> {
-        let records = self.store().read(self.name(), run).await?;
+        let records = self.store().read(self.key(), run).await?;
         let found: Vec<_> = records.into_iter().map(|record| (record.span, record.frames)).collect();
         Ok(if found.is_empty() { vec![(run.span, Bytes::new())] } else { found })
     }

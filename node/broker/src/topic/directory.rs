@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, vec};
 
-use bruit_wire::TopicName;
+use bruit_wire::TopicKey;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 
@@ -13,8 +13,8 @@ const PAGE: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    hashed: DashMap<TopicName, Arc<Topic>>,
-    pub(crate) ordered: Mutex<BTreeMap<TopicName, Arc<Topic>>>,
+    hashed: DashMap<TopicKey, Arc<Topic>>,
+    pub(crate) ordered: Mutex<BTreeMap<TopicKey, Arc<Topic>>>,
 }
 
 impl Directory {
@@ -27,8 +27,8 @@ impl Directory {
     }
 
     pub(crate) fn insert(&self, topic: Arc<Topic>) {
-        self.ordered.lock().insert(topic.name().clone(), Arc::clone(&topic));
-        self.hashed.insert(topic.name().clone(), topic);
+        self.ordered.lock().insert(topic.key().clone(), Arc::clone(&topic));
+        self.hashed.insert(topic.key().clone(), topic);
     }
 
     /// Remove the topic `name` if it has this number.
@@ -47,15 +47,15 @@ impl Directory {
                 page = self.page(&last);
                 let next = page.next()?;
                 let end = page.as_slice().last().unwrap_or(&next);
-                last = Bound::Excluded(end.name().clone());
+                last = Bound::Excluded(end.key().clone());
                 Some(next)
             })
         })
     }
 
-    fn page(&self, behind: &Bound<TopicName>) -> vec::IntoIter<Arc<Topic>> {
+    fn page(&self, behind: &Bound<TopicKey>) -> vec::IntoIter<Arc<Topic>> {
         let topics = self.ordered.lock();
-        let page = topics.range::<TopicName, _>((behind.as_ref(), Bound::Unbounded)).take(PAGE);
+        let page = topics.range::<TopicKey, _>((behind.as_ref(), Bound::Unbounded)).take(PAGE);
         page.map(|(_, topic)| Arc::clone(topic)).collect::<Vec<_>>().into_iter()
     }
 }

@@ -7,7 +7,10 @@
 use std::collections::BTreeMap;
 
 use bruit_env::ALIGNMENT;
-use bruit_wire::{TopicName, nsq::MessageView, nsq::message_frame_len};
+use bruit_wire::{
+    TopicKey,
+    nsq::{MessageView, message_frame_len},
+};
 use proptest::prelude::*;
 
 use super::{
@@ -58,7 +61,7 @@ fn states(opened: &Opened) -> Vec<TopicState> {
 
 /// The bodies of a topic's messages, by number.
 async fn bodies(opened: &Opened, topic: &str) -> BTreeMap<u64, String> {
-    let name = TopicName::new(topic).unwrap();
+    let name = TopicKey::parse(topic).unwrap();
     let topic = opened.recovered.topics.iter().find(|known| known.state.name == topic).unwrap();
     let mut bodies = BTreeMap::new();
     for run in topic.runs.iter() {
@@ -159,7 +162,7 @@ async fn opened_with(
     walk.by_ref().for_each(drop);
     let end = walk.offset();
     let known =
-        NewRecord::Control { topic: "known", channel: "", op: Op::TopicCreated, number: 99, a: 5, b: 0 };
+        NewRecord::Control { topic: "known", channel: "", op: Op::TopicCreated { first: 5 }, number: 99 };
     let records = [newer(record, kind, stamp, change), newer(&known, 4, stamp, |_| ())].concat();
     segment[end..end + records.len()].copy_from_slice(&records);
     opened(&files).await
@@ -170,14 +173,9 @@ async fn a_record_of_a_newer_version_is_left_out_if_that_loses_nothing_and_refus
     let span = Span { first: 1, count: 1 };
     let finished = NewRecord::Finished { topic: "orders", channel: "billing", spans: &[span] };
     let messages = NewRecord::Messages { topic: "orders", span, due: 0, frames: b"" };
-    let created = |b| NewRecord::Control {
-        topic: "orders",
-        channel: "new",
-        op: Op::ChannelCreated,
-        number: 20,
-        a: 1,
-        b,
-    };
+    let control = |op| NewRecord::Control { topic: "orders", channel: "new", op, number: 20 };
+    // With another change byte below, this is a channel's creation with any `b`.
+    let created = |b| control(Op::TopicEmptied { from: 1, to: b });
     for (record, kind, change) in
         [(finished, 7, 0), (messages, 0x81, 0), (created(0), 4, 10), (created(2), 4, 5), (messages, 1, 1)]
     {

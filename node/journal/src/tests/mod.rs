@@ -33,7 +33,7 @@ pub(super) enum Entry {
     Finished { topic: &'static str, channel: &'static str, spans: Vec<Span> },
     Requeued { topic: &'static str, channel: &'static str, held: Vec<Held> },
     Redelivered { topic: &'static str, channel: &'static str, redeliveries: Vec<Redelivery> },
-    Control { topic: &'static str, channel: &'static str, op: Op, number: u64, a: u64, b: u64 },
+    Control { topic: &'static str, channel: &'static str, op: Op, number: u64 },
 }
 
 impl Entry {
@@ -51,8 +51,8 @@ impl Entry {
             Self::Redelivered { topic, channel, redeliveries } => {
                 use_it(&NewRecord::Redelivered { topic, channel, redeliveries })
             }
-            &Self::Control { topic, channel, op, number, a, b } => {
-                use_it(&NewRecord::Control { topic, channel, op, number, a, b })
+            &Self::Control { topic, channel, op, number } => {
+                use_it(&NewRecord::Control { topic, channel, op, number })
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_env::{ALIGNMENT, Env, real};
-use bruit_wire::TopicName;
+use bruit_wire::TopicKey;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
@@ -38,7 +38,7 @@ async fn opened(disk: &MemoryDisk) -> Result<Opened, OpenError> {
 async fn read_all(opened: &Opened) -> (Numbers, u64) {
     let mut numbers = Numbers::new();
     for topic in &opened.recovered.topics {
-        let name = TopicName::new(&topic.state.name).unwrap();
+        let name = TopicKey::parse(&topic.state.name).unwrap();
         let found = numbers.entry(topic.state.name.clone()).or_default();
         for run in topic.runs.iter() {
             for read in opened.store.read(&name, run).await.unwrap() {
@@ -57,7 +57,7 @@ async fn append(writer: &mut Writer, entry: &Entry) {
     loop {
         let appended = match entry {
             &Entry::Messages { topic, first, count, due } => {
-                let name = TopicName::new(topic).unwrap();
+                let name = TopicKey::parse(topic).unwrap();
                 let span = Span { first, count };
                 writer.append_messages(&name, span, due, &frames(topic, first, count)).map(|_| ())
             }
@@ -70,8 +70,8 @@ async fn append(writer: &mut Writer, entry: &Entry) {
     }
 }
 
-fn control(topic: &'static str, channel: &'static str, op: Op, number: u64, a: u64) -> Entry {
-    Entry::Control { topic, channel, op, number, a, b: 0 }
+fn control(topic: &'static str, channel: &'static str, op: Op, number: u64) -> Entry {
+    Entry::Control { topic, channel, op, number }
 }
 
 /// The records of one round: three topics, of which one is deleted each time.
@@ -80,11 +80,11 @@ fn round(round: u64) -> Vec<Entry> {
     let messages = |topic, first, count, due| Entry::Messages { topic, first, count, due };
     let mut entries = Vec::new();
     if round == 0 {
-        entries.push(control("one", "", Op::TopicCreated, 1, 1));
-        entries.push(control("one", "c", Op::ChannelCreated, 2, 1));
-        entries.push(control("two", "", Op::TopicCreated, 3, 1));
+        entries.push(control("one", "", Op::TopicCreated { first: 1 }, 1));
+        entries.push(control("one", "c", Op::ChannelCreated { first: 1, follows: true }, 2));
+        entries.push(control("two", "", Op::TopicCreated { first: 1 }, 3));
     }
-    entries.push(control("gone", "", Op::TopicCreated, change + 4, first));
+    entries.push(control("gone", "", Op::TopicCreated { first }, change + 4));
     entries.push(messages("gone", first, 10, 0));
     entries.extend((0..4).map(|i| messages("one", first + i * 5, 5, 0)));
     entries.push(messages("two", first, 19, 0));
@@ -93,7 +93,7 @@ fn round(round: u64) -> Vec<Entry> {
     entries.push(Entry::Finished { topic: "one", channel: "c", spans });
     let held = vec![Held { sequence: first + 4, due: 9_000, attempts: 2 }];
     entries.push(Entry::Requeued { topic: "one", channel: "c", held });
-    entries.push(control("gone", "", Op::TopicDeleted, change + 5, first + 10));
+    entries.push(control("gone", "", Op::TopicDeleted { end: first + 10 }, change + 5));
     entries
 }
 

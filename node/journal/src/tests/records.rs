@@ -54,7 +54,7 @@ fn the_layout_of_format_1_never_changes() {
         "160000007dded8be 8877665544332211 0600010101000000 0000000000000000 7463050000000000 0000060000000201 0000000000000000",
     );
     golden(
-        NewRecord::Control { topic: "t", channel: "", op: Op::TopicEmptied, number: 6, a: 7, b: 8 },
+        NewRecord::Control { topic: "t", channel: "", op: Op::TopicEmptied { from: 7, to: 8 }, number: 6 },
         "190000005923c718 8877665544332211 0404010001000000 0600000000000000 7407000000000000 0008000000000000 0000000000000000 0000000000000000",
     );
     golden(
@@ -93,10 +93,7 @@ impl Parts {
             1 => NewRecord::Finished { topic, channel, spans: &self.spans },
             2 => NewRecord::Requeued { topic, channel, held: &self.held },
             4 => NewRecord::Redelivered { topic, channel, redeliveries: &self.redeliveries },
-            3 => {
-                let b = if self.op == Op::TopicEmptied { b } else { 0 };
-                NewRecord::Control { topic, channel, op: self.op, number, a, b }
-            }
+            3 => NewRecord::Control { topic, channel, op: self.op, number },
             _ => NewRecord::Index { topic, runs: &self.runs },
         }
     }
@@ -118,8 +115,8 @@ impl Parts {
                 NewRecord::Redelivered { topic, channel, redeliveries },
                 Record::Redelivered { topic: t, channel: c, redeliveries: read },
             ) => (topic, channel) == (t, c) && read.iter().eq(redeliveries.iter().copied()),
-            (NewRecord::Control { topic, channel, op, number, a, b }, read) => {
-                read == Record::Control { topic, channel, op, number, a, b }
+            (NewRecord::Control { topic, channel, op, number }, read) => {
+                read == Record::Control { topic, channel, op, number }
             }
             (NewRecord::Index { topic, runs }, Record::Index { topic: t, runs: read }) => {
                 topic == t && read.iter().eq(runs.iter().copied())
@@ -130,17 +127,8 @@ impl Parts {
 }
 
 fn op() -> impl Strategy<Value = Op> {
-    prop::sample::select(vec![
-        Op::TopicCreated,
-        Op::TopicDeleted,
-        Op::TopicPaused,
-        Op::TopicEmptied,
-        Op::ChannelCreated,
-        Op::ChannelDeleted,
-        Op::ChannelPaused,
-        Op::ChannelEmptied,
-        Op::SegmentDropped,
-    ])
+    let fields = (1_u8..=9, any::<u64>(), any::<u64>());
+    fields.prop_map(|(byte, a, b)| [b, b % 2, 0].into_iter().find_map(|b| Op::decode(byte, a, b)).unwrap())
 }
 
 prop_compose! {
@@ -311,7 +299,7 @@ fn only_what_a_sync_must_have_covered_counts_as_damage() {
 
 #[test]
 fn a_record_made_up_in_a_message_is_never_believed() {
-    let lie = NewRecord::Control { topic: "t", channel: "", op: Op::TopicDeleted, number: 99, a: 0, b: 0 };
+    let lie = NewRecord::Control { topic: "t", channel: "", op: Op::TopicDeleted { end: 0 }, number: 99 };
     // A publisher does not know the stamp. It can only guess: none, or another segment's.
     for guess in [0, 1, STAMP ^ 1, u64::MAX] {
         let forged = encoded(&lie, guess);

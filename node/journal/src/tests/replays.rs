@@ -121,52 +121,52 @@ impl Model {
     fn act(&mut self, topic: &'static str, channel: &'static str, act: Act) -> Vec<Entry> {
         let mut written = Vec::new();
         let Self { control, floor, topics } = self;
-        let mut change = |topic: &mut Topic, name, channel, op, a, b| {
+        let mut change = |topic: &mut Topic, name, channel, op| {
             *control += 1;
             topic.control = *control;
-            written.push(Entry::Control { topic: name, channel, op, number: *control, a, b });
+            written.push(Entry::Control { topic: name, channel, op, number: *control });
         };
         if act_needs_topic(act) && !topics.contains_key(topic) {
             let mut created = Topic { next: *floor, mark: *floor, ..Topic::default() };
-            change(&mut created, topic, "", Op::TopicCreated, *floor, 0);
+            change(&mut created, topic, "", Op::TopicCreated { first: *floor });
             topics.insert(topic, created);
         }
         let Some(state) = topics.get_mut(topic) else { return written };
         let (mark, next) = (state.mark, state.next);
         match act {
             Act::DeleteTopic => {
-                change(state, topic, "", Op::TopicDeleted, next, 0);
+                change(state, topic, "", Op::TopicDeleted { end: next });
                 *floor = next.max(*floor);
                 topics.remove(topic);
                 return written;
             }
             Act::PauseTopic(paused) => {
                 state.paused = paused;
-                change(state, topic, "", Op::TopicPaused, mark, paused.into());
+                change(state, topic, "", Op::TopicPaused { mark, paused });
             }
             Act::EmptyTopic => {
                 state.messages.split_off(&mark);
                 state.mark = next;
-                change(state, topic, "", Op::TopicEmptied, mark, next);
+                change(state, topic, "", Op::TopicEmptied { from: mark, to: next });
             }
             Act::CreateChannel if !state.channels.contains_key(channel) => {
                 state.channels.insert(channel, Channel { next: mark, ..Channel::default() });
-                change(state, topic, channel, Op::ChannelCreated, mark, 0);
+                change(state, topic, channel, Op::ChannelCreated { first: mark, follows: true });
             }
             Act::DeleteChannel if state.channels.remove(channel).is_some() => {
-                change(state, topic, channel, Op::ChannelDeleted, mark, 0);
+                change(state, topic, channel, Op::ChannelDeleted { mark });
             }
             Act::PauseChannel(paused) => {
                 if let Some(found) = state.channels.get_mut(channel) {
                     found.paused = paused;
-                    change(state, topic, channel, Op::ChannelPaused, 0, paused.into());
+                    change(state, topic, channel, Op::ChannelPaused { paused });
                 }
             }
             Act::EmptyChannel => {
                 if let Some(found) = state.channels.get_mut(channel) {
                     found.next = found.next.max(mark);
                     found.held.clear();
-                    change(state, topic, channel, Op::ChannelEmptied, mark, 0);
+                    change(state, topic, channel, Op::ChannelEmptied { end: mark });
                 }
             }
             _ => written.extend(state.pass(topic, channel, act)),
@@ -427,8 +427,8 @@ proptest! {
     }
 }
 
-fn control(op: Op, channel: &'static str, number: u64, a: u64, b: u64) -> Entry {
-    Entry::Control { topic: "t", channel, op, number, a, b }
+fn control(op: Op, channel: &'static str, number: u64) -> Entry {
+    Entry::Control { topic: "t", channel, op, number }
 }
 
 fn messages(first: u64, count: u32) -> Entry {
@@ -444,10 +444,10 @@ fn replayed(entries: &[Entry]) -> Recovered {
 #[test]
 fn the_first_channel_gets_the_backlog_and_a_later_one_what_follows() {
     let recovered = replayed(&[
-        control(Op::TopicCreated, "", 1, 1, 0),
+        control(Op::TopicCreated { first: 1 }, "", 1),
         messages(1, 5),
-        control(Op::ChannelCreated, "first", 2, 1, 0),
-        control(Op::ChannelCreated, "later", 3, 6, 0),
+        control(Op::ChannelCreated { first: 1, follows: true }, "first", 2),
+        control(Op::ChannelCreated { first: 6, follows: true }, "later", 3),
         messages(6, 1),
     ]);
     let state = &recovered.topics[0].state;
@@ -460,11 +460,11 @@ fn the_first_channel_gets_the_backlog_and_a_later_one_what_follows() {
 #[test]
 fn a_change_that_crossed_with_a_deletion_does_not_bring_the_topic_back() {
     let recovered = replayed(&[
-        control(Op::TopicCreated, "", 1, 1, 0),
+        control(Op::TopicCreated { first: 1 }, "", 1),
         messages(1, 5),
-        control(Op::TopicDeleted, "", 2, 6, 0),
-        control(Op::TopicPaused, "", 3, 6, 1),
-        control(Op::ChannelEmptied, "c", 4, 6, 0),
+        control(Op::TopicDeleted { end: 6 }, "", 2),
+        control(Op::TopicPaused { mark: 6, paused: true }, "", 3),
+        control(Op::ChannelEmptied { end: 6 }, "c", 4),
     ]);
     assert!(recovered.topics.is_empty());
     assert_eq!(recovered.sequence_floor, 6);
@@ -472,12 +472,16 @@ fn a_change_that_crossed_with_a_deletion_does_not_bring_the_topic_back() {
 
 #[test]
 fn a_lost_record_of_creation_costs_no_messages() {
-    let recovered = replayed(&[messages(5, 3), control(Op::ChannelCreated, "c", 2, 5, 0), messages(8, 1)]);
+    let recovered = replayed(&[
+        messages(5, 3),
+        control(Op::ChannelCreated { first: 5, follows: true }, "c", 2),
+        messages(8, 1),
+    ]);
     let state = &recovered.topics[0].state;
     assert_eq!((state.next, state.mark, state.channels[0].next), (9, 9, 5));
     let recovered = replayed(&[
-        control(Op::TopicDeleted, "", 2, 6, 0),
-        control(Op::ChannelCreated, "c", 4, 6, 0),
+        control(Op::TopicDeleted { end: 6 }, "", 2),
+        control(Op::ChannelCreated { first: 6, follows: true }, "c", 4),
         messages(6, 2),
     ]);
     assert_eq!(recovered.topics[0].state.channels[0].next, 6, "made anew after the deletion");

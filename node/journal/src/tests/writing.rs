@@ -2,7 +2,7 @@
 
 use std::io;
 
-use bruit_wire::TopicName;
+use bruit_wire::TopicKey;
 
 use super::{
     super::{
@@ -30,14 +30,14 @@ async fn writing(disk: &MemoryDisk) -> Opened {
 }
 
 fn append(writer: &mut Writer, first: u64, count: u32) -> Result<Run, Full> {
-    let topic = TopicName::new("t").unwrap();
+    let topic = TopicKey::parse("t").unwrap();
     writer.append_messages(&topic, Span { first, count }, 0, &frames("t", first, count))
 }
 
 /// The messages that a start finds, and the damage that it reports.
 async fn found(disk: &MemoryDisk) -> (Vec<u64>, Vec<String>) {
     let opened = opened(disk).await;
-    let topic = TopicName::new("t").unwrap();
+    let topic = TopicKey::parse("t").unwrap();
     let mut numbers = Vec::new();
     for run in opened.recovered.topics.iter().flat_map(|topic| topic.runs.iter()) {
         for read in opened.store.read(&topic, run).await.unwrap() {
@@ -56,9 +56,13 @@ async fn a_segment_names_the_format_that_its_records_need() {
     let span = Span { first: 1, count: 1 };
     let given =
         NewRecord::Redelivered { topic: "t", channel: "c", redeliveries: &[Redelivery { span, due: 0 }] };
-    let created =
-        |b| NewRecord::Control { topic: "t", channel: "c", op: Op::ChannelCreated, number: 1, a: 1, b };
-    for (record, format) in [(given, LATER), (created(1), LATER), (created(0), FORMAT)] {
+    let created = |follows| NewRecord::Control {
+        topic: "t",
+        channel: "c",
+        op: Op::ChannelCreated { first: 1, follows },
+        number: 1,
+    };
+    for (record, format) in [(given, LATER), (created(false), LATER), (created(true), FORMAT)] {
         let disk = MemoryDisk::default();
         let mut journal = writing(&disk).await;
         let named = |number| u32::from(disk.files()[&segment_name(number)][8]);
@@ -217,7 +221,7 @@ async fn messages_far_apart_are_read_together() {
     let config = JournalConfig { segment_size: 16 << 20, ..JournalConfig::default() };
     let mut journal = open(&config, "data".into(), disk.env()).await.unwrap();
     journal.writer.roll().await.unwrap();
-    let other = TopicName::new("other").unwrap();
+    let other = TopicKey::parse("other").unwrap();
     let mut runs = RunList::default();
     for number in 1..=40 {
         runs.push(append(&mut journal.writer, number, 1).unwrap());
@@ -230,7 +234,7 @@ async fn messages_far_apart_are_read_together() {
     assert_eq!(runs.len(), 6);
     runs.merge_below(u64::MAX, 100);
     assert_eq!(runs.len(), 1);
-    let topic = TopicName::new("t").unwrap();
+    let topic = TopicKey::parse("t").unwrap();
     let read = journal.store.read(&topic, runs.iter().next().unwrap()).await.unwrap();
     let whole = read.iter().zip(1..).filter(|(read, number)| read.frames == frames("t", *number, 1));
     assert_eq!((whole.count(), journal.store.damaged_records()), (40, 0));

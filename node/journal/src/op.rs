@@ -1,0 +1,78 @@
+//! Changes to topics and channels. On disk each is a byte and two numbers (see `FORMAT.md`); only this file knows what
+//! the numbers mean.
+
+/// A change to a topic or channel. Changes are numbered, so that replay after a checkpoint applies each one once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Op {
+    /// The topic exists, and its sequence numbers start at `first`.
+    TopicCreated { first: u64 },
+    /// The topic is gone. It used the sequence numbers below `end`.
+    TopicDeleted { end: u64 },
+    /// Fan-out stops at `mark`, or resumes.
+    TopicPaused { mark: u64, paused: bool },
+    /// The messages `from..to` are dropped before they reach any channel.
+    TopicEmptied { from: u64, to: u64 },
+    /// The channel exists. If it `follows` the topic it receives every message from `first` on, otherwise only
+    /// redeliveries.
+    ChannelCreated { first: u64, follows: bool },
+    /// The channel is gone. The topic's fan-out mark was at `mark`.
+    ChannelDeleted { mark: u64 },
+    /// The channel stops delivering, or resumes.
+    ChannelPaused { paused: bool },
+    /// The channel's messages below `end` are dropped.
+    ChannelEmptied { end: u64 },
+    /// No topic needs the segment any longer; its file may be gone.
+    SegmentDropped { segment: u64 },
+}
+
+impl Op {
+    /// The change's byte, and the fields that `FORMAT.md` calls `a` and `b`.
+    pub const fn encode(self) -> (u8, u64, u64) {
+        match self {
+            Self::TopicCreated { first } => (1, first, 0),
+            Self::TopicDeleted { end } => (2, end, 0),
+            Self::TopicPaused { mark, paused } => (3, mark, paused as u64),
+            Self::TopicEmptied { from, to } => (4, from, to),
+            Self::ChannelCreated { first, follows } => (5, first, !follows as u64),
+            Self::ChannelDeleted { mark } => (6, mark, 0),
+            Self::ChannelPaused { paused } => (7, 0, paused as u64),
+            Self::ChannelEmptied { end } => (8, end, 0),
+            Self::SegmentDropped { segment } => (9, segment, 0),
+        }
+    }
+
+    /// The inverse of [`encode`](Self::encode). `None` if only a newer version knows the change.
+    pub(crate) const fn decode(byte: u8, a: u64, b: u64) -> Option<Self> {
+        Some(match (byte, b) {
+            (1, 0) => Self::TopicCreated { first: a },
+            (2, 0) => Self::TopicDeleted { end: a },
+            (3, 0 | 1) => Self::TopicPaused { mark: a, paused: b == 1 },
+            (4, _) => Self::TopicEmptied { from: a, to: b },
+            (5, 0 | 1) => Self::ChannelCreated { first: a, follows: b == 0 },
+            (6, 0) => Self::ChannelDeleted { mark: a },
+            (7, 0 | 1) => Self::ChannelPaused { paused: b == 1 },
+            (8, 0) => Self::ChannelEmptied { end: a },
+            (9, 0) => Self::SegmentDropped { segment: a },
+            _ => return None,
+        })
+    }
+
+    /// The change's name in `FORMAT.md` and in `bruit journal dump`.
+    pub fn name(self) -> String {
+        format!("{self:?}").chars().take_while(char::is_ascii_alphabetic).collect()
+    }
+
+    /// The highest sequence number that the change mentions, or 0.
+    pub fn sequence(self) -> u64 {
+        match self {
+            Self::TopicEmptied { from, to } => from.max(to),
+            Self::SegmentDropped { .. } => 0,
+            _ => self.encode().1,
+        }
+    }
+
+    /// Whether the first release would misread the change.
+    pub(crate) const fn is_later(self) -> bool {
+        matches!(self, Self::ChannelCreated { follows: false, .. })
+    }
+}
