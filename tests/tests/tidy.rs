@@ -1,7 +1,10 @@
 //! The structure of the repository: which dependencies are allowed, what pure code may not name, how long files
 //! may be. Each rule's message says what to do instead.
 
-use std::{collections::BTreeSet, process::Command};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    process::Command,
+};
 
 use bruit_tests::{
     imports::{Modules, circles},
@@ -90,15 +93,37 @@ fn dependencies(folder: &str) -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
+/// Everything that `name` depends on, directly or not.
+fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTreeSet<&'a String> {
+    graph[name].iter().flat_map(|next| below(next, graph).into_iter().chain([next])).collect()
+}
+
 #[test]
-fn dependencies_point_one_way() {
-    let order = "wire env gossip layers journal broker access config cluster relay replication lookupd clients admin \
-                 nsqadmin node bench cli";
-    let rank = |name: &str| order.split(' ').position(|known| known == name).expect(name);
-    for folder in crates() {
-        let own = rank(folder.trim_start_matches("node/"));
-        assert!(dependencies(&folder).iter().all(|name| rank(name) < own), "{folder} depends upwards");
+fn no_crate_outgrows_its_readers() {
+    for folder in crates().iter().map(String::as_str).chain(["sim"]) {
+        let sources = tree::sources(&format!("{folder}/src/"));
+        let product = sources.iter().filter(|(path, _)| !path.contains("/tests"));
+        let lines: usize =
+            product.map(|(_, text)| text.lines().take_while(|line| *line != "mod tests {").count()).sum();
+        assert!(lines <= 15_000, "{folder} has {lines} lines besides its tests: split it");
     }
+}
+
+#[test]
+fn the_picture_of_the_crates_is_the_one_that_their_dependencies_draw() {
+    let named = |folder: &String| (folder.trim_start_matches("node/").to_owned(), dependencies(folder));
+    let graph: BTreeMap<_, _> = crates().iter().map(named).collect();
+    let mut arrows = BTreeSet::new();
+    for (name, direct) in graph.iter().filter(|(_, direct)| !direct.is_empty()) {
+        let implied: BTreeSet<_> = direct.iter().flat_map(|next| below(next, &graph)).collect();
+        let drawn = Vec::from_iter(direct.iter().filter(|next| !implied.contains(next)).cloned());
+        arrows.insert(format!("  {name} --> {}", drawn.join(" & ")));
+    }
+    let paper = tree::text("ARCHITECTURE.md");
+    assert_eq!(
+        BTreeSet::from_iter(paper.lines().filter(|line| line.contains(" --> ")).map(str::to_owned)),
+        arrows
+    );
     assert!(dependencies("tests").is_empty(), "black-box tests share no code with bruit");
 }
 
@@ -278,8 +303,12 @@ fn the_top_level_holds_only_what_belongs_there() {
 
 #[test]
 fn the_architecture_is_told_briefly() {
-    let lines = tree::text("ARCHITECTURE.md").lines().count();
-    assert!((20..=250).contains(&lines), "ARCHITECTURE.md has {lines} lines; it is to have at most 250");
+    let paper = tree::text("ARCHITECTURE.md");
+    let words = paper.split_whitespace().count();
+    assert!(words <= 2_200, "ARCHITECTURE.md has {words} words; move details to the README of a crate");
+    let paths = paper.split(['`', '(', ')']).filter(|path| path.ends_with(".rs"));
+    let missing = paths.filter(|path| !tree::root().join(path).exists()).map(str::to_owned);
+    assert_none(&Vec::from_iter(missing), "ARCHITECTURE.md names files that have moved");
 }
 
 #[test]
@@ -299,8 +328,8 @@ fn every_paper_that_is_cited_exists() {
         for (at, line) in tree::text(path).lines().enumerate() {
             let words = line.split(|c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c));
             for word in words.map(|word| word.trim_end_matches('.')).filter(|word| word.ends_with(".md")) {
-                let name = format!("/{}", word.trim_start_matches(['.', '/']));
-                if name != "/md"
+                let name = format!("/{}", word.trim_start_matches("../").trim_start_matches('/'));
+                if name != "/.md"
                     && !word.starts_with("target/")
                     && !files.iter().any(|file| format!("/{file}").ends_with(&name))
                 {
