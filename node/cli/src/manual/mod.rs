@@ -35,7 +35,8 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 17] = [
+const PAGES: [Page; 18] = [
+    page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("history", "Replay, skip and keep messages; dead letters; policies"),
     page!("routing", "Give a channel only some of the messages, one after the other, or once"),
