@@ -6,7 +6,6 @@ directories. The clients are as small as they can be, and the same for both ways
 """
 
 import os
-import socket
 import struct
 import subprocess
 import sys

@@ -9,7 +9,7 @@ const [node = '127.0.0.1:4151', port = '8080'] = process.argv.slice(2)
 const [host, nodePort] = node.split(':')
 const kinds = { html: 'text/html', css: 'text/css', js: 'text/javascript' }
 
-createServer(async ({ method, url, headers, ...rest }, answer) => {
+createServer(async ({ method, url, headers }, answer) => {
   const path = url === '/ui/' ? 'index.html' : /^\/ui\/files\/([\w/]+\.\w+)$/.exec(url)?.[1]
   if (path) {
     try {
@@ -21,7 +21,8 @@ createServer(async ({ method, url, headers, ...rest }, answer) => {
     return
   }
   // The node refuses other sites' pages, and this one has another port.
-  const { origin, ...others } = headers
+  const others = { ...headers }
+  delete others.origin
   const asked = request({ host, port: nodePort, method, path: url, headers: { ...others, host: node } }, (told) => {
     answer.writeHead(told.statusCode, told.headers)
     told.pipe(answer)

@@ -5,7 +5,6 @@ import { bytes, count, counted, rate } from '../format.js'
 import { replaying, skipping } from '../history.js'
 import { ailment, badge, button, copies, crumbs, figures, finder, findings, link, may, panel, ranges, table } from '../parts.js'
 import { liveTail } from '../tail.js'
-import { holding } from './policies.js'
 
 export const topic = {
   ask: ({ find }, [topic]) => ({ topic, find }),
