@@ -73,7 +73,7 @@ const TESTS: &[(&str, &str)] = &[
     ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
     (
         "histories for charts, each queue has up to two",
-        "node/admin/src/watch/history.rs::the_number_of_series",
+        "node/admin/src/watch/charts.rs::the_number_of_series",
     ),
     ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
     ("nodes whose messages a node keeps copies of", "node/replication/src/receive.rs::a_server_too_many"),
