@@ -202,7 +202,7 @@ impl Mesh {
                 self.set_policy(now, (&pattern, &key), value.as_deref(), &by);
             }
             Input::Forget(node) => self.forget_for_good(now, node),
-            Input::FailedOver { served, others } => self.adopted(now, &served, &others),
+            Input::FailedOver { served, others } => self.announce_failovers(now, &served, &others),
             Input::Tombstone { topic, node } => self.catalogue.tombstone(now, &topic, node),
             Input::Checked { peer, gone } => self.checked(now, &peer, gone),
         }

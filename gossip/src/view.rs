@@ -296,7 +296,15 @@ impl View {
         let is_kept = !topic.ends_with("#ephemeral") && !self.was_deleted(topic);
         let is_away = |owner: &NodeId| self.member(*owner).is_none_or(|member| !member.is_live());
         let owners = self.failover_nodes.keys().copied().filter(move |_| is_kept);
-        owners.filter(move |owner| is_away(owner) && self.missed(*owner, topic))
+        // The owner may have died before this node heard of the topic. Whoever serves it holds a topic of that name.
+        let handle = self.names.find(topic, None);
+        let has_topic = move |node: &Member| {
+            let held = self.place(node.peer.id).and_then(|place| self.held.get(place));
+            held.zip(handle).is_some_and(|(held, handle)| holds(held, handle))
+        };
+        owners.filter(move |owner| {
+            is_away(owner) && (self.missed(*owner, topic) || self.failover_nodes(*owner).any(has_topic))
+        })
     }
 
     /// Return the nodes that serve messages of this topic for others that are away, each once.

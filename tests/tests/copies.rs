@@ -8,12 +8,12 @@ use serde_json::Value;
 use crate::{cli_mesh::asked, data_directory::damage};
 
 /// What `/stats` says of copies.
-fn copies(node: &Node) -> Value {
+pub(crate) fn copies(node: &Node) -> Value {
     node.http().get("/stats?format=json&include_clients=false").json()["copies"].clone()
 }
 
 /// Start nodes of which each has another one that keeps its messages.
-fn copying(count: usize, options: &Options) -> Mesh {
+pub(crate) fn copying(count: usize, options: &Options) -> Mesh {
     let mesh = Mesh::start_with(count, options);
     for node in mesh.iter() {
         wait::until("another node keeps copies", || copies(node)["holders"][0]["complete"] == true);
@@ -22,7 +22,7 @@ fn copying(count: usize, options: &Options) -> Mesh {
 }
 
 /// Publish messages that wait in the channel `c` of a topic, and return their bodies.
-fn fill(node: &Node, topic: &str, count: usize) -> BTreeSet<String> {
+pub(crate) fn fill(node: &Node, topic: &str, count: usize) -> BTreeSet<String> {
     node.http().post_ok(&format!("/topic/create?topic={topic}"), "");
     node.http().post_ok(&format!("/channel/create?topic={topic}&channel=c"), "");
     let bodies: BTreeSet<String> = (0..count).map(|number| format!("{topic} {number}")).collect();
@@ -31,12 +31,12 @@ fn fill(node: &Node, topic: &str, count: usize) -> BTreeSet<String> {
 }
 
 /// Wait until another node has everything, also where it was too slow for `OK` to wait for it.
-fn wait_until_safe(node: &Node) {
+pub(crate) fn wait_until_safe(node: &Node) {
     wait::until("nothing is at risk", || copies(node)["at_risk"] == 0);
 }
 
 /// Finish messages until all of `bodies` have come. Some may come twice.
-fn finish_all(consumer: &mut Client, mut bodies: BTreeSet<String>) {
+pub(crate) fn finish_all(consumer: &mut Client, mut bodies: BTreeSet<String>) {
     while !bodies.is_empty() {
         for text in texts(&consumer.finish_messages(1)) {
             bodies.remove(&text);
@@ -45,13 +45,13 @@ fn finish_all(consumer: &mut Client, mut bodies: BTreeSet<String>) {
 }
 
 /// Kill a node, and throw its disk away.
-fn destroy(node: &mut Node) {
+pub(crate) fn destroy(node: &mut Node) {
     node.kill();
     fs::remove_dir_all(node.data_path()).expect("the directory can be deleted");
 }
 
 /// Start the first node again.
-fn bring_back(mesh: &mut Mesh) {
+pub(crate) fn bring_back(mesh: &mut Mesh) {
     mesh[0].start_again();
     // It has a new address, and may have been killed before it had written down whom it knows.
     mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
@@ -170,7 +170,7 @@ fn a_policy_says_from_any_node_whether_a_topic_is_copied_and_synced() {
     set(&["unset", "t", "durability"]);
     wait::until("the other node has them again", || kept() == 3);
     wait::until("the topic is synced again", || durability() == "fsync");
-    let wrong = asked(&mesh[1], &["policy", "set", "t", "copies=3"]);
+    let wrong = asked(&mesh[1], &["policy", "set", "t", "copies=8"]);
     assert!(wrong.code == Some(1) && wrong.stderr.contains("write 1 to keep messages only on"), "{wrong:?}");
 }
 
@@ -346,7 +346,7 @@ fn a_message_that_fails_while_its_node_is_away_is_a_dead_letter_and_still_one_wh
     mesh[0].wait_for("t", LETTERS, "depth", 0);
 }
 
-fn copy_files(from: &Path, to: &Path) {
+pub(crate) fn copy_files(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("the directory can be made");
     for entry in fs::read_dir(from).expect("the directory can be read").flatten() {
         fs::copy(entry.path(), to.join(entry.file_name())).expect("the file can be copied");

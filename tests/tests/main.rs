@@ -17,6 +17,7 @@ mod delivery;
 mod durability;
 mod examples;
 mod failing;
+mod failover;
 mod history;
 mod hostile;
 mod http_admin;

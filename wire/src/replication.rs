@@ -12,7 +12,12 @@
 //! 3         mark       number u64
 //! 4         refuse     a sentence for people
 //! 5         release    owner u64: the replica need not keep this owner's messages any more
+//! 6         room       bytes u64: how much more history the replica has room for
+//! 7         audit      the server asks which history the replica retains
 //! ```
+//!
+//! A replica that retains history sends `room` before its first mark. It answers `audit` with index records, which list
+//! the synced messages of each topic that has a `keep` policy there, followed by `room`.
 //!
 //! A node skips frames of kinds that it does not know, and bytes behind those that it reads.
 
@@ -48,6 +53,10 @@ pub enum Frame {
     Refuse(String),
     /// The replica may drop an owner's copies.
     Release(u64),
+    /// The replica retains history, and has room for this many more bytes of it.
+    Room(u64),
+    /// The server asks which history the replica retains.
+    Audit,
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -74,6 +83,8 @@ impl Frame {
             Self::Mark(number) => (3, number.to_le_bytes().to_vec(), 0),
             Self::Refuse(why) => (4, why.chars().take(1_000).collect::<String>().into_bytes(), 0),
             Self::Release(owner) => (5, owner.to_le_bytes().to_vec(), 0),
+            Self::Room(bytes) => (6, bytes.to_le_bytes().to_vec(), 0),
+            Self::Audit => (7, Vec::new(), 0),
             Self::Later => return,
         };
         out.push(kind);
@@ -109,6 +120,8 @@ impl Frame {
             3 => Self::Mark(number()?),
             4 => Self::Refuse(String::from_utf8_lossy(content).into_owned()),
             5 => Self::Release(number()?),
+            6 => Self::Room(number()?),
+            7 => Self::Audit,
             _ => Self::Later,
         };
         Ok(Some((frame, HEAD + len as usize)))

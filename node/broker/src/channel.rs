@@ -5,19 +5,21 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use bruit_journal::checkpoint::{ChannelState, HeldRange};
+use bruit_journal::{
+    checkpoint::{ChannelState, HeldRange},
+    ranges::RangeMap,
+};
 use bruit_wire::{ChannelName, TopicKey, relay::GiveBack};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::latency::{Latencies, Sketch};
+use self::latency::Latencies;
 use crate::{
     clock::millis,
     consumer::{
-        client::{Client, ClientStats},
+        client::Client,
         wait_queue::{Action, Consumer, WaitQueue, WaitState},
     },
-    dead_letters,
     log::{
         commits::ChannelProgress,
         pending::Pending,
@@ -29,11 +31,14 @@ use crate::{
         in_order,
         window::NotYours,
     },
+    queued_at::QueuedAt,
     shared::Shared,
     timer::Timed,
 };
 
 pub(super) mod bounds;
+mod failover;
+pub(crate) mod figures;
 pub(crate) mod latency;
 mod picked;
 mod reading;
@@ -75,49 +80,12 @@ struct ChannelCore {
     /// Whether publishes are refused because too many messages wait.
     full: bool,
     deleted: bool,
+    /// Redeliveries ordered during a failover that this process has carried out, with their due times.
+    resumed: RangeMap<u64>,
     /// Messages delivered, by how near the consumer is.
     delivered: [u64; 3],
     /// How long messages take, if latencies are kept.
     latencies: Option<Latencies>,
-}
-
-/// A channel's figures (PROTOCOL.md, "Figures").
-#[derive(Debug, Clone, Copy, Default)]
-pub struct ChannelStats {
-    /// Messages that wait for delivery, without those in flight or deferred.
-    pub depth: u64,
-    /// Those of `depth` that are not in memory.
-    pub backend_depth: u64,
-    /// Messages delivered but not yet answered.
-    pub in_flight_count: u64,
-    /// Messages held back until they are due.
-    pub deferred_count: u64,
-    /// Messages that have reached the channel.
-    pub message_count: u64,
-    /// REQ commands accepted.
-    pub requeue_count: u64,
-    /// Deliveries that timed out.
-    pub timeout_count: u64,
-    /// Consumers connected to this node.
-    pub client_count: u64,
-    /// Other nodes that consume for their own clients.
-    pub relay_client_count: u64,
-    /// Messages that the channel has to redeliver since the start: replayed ones and dead letters.
-    pub given_count: u64,
-    /// Messages that were finished since the start: by consumers, by a command, or because nobody wanted them.
-    pub finish_count: u64,
-    /// Messages that were dropped because they were too old.
-    pub expired_count: u64,
-    /// Messages that were dropped because too many waited, or because they failed too often.
-    pub dropped_count: u64,
-    /// Messages that were handed over as dead letters.
-    pub dead_count: u64,
-    /// Whether publishes are refused because too many messages wait.
-    pub full: bool,
-    /// Whether the channel is paused.
-    pub paused: bool,
-    /// Deliveries to consumers in the node's zone, in its region, and to all others (PROTOCOL.md, "Delivery").
-    pub delivered: [u64; 3],
 }
 
 /// Why a subscription is refused.
@@ -152,6 +120,7 @@ impl Channel {
             too_old: None,
             full: false,
             deleted: false,
+            resumed: RangeMap::default(),
             delivered: [0; 3],
             latencies,
         };
@@ -324,8 +293,10 @@ impl Channel {
     pub fn requeue(self: &Arc<Self>, client: &Client, sequence: u64, delay: u64) -> Result<(), RequeueError> {
         // Both clocks round down to whole milliseconds. Add one, so that no delay is cut short.
         let (now, wall) = (self.shared.clock.now() + 1, self.shared.clock.wall() + 1);
-        let wall = dead_letters::no_death(wall.saturating_add(delay)).saturating_sub(delay);
         let mut state = self.change();
+        let in_failover =
+            state.queue.since().at(sequence).is_some_and(|due| QueuedAt::decode(due).in_failover);
+        let wall = QueuedAt::after(wall.saturating_add(delay), in_failover).encode().saturating_sub(delay);
         state.queue.requeue((now, wall), sequence, client.id, delay, &self.tail.lock())?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
@@ -461,61 +432,6 @@ impl Channel {
     /// Put a recovered channel on the timer.
     pub(super) fn start(self: &Arc<Self>) {
         self.schedule(&mut self.state.lock());
-    }
-
-    /// A snapshot for `/stats`.
-    pub fn stats(&self) -> ChannelStats {
-        let state = self.state.lock();
-        let tail = self.tail.lock();
-        let queue = &state.queue;
-        let depth = queue.depth(&tail);
-        let clients = state.waiters.all().len() as u64;
-        let relay_client_count = state.waiters.all().iter().filter(|client| client.is_relay()).count() as u64;
-        ChannelStats {
-            depth,
-            backend_depth: tail.on_disk(depth, queue.cursor.next),
-            in_flight_count: queue.flight.window.len(),
-            deferred_count: queue.deferred_count(),
-            message_count: queue.message_count(tail.mark()),
-            requeue_count: queue.requeue_count,
-            timeout_count: queue.timeout_count,
-            given_count: queue.given_count,
-            finish_count: queue.done_count.saturating_sub(queue.dead_count),
-            expired_count: queue.expired_count,
-            dropped_count: queue.dropped_count,
-            dead_count: queue.dead_count,
-            full: state.full,
-            client_count: clients - relay_client_count,
-            relay_client_count,
-            paused: queue.paused,
-            delivered: state.delivered,
-        }
-    }
-
-    /// Messages that the channel is not done with.
-    pub fn unfinished(&self) -> u64 {
-        let state = self.state.lock();
-        state.queue.unfinished(&self.tail.lock())
-    }
-
-    /// Latencies of recently finished messages, from publish to FIN; `None` if they are not kept.
-    pub fn latency(&self) -> Option<Sketch> {
-        let now = self.shared.clock.now();
-        self.state.lock().latencies.as_mut().map(|latencies| latencies.sketch(now))
-    }
-
-    /// The channel's consumers, including relays.
-    pub fn clients(&self) -> Vec<ClientStats> {
-        self.state.lock().waiters.all().iter().map(|client| client.stats()).collect()
-    }
-
-    /// The ids of all consumers, with how many messages each has finished and how many requeued.
-    pub fn answer_counts(&self) -> Vec<(u64, u64, u64)> {
-        let state = self.state.lock();
-        let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let counts =
-            |client: &Arc<Client>| (client.id, count(&client.finish_count), count(&client.requeue_count));
-        state.waiters.all().iter().map(counts).collect()
     }
 
     fn dispatch_pending(self: &Arc<Self>, state: &mut ChannelCore) {

@@ -12,9 +12,6 @@ use tokio::sync::Notify;
 pub(super) const SUFFIX: &str = ".dead";
 /// Longest name of a channel, in bytes.
 const NAME_MAX: usize = 64;
-/// The times at which messages are queued for redelivery in a channel are multiples of this, in ms. What is added to one says why the
-/// message died.
-pub(super) const GRAIN: u64 = 8;
 
 /// Messages of a channel that are dead letters, by the cause.
 pub type DeadLetters = BTreeMap<Cause, RangeSet>;
@@ -35,7 +32,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    const ALL: [Self; 5] =
+    pub(crate) const ALL: [Self; 5] =
         [Self::Requeued, Self::TimedOut, Self::ConnectionLost, Self::Expired, Self::TooMany];
 
     /// What users read.
@@ -48,26 +45,6 @@ impl Cause {
             Self::TooMany => "too many",
         }
     }
-}
-
-/// When a message is queued for redelivery in a channel, as the journal keeps it: `wall_ms` or shortly before, and why it died.
-///
-/// The journal has one time for each redelivered range: when to deliver it. One that has passed means at once, so it can say
-/// since when the channel has the message. Versions that do not know that deliver at once too.
-pub(super) fn since(wall_ms: u64, cause: Option<Cause>) -> u64 {
-    let code = cause.and_then(|cause| Cause::ALL.iter().position(|known| *known == cause));
-    (wall_ms / GRAIN).saturating_sub(1) * GRAIN + code.map_or(0, |code| code as u64 + 1)
-}
-
-/// The first time from `wall_ms` on that says nothing about a death.
-pub(super) const fn no_death(wall_ms: u64) -> u64 {
-    wall_ms.next_multiple_of(GRAIN)
-}
-
-/// Why and when a message died that was queued for redelivery in a channel of dead letters then. `None` if nobody knows.
-pub(super) fn death(since: u64) -> Option<(Cause, u64)> {
-    let code = usize::try_from(since % GRAIN).ok()?;
-    Cause::ALL.get(code.checked_sub(1)?).map(|cause| (*cause, since / GRAIN * GRAIN))
 }
 
 /// Whether a channel holds dead letters, and so gets only what is handed over to it.
@@ -164,18 +141,5 @@ mod tests {
         }
         assert_eq!(source_channel(&dead_channel[4], &[]), dead_channel[4].as_str().strip_suffix(SUFFIX));
         assert_eq!(source_channel(&channels[4], &channels), None);
-    }
-
-    #[test]
-    fn a_time_that_has_passed_says_why_a_message_died() {
-        for wall in [8, 1_800_000_000_001, 1_800_000_000_007, 1_800_000_000_008] {
-            for cause in Cause::ALL {
-                let since = since(wall, Some(cause));
-                assert!(since < wall && wall - since < 2 * GRAIN);
-                assert_eq!(death(since), Some((cause, since / GRAIN * GRAIN)));
-            }
-            assert_eq!((death(since(wall, None)), death(no_death(wall))), (None, None));
-            assert!(no_death(wall) >= wall);
-        }
     }
 }

@@ -20,6 +20,7 @@ mod log;
 mod opening;
 mod policy;
 mod queue;
+mod queued_at;
 mod registry;
 mod replication;
 mod shared;
@@ -35,7 +36,8 @@ pub use bruit_journal::admission::Refused;
 pub use self::{
     changes::Changes,
     channel::{
-        Channel, ChannelStats, SubscribeError,
+        Channel, SubscribeError,
+        figures::ChannelStats,
         latency::{Sketch, quantiles},
         unfinished::{MessageState, Whereabouts},
     },
@@ -60,7 +62,11 @@ pub use self::{
         window::{NotYours, Slot, Window},
     },
     registry::{Beginnings, Broker, JournalStats},
-    replication::{catchup::CatchUp, replicas::dead_letters_in, restore::Finished},
+    replication::{
+        catchup::CatchUp,
+        description::{ChannelDescription, Description},
+        inventory::Inventory,
+    },
     signal::Signal,
     tasks::bounds::{Loss, Sifted},
     topic::{

@@ -23,7 +23,8 @@ pub(super) mod bounds;
 pub const KEYS: [(&str, &str); 10] = [
     (
         "copies",
-        "1 to keep messages only on the node that takes them, or default for as many nodes as --copies says",
+        "1 to keep messages only on the node that takes them, up to 7 for at least that many nodes, or \
+         default for as many nodes as --copies says",
     ),
     (
         "dedupe",
@@ -59,6 +60,8 @@ pub const KEYS: [(&str, &str); 10] = [
 ];
 /// Those that are about topics. The others are about channels.
 const OF_TOPICS: [&str; 4] = ["copies", "dedupe", "durability", "keep"];
+/// Most copies that a policy may ask for.
+const COPIES_MAX: usize = 7;
 /// Longest time that a policy may name: ten years, in ms.
 const TIME_MAX: u64 = 3650 * 86_400_000;
 /// Units of time in ms, and of size in bytes.
@@ -98,8 +101,8 @@ pub(super) struct Keep {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Value {
-    /// Whether other nodes keep the messages too.
-    Copied(bool),
+    /// How many nodes keep each message; `None` for as many as `--copies` says.
+    Copies(Option<usize>),
     Dedupe(Arc<Dedupe>),
     Durability(Durability),
     /// In ms.
@@ -148,9 +151,12 @@ impl Policy {
             return Err(format!("{key} is for {of}: write a pattern such as {example}"));
         }
         let parsed = match key.as_str() {
-            "copies" => {
-                ["1", "default"].iter().position(|word| word == value).map(|at| Value::Copied(at == 1))
-            }
+            "copies" if value == "default" => Some(Value::Copies(None)),
+            "copies" => value
+                .parse()
+                .ok()
+                .filter(|copies| (1..=COPIES_MAX).contains(copies))
+                .map(|copies| Value::Copies(Some(copies))),
             "durability" => match value.as_str() {
                 "fsync" => Some(Value::Durability(Durability::Fsync)),
                 "os" => Some(Value::Durability(Durability::Os)),
@@ -221,21 +227,39 @@ impl Policies {
         about
     }
 
-    pub(super) fn keep(&self, topic: &str) -> Option<Keep> {
-        let keep = self.0.iter().find_map(|(policy, value)| match value {
+    /// What the policy `keep` retains of a topic, on its owner and on replicas.
+    pub(super) fn history(&self, topic: &str) -> Option<Keep> {
+        self.0.iter().find_map(|(policy, value)| match value {
             Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
             _ => None,
-        });
-        // After a restart, the messages say what was published.
-        keep.or_else(|| Some(Keep { age: Some(self.dedupe(topic)?.within), bytes: None }))
+        })
     }
 
-    /// Whether other nodes keep a topic's messages, if a policy says so.
-    pub(super) fn copied(&self, topic: &str) -> Option<bool> {
+    /// Whether any topic may retain history.
+    pub fn retain_history(&self) -> bool {
+        self.0.iter().any(|(_, value)| matches!(value, Value::Keep(_)))
+    }
+
+    /// What an owner retains: the topic's history, or else the messages from which `dedupe` recovers after a restart.
+    pub(super) fn keep(&self, topic: &str) -> Option<Keep> {
+        self.history(topic).or_else(|| Some(Keep { age: Some(self.dedupe(topic)?.within), bytes: None }))
+    }
+
+    /// How many nodes keep a topic's messages, if a policy says so. `default` is the value of `--copies`.
+    pub fn copies(&self, topic: &str, default: usize) -> Option<usize> {
         self.0.iter().find_map(|(policy, value)| match value {
-            Value::Copied(copied) if policy.is_about(topic, None) => Some(*copied),
+            Value::Copies(copies) if policy.is_about(topic, None) => Some(copies.unwrap_or(default)),
             _ => None,
         })
+    }
+
+    /// The most copies that any policy asks for.
+    pub fn most_copies(&self) -> usize {
+        let copies = self
+            .0
+            .iter()
+            .filter_map(|(_, value)| if let Value::Copies(copies) = value { *copies } else { None });
+        copies.max().unwrap_or(0)
     }
 
     pub(super) fn durability(&self, topic: &str) -> Option<Durability> {

@@ -57,6 +57,7 @@ use crate::{
         tail::{DeferredRecord, Tail},
     },
     policy::{MaxAttempts, bounds::Bounds},
+    queued_at::QueuedAt,
 };
 
 pub(crate) use self::turns::Reader;
@@ -152,7 +153,10 @@ impl Queue {
         for &HeldRange { first, count, due, attempts } in &state.held {
             let later = monotonic(due);
             // What consumers requeued for later is as old as before, and for deferred publishes the topic knows.
-            if due > 0 && tail.due(first) != due && (later.is_none() || attempts == 0) {
+            if due > 0
+                && tail.due(first) != due
+                && (later.is_none() || attempts == 0 || QueuedAt::decode(due).in_failover)
+            {
                 queue.redeliveries.begin(first, first + count, due);
             }
             match (later, attempts) {

@@ -60,6 +60,8 @@ pub struct Broker {
     pub(super) live_bytes: AtomicU64,
     /// The oldest segment in which topics may keep what everybody is done with.
     pub(super) history_from: AtomicU64,
+    /// The same for history that this node only keeps for others.
+    pub(super) replica_history_from: AtomicU64,
     last_error: Mutex<Option<Arc<str>>>,
     /// The segments from which replay starts: with the checkpoint before the newest, and with the newest.
     checkpoints: Mutex<(u64, u64)>,
@@ -122,6 +124,7 @@ impl Broker {
             sync_count: AtomicU64::new(0),
             live_bytes: AtomicU64::new(0),
             history_from: AtomicU64::new(0),
+            replica_history_from: AtomicU64::new(0),
             last_error: Mutex::default(),
             checkpoints: Mutex::new((0, replay_from)),
             checkpointed: Notify::new(),
@@ -235,6 +238,11 @@ impl Broker {
     /// The first sequence number for a new journalled topic.
     pub(super) fn sequence_floor(&self) -> u64 {
         self.floors.lock().journalled
+    }
+
+    /// The policies in force.
+    pub fn policies(&self) -> Arc<Policies> {
+        self.shared.policies()
     }
 
     /// Follow these policies from now on, in place of those before.

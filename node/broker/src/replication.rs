@@ -1,5 +1,9 @@
 //! The broker's side of replication. The streams between nodes are in the crate `bruit-replication`.
 
 pub(crate) mod catchup;
+pub(crate) mod description;
+mod failover;
+pub(crate) mod inventory;
+mod merge;
 pub(crate) mod replicas;
 pub(crate) mod restore;

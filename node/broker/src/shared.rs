@@ -72,8 +72,8 @@ impl Shared {
         if key.is_replica() {
             return config.copies > 1;
         }
-        match policies.copied(topic.as_str()) {
-            Some(copied) => copied && config.copies > 1 && !topic.is_ephemeral(),
+        match policies.copies(topic.as_str(), config.copies) {
+            Some(copies) => copies > 1 && config.copies > 1 && !topic.is_ephemeral(),
             None => config.covers(topic),
         }
     }

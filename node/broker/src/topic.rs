@@ -9,15 +9,13 @@ use std::{
 };
 
 use bruit_journal::{
-    Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet,
-    replay::RecoveredTopic, replicas::CHANGES_MAX,
+    Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet, replay::RecoveredTopic,
 };
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 
 use crate::{
     channel::Channel,
-    dead_letters::{DeadLetters, without},
     log::{
         commits::{Change, CommitSource, Stored, Ticket},
         dedupe::DedupeWindow,
@@ -34,6 +32,7 @@ pub(crate) mod browse;
 pub(crate) mod directory;
 mod figures;
 pub(crate) mod history;
+mod replication;
 pub(crate) mod stager;
 pub(crate) mod times;
 pub(crate) mod usage;
@@ -260,44 +259,6 @@ impl Topic {
         Ok(channel)
     }
 
-    /// Note that a channel has to redeliver messages that it had finished. The change has no other effect than its number, which is a
-    /// time: it has to be above what other nodes did for this topic before they heard of the redeliveries, and each counts for itself.
-    pub(super) fn note_redeliveries(&self, channel: &Channel) {
-        let mut core = self.core.lock();
-        // A clock may be very wrong, and no node makes that many changes: this is the year 2109.
-        let time = self.shared.clock.wall().min(1 << 42);
-        self.shared.commits.pass_change(time * CHANGES_MAX);
-        let paused = channel.stats().paused;
-        self.change(&mut core, Some(channel.name()), Op::ChannelPaused { paused });
-        core.redelivered_at = core.change;
-    }
-
-    /// Finish what consumers of a channel have finished at another node, which knows the topic's changes up to `change`, and
-    /// dead-letter what is `dead` there. If there is no such channel, that counts once there is: only the mesh knows if it was deleted.
-    pub fn finish_elsewhere(&self, name: &ChannelName, finished: &RangeSet, dead: &DeadLetters, change: u64) {
-        let mut core = self.core.lock();
-        if change < core.redelivered_at {
-            // The other node takes for finished what a user wants to be delivered again.
-            return;
-        }
-        if let Some(channel) = core.channels.get(name) {
-            channel.dead_letter(dead);
-            channel.finish_ranges(&without(finished, dead));
-        } else if core.finished_elsewhere.len() < self.shared.limits.max_channels {
-            let known = core.finished_elsewhere.entry(name.clone()).or_default();
-            without(finished, dead).iter().for_each(|(first, end)| known.insert(first, end));
-        }
-    }
-
-    /// Take back messages that the journal had lost. Each channel gets those that it has not finished elsewhere.
-    pub(super) fn restore(&self, run: Run, finished: &BTreeMap<ChannelName, RangeSet>) {
-        // Reclaim asks the channels, one by one, what they need: it has to wait until each has been told.
-        let core = self.core.lock();
-        if self.tail.lock().restore(run) == Some(true) {
-            core.channels.values().for_each(|channel| channel.restore(&run, finished.get(channel.name())));
-        }
-    }
-
     fn storage(&self, channel: &ChannelName) -> Storage {
         Storage::of(self.name(), channel, &self.shared.limits)
     }
@@ -509,18 +470,6 @@ impl Topic {
             }
         }
         self.release();
-    }
-
-    /// The topic's state for other nodes that keep copies; `None` if they should keep none.
-    pub(super) fn state_to_replicate(&self) -> Option<TopicState> {
-        self.is_replicated().then(|| self.snapshot()).flatten()
-    }
-
-    /// End a topic that was taken over: its owner has its messages again.
-    pub(super) fn stop_serving(&self) {
-        self.stage.lock().closed = true;
-        let channels = std::mem::take(&mut self.core.lock().channels);
-        channels.into_values().for_each(|channel| channel.delete());
     }
 
     /// Tell the mesh that the topic's channels have changed, unless the topic is another node's.

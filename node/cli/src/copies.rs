@@ -23,6 +23,8 @@ struct Kept {
     wanted: u64,
     have: u64,
     at_risk: u64,
+    history_at_risk: u64,
+    extra_holders: Vec<NodeName>,
     holders: Vec<NodeName>,
     owners: Vec<Owner>,
 }
@@ -70,8 +72,14 @@ impl Kept {
             let holders: Vec<String> = self.holders.iter().map(NodeName::to_string).collect();
             text.push_str(&format!(", also on {}", holders.join(" and ")));
         }
+        for extra in &self.extra_holders {
+            text.push_str(&format!(", some topics on {extra}"));
+        }
         if self.at_risk > 0 {
             text.push_str(&format!(", at risk: {}", counted(self.at_risk, "message")));
+        }
+        if self.history_at_risk > 0 {
+            text.push_str(&format!(", history at risk: {}", counted(self.history_at_risk, "message")));
         }
         text
     }

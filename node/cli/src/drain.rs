@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::{human::counted, parse_duration};
+use bruit_wire::{
+    human::{self, counted},
+    parse_duration,
+};
 use clap::Args;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -28,7 +31,7 @@ const SAY: Duration = Duration::from_secs(30);
 #[derive(Debug, Args)]
 #[command(
     after_help = "The node refuses publishes from now on, hands out what it holds to consumers on any node, and gives \
-    copies of the rest to other nodes. With --wait, the command shows what is left, and takes the node out of the mesh \
+    the rest, history included, to other nodes. With --wait, the command shows what is left, and takes the node out of the mesh \
     as soon as nothing would be lost with its disk: it can be stopped then, and its disk thrown away. Messages that no \
     other node keeps (--copies 1, --topic-copies) stay until somebody reads them or empties their channel.\n\n\
     Exit codes: 0 done, 1 the node does not answer, 4 messages were left after --timeout."
@@ -51,8 +54,11 @@ pub(super) struct DrainArgs {
 #[derive(Debug, Default, Clone, Copy, Deserialize)]
 #[serde(default)]
 struct Handover {
-    /// Messages.
+    /// Messages, and how many of them are history.
     left: u64,
+    history: u64,
+    /// Bytes still to send.
+    bytes_left: u64,
     /// Other nodes that have all others, and how many are to.
     complete: u64,
     wanted: u64,
@@ -94,15 +100,16 @@ async fn post(http: &Http, target: &str) -> anyhow::Result<()> {
     if answer.status == 200 { Ok(()) } else { Err(answer.refusal(http)) }
 }
 
-/// Wait until nothing would be lost with the node's disk. Return `None` if it takes longer than `patience`.
-async fn wait(http: &Http, patience: Option<Duration>) -> anyhow::Result<Option<Handover>> {
+/// Wait until nothing would be lost with the node's disk. Return `None` if it takes longer than `timeout`.
+async fn wait(http: &Http, timeout: Option<Duration>) -> anyhow::Result<Option<Handover>> {
     let began = Instant::now();
+    let mut transfer = Transfer::default();
     let (is_terminal, mut said) = (stderr().is_terminal(), None);
     loop {
         let handover = Handover::deserialize(http.json("/mesh/drain").await?)?;
         let is_empty = handover.left == 0;
-        let left = if is_empty || handover.wanted > 0 {
-            handover.to_string()
+        let left = if is_empty || handover.wanted > 0 || handover.left == handover.history {
+            format!("{handover}{}", transfer.progress(began.elapsed(), handover.bytes_left))
         } else {
             left(&queues::all(http).await?)
         };
@@ -113,7 +120,7 @@ async fn wait(http: &Http, patience: Option<Duration>) -> anyhow::Result<Option<
             eprintln!("{left}");
             said = Some(Instant::now());
         }
-        let is_late = patience.is_some_and(|patience| began.elapsed() >= patience);
+        let is_late = timeout.is_some_and(|timeout| began.elapsed() >= timeout);
         if is_terminal && (is_empty || is_late) {
             eprintln!();
         }
@@ -124,15 +131,53 @@ async fn wait(http: &Http, patience: Option<Duration>) -> anyhow::Result<Option<
     }
 }
 
+/// Estimates how long a transfer will take.
+#[derive(Default)]
+struct Transfer {
+    /// When it was first seen, and its size then.
+    start: (Duration, u64),
+    last: u64,
+}
+
+impl Transfer {
+    /// Record that `bytes` are left at `now`, and describe the progress.
+    fn progress(&mut self, now: Duration, bytes: u64) -> String {
+        if bytes > std::mem::replace(&mut self.last, bytes) {
+            self.start = (now, bytes);
+        }
+        let (since, total) = self.start;
+        match total - bytes {
+            _ if bytes == 0 => String::new(),
+            0 => format!("; {} to send", human::bytes(bytes)),
+            sent => {
+                let left = (now - since).as_millis() as f64 * bytes as f64 / sent as f64;
+                format!(
+                    "; {} to send, about {} left",
+                    human::bytes(bytes),
+                    human::age((left as u64).max(1000))
+                )
+            }
+        }
+    }
+}
+
 impl Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { left, complete, wanted } = *self;
+        let Self { left, history, bytes_left, complete, wanted } = *self;
         match (left, complete < wanted) {
             (0, _) => f.write_str("no messages are left that only this node has"),
             (_, true) => {
                 let left = counted(left, "message");
                 write!(f, "{left} to hand over; {complete} of {wanted} other nodes have everything")
             }
+            (_, false) if bytes_left > 0 => {
+                write!(f, "{} of history to hand over", counted(history, "message"))
+            }
+            (_, false) if left == history => write!(
+                f,
+                "{} of history left that no other node has yet: it needs a replica with room, or a shorter `keep`",
+                counted(history, "message")
+            ),
             (_, false) => write!(f, "{} left of which no other node keeps copies", counted(left, "message")),
         }
     }
@@ -162,5 +207,15 @@ mod tests {
             "1,093 messages of orders/billing left; nobody consumes 1,093 messages of orders/billing";
         assert_eq!(text(&document), expected);
         assert_eq!(left(&Queues::default()), "no messages are left");
+    }
+
+    #[test]
+    fn the_time_left_follows_from_the_rate_so_far() {
+        let mut transfer = Transfer::default();
+        let mut at = |seconds, bytes| transfer.progress(Duration::from_secs(seconds), bytes);
+        assert_eq!(at(0, 0), "");
+        assert_eq!(at(1, 500 << 20), "; 500 MiB to send");
+        assert_eq!(at(3, 400 << 20), "; 400 MiB to send, about 8 s left");
+        assert_eq!(at(4, 900 << 20), "; 900 MiB to send");
     }
 }

@@ -23,7 +23,8 @@ const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
 #[derive(Debug, Args)]
 #[command(
     after_help = "`history` is what everybody is done with: the policy `keep` says how much of it stays. Channels that \
-    need the same messages share their bytes, so the sum may be less.\n\nExit codes: 0 done, 4 some nodes did not respond."
+    need the same messages share their bytes, so the sum may be less. `replicas on NODE` is what that node keeps \
+    for the others.\n\nExit codes: 0 done, 4 some nodes did not respond."
 )]
 pub(super) struct UsageArgs {
     /// Only this topic
@@ -39,12 +40,15 @@ pub(super) struct UsageArgs {
 #[serde(default)]
 struct Document {
     usage: Vec<Row>,
+    replicas: Vec<Row>,
     missing: Vec<NodeName>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Row {
+    #[serde(flatten)]
+    at: NodeName,
     topic: String,
     why: String,
     channel: Option<String>,
@@ -65,7 +69,9 @@ pub(super) fn run(args: &UsageArgs) -> anyhow::Result<ExitCode> {
         .context("the node shows its disk in a form that this version cannot read")?;
     table::print(&match Output::or_suitable(args.output) {
         Output::Json => format!("{document:#}\n"),
-        Output::Table | Output::Wide => rendered(&found.usage),
+        Output::Table | Output::Wide => {
+            rendered(&found.usage.into_iter().chain(found.replicas).collect::<Vec<_>>())
+        }
     })?;
     Ok(if found.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) })
 }
@@ -74,8 +80,11 @@ pub(super) fn run(args: &UsageArgs) -> anyhow::Result<ExitCode> {
 fn rendered(rows: &[Row]) -> String {
     let mut sums: BTreeMap<(&str, String), (u64, Option<i64>)> = BTreeMap::new();
     for row in rows {
-        let why =
-            row.channel.as_ref().map_or_else(|| row.why.clone(), |channel| format!("channel {channel}"));
+        let why = match &row.channel {
+            Some(channel) => format!("channel {channel}"),
+            None if row.why == "replica" => format!("replicas on {}", row.at),
+            None => row.why.clone(),
+        };
         let (bytes, since) = sums.entry((&row.topic, why)).or_default();
         *bytes += row.bytes;
         *since = since.iter().copied().chain(row.since_ms).min();
@@ -108,6 +117,7 @@ mod tests {
     #[test]
     fn nodes_add_up_and_the_largest_comes_first() {
         let row = |why: &str, channel: Option<&str>, bytes, since_ms| Row {
+            at: NodeName::default(),
             topic: "t".to_owned(),
             why: why.to_owned(),
             channel: channel.map(str::to_owned),

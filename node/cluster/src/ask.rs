@@ -45,6 +45,8 @@ pub enum Who<'a> {
     All,
     /// Nodes that have this topic, or this channel of it. Those that are away are reported as missing.
     Queue(&'a str, Option<&'a str>),
+    /// The same, and nodes that may serve the queue for an absent owner. An owner that is served is not missing.
+    Messages(&'a str, Option<&'a str>),
     Only(&'a [NodeId]),
 }
 
@@ -108,10 +110,18 @@ impl Missing {
 
 impl Who<'_> {
     /// The members to ask, and those that would be asked if they were not away.
-    fn members(self, view: &View) -> (Vec<&Member>, Vec<&Member>) {
+    fn members(self, view: &View, is_replicated: impl Fn(&str) -> bool) -> (Vec<&Member>, Vec<&Member>) {
         match self {
             Self::All => (view.members().iter().filter(|member| member.is_live()).collect(), Vec::new()),
             Self::Only(ids) => (ids.iter().filter_map(|id| view.member(*id)).collect(), Vec::new()),
+            Self::Messages(topic, channel) => {
+                // Several replicas that all serve an owner have yet to merge what they have.
+                let is_served = |owner| is_replicated(topic) && view.orphaned_replicas(owner).count() == 1;
+                (
+                    view.producers(topic).into_iter().map(|producer| producer.member).collect(),
+                    view.absent(topic, channel).filter(|owner| !is_served(owner.peer.id)).collect(),
+                )
+            }
             Self::Queue(topic, channel) => {
                 let has_channel = |id| channel.is_none_or(|channel| view.holds_channel(id, topic, channel));
                 let owners = view.producers(topic).into_iter().map(|producer| producer.member);
@@ -150,7 +160,7 @@ impl MeshHandle {
     /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
     pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
         let view = self.view();
-        let (mut asked, away) = who.members(&view);
+        let (mut asked, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
         asked.retain(|member| member.peer.id != view.me());
         let mut raw = self.ask_raw(asked.iter().map(|member| member.peer).collect(), question).await;
         let missing = away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms()));

@@ -178,17 +178,30 @@ fn send(core: &Core, socket: Option<&Datagrams>, to: SocketAddr, sealed: &[u8]) 
 
 /// Check with the peer's host whether a process still listens for clients there.
 fn check(core: &Arc<Core>, peer: Peer) {
-    let about = core.view().member(peer.id).and_then(|member| member.about.clone());
-    // A refused connection proves nothing unless the peer serves clients at its gossip address.
-    let Some(about) = about.filter(|about| about.tcp_at_gossip) else { return };
-    let address = SocketAddr::new(peer.gossip.ip(), about.tcp_port);
     let core = Arc::clone(core);
     let spawn = Arc::clone(&core.env.background);
     spawn.spawn(Box::pin(async move {
-        let answer = timeout(CHECK, core.env.net.connect(address)).await;
-        let gone = matches!(answer, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused);
-        core.input(Input::Checked { peer, gone });
+        if let Some(gone) = is_refused(&core, peer).await {
+            core.input(Input::Checked { peer, gone });
+        }
     }));
+}
+
+/// Whether the peer's host refuses connections to its port for clients. `None` if that would prove nothing, because the
+/// peer does not serve clients at its gossip address.
+async fn is_refused(core: &Core, peer: Peer) -> Option<bool> {
+    let about = core.view().member(peer.id)?.about.clone().filter(|about| about.tcp_at_gossip)?;
+    let answer =
+        timeout(CHECK, core.env.net.connect(SocketAddr::new(peer.gossip.ip(), about.tcp_port))).await;
+    Some(matches!(answer, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused))
+}
+
+impl super::MeshHandle {
+    /// Whether a member's host says that its process is dead, as opposed to paused or unreachable.
+    pub async fn is_process_dead(&self, node: bruit_gossip::NodeId) -> bool {
+        let Some(peer) = self.view().member(node).map(|member| member.peer) else { return false };
+        is_refused(&self.core, peer).await == Some(true)
+    }
 }
 
 /// Log an event. Close the connections to a peer that is down.

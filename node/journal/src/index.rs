@@ -5,7 +5,9 @@
 
 use std::collections::VecDeque;
 
-use super::record::Span;
+use serde::{Deserialize, Serialize};
+
+use super::{ranges::RangeSet, record::Span};
 
 /// Longest stretch of a segment that one entry covers if the records are adjacent, bytes. A reader of a backlog
 /// fetches this much at once.
@@ -16,7 +18,7 @@ const SPARSE_MAX: u32 = 256 * 1024;
 const PAST_MAX: (u32, u64) = (10 * 1024 * 1024, 512 * 1024);
 
 /// Consecutive sequence numbers in one stretch of one segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     /// The sequence numbers.
     pub span: Span,
@@ -64,7 +66,7 @@ impl Run {
 }
 
 /// The runs of one topic, ordered by sequence number, without overlaps.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub struct RunList {
     runs: VecDeque<Run>,
 }
@@ -169,6 +171,11 @@ impl RunList {
             let run = self.at_or_after(sequence);
             run.is_some_and(|run| run.segment == segment && run.span.first <= sequence)
         })
+    }
+
+    /// The sequence numbers of all runs.
+    pub fn numbers(&self) -> RangeSet {
+        RangeSet::from_iter([(0, u64::MAX)]).difference(&self.missing(0, u64::MAX).into_iter().collect())
     }
 
     /// The ranges of `from..to` that no run holds.

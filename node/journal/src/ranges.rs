@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
+use super::record::Span;
+
 /// A set of numbers.
 pub type RangeSet = RangeMap<()>;
 
 /// A map from numbers to values. Consecutive numbers with the same value are stored as one range.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeMap<V> {
     /// For the first number of each range: the number after its last, and its value.
     ranges: BTreeMap<u64, (u64, V)>,
@@ -79,6 +83,11 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         self.ranges.last_key_value().map_or(0, |(_, &(end, _))| end)
     }
 
+    /// Number of ranges.
+    pub(crate) fn entries(&self) -> usize {
+        self.ranges.len()
+    }
+
     /// Keep the last `most` ranges.
     pub(crate) fn shrink(&mut self, most: usize) {
         while self.ranges.len() > most {
@@ -127,15 +136,43 @@ impl RangeSet {
         self.set(first, end, ());
     }
 
+    /// How many numbers the set holds.
+    pub fn count(&self) -> u64 {
+        self.iter().map(|(first, end)| end - first).sum()
+    }
+
+    /// The numbers that are in both sets.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.iter().flat_map(|(first, end)| other.within(first, end)).collect()
+    }
+
+    /// The numbers that are not in `other`.
+    #[must_use]
+    pub fn difference(&self, other: &Self) -> Self {
+        self.iter().flat_map(|(first, end)| other.missing(first, end)).collect()
+    }
+
+    /// The ranges as the journal writes them.
+    pub fn spans(&self) -> impl Iterator<Item = Span> + '_ {
+        self.iter().flat_map(|(first, end)| Span::over(first, end))
+    }
+
     pub fn contains(&self, number: u64) -> bool {
         self.at(number).is_some()
+    }
+}
+
+impl Extend<(u64, u64)> for RangeSet {
+    fn extend<I: IntoIterator<Item = (u64, u64)>>(&mut self, ranges: I) {
+        ranges.into_iter().for_each(|(first, end)| self.insert(first, end));
     }
 }
 
 impl FromIterator<(u64, u64)> for RangeSet {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(ranges: I) -> Self {
         let mut set = Self::default();
-        ranges.into_iter().for_each(|(first, end)| set.insert(first, end));
+        set.extend(ranges);
         set
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_wire::{TopicKey, nsq::MESSAGE_OVERHEAD};
+use serde::{Deserialize, Serialize};
 
 use super::{
     checkpoint::{ChannelState, Checkpoint, HeldRange, TopicState},
@@ -37,7 +38,7 @@ pub(crate) struct Deleted {
     end: u64,
 }
 
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(crate) struct TopicReplay {
     pub(crate) state: TopicState,
     pub(crate) runs: RunList,
@@ -45,7 +46,7 @@ pub(crate) struct TopicReplay {
     pub(crate) channels: BTreeMap<String, Box<ChannelReplay>>,
 }
 
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(crate) struct ChannelReplay {
     pub(crate) paused: bool,
     pub(crate) finished: RangeSet,
@@ -416,6 +417,15 @@ impl TopicReplay {
             (Op::ChannelEmptied { end }, Some(channel)) => channel.finish(0, end),
             _ => {}
         }
+    }
+
+    /// Roughly how many runs and ranges the topic consists of.
+    pub(crate) fn entries(&self) -> usize {
+        let channels = self.channels.values();
+        self.runs.len()
+            + channels
+                .map(|one| one.finished.entries() + one.known.entries() + one.ended.entries())
+                .sum::<usize>()
     }
 
     fn finish(self) -> RecoveredTopic {

@@ -1,4 +1,4 @@
-//! Copies of other nodes' topics: what a start rebuilds of them, kept up to date while the node runs. Pure.
+//! Replicas of other nodes' topics: what a start rebuilds of them, kept up to date while the node runs. Pure.
 //!
 //! A node writes the records of other nodes into its own journal, under names that tell whose they are
 //! ([`TopicKey`]), and applies them here by the code that a start uses.
@@ -6,10 +6,10 @@
 //! **Invariant:** what a channel has finished is a set, never a cursor. A node that lacks some messages must not say
 //! that they are finished.
 
-use std::ops::Bound;
+use std::{borrow::Cow, collections::BTreeMap, ops::Bound};
 
 use bruit_env::AlignedBuf;
-use bruit_wire::TopicKey;
+use bruit_wire::{TopicKey, nsq::MESSAGE_OVERHEAD};
 
 use super::{
     checkpoint::{ChannelState, HeldRange, TopicState},
@@ -24,31 +24,75 @@ const ENTRIES_MAX: usize = 4096;
 /// A topic that another node describes uses fewer numbers for changes than this.
 pub const CHANGES_MAX: u64 = 1 << 16;
 
-/// The copies that a node keeps.
+/// Replicas that may be unpacked before the small ones are packed again.
+const UNPACKED_MAX: usize = 1024;
+/// A replica with more runs and ranges than this stays unpacked, because unpacking it for each record would be slow.
+const PACKED_ENTRIES_MAX: usize = 64;
+
+/// The replicas that a node keeps.
 #[derive(Debug, Default)]
 pub struct Replicas {
+    /// Large replicas, and those that changed recently.
     replay: Replay,
+    /// All others, serialised. The nearly empty trees of a small topic take several times as much memory.
+    packed: BTreeMap<Box<str>, Box<[u8]>>,
+    /// How many replicas were too large to pack last time.
+    large: usize,
 }
 
 impl Replicas {
-    pub(crate) const fn new(replay: Replay) -> Self {
-        Self { replay }
+    pub(crate) fn new(replay: Replay) -> Self {
+        let mut replicas = Self { replay, ..Self::default() };
+        replicas.pack();
+        replicas
     }
 
     /// Apply a record that the journal has, under the name of the replica.
     pub fn apply(&mut self, segment: u64, offset: u32, len: u32, record: &Record<'_>) {
-        self.replay.record(segment, offset, len, record);
-        if matches!(record, Record::Control { op: Op::TopicDeleted { .. }, .. }) {
-            // Only a start meets older records of a topic that is gone.
-            self.replay.deleted.clear();
+        if let (Some(topic), Record::Control { op: Op::TopicEmptied { from, to }, .. }) =
+            (self.unpack(record.topic()), *record)
+            && from < to
+        {
+            // The owner keeps no history of these.
+            topic.runs.remove(from, to);
         }
+        self.replay.record(segment, offset, len, record);
+        // Only a start meets older records of a deleted topic.
+        self.replay.deleted.clear();
     }
 
-    /// Up to `count` names behind `name`, in order.
-    pub fn names_after(&self, name: &str, count: usize) -> Vec<TopicKey> {
-        let behind = (Bound::Excluded(name), Bound::Unbounded);
-        let names = self.replay.topics.range::<str, _>(behind).take(count);
-        names.filter_map(|(name, _)| TopicKey::parse_replica(name)).collect()
+    fn pack(&mut self) {
+        if self.replay.topics.len() <= self.large + UNPACKED_MAX {
+            return;
+        }
+        self.replay.topics.retain(|key, topic| {
+            let is_large = topic.entries() > PACKED_ENTRIES_MAX;
+            if !is_large {
+                let bytes = postcard::to_extend(topic, Vec::new()).expect("writing to memory cannot fail");
+                self.packed.insert(key.as_str().into(), bytes.as_slice().into());
+            }
+            is_large
+        });
+        self.large = self.replay.topics.len();
+    }
+
+    /// Make a replica ready to be changed.
+    fn unpack(&mut self, key: &str) -> Option<&mut TopicReplay> {
+        self.pack();
+        if let Some((key, bytes)) = self.packed.remove_entry(key) {
+            self.replay.topics.insert(key.into(), unpacked(&bytes));
+        }
+        self.replay.topics.get_mut(key)
+    }
+
+    /// Up to `count` keys after `name`, in order.
+    pub fn keys_after(&self, name: &str, count: usize) -> Vec<TopicKey> {
+        let after = (Bound::Excluded(name), Bound::Unbounded);
+        let mut keys: Vec<&str> =
+            self.packed.range::<str, _>(after).take(count).map(|(key, _)| &**key).collect();
+        keys.extend(self.replay.topics.range::<str, _>(after).take(count).map(|(key, _)| key.as_str()));
+        keys.sort_unstable();
+        keys.into_iter().take(count).filter_map(TopicKey::parse_replica).collect()
     }
 
     /// Whether there is a replica of this name.
@@ -66,8 +110,9 @@ impl Replicas {
         self.get(name).map_or(0, |topic| topic.state.control)
     }
 
-    fn get(&self, name: &TopicKey) -> Option<&TopicReplay> {
-        self.replay.topics.get(name.as_str())
+    fn get(&self, name: &TopicKey) -> Option<Cow<'_, TopicReplay>> {
+        let packed = || self.packed.get(name.as_str()).map(|bytes| Cow::Owned(unpacked(bytes)));
+        self.replay.topics.get(name.as_str()).map(Cow::Borrowed).or_else(packed)
     }
 
     /// The state of a replica, for a checkpoint and for other nodes.
@@ -87,29 +132,38 @@ impl Replicas {
 
     /// What a start would make of a replica, to deliver its messages.
     pub fn recovered(&self, name: &TopicKey) -> Option<RecoveredTopic> {
-        self.get(name).map(TopicReplay::for_failover)
+        self.get(name).map(|topic| topic.for_failover())
     }
 
-    /// The messages in `first..end` that some channel still needs.
-    pub fn needed(&self, name: &TopicKey, first: u64, end: u64) -> Vec<(u64, u64)> {
-        self.get(name).map_or_else(Vec::new, |topic| needed(topic, first, end))
+    /// The numbers in `first..end` that some channel has not finished, whether or not this node has their messages.
+    pub fn unfinished(&self, name: &TopicKey, first: u64, end: u64) -> RangeSet {
+        self.get(name).map(|topic| unfinished(&topic, first, end)).unwrap_or_default()
     }
 
-    /// Forget where messages lie that nobody needs. Show the others to `keep`, with an estimate of the bytes needed.
-    pub fn reclaim(&mut self, name: &TopicKey, mut keep: impl FnMut(&Run, u64)) {
-        let Some(mut topic) = self.replay.topics.remove(name.as_str()) else { return };
-        let mut runs = std::mem::take(&mut topic.runs);
-        runs.retain(|run| {
-            let left =
-                needed(&topic, run.span.first, run.span.end()).into_iter().map(|(first, end)| end - first);
-            let left: u64 = left.sum();
-            if left > 0 {
-                keep(run, run.bytes_of(left).into());
-            }
-            left > 0
-        });
-        topic.runs = runs;
-        self.replay.topics.insert(name.as_str().to_owned(), topic);
+    /// The messages that this node has.
+    pub fn present(&self, name: &TopicKey) -> RangeSet {
+        self.get(name).map(|topic| topic.runs.numbers()).unwrap_or_default()
+    }
+
+    /// A replica without its channels, to read messages from.
+    pub fn messages(&self, name: &TopicKey) -> Option<RecoveredTopic> {
+        let topic = self.get(name)?;
+        Some(RecoveredTopic {
+            state: topic.state.clone(),
+            runs: topic.runs.clone(),
+            lost: RangeSet::default(),
+        })
+    }
+
+    /// Forget the runs that `keep` rejects. It is also told which of a run's messages are unfinished.
+    pub fn retain(&mut self, name: &TopicKey, mut keep: impl FnMut(&Run, RangeSet) -> bool) {
+        let Some(topic) = self.unpack(name.as_str()) else { return };
+        let backlog = unfinished(topic, 0, u64::MAX);
+        topic.runs.retain(|run| keep(run, backlog.within(run.span.first, run.span.end()).collect()));
+        if let Some(mean) = topic.state.message_bytes.checked_div(topic.state.message_count) {
+            let history_end = backlog.iter().next().map_or(u64::MAX, |(first, _)| first);
+            topic.runs.merge_below(history_end, mean + MESSAGE_OVERHEAD as u64);
+        }
     }
 
     /// Where the messages of a replica lie.
@@ -119,7 +173,7 @@ impl Replicas {
 
     /// Point the index to where the cleaner has moved messages from segment `from`.
     pub fn moved(&mut self, name: &TopicKey, from: u64, run: Run) {
-        let Some(topic) = self.replay.topics.get_mut(name.as_str()) else { return };
+        let Some(topic) = self.unpack(name.as_str()) else { return };
         if topic.runs.lies_in(from, run.span) {
             topic.runs.push(run);
         }
@@ -127,13 +181,17 @@ impl Replicas {
 }
 
 /// The parts of `first..end` that some channel of the topic has not finished; all of it if no channel has seen it.
-fn needed(topic: &TopicReplay, first: u64, end: u64) -> Vec<(u64, u64)> {
+fn unfinished(topic: &TopicReplay, first: u64, end: u64) -> RangeSet {
     let channels = topic.channels.values();
     let mut needed: RangeSet = channels.flat_map(|channel| channel.finished.missing(first, end)).collect();
-    if topic.channels.is_empty() {
+    if !topic.channels.values().any(|channel| channel.follows()) {
         needed.insert(first.max(topic.state.mark), end);
     }
-    needed.iter().collect()
+    needed
+}
+
+fn unpacked(bytes: &[u8]) -> TopicReplay {
+    postcard::from_bytes(bytes).expect("this process packed it")
 }
 
 /// Append the records that tell another node the state of a topic, its messages left out. The changes among them
@@ -263,5 +321,30 @@ mod tests {
         let mut out = AlignedBuf::default();
         describe(&state, 1, 1, &mut out);
         assert!(out.as_slice().len() < 4096);
+    }
+
+    #[test]
+    fn many_small_replicas_are_packed_and_behave_as_before() {
+        let mut replicas = Replicas::default();
+        let keys: Vec<_> =
+            (1000..4000).filter_map(|n| TopicKey::replica(7, &format!("t{n}").parse().ok()?)).collect();
+        for first in [1, 3] {
+            for topic in keys.iter().map(TopicKey::as_str) {
+                let op = Op::ChannelCreated { first: 2, follows: true };
+                replicas.apply(1, 0, 0, &Record::Control { topic, channel: "c", op, number: 1 });
+                replicas.apply(
+                    first,
+                    0,
+                    99,
+                    &Record::Messages { topic, span: Span { first, count: 2 }, due: 0, frames: b"" },
+                );
+            }
+        }
+        assert!(replicas.replay.topics.len() <= UNPACKED_MAX + 1);
+        assert!(replicas.packed.values().all(|bytes| bytes.len() < 100));
+        assert_eq!(replicas.keys_after("", usize::MAX), keys);
+        for key in &keys {
+            assert_eq!((replicas.present(key).count(), replicas.unfinished(key, 0, 5).count()), (4, 3));
+        }
     }
 }

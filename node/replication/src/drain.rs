@@ -87,7 +87,7 @@ impl Retiring {
         }
         let mut said: Option<Instant> = None;
         loop {
-            let handover = copies.handover();
+            let handover = copies.handover().await;
             if handover.left == 0 {
                 break;
             }

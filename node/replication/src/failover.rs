@@ -4,17 +4,21 @@
 //! and that ends the failover: the owner is told what consumers have finished, and goes on.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::Arc,
     time::Duration,
 };
 
 use bruit_gossip::{MemberState, NodeId, View};
 use tokio::time::{Instant, sleep};
 
-use super::{Replication, Streams};
+use super::{Replication, Streams, handover::is_leaving};
 
 /// How long an owner is away before its messages are served by another node. Most restarts are faster.
 const FAILOVER_DELAY: Duration = Duration::from_secs(5);
+/// The same if its process is known to be dead. A paused or unreachable one gets the full delay.
+const KILLED_DELAY: Duration = Duration::from_millis(1500);
 /// How long a large backlog stays on one node before others get it again.
 const REREPLICATE_AFTER: Duration = Duration::from_secs(10 * 60);
 /// A backlog below this many bytes is not large.
@@ -29,8 +33,12 @@ pub(super) struct Failover {
     pub(super) silent: BTreeMap<NodeId, Instant>,
     /// Those among them that are away, and since when.
     away: BTreeMap<NodeId, Instant>,
-    /// Those whose messages this node serves, since when, and whether there are few of them.
+    /// Those among them whose host was probed, and whether it said that the process is dead.
+    probed: BTreeMap<NodeId, bool>,
+    /// Those whose messages this node serves, since when, and whether to replicate them again.
     pub(super) served: BTreeMap<NodeId, (Instant, bool)>,
+    /// Whether the replicas have messages that the served topics do not list.
+    pub(super) is_stale: bool,
     /// What the mesh was told last, in which generation of this node.
     told: Option<(u64, Vec<NodeId>, Vec<NodeId>)>,
 }
@@ -41,6 +49,7 @@ impl Failover {
         let away = silent.iter().copied().filter(is_away).collect();
         keep_since(&mut self.silent, silent, now);
         keep_since(&mut self.away, away, now);
+        self.probed.retain(|owner, _| self.away.contains_key(owner));
     }
 
     /// Note that these owners are heard of again.
@@ -50,15 +59,29 @@ impl Failover {
         }
     }
 
-    /// The failed-over owners whose messages other nodes should keep as well. A large backlog waits, unless this node is
-    /// `leaving`: most nodes come back, and nothing was copied twice then.
-    pub(super) fn to_replicate(&self, leaving: bool) -> BTreeSet<NodeId> {
-        let due = self
-            .served
-            .iter()
-            .filter(|(_, (since, is_small))| leaving || *is_small || since.elapsed() >= REREPLICATE_AFTER);
-        due.map(|(owner, _)| *owner).collect()
+    /// Whether some silent owner has not been taken over.
+    pub(super) fn is_pending(&self) -> bool {
+        self.silent.keys().any(|owner| !self.served.contains_key(owner))
     }
+
+    /// The served owners whose messages should be replicated again. Most nodes come back, so a large backlog waits, unless
+    /// the owner has retired, this node is about to, or another node serves it too and has to step down.
+    pub(super) fn pick_rereplicated(&mut self, view: &View) -> BTreeSet<NodeId> {
+        for (owner, (since, is_due)) in &mut self.served {
+            *is_due |= since.elapsed() >= REREPLICATE_AFTER
+                || is_leaving(view, view.me())
+                || has_retired(view, *owner)
+                || view.orphaned_replicas(*owner).count() > 1;
+        }
+        self.served.iter().filter(|(_, (_, is_due))| *is_due).map(|(owner, _)| *owner).collect()
+    }
+}
+
+/// Whether a node was drained and has left, so that it will not come back.
+fn has_retired(view: &View, node: NodeId) -> bool {
+    view.member(node).is_some_and(|member| {
+        member.state == MemberState::Left && member.about.as_ref().is_some_and(|about| about.draining)
+    })
 }
 
 /// Have a map name these nodes, each with the time since which it does.
@@ -71,7 +94,7 @@ fn keep_since(since: &mut BTreeMap<NodeId, Instant>, nodes: BTreeSet<NodeId>, no
 
 impl Replication {
     /// Take over owners that have been away for long enough, and end the streams of servers that are gone.
-    pub(super) async fn fail_over(&self, view: &View) {
+    pub(super) fn fail_over(self: &Arc<Self>, view: &View) {
         let due = {
             let mut state = self.state.lock();
             state.inbound.retain(|server, stream| {
@@ -85,13 +108,19 @@ impl Replication {
             self.due(&mut state, view)
         };
         for owner in due {
-            self.take_over(owner, view).await;
+            self.take_over(owner, view);
         }
+        self.broker.start_served_channels();
         self.announce(view);
     }
 
+    /// Tell the mesh at once that a replay has given an absent owner a backlog again.
+    pub fn announce_backlog(&self) {
+        self.woken.notify_one();
+    }
+
     /// The owners to take over now.
-    fn due(&self, state: &mut Streams, view: &View) -> Vec<NodeId> {
+    fn due(self: &Arc<Self>, state: &mut Streams, view: &View) -> Vec<NodeId> {
         let now = Instant::now();
         let fed: BTreeSet<NodeId> =
             state.inbound.values().flat_map(|stream| stream.owners.iter().copied()).collect();
@@ -100,42 +129,70 @@ impl Replication {
         failover.look(now, owners.difference(&fed).copied().collect(), |owner| {
             view.member(*owner).is_none_or(|member| !member.is_live())
         });
+        for (&owner, _) in failover.away.iter().filter(|(_, since)| now - **since >= KILLED_DELAY) {
+            if let Entry::Vacant(entry) = failover.probed.entry(owner)
+                && view.member(owner).is_some_and(|member| member.state == MemberState::Down)
+            {
+                entry.insert(false);
+                self.env.background.spawn(Box::pin(Arc::clone(self).probe(owner)));
+            }
+        }
         let is_due = |(owner, since): &(&NodeId, &Instant)| {
-            // A node that was drained does not come back.
-            let has_retired = view.member(**owner).is_some_and(|member| {
-                member.state == MemberState::Left && member.about.as_ref().is_some_and(|about| about.draining)
-            });
-            has_retired || now - **since >= FAILOVER_DELAY
+            has_retired(view, **owner)
+                || failover.probed.get(owner) == Some(&true)
+                || now - **since >= FAILOVER_DELAY
         };
         let due = failover.away.iter().filter(is_due).map(|(owner, _)| *owner);
         due.filter(|owner| !failover.served.contains_key(owner)).collect()
     }
 
-    async fn take_over(&self, owner: NodeId, view: &View) {
-        let runs = self.broker.replicas_of(owner.bits()).flat_map(|name| self.broker.replica_runs(&name));
-        let is_small = runs.map(|run| u64::from(run.len)).sum::<u64>() < SMALL;
-        self.state.lock().failover.served.insert(owner, (Instant::now(), is_small));
-        let is_gone = |topic: &str| view.was_deleted(topic);
-        let beginnings = |topic: &str| view.lasting_channels(topic);
-        let topics = self.broker.take_over(owner.bits(), is_gone, beginnings);
-        if topics > 0 {
-            tracing::warn!(
-                "{owner} is away: this node hands out what is left of its messages, in {topics} topics"
-            );
+    /// Ask an absent owner's host whether the process is dead.
+    async fn probe(self: Arc<Self>, owner: NodeId) {
+        if self.mesh.is_process_dead(owner).await {
+            self.state.lock().failover.probed.entry(owner).and_modify(|is_dead| *is_dead = true);
+            self.woken.notify_one();
         }
     }
 
-    /// Serve messages that came only now as well.
-    pub(super) async fn reload_served(&self) {
-        let view = self.mesh.view();
-        let served: Vec<NodeId> = self.state.lock().failover.served.keys().copied().collect();
-        // What was finished here, or learnt from others, has to be noted in the copies first.
-        drop(self.broker.settled(self.broker.barrier()).await);
-        for owner in served {
-            // Consumers get again what they have not answered.
-            self.broker.step_down(owner.bits());
-            self.take_over(owner, &view).await;
+    fn take_over(&self, owner: NodeId, view: &View) {
+        let runs = self.broker.replicas_of(owner.bits()).flat_map(|key| self.broker.replica_runs(&key));
+        let is_small = runs.map(|run| u64::from(run.len)).sum::<u64>() < SMALL;
+        self.state.lock().failover.served.insert(owner, (Instant::now(), is_small));
+        let topics = self.serve(owner, view);
+        if topics > 0 {
+            tracing::warn!("{owner} is away: this node serves its messages, in {topics} topics");
         }
+        // The streams to replicas have to carry this owner too.
+        self.woken.notify_one();
+    }
+
+    fn serve(&self, owner: NodeId, view: &View) -> usize {
+        self.broker.take_over(
+            owner.bits(),
+            |topic| view.was_deleted(topic),
+            |topic| view.lasting_channels(topic),
+        )
+    }
+
+    /// Serve any further topics of the owners that this node has taken over. Return how many there are.
+    pub(super) fn serve_all(&self, view: &View) -> usize {
+        let served: Vec<NodeId> = self.state.lock().failover.served.keys().copied().collect();
+        served.into_iter().map(|owner| self.serve(owner, view)).sum()
+    }
+
+    /// Rebuild the served topics from their replicas, if messages were fetched into those.
+    pub(super) async fn reload_served(&self) {
+        if !self.state.lock().failover.is_stale {
+            return;
+        }
+        // What was finished here, or learnt from others, has to reach the replicas first.
+        drop(self.broker.settled(self.broker.barrier()).await);
+        let mut state = self.state.lock();
+        state.failover.is_stale = false;
+        // Messages in flight are delivered again.
+        state.failover.served.keys().for_each(|owner| self.broker.step_down(owner.bits()));
+        drop(state);
+        self.serve_all(&self.mesh.view());
     }
 
     /// Tell the mesh of whose messages this node has copies without hearing of them, if it was told something else.
@@ -143,15 +200,18 @@ impl Replication {
         let generation = view.member(view.me()).map_or(0, |me| me.peer.generation);
         let mut state = self.state.lock();
         let served: Vec<NodeId> = state.failover.served.keys().copied().collect();
-        let has_any = |owner: &NodeId| {
-            self.broker.replicas_of(owner.bits()).any(|name| self.broker.has_unfinished(&name))
+        // Consumers link only to owners with a backlog. History alone needs no links until it is replayed.
+        let has_backlog = |owner: &NodeId| {
+            self.broker.replicas_of(owner.bits()).any(|key| self.broker.replica_unfinished(&key) > 0)
         };
-        let (handed_out, mut others): (Vec<NodeId>, Vec<NodeId>) = served.into_iter().partition(has_any);
+        let (serving, mut others): (Vec<NodeId>, Vec<NodeId>) = served.into_iter().partition(has_backlog);
+        // Gossip carries a limited number of owners. The latest ones matter most.
+        others.sort_by_key(|owner| Reverse(state.failover.served.get(owner).map(|(since, _)| *since)));
         let long_ago = |since: &Instant| since.elapsed() >= FAILOVER_DELAY;
         let silent =
             state.failover.silent.iter().filter(|(_, since)| long_ago(since)).map(|(owner, _)| *owner);
-        others.extend(silent.filter(|owner| !state.failover.served.contains_key(owner)));
-        let tells = (generation, handed_out, others);
+        others.splice(..0, silent.filter(|owner| !state.failover.served.contains_key(owner)));
+        let tells = (generation, serving, others);
         let is_known = match &state.failover.told {
             Some(told) => *told == tells,
             None => tells.1.is_empty() && tells.2.is_empty(),
@@ -177,7 +237,7 @@ impl Replication {
         // What consumers have finished is written, and noted in the copies.
         drop(self.broker.settled(self.broker.barrier()).await);
         drop(ending);
-        tracing::info!("{server} hands out the messages of {owner} now");
+        tracing::info!("{server} serves the messages of {owner} now");
     }
 }
 

@@ -1,13 +1,9 @@
-//! Reads and writes what two nodes say on a stream of copies.
+//! Reads and writes what two nodes say on a replication stream.
 
-use std::{collections::BTreeMap, io};
+use std::io;
 
 use bruit_broker::Chunk;
 use bruit_cluster::read_more;
-use bruit_journal::{
-    ranges::RangeSet,
-    record::{Found, Record, Walk},
-};
 use bruit_wire::replication::Frame;
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
@@ -56,18 +52,6 @@ impl Frames {
     }
 }
 
-/// The messages that index records in `chunk` name, by topic.
-pub(super) fn present(chunk: &Chunk) -> BTreeMap<String, RangeSet> {
-    let mut topics: BTreeMap<String, RangeSet> = BTreeMap::new();
-    for found in Walk::new(&chunk.records, chunk.stamp, 0) {
-        if let Found::Record { record: Record::Index { topic, runs }, .. } = found {
-            let ranges = topics.entry(topic.to_owned()).or_default();
-            runs.iter().for_each(|run| ranges.insert(run.span.first, run.span.end()));
-        }
-    }
-    topics
-}
-
 /// Send frames that have no content behind them.
 ///
 /// # Errors
@@ -101,3 +85,34 @@ pub(super) async fn put_records(
     }
     send.write_all_chunks(&mut pieces).await.map_err(io::Error::other)
 }
+
+/// Descriptions that are collected to be sent together.
+#[derive(Default)]
+pub(super) struct Pieces {
+    pub(super) chunks: Vec<Chunk>,
+    pub(super) size: usize,
+}
+
+impl Pieces {
+    pub(super) fn add(&mut self, chunk: Chunk) {
+        self.size += chunk.records.len();
+        self.chunks.push(chunk);
+    }
+}
+
+/// Why a stream has ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Ended {
+    /// The node keeps no copies, for this reason.
+    #[error("{0}")]
+    Refused(String),
+    /// The node has failed to keep them, for this reason. It may have some.
+    #[error("{0}")]
+    Failed(String),
+    /// The stream broke off.
+    #[error(transparent)]
+    Lost(#[from] io::Error),
+}
+
+/// Bytes of descriptions that are sent at once.
+pub(super) const STATE_PIECE: usize = 256 * 1024;

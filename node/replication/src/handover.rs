@@ -13,13 +13,17 @@ use bruit_gossip::{NodeId, View};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{AVOID, Replication, placement::choose};
+use super::{AVOID, Replication, StreamProgress, Streams, placement::choose};
 
 /// What is still to be handed over.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Handover {
-    /// Unfinished messages that would be lost with this node's disk, or leave their owner without a copy.
+    /// Messages, unfinished or retained as history, that would be lost with this node's disk, or leave their owner without a copy.
     pub left: u64,
+    /// Those of them that are history.
+    pub history: u64,
+    /// Bytes still to send to the slowest replica.
+    pub bytes_left: u64,
     /// Other nodes that have all messages of copied topics.
     pub complete: usize,
     /// How many should have them.
@@ -28,10 +32,10 @@ pub struct Handover {
 
 impl Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { left, complete, wanted } = self;
+        let Self { left, history, complete, wanted, .. } = self;
         write!(
             f,
-            "{left} messages are left; {complete} of {wanted} other nodes have everything that is copied"
+            "{left} messages are left, {history} of them history; {complete} of {wanted} other nodes have everything that is copied"
         )
     }
 }
@@ -44,26 +48,51 @@ impl Replication {
     }
 
     /// Find out what is still to be handed over. Looks at every topic.
-    pub fn handover(&self) -> Handover {
+    pub async fn handover(&self) -> Handover {
+        let (epoch, _) = self.audit_epoch();
         let view = self.mesh.view();
         let (complete, wanted) = self.complete(&view);
-        let (on_behalf_of, fed) = {
+        let mut handover = Handover { complete, wanted, ..Handover::default() };
+        let (on_behalf_of, followed, audits) = {
             let state = self.state.lock();
-            let fed = state.inbound.values().flat_map(|stream| stream.owners.iter().copied());
-            (state.on_behalf_of.clone(), fed.collect::<BTreeSet<_>>())
+            let bytes_left =
+                state.full_replicas(&view).map(|progress| progress.bytes_left.load(Ordering::Relaxed));
+            handover.bytes_left = bytes_left.max().unwrap_or(0);
+            let followed: BTreeSet<_> =
+                state.inbound.values().flat_map(|stream| stream.owners.iter().copied()).collect();
+            let audits: Option<Vec<bool>> =
+                state.full_replicas(&view).map(|progress| progress.has_history(epoch)).collect();
+            (state.on_behalf_of.clone(), followed, audits)
         };
-        let is_whole = complete > 0 && complete >= wanted;
-        let topics = self.broker.topics().filter(|topic| !(is_whole && topic.is_replicated()));
-        let own: u64 = topics.map(|topic| topic.unfinished()).sum();
-        let others = self.broker.replica_owners().into_iter().map(NodeId::new);
-        let others = others.filter(|owner| match fed.contains(owner) {
-            // Whoever sends them lets go of the copies here once others have them, if there are enough nodes for that.
-            true => staying(&view) >= self.broker.commits().outbox.config().copies,
-            false => !(is_whole && on_behalf_of.contains(owner)),
-        });
-        let replication = others.flat_map(|owner| self.broker.replicas_of(owner.bits()));
-        let kept: u64 = replication.map(|name| self.broker.replica_unfinished(&name)).sum();
-        Handover { left: own + kept, complete, wanted }
+        let has_backlog = complete > 0 && complete >= wanted;
+        // Every replica has taken what it will, and at least one has all of it.
+        let has_history = has_backlog && audits.is_some_and(|audits| audits.contains(&true));
+        for topic in self.broker.topics() {
+            if !(has_backlog && topic.is_replicated()) {
+                handover.left += topic.unfinished();
+            }
+            if !(has_history && topic.is_replicated()) {
+                handover.history += topic.history().await.count();
+            }
+        }
+        for owner in self.broker.replica_owners().into_iter().map(NodeId::new) {
+            // The sender releases this node once others have everything, if there are enough nodes for that.
+            if followed.contains(&owner) && staying(&view) < self.broker.commits().outbox.config().copies {
+                continue;
+            }
+            let is_sent = on_behalf_of.contains(&owner) && !followed.contains(&owner);
+            for key in self.broker.replicas_of(owner.bits()) {
+                let unfinished = self.broker.replica_unfinished(&key);
+                if !(is_sent && has_backlog) {
+                    handover.left += unfinished;
+                }
+                if !(is_sent && has_history) {
+                    handover.history += self.broker.replica_messages(&key).saturating_sub(unfinished);
+                }
+            }
+        }
+        handover.left += handover.history;
+        handover
     }
 
     /// How many nodes that stay have everything, and how many are to.
@@ -71,19 +100,23 @@ impl Replication {
         let state = self.state.lock();
         let replicas: Vec<NodeId> =
             state.outbound.keys().copied().filter(|node| !is_leaving(view, *node)).collect();
-        let has_all = |node: &&NodeId| {
-            state
-                .outbound
-                .get(node)
-                .is_some_and(|outbound| outbound.progress.caught_up.load(Ordering::Relaxed))
-        };
-        let complete = replicas.iter().filter(has_all).count();
+        let complete = state.full_replicas(view).filter(|progress| progress.is_complete()).count();
         // Where there are too few nodes, those that there are have to do.
         let soon = Instant::now() + AVOID;
         let is_refusing = |node: NodeId| state.avoided.get(&node).is_some_and(|avoided| avoided.until > soon);
         let could_more = choose(view, &replicas, is_refusing).is_some();
         let wanted = if could_more { self.others(view) } else { self.others(view).min(replicas.len()) };
         (complete, wanted)
+    }
+}
+
+impl Streams {
+    /// The streams that carry every topic to a node that is staying.
+    pub(super) fn full_replicas(&self, view: &View) -> impl Iterator<Item = &StreamProgress> {
+        let staying = self.outbound.iter().filter(|(node, _)| !is_leaving(view, **node));
+        staying
+            .map(|(_, outbound)| &*outbound.progress)
+            .filter(|progress| !progress.is_partial && !progress.released.load(Ordering::Relaxed))
     }
 }
 

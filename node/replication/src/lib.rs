@@ -1,9 +1,8 @@
-//! Copies: other nodes keep what this one takes, and it keeps what they take.
+//! Replication: other nodes keep a copy of what this node accepts, and serve it while this node is away.
 //!
-//! In reading order: [`placement`] says which node should keep copies; [`send`] is the stream to such a replica, and
-//! [`receive`] its other end; [`frames`] reads both, [`check`] what comes in. [`failover`] serves what an owner that is
-//! away has left. [`saved`] remembers who may have copies. This module keeps the wanted streams: it compares them with
-//! the existing ones whenever the mesh changes, a stream ends, or time has passed.
+//! [`outbound`] keeps a stream open to each replica that [`placement`] picks. A stream starts with a [`handshake`];
+//! [`send`] and [`receive`] are its two ends, [`frames`] reads it and [`check`] validates it. [`failover`] serves the
+//! topics of absent owners. [`drain`] and [`handover`] retire a node. [`saved`] remembers the replicas across restarts.
 //!
 //! **Invariants:** a replica confirms after its own sync, and never waits for its own replicas. A publisher never waits
 //! longer than a second for other nodes. There is no leader: who serves an owner's messages follows from the view of
@@ -14,6 +13,8 @@ pub mod drain;
 mod failover;
 mod frames;
 mod handover;
+mod handshake;
+mod outbound;
 mod placement;
 mod receive;
 mod report;
@@ -24,18 +25,21 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
-    sync::{Arc, atomic::AtomicBool, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use bruit_broker::Broker;
+use bruit_broker::{Broker, Policies};
 use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::{
-    Env,
-    exit::{self, Exit, Exiting},
+    Env, Rising,
+    exit::{Exit, Exiting},
 };
-use bruit_gossip::{NodeId, Peer, View, rank};
+use bruit_gossip::{NodeId, Peer};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -57,14 +61,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const IDLE_LOOK: Duration = Duration::from_secs(1);
 /// How long a node is passed over that did not confirm in time, or whose disk has failed.
 const AVOID: Duration = Duration::from_secs(5);
-/// The same for a node to which the stream broke off.
-const AVOID_BRIEFLY: Duration = Duration::from_millis(250);
-/// The same for a node that does not keep copies.
-const AVOID_LONG: Duration = Duration::from_secs(60);
+
 /// How long a node that has started holds back deliveries, for its replicas to say what consumers have finished.
 const RETURNING: Duration = Duration::from_secs(2);
 
-/// Both sides of copying: the streams to replicas, and those from owners.
+/// Both sides of replication: the streams to replicas, and those from owners.
 pub struct Replication {
     env: Env,
     broker: Arc<Broker>,
@@ -73,6 +74,8 @@ pub struct Replication {
     min_free: u64,
     state: Mutex<Streams>,
     woken: Notify,
+    /// Rises when earlier audits of history stop counting: the policies changed, or a drain began or ended.
+    epoch: Rising,
 }
 
 #[derive(Default)]
@@ -92,6 +95,12 @@ struct Streams {
     on_behalf_of: BTreeSet<NodeId>,
     /// Whether the log says last that enough nodes have every message.
     is_safe: bool,
+    /// Replicas that get only the topics for which a policy wants extra copies.
+    partial: BTreeSet<NodeId>,
+    /// The policies of the current epoch, and whether this node is being drained in it.
+    epoch_of: (Arc<Policies>, bool),
+    /// The epoch for which streams and served topics were last reviewed.
+    reviewed: u64,
 }
 
 /// A stream to a replica.
@@ -107,10 +116,33 @@ struct Outbound {
 struct StreamProgress {
     /// It has said what it has: nothing more is to be learnt from it.
     heard: AtomicBool,
-    /// It has everything.
+    /// It has every unfinished message.
     caught_up: AtomicBool,
     /// It is not wanted any more, and should forget what it has.
     released: AtomicBool,
+    /// See [`Streams::partial`]. Publishers never wait for such a replica.
+    is_partial: bool,
+    /// Bytes left of the backlog or history that is being sent.
+    bytes_left: AtomicU64,
+    /// Retained messages that it lacked at the last audit, and that audit's epoch unless they are being sent.
+    history: Mutex<(u64, Option<u64>)>,
+}
+
+impl StreamProgress {
+    /// Whether the replica has the backlog of every replicated topic.
+    fn is_complete(&self) -> bool {
+        !self.is_partial && self.caught_up.load(Ordering::Relaxed)
+    }
+
+    fn note_history(&self, missing: u64, epoch: Option<u64>) {
+        *self.history.lock() = (missing, epoch);
+    }
+
+    /// Whether the replica has all history. `None` until it has been audited, and sent what it will take, in this epoch.
+    fn has_history(&self, epoch: u64) -> Option<bool> {
+        let (missing, audited) = *self.history.lock();
+        (audited == Some(epoch)).then_some(missing == 0)
+    }
 }
 
 /// A stream from a node whose messages are kept here.
@@ -144,6 +176,7 @@ impl Replication {
             min_free: config.journal.min_free_bytes,
             state: Mutex::new(Streams { noted, ..Streams::default() }),
             woken: Notify::new(),
+            epoch: Rising::default(),
         });
         // As with relays: a node that has ended releases its sockets.
         let serving = Arc::downgrade(&replication);
@@ -168,7 +201,7 @@ impl Replication {
             let shown = self.mesh.views_shown();
             let view = self.mesh.view();
             self.reconcile(&view).await;
-            self.fail_over(&view).await;
+            self.fail_over(&view);
             self.tell_risk(&view);
             if !self.is_returning() || started.elapsed() >= RETURNING {
                 self.broker.hold_back(false);
@@ -188,11 +221,11 @@ impl Replication {
     async fn next_look(&self) {
         let (is_calm, has_streams) = {
             let state = self.state.lock();
-            let is_calm = state.avoided.is_empty() && state.failover.silent.is_empty();
+            let is_calm = state.avoided.is_empty() && !state.failover.is_pending();
             (is_calm, !state.outbound.is_empty())
         };
         let is_returning = self.is_returning();
-        if !has_streams && !is_returning {
+        if is_calm && !has_streams && !is_returning {
             return sleep(IDLE_LOOK).await;
         }
         let calm_until = Instant::now() + IDLE_LOOK;
@@ -211,6 +244,18 @@ impl Replication {
         self.broker.commits().outbox.overdue(limit).into_iter().map(NodeId::new).collect()
     }
 
+    /// Start a new epoch if one is due. Return the epoch, and whether this node is being drained.
+    fn audit_epoch(&self) -> (u64, bool) {
+        let mut state = self.state.lock();
+        let view = self.mesh.view();
+        let (policies, is_draining) = (self.broker.policies(), handover::is_leaving(&view, view.me()));
+        if !Arc::ptr_eq(&policies, &state.epoch_of.0) || is_draining != state.epoch_of.1 {
+            state.epoch_of = (policies, is_draining);
+            self.epoch.raise(self.epoch.now() + 1);
+        }
+        (self.epoch.now(), is_draining)
+    }
+
     /// This node's generation, as the mesh knows it. It may rise while the node runs.
     fn generation(&self) -> u64 {
         let view = self.mesh.view();
@@ -225,189 +270,10 @@ impl Replication {
         };
         !state.noted.iter().all(has_told)
     }
-
-    /// Open missing streams to replicas, and end those that are not wanted.
-    async fn reconcile(self: &Arc<Self>, view: &View) {
-        let now = Instant::now();
-        let outbox = &self.broker.commits().outbox;
-        let late = self.late();
-        let missing = {
-            let mut state = self.state.lock();
-            let generation = |node: &NodeId| view.member(*node).map(|member| member.peer.generation);
-            state.avoided.retain(|node, avoided| avoided.lasts(now, generation(node)));
-            for node in &late {
-                let generation = generation(node).unwrap_or(0);
-                state.avoided.insert(*node, placement::Avoided { generation, until: now + AVOID });
-            }
-            // Others serve the messages of a node that has left, once it sends them nothing more.
-            let has_left = self.mesh.has_left();
-            let begins_anew = self.broker.take_resync_request();
-            let is_there = |outbound: &Outbound| {
-                let member = view.member(outbound.peer.id);
-                member.is_some_and(|member| {
-                    member.is_live() && member.peer.generation == outbound.peer.generation
-                })
-            };
-            // Dropping one ends its task.
-            state.outbound.retain(|node, outbound| {
-                let stays = is_there(outbound) && !late.contains(node) && !has_left && !begins_anew;
-                if !stays {
-                    outbox.leave(node.bits());
-                }
-                stays
-            });
-            self.send_on_behalf_of(&mut state, view);
-            let strangers = self.strangers(&state, view);
-            state.noted.extend(strangers);
-            self.release_surplus(&mut state, view);
-            if has_left { Vec::new() } else { self.wanted(&state, view) }
-        };
-        for peer in missing {
-            self.open(peer).await;
-        }
-        self.tell_whether_alone();
-    }
-
-    /// Nodes that have copies and hear nothing of the owner, although it is this node, or one for which this node speaks
-    /// and comes first.
-    fn strangers(&self, state: &Streams, view: &View) -> Vec<NodeId> {
-        let me = view.me();
-        let own = view.orphaned_replicas(me).map(|member| member.peer.id);
-        let served = state.on_behalf_of.iter().flat_map(|owner| {
-            let nodes = view.orphaned_replicas(*owner).map(|member| member.peer.id);
-            nodes.filter(move |node| *node != me && rank(*owner, me) > rank(*owner, *node))
-        });
-        own.chain(served).collect()
-    }
-
-    /// Begin all streams again if they are to speak for other owners than before.
-    fn send_on_behalf_of(&self, state: &mut Streams, view: &View) {
-        let owners = state.failover.to_replicate(handover::is_leaving(view, view.me()));
-        if owners == state.on_behalf_of {
-            return;
-        }
-        let outbox = &self.broker.commits().outbox;
-        for node in std::mem::take(&mut state.outbound).into_keys() {
-            outbox.leave(node.bits());
-        }
-        outbox.send_on_behalf_of(owners.iter().map(|owner| owner.bits()).collect());
-        state.on_behalf_of = owners;
-    }
-
-    /// The nodes to which a stream is missing: those that have copies already, then new ones.
-    fn wanted(&self, state: &Streams, view: &View) -> Vec<Peer> {
-        let others = self.others(view);
-        let is_free = |node: &NodeId| !state.outbound.contains_key(node) && !state.avoided.contains_key(node);
-        let known = state.noted.iter().filter(|node| is_free(node)).filter_map(|node| view.member(*node));
-        let mut wanted: Vec<Peer> =
-            known.filter(|member| member.is_live()).map(|member| member.peer).collect();
-        let mut replicas: Vec<NodeId> = state.outbound.keys().copied().collect();
-        replicas.extend(wanted.iter().map(|peer| peer.id));
-        while replicas.iter().filter(|node| !handover::is_leaving(view, **node)).count() < others {
-            let Some(peer) = placement::choose(view, &replicas, |node| !is_free(&node)) else { break };
-            replicas.push(peer.id);
-            wanted.push(peer);
-        }
-        wanted
-    }
-
-    /// Let go of a replica beyond the wanted ones, once the others have everything.
-    fn release_surplus(&self, state: &mut Streams, view: &View) {
-        let me = view.me();
-        let replicas = state.outbound.iter().map(|(node, outbound)| {
-            let StreamProgress { caught_up, released, .. } = &*outbound.progress;
-            placement::Candidate {
-                node: *node,
-                is_leaving: handover::is_leaving(view, *node),
-                has_all: caught_up.load(Ordering::Relaxed),
-                is_released: released.load(Ordering::Relaxed),
-            }
-        });
-        let surplus = placement::surplus(me, &replicas.collect::<Vec<_>>(), self.others(view));
-        if let Some(outbound) = surplus.and_then(|node| state.outbound.get(&node)) {
-            outbound.progress.released.store(true, Ordering::Relaxed);
-            self.broker.commits().outbox.wake(outbound.peer.id.bits());
-        }
-    }
-
-    /// Open a stream to a replica. It is noted first, so that it is asked after a restart.
-    async fn open(self: &Arc<Self>, peer: Peer) {
-        let noted = {
-            let mut state = self.state.lock();
-            state.noted.insert(peer.id).then(|| state.noted.clone())
-        };
-        if let Some(noted) = noted
-            && let Err(error) = saved::write(&self.env, &self.dir, &noted).await
-        {
-            tracing::warn!("cannot note who keeps copies: {error}; nobody is asked to");
-            self.state.lock().noted.remove(&peer.id);
-            return;
-        }
-        let (stop, stopped) = exit::channel();
-        let progress = Arc::new(StreamProgress::default());
-        let outbound = Outbound { peer, _stop: stop, progress: Arc::clone(&progress) };
-        let mut state = self.state.lock();
-        state.outbound.insert(peer.id, outbound);
-        let owners: Vec<u64> =
-            [self.mesh.node_id()].iter().chain(&state.on_behalf_of).map(|owner| owner.bits()).collect();
-        drop(state);
-        let replication = Arc::clone(self);
-        self.env.background.spawn(Box::pin(async move {
-            let ended = send::run(&replication, &peer, owners, &progress, &stopped).await;
-            replication.ended(&peer, ended, &progress).await;
-        }));
-    }
-
-    /// Note that a stream to a replica has ended.
-    async fn ended(&self, peer: &Peer, ended: Result<(), send::Ended>, progress: &Arc<StreamProgress>) {
-        let mut forgotten = None;
-        {
-            let mut state = self.state.lock();
-            if !state.outbound.get(&peer.id).is_some_and(|outbound| Arc::ptr_eq(&outbound.progress, progress))
-            {
-                // The stream was given up, and another one may have taken its place.
-                return;
-            }
-            state.outbound.remove(&peer.id);
-            self.broker.commits().outbox.leave(peer.id.bits());
-            let (backoff, has_copies) = match &ended {
-                Ok(()) => (Duration::ZERO, false),
-                Err(send::Ended::Refused(_)) => (AVOID_LONG, false),
-                Err(send::Ended::Failed(_)) => (AVOID, true),
-                Err(send::Ended::Lost(_)) => (AVOID_BRIEFLY, true),
-            };
-            let until = Instant::now() + backoff;
-            state.avoided.insert(peer.id, placement::Avoided { generation: peer.generation, until });
-            if !has_copies {
-                state.noted.remove(&peer.id);
-                forgotten = Some(state.noted.clone());
-            }
-        }
-        match ended {
-            Ok(()) => tracing::info!("{} keeps no more copies for this node", peer.id),
-            Err(why) => tracing::info!("{} does not keep copies for this node now: {why}", peer.id),
-        }
-        if let Some(noted) = forgotten
-            && let Err(error) = saved::write(&self.env, &self.dir, &noted).await
-        {
-            tracing::warn!("cannot note that {} keeps no copies: {error}", peer.id);
-        }
-        self.woken.notify_one();
-    }
-
-    /// Refuse publishes while there are too few replicas, if that is wanted.
-    fn tell_whether_alone(&self) {
-        let outbox = &self.broker.commits().outbox;
-        let config = outbox.config();
-        if config.refuses_alone() {
-            let is_alone = outbox.counted() < config.others_synced();
-            self.broker.refuse_alone(is_alone.then_some(config.synced));
-        }
-    }
 }
 
 impl std::fmt::Debug for Replication {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Copies").finish_non_exhaustive()
+        f.debug_struct("Replication").finish_non_exhaustive()
     }
 }

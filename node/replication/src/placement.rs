@@ -50,7 +50,10 @@ impl Avoided {
 pub(super) struct Candidate {
     pub(super) node: NodeId,
     pub(super) is_leaving: bool,
+    /// It has the whole backlog.
     pub(super) has_all: bool,
+    /// It has all history; `None` while that is being checked or sent.
+    pub(super) has_history: Option<bool>,
     /// It is about to forget its copies.
     pub(super) is_released: bool,
 }
@@ -58,8 +61,14 @@ pub(super) struct Candidate {
 /// The replica of `owner` to release, if `wanted` others have everything and stay.
 pub(super) fn surplus(owner: NodeId, replicas: &[Candidate], wanted: usize) -> Option<NodeId> {
     let keeping = || replicas.iter().filter(|replica| !replica.is_released);
-    let one = keeping().min_by_key(|one| (!one.is_leaving, one.has_all, rank(owner, one.node)))?;
+    let one = keeping().min_by_key(|one| {
+        (!one.is_leaving, one.has_all, one.has_history == Some(true), rank(owner, one.node))
+    })?;
     let others = keeping().filter(|other| other.node != one.node && other.has_all && !other.is_leaving);
+    // History is given up only where it is known to be incomplete, and the others have taken what they will.
+    let others = others.filter(|other| {
+        matches!((other.has_history, one.has_history), (Some(true), _) | (Some(false), Some(false)))
+    });
     (others.count() >= wanted).then_some(one.node)
 }
 
@@ -85,6 +94,7 @@ mod tests {
             node: NodeId::new(node),
             is_leaving: false,
             has_all,
+            has_history: Some(true),
             is_released: false,
         };
         let (late, whole) = (replica(2, false), replica(3, true));
@@ -94,6 +104,11 @@ mod tests {
         assert_eq!(surplus(owner, &[released, whole], 1), None);
         assert_eq!(surplus(owner, &[late, late], 1), None);
         assert_eq!(surplus(owner, &[whole], 1), None);
+        for has_history in [None, Some(false)] {
+            let (only, other) =
+                (Candidate { is_leaving: true, ..replica(4, true) }, Candidate { has_history, ..whole });
+            assert_eq!(surplus(owner, &[only, other], 1), None, "only one has the history");
+        }
         let leaving = Candidate { is_leaving: true, ..replica(4, true) };
         assert_eq!(surplus(owner, &[leaving, whole, late], 1), Some(leaving.node));
         assert_eq!(surplus(owner, &[leaving, late], 1), None);

@@ -1,7 +1,7 @@
 //! The other end of a stream: keep what a server sends, and confirm it once it is synced.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     future::poll_fn,
     io,
     sync::Arc,
@@ -9,12 +9,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{ReplicaRecords, Signal, Ticket};
+use bruit_broker::{Inventory, ReplicaRecords, Signal, Ticket};
 use bruit_cluster::PeerStream;
 use bruit_env::exit::{self, Exiting};
 use bruit_gossip::{NodeId, rank};
-use bruit_journal::ranges::RangeSet;
-use bruit_wire::{TopicKey, replication::Frame};
+use bruit_wire::replication::Frame;
 use parking_lot::Mutex;
 use quinn::SendStream;
 use tokio::{select, time::timeout};
@@ -22,23 +21,23 @@ use tokio::{select, time::timeout};
 use super::{
     Inbound, Replication, Streams,
     check::check,
-    frames::{Frames, Received, present, put, put_records},
-    send::Pieces,
+    frames::{Frames, Pieces, Received, STATE_PIECE, put, put_records},
 };
 
 /// How long the server may take to say whom it sends on behalf of.
 const STEP: Duration = Duration::from_secs(5);
-/// Bytes of descriptions that are sent at once.
-const STATE_PIECE: usize = 256 * 1024;
+
 /// Most servers whose messages a node keeps.
 const INBOUND_MAX: usize = 256;
+
+type SharedStream<'a> = tokio::sync::Mutex<&'a mut SendStream>;
 
 /// What is to be confirmed.
 #[derive(Default)]
 struct Owed {
     /// The latest records, and the marks behind the batches that have them.
     latest: Ticket,
-    marks: VecDeque<(Ticket, u64)>,
+    marks: VecDeque<(Ticket, Option<u64>)>,
 }
 
 /// Keep copies for a server until the stream ends.
@@ -88,18 +87,19 @@ async fn keep(
     for owner in owners {
         replication.yield_to(*owner, from).await;
     }
-    tell(replication, owners, send).await?;
-    give(replication, send, &mut frames).await?;
-    let (owed, signal) = (Mutex::default(), Arc::default());
+    describe(replication, owners, send).await?;
+    send_requested(replication, send, &mut frames).await?;
+    let (owed, signal, send) = (Mutex::default(), Arc::default(), SharedStream::new(send));
     select! {
         biased;
-        outcome = hear(replication, owners, &left_out, frames, &owed, &signal) => outcome,
-        outcome = confirm(replication, send, &owed, &signal) => outcome,
+        outcome = receive(replication, owners, &left_out, frames, &send, &owed, &signal) => outcome,
+        outcome = confirm(replication, &send, &owed, &signal) => outcome,
     }
 }
 
 /// Say what this node has of the owners' messages.
-async fn tell(replication: &Replication, owners: &[NodeId], send: &mut SendStream) -> io::Result<()> {
+async fn describe(replication: &Replication, owners: &[NodeId], send: &mut SendStream) -> io::Result<()> {
+    put(send, &[Frame::Room(replication.broker.room_for_history().await)]).await?;
     let mut pieces = Pieces::default();
     for owner in owners {
         for name in replication.broker.replicas_of(owner.bits()) {
@@ -115,25 +115,23 @@ async fn tell(replication: &Replication, owners: &[NodeId], send: &mut SendStrea
 }
 
 /// Send the messages that the server asks for: it serves what an absent owner has left, and lacks them.
-async fn give(replication: &Replication, send: &mut SendStream, frames: &mut Frames) -> io::Result<()> {
-    let mut wanted: BTreeMap<TopicKey, RangeSet> = BTreeMap::new();
+async fn send_requested(
+    replication: &Replication,
+    send: &mut SendStream,
+    frames: &mut Frames,
+) -> io::Result<()> {
+    let mut wanted = Inventory::default();
     loop {
         match timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?? {
-            Received::Records(chunk) => {
-                for (name, ranges) in present(&chunk) {
-                    if let Some(name) = TopicKey::parse_replica(&name) {
-                        wanted.insert(name, ranges);
-                    }
-                }
-            }
+            Received::Records(chunk) => wanted.read(&chunk),
             Received::Frame(Frame::Mark(_)) => break,
             Received::Frame(_) => {}
         }
     }
-    if wanted.is_empty() {
+    if wanted.0.is_empty() {
         return Ok(());
     }
-    for (name, ranges) in wanted {
+    for (name, ranges) in wanted.0 {
         let Some(mut lacking) = replication.broker.read_replica(&name, &ranges) else { continue };
         while let Some(chunk) = lacking.read(1).await? {
             put_records(send, [chunk], None).await?;
@@ -143,11 +141,12 @@ async fn give(replication: &Replication, send: &mut SendStream, frames: &mut Fra
 }
 
 /// Hand what comes to the commit loop.
-async fn hear(
+async fn receive(
     replication: &Replication,
     owners: &[NodeId],
     left_out: &Arc<BTreeSet<u64>>,
     mut frames: Frames,
+    send: &SharedStream<'_>,
     owed: &Mutex<Owed>,
     signal: &Arc<Signal>,
 ) -> io::Result<()> {
@@ -162,14 +161,27 @@ async fn hear(
                     ReplicaRecords { owner: owner.bits(), chunk, left_out: Arc::clone(left_out) },
                     signal,
                 );
-                owed.lock().latest = ticket;
+                let mut owed = owed.lock();
+                // A mark covers every batch since the last mark, and any of them may fail.
+                if std::mem::replace(&mut owed.latest, ticket) != ticket {
+                    owed.marks.push_back((ticket, None));
+                }
             }
             Received::Frame(Frame::Mark(mark)) => {
                 let mut owed = owed.lock();
                 let latest = owed.latest;
-                owed.marks.push_back((latest, mark));
+                owed.marks.push_back((latest, Some(mark)));
                 drop(owed);
                 signal.wake();
+            }
+            Received::Frame(Frame::Audit) => {
+                let latest = owed.lock().latest;
+                replication.broker.settled(latest).await.map_err(io::Error::other)?;
+                let room = replication.broker.room_for_history().await;
+                let inventory = replication.broker.history_inventory(owners.iter().map(|owner| owner.bits()));
+                let mut send = send.lock().await;
+                put_records(&mut send, [inventory.encode()], None).await?;
+                put(&mut send, &[Frame::Room(room)]).await?;
             }
             Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
                 // What the server has said of its topics comes first: it would make the copies again.
@@ -187,7 +199,7 @@ async fn hear(
 /// Confirm marks once everything before them is synced.
 async fn confirm(
     replication: &Replication,
-    send: &mut SendStream,
+    send: &SharedStream<'_>,
     owed: &Mutex<Owed>,
     signal: &Arc<Signal>,
 ) -> io::Result<()> {
@@ -198,15 +210,15 @@ async fn confirm(
             let settled = commits.settled();
             let mut owed = owed.lock();
             let until = owed.marks.partition_point(|(ticket, _)| settled.covers(*ticket));
-            let reached: Vec<(Ticket, u64)> = owed.marks.drain(..until).collect();
+            let reached: Vec<_> = owed.marks.drain(..until).collect();
             if reached.is_empty() { Poll::Pending } else { Poll::Ready(reached) }
         })
         .await;
         for (ticket, _) in &reached {
             commits.outcome(*ticket).map_err(io::Error::other)?;
         }
-        if let Some((_, mark)) = reached.last() {
-            put(send, &[Frame::Mark(*mark)]).await?;
+        if let Some(mark) = reached.iter().rev().find_map(|(_, mark)| mark.as_ref()) {
+            put(*send.lock().await, &[Frame::Mark(*mark)]).await?;
         }
     }
 }

@@ -22,6 +22,10 @@ pub struct ReplicationReport {
     pub have: usize,
     /// Messages that are not finished and may lie on fewer nodes than wanted.
     pub at_risk: u64,
+    /// Messages retained by the policy `keep` that a replica lacked at its last audit.
+    pub history_at_risk: u64,
+    /// Further nodes that keep only the topics for which a policy wants more copies.
+    pub extra_holders: Vec<ReplicaReport>,
     /// The other nodes that keep copies.
     pub holders: Vec<ReplicaReport>,
     /// Nodes whose messages this one keeps.
@@ -83,12 +87,21 @@ impl Replication {
         // What an owner that is away has on its disk may be lost.
         let lone = owners.iter().filter(|owner| owner.handed_out);
         let lone = lone.filter(|owner| !(is_whole && on_behalf_of.contains(&owner.node)));
+        let history_at_risk = self
+            .state
+            .lock()
+            .full_replicas(&view)
+            .map(|progress| progress.history.lock().0)
+            .max()
+            .unwrap_or(0);
         let own = if is_whole { 0 } else { unfinished_replicated() };
         let at_risk = own + lone.map(|owner| owner.messages).sum::<u64>();
         ReplicationReport {
             wanted: config.copies,
             have: 1 + outbox.counted().min(config.others()),
             at_risk,
+            history_at_risk,
+            extra_holders: self.replicas_that(true),
             holders,
             owners,
         }
@@ -98,23 +111,27 @@ impl Replication {
 impl Replication {
     /// The other nodes that keep this one's messages.
     pub fn replicas(&self) -> Vec<ReplicaReport> {
+        self.replicas_that(false)
+    }
+
+    fn replicas_that(&self, are_partial: bool) -> Vec<ReplicaReport> {
         let view = self.mesh.view();
         let state = self.state.lock();
-        let holders = state.outbound.iter().map(|(node, outbound)| ReplicaReport {
-            node: *node,
-            host: host(&view, *node),
-            complete: outbound.progress.caught_up.load(Ordering::Relaxed),
-        });
+        let holders =
+            state.outbound.iter().filter(|(_, outbound)| outbound.progress.is_partial == are_partial).map(
+                |(node, outbound)| ReplicaReport {
+                    node: *node,
+                    host: host(&view, *node),
+                    complete: outbound.progress.caught_up.load(Ordering::Relaxed)
+                        && outbound.progress.history.lock().1.is_some(),
+                },
+            );
         holders.collect()
     }
 
     /// Whether another node has everything that this one has taken.
     pub fn is_fully_replicated(&self) -> bool {
-        self.state
-            .lock()
-            .outbound
-            .values()
-            .any(|outbound| outbound.progress.caught_up.load(Ordering::Relaxed))
+        self.state.lock().outbound.values().any(|outbound| outbound.progress.is_complete())
     }
 
     /// Whether this node knows of no other one that could keep copies.
@@ -125,16 +142,24 @@ impl Replication {
     /// What is left of owners that are away, by the name of the topic. Several nodes may serve the same messages:
     /// only the preferred one tells of them, so that sums over all nodes count them once.
     pub fn backlogs(&self) -> BTreeMap<String, Vec<Arc<Topic>>> {
-        let view = self.mesh.view();
         let mut backlogs = BTreeMap::<String, Vec<Arc<Topic>>>::new();
         for topic in self.broker.failover_topics() {
-            let Some(owner) = topic.key().owner() else { continue };
-            let first = view.failover_nodes(NodeId::new(owner)).next();
-            if first.is_none_or(|first| first.peer.id == view.me()) {
+            if self.answers_for(&topic) {
                 backlogs.entry(topic.name().to_string()).or_default().push(Arc::clone(&topic));
             }
         }
         backlogs
+    }
+
+    /// Whether this node reports on a topic and carries out replays in it. For a moment several nodes may serve the same
+    /// absent owner. Only the preferred one answers for it, so that each message counts once.
+    pub fn answers_for(&self, topic: &Topic) -> bool {
+        let Some(owner) = topic.key().owner().map(NodeId::new) else { return true };
+        let view = self.mesh.view();
+        view.failover_nodes(owner)
+            .chain(view.orphaned_replicas(owner))
+            .next()
+            .is_none_or(|first| first.peer.id == view.me())
     }
 
     /// Say in the log when messages come to be at risk, and when they no longer are.
@@ -146,7 +171,7 @@ impl Replication {
         }
         let complete = {
             let mut state = self.state.lock();
-            let has_all = |outbound: &&super::Outbound| outbound.progress.caught_up.load(Ordering::Relaxed);
+            let has_all = |outbound: &&super::Outbound| outbound.progress.is_complete();
             let complete = state.outbound.values().filter(has_all).count();
             let is_safe = complete >= config.others();
             if std::mem::replace(&mut state.is_safe, is_safe) == is_safe {
@@ -189,6 +214,9 @@ impl Display for ReplicationReport {
         }
         if self.at_risk > 0 {
             write!(f, ", {} messages at risk", self.at_risk)?;
+        }
+        if self.history_at_risk > 0 {
+            write!(f, ", {} messages of history at risk", self.history_at_risk)?;
         }
         for (place, owner) in self.owners.iter().enumerate() {
             let joint = if place == 0 { "; kept for others:" } else { "," };

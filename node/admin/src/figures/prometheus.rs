@@ -254,7 +254,17 @@ mod tests {
         let holder = ReplicaReport { node, host: "h2".into(), complete: true };
         let owner = Owner { node, host: "h2".into(), messages: 9, handed_out: true };
         let (holders, owners) = (vec![holder], vec![owner]);
-        copies(&mut out, &ReplicationReport { wanted: 3, have: 2, at_risk: 8, holders, owners });
+        copies(
+            &mut out,
+            &ReplicationReport {
+                wanted: 3,
+                have: 2,
+                at_risk: 8,
+                holders,
+                owners,
+                ..ReplicationReport::default()
+            },
+        );
         for expected in [
             "copies 2",
             "copies_at_risk 8",

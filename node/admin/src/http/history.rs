@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
+use axum::{body::Body, http::StatusCode};
 use bruit_access::http_client::escaped;
 use bruit_broker::{Channel, MessageState, Picked, Selector, Topic, is_dead_letter_channel};
 use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
+use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, MessageId, TopicName};
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -88,13 +89,13 @@ pub(super) async fn peek(call: Call) -> Answer {
     let count = call.query.number("n").unwrap_or(SHOWN).min(MESSAGES_MAX);
     let state = call.query.text("state").as_deref().map(state_of).transpose().map_err(ApiError::invalid)?;
     let wanted = Wanted::parse(call, Verb::Peek)?;
-    let mut mine = None;
-    if let Some((topic, channel)) = wanted.local_queue()? {
+    let mut mine: Option<Messages> = None;
+    for (topic, channel) in wanted.local_queues(Verb::Peek)? {
         let channel = channel.as_deref().map(|channel| (channel, state));
-        let seen = topic.look(channel, &wanted.selector(), (count, BYTES_MAX)).await;
+        let seen = topic.look(channel, &wanted.selector(&topic), (count, BYTES_MAX)).await;
         let seen = seen.map_err(|error| unreadable(&topic, &error))?;
         let messages = seen.iter().filter_map(Message::with_state).map(|message| wanted.call.here(message));
-        mine = Some(Messages { messages: messages.collect(), ..Messages::default() });
+        mine.get_or_insert_default().messages.extend(messages);
     }
     let Answers { nodes, missing } = wanted.ask(mine).await?;
     let mut messages: Vec<_> = nodes.into_iter().flat_map(|node| node.value.messages).collect();
@@ -137,11 +138,19 @@ async fn change(call: Call, body: Body, verb: Verb) -> Answer {
 }
 
 async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
-    let mut mine = None;
-    if let Some(queue) = wanted.local_queue()? {
-        let Picked { messages, next_ms } = change_here(&wanted, queue, verb).await?;
-        mine = Some(Outcome { report: Report::here(&wanted.call, messages), next_ms, ..Outcome::default() });
+    let mut mine: Option<Picked> = None;
+    for queue in wanted.local_queues(verb)? {
+        let counts = verb != Verb::Skip || wanted.call.state.figures.copies.answers_for(&queue.0);
+        let picked = change_here(&wanted, queue, verb).await?;
+        let sum = mine.get_or_insert_default();
+        sum.messages += if counts { picked.messages } else { 0 };
+        sum.next_ms = sum.next_ms.into_iter().chain(picked.next_ms).min();
     }
+    let mine = mine.map(|Picked { messages, next_ms }| Outcome {
+        report: Report::here(&wanted.call, messages),
+        next_ms,
+        ..Outcome::default()
+    });
     let Answers { nodes, missing } = wanted.ask(mine).await?;
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
     let report =
@@ -151,7 +160,7 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
 
 async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Result<Picked, ApiError> {
     let Call { state, query, .. } = &wanted.call;
-    let (selector, rate, dry) = (&wanted.selector(), query.number("rate").unwrap_or(0), wanted.dry);
+    let (selector, rate, dry) = (&wanted.selector(&topic), query.number("rate").unwrap_or(0), wanted.dry);
     let source = wanted.out_of.as_ref().map(|name| topic.channel(name.as_str()));
     let picked = match (source, &channel) {
         // This node does not have the source channel.
@@ -165,9 +174,18 @@ async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Re
         (None, Some(channel)) if verb == Verb::Skip => topic.skip(channel, selector, dry).await,
         (None, Some(channel)) => topic.replay(channel, selector, rate, dry).await,
     };
+    if !dry {
+        state.commit().await?;
+    }
+    if topic.key().is_replica() {
+        if topic.is_closed() {
+            let why = "another node has just taken over some of these messages: try again";
+            return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
+        }
+        state.figures.copies.announce_backlog();
+    }
     let picked = picked.map_err(|error| unreadable(&topic, &error))?;
     if !dry && picked.messages > 0 {
-        state.commit().await?;
         let done = if verb == Verb::Skip { "skipped" } else { "redelivering" };
         let channel = wanted.channel.as_ref().map_or("", ChannelName::as_str);
         tracing::info!(topic = %topic.name(), channel, "{done} {} messages on request", picked.messages);
@@ -197,10 +215,11 @@ impl Wanted {
         Ok(Self { call, topic, channel, out_of, selection, period, dry, create })
     }
 
-    /// The selection in terms of this node's sequence numbers.
-    fn selector(&self) -> Selector {
+    /// The selection in terms of the sequence numbers of `topic`.
+    fn selector(&self, topic: &Topic) -> Selector {
         let Selection { from_ms, to_ms, ids, contains } = self.selection.clone();
-        let is_mine = |id: &MessageId| id.node() == self.call.state.broker.tag();
+        let tag = topic.key().owner().map_or(self.call.state.broker.tag(), |owner| NodeId::new(owner).tag());
+        let is_mine = |id: &MessageId| id.node() == tag;
         let numbers = ids.map(|ids| ids.into_iter().filter(is_mine).map(|id| id.sequence()).collect());
         Selector {
             from_ms: from_ms.unwrap_or(0),
@@ -210,22 +229,35 @@ impl Wanted {
         }
     }
 
-    /// This node's part of the queue. A dry run does not create the channel.
-    fn local_queue(&self) -> Result<Option<Queue>, ApiError> {
-        let Some(topic) = self.call.state.broker.topic(self.topic.as_str()) else { return Ok(None) };
-        let Some(name) = &self.channel else { return Ok(Some((topic, None))) };
-        let channel = match topic.channel(name.as_str()) {
-            None if !self.create => return Ok(None),
-            None if !self.dry => Some(topic.channel_or_create(name)?),
-            channel => channel,
-        };
-        Ok(Some((topic, channel)))
+    /// The parts of the queue that this node serves: its own, and those of absent owners. A dry run does not create the channel.
+    fn local_queues(&self, verb: Verb) -> Result<Vec<Queue>, ApiError> {
+        let (state, mut queues) = (&self.call.state, Vec::new());
+        for topic in state.broker.topics_named(self.topic.as_str()) {
+            // Every node that serves a message has to skip it, but only one may show or redeliver it.
+            if verb != Verb::Skip && !state.figures.copies.answers_for(&topic) {
+                continue;
+            }
+            // An absent owner does not have the channels that were created since it left.
+            let is_new = |name: &ChannelName| {
+                verb == Verb::Redeliver
+                    && topic.key().is_replica()
+                    && !name.is_ephemeral()
+                    && state.mesh.view().knows_channel(self.topic.as_str(), name.as_str())
+            };
+            let channel = match self.channel.as_ref().map(|name| (name, topic.channel(name.as_str()))) {
+                Some((name, None)) if !self.create && !is_new(name) => continue,
+                Some((name, None)) if !self.dry => Some(topic.channel_or_create(name)?),
+                found => found.and_then(|(_, channel)| channel),
+            };
+            queues.push((topic, channel));
+        }
+        Ok(queues)
     }
 
     /// Add the other nodes' answers to this one's. Fails if no node has the queue.
     async fn ask<T: DeserializeOwned>(&self, mine: Option<T>) -> Result<Answers<T>, ApiError> {
         let channel = self.channel.as_ref().filter(|_| !self.create).map(ChannelName::as_str);
-        let answers = self.call.ask(Who::Queue(self.topic.as_str(), channel), SCAN, mine).await;
+        let answers = self.call.ask(Who::Messages(self.topic.as_str(), channel), SCAN, mine).await;
         if answers.nodes.is_empty() && answers.missing.is_empty() {
             let has_topic = self.call.state.mesh.current_view().await.knows(self.topic.as_str());
             return Err(if has_topic && self.channel.is_some() {

@@ -98,7 +98,7 @@ pub(super) async fn drain(State(state): State<HttpState>, uri: Uri) -> Result<Re
 
 /// `GET /mesh/drain?at=`: what would be lost with the node's disk, and how many others have the rest.
 pub(super) async fn handover(State(state): State<HttpState>) -> Response {
-    reply::json(&state.figures.copies.handover())
+    reply::json(&state.figures.copies.handover().await)
 }
 
 /// `GET /mesh/settings?at=`: each setting of a node, with where it was given.

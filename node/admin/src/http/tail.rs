@@ -21,6 +21,9 @@ use super::{
 struct NodePage {
     messages: Vec<At<Message>>,
     next: u64,
+    /// The same for absent owners that the node serves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    served: Vec<(NodeId, u64)>,
     skipped: u64,
 }
 
@@ -46,22 +49,34 @@ pub(super) async fn tail(call: Call) -> Answer {
     let limit = if follows && last == 0 { MESSAGES_MAX } else { last };
     // A node that is not in the cursor got the topic after the last call.
     let since = follows.then(|| cursor.0.get(&state.mesh.node_id()).copied().unwrap_or(0));
-    let mine = match state.broker.topic(&topic) {
+    let mut mine = match state.broker.topic(&topic) {
         Some(topic) => Some(newest(&call, &topic, limit, since).await),
         None if call.is_local() || !state.mesh.current_view().await.knows(&topic) => {
             return Err(TOPIC_NOT_FOUND);
         }
         None => None,
     };
+    for served in
+        state.broker.topics_named(&topic).iter().filter(|topic| state.figures.copies.answers_for(topic))
+    {
+        let (Some(owner), Some(mine)) = (served.key().owner().map(NodeId::new), &mut mine) else { continue };
+        // An owner that is not in the cursor was already away at the last call.
+        let since = follows.then(|| cursor.0.get(&owner).copied().unwrap_or(served.end()));
+        let page = newest(&call, served, limit, since).await;
+        mine.messages.extend(page.messages);
+        mine.skipped += page.skipped;
+        mine.served.push((owner, page.next));
+    }
     if call.is_local() {
         return Ok(reply::json(&mine));
     }
-    let Answers { nodes, missing } = call.ask(Who::Queue(&topic, None), INTERACTIVE, mine).await;
+    let Answers { nodes, missing } = call.ask(Who::Messages(&topic, None), INTERACTIVE, mine).await;
     let (mut messages, mut skipped) = (Vec::new(), 0);
     for At { at, value: page } in nodes {
         skipped += page.skipped;
         messages.extend(page.messages);
         cursor.0.insert(at.node, page.next);
+        cursor.0.extend(page.served);
     }
     messages.sort_by_key(|message| message.value.timestamp);
     let surplus = messages.drain(..messages.len().saturating_sub(limit)).len();
@@ -89,7 +104,7 @@ async fn newest(call: &Call, topic: &Topic, limit: usize, since: Option<u64>) ->
     let skipped = since.map_or(0, |since| left_out + if since == 0 { 0 } else { from - since });
     let cut = call.query.number("cut").unwrap_or(usize::MAX);
     let messages = wanted.iter().map(|message| call.here(Message::new(message, cut))).collect();
-    NodePage { messages, next: browsed.next.max(1), skipped }
+    NodePage { messages, next: browsed.next.max(1), skipped, served: Vec::new() }
 }
 
 impl Cursor {

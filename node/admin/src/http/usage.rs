@@ -1,7 +1,11 @@
 //! `/usage`: what takes up disk space, on all nodes.
 
-use bruit_broker::Why;
+use std::sync::Arc;
+
+use bruit_broker::{Topic, Usage, Why};
 use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
+use bruit_gossip::NodeId;
+use bruit_wire::TopicKey;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -12,6 +16,9 @@ use super::{
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Document {
     usage: Vec<At<Row>>,
+    /// What nodes keep for each other. It is listed apart, so that `usage` counts each message once.
+    #[serde(default)]
+    replicas: Vec<At<Row>>,
     #[serde(default, skip_deserializing)]
     missing: Vec<Missing>,
 }
@@ -19,7 +26,10 @@ struct Document {
 #[derive(Debug, Serialize, Deserialize)]
 struct Row {
     topic: String,
-    /// `channel`, `waiting` for messages that no channel has received yet, or `history`.
+    /// The node that accepted the messages, if it is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<NodeId>,
+    /// `channel`, `waiting` for messages that no channel has received yet, `history`, or `replica`.
     why: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     channel: Option<String>,
@@ -29,29 +39,46 @@ struct Row {
 
 /// `GET /usage?topic=`
 pub(super) async fn usage(call: Call) -> Answer {
-    let wanted = call.query.text("topic");
+    let (wanted, broker) = (call.query.text("topic"), &call.state.broker);
+    let is_wanted = |key: &TopicKey| wanted.as_ref().is_none_or(|one| one == key.name().as_str());
+    let is_served = |topic: &Arc<Topic>| call.state.figures.copies.answers_for(topic);
     let mut mine = Document::default();
-    let topics = call.state.broker.topics();
-    for topic in topics.filter(|topic| wanted.as_ref().is_none_or(|one| one == topic.name().as_str())) {
-        for usage in topic.usage().await {
-            let (why, channel) = match usage.why {
-                Why::Channel(channel) => ("channel", Some(channel)),
-                Why::Waiting => ("waiting", None),
-                Why::History => ("history", None),
-            };
-            let (topic, why) = (topic.name().to_string(), why.to_owned());
-            mine.usage.push(call.here(Row {
-                topic,
-                why,
-                channel,
-                bytes: usage.bytes,
-                since_ms: usage.since_ms,
-            }));
+    for topic in broker.topics().chain(broker.failover_topics()) {
+        if is_wanted(topic.key()) && is_served(&topic) {
+            mine.usage
+                .extend(topic.usage().await.into_iter().map(|usage| call.here(Row::new(topic.key(), usage))));
+        }
+    }
+    for key in broker.replica_keys() {
+        if is_wanted(&key) && !broker.topic_here(key.as_str()).as_ref().is_some_and(is_served) {
+            mine.replicas
+                .extend(broker.replica_usage(&key).await.map(|usage| call.here(Row::new(&key, usage))));
         }
     }
     let Answers { nodes, missing } = call.ask(Who::All, SCAN, Some(mine)).await;
-    Ok(reply::json(&Document {
-        usage: nodes.into_iter().flat_map(|node| node.value.usage).collect(),
-        missing,
-    }))
+    let mut all = Document { missing, ..Document::default() };
+    for node in nodes {
+        all.usage.extend(node.value.usage);
+        all.replicas.extend(node.value.replicas);
+    }
+    Ok(reply::json(&all))
+}
+
+impl Row {
+    fn new(key: &TopicKey, Usage { why, bytes, since_ms }: Usage) -> Self {
+        let (why, channel) = match why {
+            Why::Channel(channel) => ("channel", Some(channel)),
+            Why::Waiting => ("waiting", None),
+            Why::History => ("history", None),
+            Why::Replica => ("replica", None),
+        };
+        Self {
+            topic: key.name().to_string(),
+            owner: key.owner().map(NodeId::new),
+            why: why.to_owned(),
+            channel,
+            bytes,
+            since_ms,
+        }
+    }
 }

@@ -12,14 +12,15 @@ use bruit_journal::{
 
 use super::{Channel, ChannelCore, unfinished::Unfinished};
 use crate::{
-    dead_letters::{self, Cause, DeadLetters},
+    dead_letters::{Cause, DeadLetters},
     queue::{in_order, ranges::Pace},
+    queued_at::{GRAIN, QueuedAt},
 };
 
-/// Messages that are given at a high rate come in parts of about this size: new ones wait behind a part, and each takes an entry
+/// Messages that are redelivered at a high rate come in parts of about this size: new ones wait behind a part, and each takes an entry
 /// in memory.
 const PART: u64 = 500;
-/// Longest time over which messages that are given at a rate are spread, s. Each second of it takes an entry in memory.
+/// Longest time over which messages that are redelivered at a rate are spread, s. Each second of it takes an entry in memory.
 const SPREAD_MAX: u64 = 604_800;
 /// Ranges of dead letters among which their causes are looked for.
 const DEATHS_SEEN: usize = 1024;
@@ -69,18 +70,34 @@ impl Channel {
         count
     }
 
-    /// Have the channel deliver those messages in `ranges` that it is done with and the topic still has, at `rate` a
-    /// second, or at once if that is 0. Return how many there are. With `dry`, only count them. `cause` says why they are
-    /// dead letters, if they become that.
+    /// Redeliver the messages in `ranges` that the channel has finished and the topic still has: `rate` per second, or
+    /// all at once if that is 0. Return how many there are. With `dry`, only count them.
     ///
     /// They are safe once everything so far is committed.
-    pub(crate) fn redeliver(
-        self: &Arc<Self>,
-        ranges: &RangeSet,
-        rate: u64,
-        cause: Option<Cause>,
-        dry: bool,
-    ) -> u64 {
+    pub(crate) fn redeliver(self: &Arc<Self>, ranges: &RangeSet, rate: u64, dry: bool) -> u64 {
+        self.enqueue(
+            ranges,
+            rate,
+            QueuedAt::before(self.shared.clock.wall(), None, self.topic.is_replica()),
+            dry,
+        )
+    }
+
+    /// Add messages that have failed in `source` to this dead-letter channel.
+    pub(crate) fn add_dead_letters(self: &Arc<Self>, source: &Self, failed: &DeadLetters) {
+        let (wall, replayed) = (self.shared.clock.wall(), source.failover_redeliveries());
+        for (cause, ranges) in failed {
+            for (ranges, in_failover) in
+                [(ranges.difference(&replayed), false), (ranges.intersection(&replayed), true)]
+            {
+                if !ranges.is_empty() {
+                    self.enqueue(&ranges, 0, QueuedAt::before(wall, Some(*cause), in_failover), false);
+                }
+            }
+        }
+    }
+
+    fn enqueue(self: &Arc<Self>, ranges: &RangeSet, rate: u64, queued: QueuedAt, dry: bool) -> u64 {
         let clock = &self.shared.clock;
         let mut state = self.change();
         if state.deleted {
@@ -91,10 +108,17 @@ impl Channel {
         let messages = redeliveries.iter().map(|(first, end)| end - first).sum();
         if !dry {
             let (step, at_once) = steps(rate, messages);
-            let pace =
-                Pace { now: clock.now(), since: dead_letters::since(clock.wall(), cause), step, at_once };
+            let pace = Pace { now: clock.now(), since: queued.encode(), step, at_once };
             tail.redeliveries += 1;
             state.queue.redeliver(&redeliveries, pace);
+            if queued.in_failover {
+                let ChannelCore { queue, resumed, .. } = &mut *state;
+                for (first, end, due) in
+                    redeliveries.iter().flat_map(|&(first, end)| queue.since().parts(first, end))
+                {
+                    resumed.set(first, end, due.unwrap_or_default());
+                }
+            }
         }
         drop(tail);
         self.dispatch_pending(&mut state);
@@ -143,7 +167,7 @@ impl Channel {
         let holding = self.holding();
         let mut idle = holding.ranges(None, u64::MAX);
         holding.in_flight.keys().for_each(|&sequence| idle.remove(sequence, sequence + 1));
-        idle.iter().flat_map(|(first, end)| ranges.within(first, end)).collect()
+        idle.intersection(ranges)
     }
 
     /// The messages that should be dead letters, by the cause.
@@ -169,7 +193,8 @@ impl Channel {
             return (BTreeSet::new(), None);
         }
         let state = self.state.lock();
-        let deaths = state.queue.since().values().take(DEATHS_SEEN).filter_map(dead_letters::death);
+        let deaths =
+            state.queue.since().values().take(DEATHS_SEEN).filter_map(|due| QueuedAt::decode(due).death());
         let deaths: Vec<(Cause, u64)> = deaths.collect();
         (deaths.iter().map(|(cause, _)| *cause).collect(), deaths.iter().map(|(_, at)| *at).min())
     }
@@ -192,7 +217,7 @@ fn steps(rate: u64, messages: u64) -> (u64, u64) {
     }
     // So many that they come in time.
     let rate = rate.max(messages.div_ceil(SPREAD_MAX));
-    let step = (1000 * PART / rate).next_multiple_of(dead_letters::GRAIN).clamp(dead_letters::GRAIN, 1000);
+    let step = (1000 * PART / rate).next_multiple_of(GRAIN).clamp(GRAIN, 1000);
     (step, (rate.saturating_mul(step) / 1000).max(1))
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Unfinished {
     pub(crate) held: Vec<HeldRange>,
     /// The address of each consumer that has messages, by number of the message.
     pub(crate) in_flight: BTreeMap<u64, String>,
-    /// When messages were queued for redelivery in the channel: see `dead_letters::since`.
+    /// When messages were queued for redelivery in the channel: see `QueuedAt`.
     pub(crate) since: RangeMap<u64>,
 }
 

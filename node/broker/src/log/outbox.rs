@@ -1,5 +1,4 @@
-//! Copies for other nodes: the records of each commit on their way to the nodes that keep them, called replicas, and
-//! which commits enough of them have confirmed.
+//! The records of each commit on their way to the replicas, and which commits enough replicas have confirmed.
 //!
 //! The commit loop posts what it writes while it writes it. Tasks of the node take it from here to the replicas, and
 //! say what those have confirmed. Nothing is kept here while there is no replica.
@@ -12,6 +11,7 @@ use std::{
     },
 };
 
+use bruit_journal::record::{Found, Record, Walk};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -32,6 +32,29 @@ pub struct Chunk {
     pub stamp: u64,
     /// The records.
     pub records: Bytes,
+}
+
+impl Chunk {
+    /// The undamaged records.
+    pub fn walk(&self) -> impl Iterator<Item = Record<'_>> {
+        Walk::new(&self.records, self.stamp, 0).filter_map(|found| match found {
+            Found::Record { record, .. } => Some(record),
+            _ => None,
+        })
+    }
+
+    /// The records about the `wanted` topics, or `None` if there are none. For chunks that this node has written.
+    pub fn filtered(&self, wanted: impl Fn(&str) -> bool) -> Option<Self> {
+        let mut records = BytesMut::new();
+        for found in Walk::checked(&self.records, self.stamp) {
+            if let Found::Record { offset, len, record } = found
+                && wanted(record.topic())
+            {
+                records.extend_from_slice(&self.records[offset..offset + len]);
+            }
+        }
+        (!records.is_empty()).then(|| Self { stamp: self.stamp, records: records.freeze() })
+    }
 }
 
 /// What one commit writes for others to keep.

@@ -1,8 +1,6 @@
 //! Which messages of a topic its channels still need. Pure.
 
-use std::collections::BTreeSet;
-
-use bruit_journal::{Run, Span, checkpoint::HeldRange, store::ReadBack};
+use bruit_journal::{Run, Span, checkpoint::HeldRange, ranges::RangeSet, store::ReadBack};
 
 pub(crate) struct Retention {
     /// `Tail::redeliveries` before the channels were asked.
@@ -51,20 +49,24 @@ impl Retention {
 
     /// The needed messages of `record` that are also part of `run`.
     pub(crate) fn needed(&self, run: &Run, record: &ReadBack) -> Vec<Span> {
-        let first = run.span.first.max(record.span.first);
-        let end = run.span.end().min(record.span.end());
-        let from = self.from(run);
-        let ahead = (from.max(first) < end).then(|| (from.max(first), end));
+        let needed = self.within(run).within(record.span.first, record.span.end());
+        needed.flat_map(|(first, end)| Span::over(first, end)).collect()
+    }
+
+    /// The needed messages of `run`.
+    pub(crate) fn within(&self, run: &Run) -> RangeSet {
+        let (first, end) = (run.span.first, run.span.end());
         let held = self.channels.iter().flat_map(|(_, held)| overlap(held, first, end));
-        let numbers: BTreeSet<u64> = held.chain(ahead).flat_map(|(first, end)| first..end).collect();
-        let mut spans: Vec<Span> = Vec::new();
-        for number in numbers {
-            match spans.last_mut().filter(|last| last.end() == number) {
-                Some(last) => last.count += 1,
-                None => spans.push(Span { first: number, count: 1 }),
-            }
-        }
-        spans
+        held.chain([(self.from(run).max(first), end)]).collect()
+    }
+
+    /// The numbers that some channel has not finished, or that none has seen.
+    pub(crate) fn backlog(&self) -> RangeSet {
+        let channels = self
+            .channels
+            .iter()
+            .flat_map(|(next, held)| overlap(held, 0, u64::MAX).chain([(*next, u64::MAX)]));
+        channels.chain([(self.mark, u64::MAX)]).collect()
     }
 }
 

@@ -390,7 +390,7 @@ impl Tail {
     }
 
     /// Bytes that a message takes on average.
-    fn mean(&self) -> u64 {
+    pub(crate) fn mean(&self) -> u64 {
         self.message_bytes / self.message_count.max(1) + nsq::MESSAGE_OVERHEAD as u64
     }
 

@@ -16,7 +16,7 @@ use crate::{
 pub(crate) struct Pace {
     /// Node time in ms.
     pub(crate) now: u64,
-    /// The same by the wall clock: see `dead_letters::since`.
+    /// The same by the wall clock: see `QueuedAt`.
     pub(crate) since: u64,
     /// Messages to deliver at once, and the time between two such parts, ms.
     pub(crate) at_once: u64,
@@ -137,6 +137,11 @@ impl Queue {
     pub(crate) fn redeliverable(&self, ranges: &RangeSet, tail: &Tail) -> Vec<(u64, u64)> {
         let reached = self.cursor.next.min(tail.mark());
         let mut wanted: RangeSet = ranges.iter().map(|(first, end)| (first, end.min(reached))).collect();
+        // Deferred and restored messages can be finished ahead of the cursor.
+        wanted.extend(
+            tail.deferred_in(reached, tail.mark())
+                .flat_map(|run| ranges.within(run.span.first, run.span.end())),
+        );
         self.held().iter().for_each(|held| wanted.remove(held.first, held.first + held.count));
         wanted.iter().flat_map(|(first, end)| tail.existing(first, end)).collect()
     }
@@ -175,32 +180,36 @@ impl Queue {
     /// Have messages delivered that the channel was done with, as if for the first time. `ranges` are what
     /// [`redeliverable`](Self::redeliverable) returned.
     pub(crate) fn redeliver(&mut self, ranges: &[(u64, u64)], pace: Pace) {
-        let count = ranges.iter().map(|(first, end)| end - first).sum::<u64>();
-        self.redeliveries.total += count;
-        self.given_count += count;
-        let mut redeliveries = Vec::new();
+        let mut parts = Vec::new();
         let (mut later, mut room) = (0, pace.at_once);
-        for &(first, end) in ranges {
-            let mut at = first;
-            while at < end {
-                let to = end.min(at.saturating_add(room));
-                let due = pace.since + later;
-                self.redeliveries.begin(at, to, due);
-                if later == 0 {
-                    self.redeliveries.add(at, to);
-                } else {
-                    self.redeliveries.add_later(at, to, pace.now + later, due);
-                }
-                redeliveries.push((at, to, due));
-                room -= to - at;
-                at = to;
+        for &(mut first, end) in ranges {
+            while first < end {
+                let to = end.min(first.saturating_add(room));
+                parts.push((first, to, pace.since + later, (later > 0).then_some(pace.now + later)));
+                room -= to - first;
+                first = to;
                 if room == 0 {
                     (later, room) = (later + pace.step, pace.at_once);
                 }
             }
         }
+        self.redeliver_at(&parts);
+    }
+
+    /// The same for ranges that each have a due time: by the wall clock, and in node time unless it has passed.
+    pub(crate) fn redeliver_at(&mut self, parts: &[(u64, u64, u64, Option<u64>)]) {
+        for &(first, end, due, at) in parts {
+            self.redeliveries.total += end - first;
+            self.given_count += end - first;
+            self.redeliveries.begin(first, end, due);
+            match at {
+                None => self.redeliveries.add(first, end),
+                Some(at) => self.redeliveries.add_later(first, end, at, due),
+            }
+        }
         if self.storage.journalled {
-            self.pending.redeliver(&redeliveries);
+            self.pending
+                .redeliver(&parts.iter().map(|&(first, end, due, _)| (first, end, due)).collect::<Vec<_>>());
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Redeliveries {
     /// Messages ever given.
     pub(super) total: u64,
     /// When messages were given that the channel is not done with, wherever in it they are. Their age begins then. See
-    /// `dead_letters::since`.
+    /// `QueuedAt`.
     since: RangeMap<u64>,
 }
 

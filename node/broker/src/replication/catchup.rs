@@ -1,35 +1,23 @@
-//! What another node lacks of a topic that it should keep: the topic's state, and the messages that some channel still
-//! needs, read back from the journal.
+//! Reads the messages that another node lacks back from the journal.
 
 use std::{io, sync::Arc};
 
 use bruit_env::AlignedBuf;
-use bruit_journal::{
-    NewRecord, Op, Run, Span, ranges::RangeSet, record::IndexRun, replicas, store::ReadBack,
-};
+use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
 use bruit_wire::TopicKey;
 use bytes::{Bytes, BytesMut};
 
-use crate::{
-    log::{outbox::Chunk, retention::Retention},
-    registry::Broker,
-    tasks::reclaim::part,
-    topic::Topic,
-};
+use crate::{log::outbox::Chunk, registry::Broker, tasks::reclaim::part, topic::Topic};
 
 /// Bytes of messages in one piece, and the size from which a record takes no more.
 const PIECE: usize = 256 * 1024;
-/// Entries of one record.
-const ENTRIES_MAX: usize = 4096;
 
 /// The messages of one topic that another node lacks.
 pub struct CatchUp {
     topic: Arc<Topic>,
-    needs: Retention,
-    /// The numbers that the other node has.
-    has: RangeSet,
-    next: u64,
-    end: u64,
+    /// The numbers that are still to be read.
+    wanted: RangeSet,
+    is_history: bool,
     /// The last place whose segment was gone.
     gone: Option<Run>,
 }
@@ -42,89 +30,46 @@ struct Part {
 }
 
 impl Broker {
-    /// Describe the state of a topic in records with `stamp`. `None` if it is gone, or not to be copied.
-    ///
-    /// Take `changes` by [`reserve_changes`](Self::reserve_changes) before anything that the state may contain.
-    pub fn describe(&self, topic: &Topic, changes: u64, stamp: u64) -> Option<Chunk> {
-        let state = topic.state_to_replicate()?;
-        let mut records = AlignedBuf::default();
-        replicas::describe(&state, changes, stamp, &mut records);
-        Some(Chunk { stamp, records: records.freeze() })
-    }
-
-    /// Say that a topic is gone, or one of its channels.
-    pub fn describe_deleted(&self, topic: &str, channel: &str, stamp: u64) -> Chunk {
-        let op =
-            if channel.is_empty() { Op::TopicDeleted { end: 0 } } else { Op::ChannelDeleted { mark: 0 } };
-        let number = self.commits().next_change();
-        let mut records = AlignedBuf::default();
-        NewRecord::Control { topic, channel, op, number }.encode(stamp, &mut records);
-        Chunk { stamp, records: records.freeze() }
-    }
-
-    /// Describe a replica to its owner: its state, and which messages this node has.
-    pub fn describe_replica(&self, name: &TopicKey) -> Option<Chunk> {
-        let (stamp, mut records) = (1, AlignedBuf::default());
-        let state = self.replica_state(name)?;
-        replicas::describe(&state, state.control, stamp, &mut records);
-        put_numbers(name, &self.present(name), stamp, &mut records);
-        Some(Chunk { stamp, records: records.freeze() })
-    }
-
-    /// Ask for those of the messages in `present` that some channel of a replica needs and this node lacks. `None` if there
-    /// are none. Consumers may have finished all that this node has of the replica.
-    pub fn ask_for_replica(&self, name: &TopicKey, present: &RangeSet) -> Option<Chunk> {
-        let here = self.present(name);
-        let lacking = present.iter().flat_map(|(first, end)| here.missing(first, end).collect::<Vec<_>>());
-        let needed = lacking.flat_map(|(first, end)| self.replicas.lock().needed(name, first, end));
-        ask(name, &needed.collect())
-    }
-
-    /// The messages of a replica that this node has.
-    fn present(&self, name: &TopicKey) -> RangeSet {
-        self.replica_runs(name).iter().map(|run| (run.span.first, run.span.end())).collect()
-    }
-
-    /// Read the `wanted` messages of a replica.
-    pub fn read_replica(&self, name: &TopicKey, wanted: &RangeSet) -> Option<CatchUp> {
-        let recovered = self.replicas.lock().recovered(name)?;
-        let topic = Topic::recovered(name.clone(), self.shared(), recovered);
-        let others = wanted.missing(0, topic.end()).collect();
-        Some(CatchUp::new(topic, others))
-    }
-
-    /// Reserve numbers for the changes of one topic's description.
-    pub fn reserve_changes(&self) -> u64 {
-        self.commits().next_changes(replicas::CHANGES_MAX)
-    }
-
-    /// Number changes above `number` from now on.
-    pub fn pass_change(&self, number: u64) {
-        self.commits().pass_change(number);
-    }
-}
-
-/// Ask for messages of a replica, if there are any to ask for.
-pub(crate) fn ask(name: &TopicKey, wanted: &RangeSet) -> Option<Chunk> {
-    let (stamp, mut records) = (1, AlignedBuf::default());
-    put_numbers(name, wanted, stamp, &mut records);
-    (!records.as_slice().is_empty()).then(|| Chunk { stamp, records: records.freeze() })
-}
-
-/// Write which messages of a replica are meant, as an index without places.
-fn put_numbers(name: &TopicKey, numbers: &RangeSet, stamp: u64, out: &mut AlignedBuf) {
-    let spans = numbers.iter().flat_map(|(first, end)| Span::over(first, end));
-    let runs: Vec<IndexRun> = spans.map(|span| IndexRun { span, offset: 0, len: 0, due: 0 }).collect();
-    for runs in runs.chunks(ENTRIES_MAX) {
-        NewRecord::Index { topic: name.as_str(), runs }.encode(stamp, out);
+    /// Read those of the `wanted` messages of a replica that are unfinished or may be history.
+    pub fn read_replica(&self, key: &TopicKey, wanted: &RangeSet) -> Option<CatchUp> {
+        Some(CatchUp::of(self.replica_reader(key)?, wanted.intersection(&self.worth_having(key)), false))
     }
 }
 
 impl CatchUp {
-    /// Begin with the topic's first message. The other node has the numbers in `has`.
-    pub fn new(topic: Arc<Topic>, has: RangeSet) -> Self {
-        let (needs, end) = (topic.needs(), topic.end());
-        Self { topic, needs, has, next: 0, end, gone: None }
+    /// Read the topic's unfinished messages, except those that the other node `has`.
+    pub fn backlog(topic: Arc<Topic>, has: &RangeSet) -> Self {
+        let wanted = topic.needs().backlog().difference(has);
+        Self::of(topic, wanted, false)
+    }
+
+    /// Read part of the topic's history.
+    pub fn history(topic: Arc<Topic>, wanted: RangeSet) -> Self {
+        Self::of(topic, wanted, true)
+    }
+
+    fn of(topic: Arc<Topic>, mut wanted: RangeSet, is_history: bool) -> Self {
+        wanted.remove(topic.end(), u64::MAX);
+        Self { topic, wanted, is_history, gone: None }
+    }
+
+    /// The topic that is being read.
+    pub const fn topic(&self) -> &Arc<Topic> {
+        &self.topic
+    }
+
+    /// Estimate how many bytes are left to read.
+    pub fn bytes(&self) -> u64 {
+        self.topic.with_tail(|tail| {
+            // A run that was recovered from an index includes other topics' bytes, so the mean size is the better guess.
+            let mean = if tail.message_count > 0 { tail.mean() } else { u64::MAX };
+            let bytes = tail.runs().map(|run| {
+                let count =
+                    self.wanted.within(run.span.first, run.span.end()).map(|(first, end)| end - first).sum();
+                u64::from(run.bytes_of(count)).min(mean.saturating_mul(count))
+            });
+            bytes.sum()
+        })
     }
 
     /// Read the next messages that are lacking, as records with `stamp`. `None` when there are no more.
@@ -135,27 +80,34 @@ impl CatchUp {
         let mut parts: Vec<Part> = Vec::new();
         let mut size = 0;
         while size < PIECE {
-            let run = self.topic.with_tail(|tail| tail.run_from(self.next));
-            let Some(run) = run.filter(|run| run.span.first < self.end) else { break };
-            let (first, end) = (run.span.first.max(self.next), run.span.end());
-            self.next = end;
-            if !self.needs.needs(&run) || self.has.missing(first, end).next().is_none() {
+            let next = self
+                .wanted
+                .iter()
+                .next()
+                .and_then(|(next, _)| self.topic.with_tail(|tail| tail.run_from(next)));
+            let Some(run) = next else { break };
+            let wanted: RangeSet = self.wanted.within(run.span.first, run.span.end()).collect();
+            if wanted.is_empty() {
+                self.wanted.remove(0, run.span.end());
                 continue;
             }
             let records = match self.topic.store().read(self.topic.key(), &run).await {
                 Ok(records) => records,
                 // The cleaner has moved the messages meanwhile. The index says where to, unless it is an old copy.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && self.gone != Some(run) => {
-                    (self.next, self.gone) = (first, Some(run));
+                    self.gone = Some(run);
                     continue;
                 }
                 Err(error) => return Err(error),
             };
+            self.wanted.remove(0, run.span.end());
+            if self.is_history {
+                // No channel may ever read these. If damage went unnoticed, replicas would seem to lack them forever.
+                self.topic.with_tail(|tail| tail.forget_unread(&run, &records));
+            }
             for record in &records {
-                for span in self.needs.needed(&run, record) {
-                    for (first, end) in self.has.missing(span.first, span.end()) {
-                        size += add(&mut parts, record, first, end);
-                    }
+                for (first, end) in wanted.within(record.span.first, record.span.end()) {
+                    size += add(&mut parts, record, first, end);
                 }
             }
         }

@@ -13,7 +13,7 @@ use bruit_journal::{
 };
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 
-use super::catchup::ask;
+use super::description::Description;
 use crate::{
     log::{
         commits::{Move, Stored, Ticket},
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// What consumers of each channel have finished at another node.
-pub type Finished = BTreeMap<ChannelName, RangeSet>;
+type Finished = BTreeMap<ChannelName, RangeSet>;
 
 /// Messages on their way back into a topic.
 #[derive(Debug)]
@@ -48,12 +48,32 @@ impl Stored for Restored {
 }
 
 impl Broker {
-    /// Ask another node for those of the messages in `present` that this node has lost. `None` if there are none.
-    pub fn ask_for_lost(&self, topic: &Topic, owner: u64, present: &RangeSet) -> Option<Chunk> {
-        let lost = topic.with_tail(|tail| {
-            present.iter().flat_map(|(first, end)| tail.lost.within(first, end)).collect::<RangeSet>()
+    /// The messages of one of this node's topics to fetch from a replica: lost ones, and gaps in the history.
+    pub async fn missing_from_topic(&self, topic: &Topic, theirs: &mut Description) -> RangeSet {
+        let mut useful = theirs.redeliveries();
+        useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
+        let (gaps, missing) = topic.with_tail(|tail| {
+            let gaps: RangeSet = tail.gaps(0, tail.mark()).into_iter().collect();
+            let gaps = gaps.intersection(&useful).intersection(&theirs.present).difference(&tail.lost);
+            tail.lost.extend(gaps.iter());
+            (gaps, theirs.present.intersection(&tail.lost))
         });
-        ask(&TopicKey::replica(owner, topic.name())?, &lost)
+        // Every channel here has finished these, whatever the replica believes.
+        for channel in theirs.channels.values_mut() {
+            channel.finished.extend(gaps.iter());
+        }
+        missing
+    }
+
+    /// The messages of a replica to fetch from another replica.
+    pub fn missing_from_replica(&self, key: &TopicKey, theirs: &Description) -> RangeSet {
+        let mut useful = self.worth_having(key);
+        useful.extend(theirs.redeliveries().iter());
+        let replicas = self.replicas.lock();
+        if !replicas.contains(key) {
+            return RangeSet::default();
+        }
+        theirs.present.intersection(&useful).difference(&replicas.present(key))
     }
 
     /// Make a topic that this node has lost, since another node has messages of it.
@@ -64,9 +84,10 @@ impl Broker {
         Some(topic)
     }
 
-    /// Take messages back that another node had. `finished` is what consumers have finished there.
-    pub fn restore(&self, topic: &Arc<Topic>, chunk: &Chunk, finished: &Finished) -> Ticket {
-        let restored = Arc::new(Restored { topic: Arc::clone(topic), finished: finished.clone() });
+    /// Take messages back that another node had. Channels get those that are unfinished there.
+    pub fn restore(&self, topic: &Arc<Topic>, chunk: &Chunk, theirs: &Description) -> Ticket {
+        let finished = theirs.channels.iter().map(|(name, channel)| (name.clone(), channel.finished.clone()));
+        let restored = Arc::new(Restored { topic: Arc::clone(topic), finished: finished.collect() });
         let records = Walk::new(&chunk.records, chunk.stamp, 0);
         let moves = records.filter_map(|found| match found {
             Found::Record { record: Record::Messages { span, due, frames, .. }, .. } => {
@@ -79,7 +100,7 @@ impl Broker {
         self.commits().relocate(moves.collect())
     }
 
-    /// Whether all streams to replicas have to begin again since this was asked last: both ends say then what they have.
+    /// Return whether all streams to replicas have to restart, so that both ends compare what they have, and clear the flag.
     pub fn take_resync_request(&self) -> bool {
         self.shared().needs_resync.swap(false, Ordering::Relaxed)
     }

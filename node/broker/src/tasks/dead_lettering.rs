@@ -64,9 +64,7 @@ async fn dead_letter(
         broker.topic(topic.name().as_str()).map(|own| own.channel_or_create(&name)).transpose()?;
     }
     let is_first = dead_channel.unfinished() == 0;
-    for (cause, ranges) in failed {
-        dead_channel.redeliver(ranges, 0, Some(*cause), false);
-    }
+    dead_channel.add_dead_letters(channel, failed);
     let all: RangeSet = failed.values().flat_map(RangeSet::iter).collect();
     let count = broker.finish_moved(channel, &dead_channel, &all).await?;
     let why: Vec<&str> = failed.keys().map(|cause| cause.name()).collect();
@@ -90,7 +88,7 @@ impl Broker {
         ranges: &RangeSet,
         rate: u64,
     ) -> Result<u64, Refused> {
-        to.redeliver(ranges, rate, None, false);
+        to.redeliver(ranges, rate, false);
         self.finish_moved(from, to, ranges).await
     }
 
@@ -124,7 +122,7 @@ impl Broker {
         let (ranges, next_ms) = topic.select(wanted).await?;
         let ranges = from.idle(&ranges);
         let messages = if dry {
-            ranges.iter().map(|(first, end)| end - first).sum()
+            ranges.count()
         } else {
             // Other nodes may know only that the channel was done with them.
             topic.note_redeliveries(to);

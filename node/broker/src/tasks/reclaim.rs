@@ -5,13 +5,13 @@
 //! together, and disk use stays within a small factor of the live bytes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bruit_env::exit::Exiting;
-use bruit_journal::{Op, Run, Span, checkpoint::SealedSegment, store::ReadBack};
+use bruit_journal::{Op, Run, Span, checkpoint::SealedSegment, ranges::RangeSet, store::ReadBack};
 use bruit_wire::{TopicKey, nsq};
 
 use crate::{
@@ -19,6 +19,7 @@ use crate::{
         commits::{Change, Move, Stored},
         retention::Retention,
     },
+    policy::Keep,
     registry::Broker,
     topic::Topic,
 };
@@ -35,12 +36,6 @@ const SLACK_SEGMENTS: u64 = 2;
 const ROOM: u64 = 4;
 /// Bytes copied forward in one commit.
 const MOVE_MAX: usize = 1024 * 1024;
-
-/// How much of a segment is needed.
-#[derive(Debug, Default)]
-struct Live {
-    bytes: u64,
-}
 
 /// Drop and clean segments until the node exits, from the time on at which the policies are known.
 pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
@@ -78,6 +73,82 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     needs
 }
 
+/// What a replica retains besides its unfinished messages.
+async fn replica_retention(broker: &Broker, key: &TopicKey) -> Retention {
+    if let Some(topic) = broker.served.get(key.as_str()) {
+        return retention_of(broker, &topic).await;
+    }
+    let mut retention = Retention { redeliveries: 0, mark: u64::MAX, channels: Vec::new(), kept: None };
+    if let Some(keep) = broker.policies().history(key.name().as_str())
+        && let Some(topic) = broker.replica_reader(key)
+    {
+        // Sizes are estimates, and differ between nodes. The replica must not drop what the owner still has.
+        let keep = Keep { bytes: keep.bytes.map(|bytes| bytes.saturating_add(bytes / 10)), ..keep };
+        retention.kept =
+            Some((topic.kept_from(keep).await, broker.replica_history_from.load(Ordering::Relaxed)));
+    }
+    retention
+}
+
+/// Forget what a replica no longer needs. Add the rest to `live`, and the segments with evictable history to `history`.
+async fn reclaim_replica(
+    broker: &Broker,
+    key: &TopicKey,
+    live: &mut BTreeMap<u64, u64>,
+    history: &mut BTreeSet<u64>,
+) {
+    let before = broker.served.get(key.as_str()).map(|topic| topic.number());
+    let retention = replica_retention(broker, key).await;
+    let served = broker.served.get(key.as_str());
+    // A user can replay whatever the served topic still lists, so the replica has to keep all of that.
+    let mut listed = RangeSet::default();
+    if let Some(topic) = &served {
+        topic.with_tail(|tail| {
+            if before == Some(topic.number()) && tail.redeliveries == retention.redeliveries {
+                tail.retain_runs(0, |run| retention.needs(run));
+            }
+            for run in tail.runs() {
+                live.entry(run.segment).or_default();
+            }
+            listed.extend(tail.existing(0, u64::MAX));
+        });
+    }
+    broker.replicas.lock().retain(key, |run, mut needed| {
+        let unfinished = needed.count();
+        needed.extend(retention.within(run).iter());
+        if needed.count() > unfinished && served.is_none() {
+            history.insert(run.segment);
+        }
+        let stays = !needed.is_empty() || listed.within(run.span.first, run.span.end()).next().is_some();
+        if stays {
+            *live.entry(run.segment).or_default() += u64::from(run.bytes_of(needed.count()));
+        }
+        stays
+    });
+}
+
+impl Broker {
+    /// Bytes left for other nodes' history. They run out before this node declines replicas, gives up its own history or
+    /// refuses publishes.
+    pub async fn room_for_history(&self) -> u64 {
+        let shared = self.shared();
+        let free = shared.env.disk.free_bytes(shared.store.dir()).await.unwrap_or(u64::MAX);
+        free.saturating_sub(
+            shared.journal.min_free_bytes.saturating_add(ROOM * shared.store.segment_size).saturating_mul(2),
+        )
+    }
+}
+
+/// If space is short, give up other nodes' history in the oldest of these segments.
+async fn evict_replica_history(broker: &Broker, segments: &BTreeSet<u64>) {
+    if let Some(last) = segments.iter().take(ROOM as usize).next_back()
+        && broker.room_for_history().await == 0
+    {
+        broker.replica_history_from.fetch_max(last + 1, Ordering::Relaxed);
+        tracing::warn!("the disk is filling up: dropping other nodes' history up to segment {last}");
+    }
+}
+
 /// Give up the oldest history before the disk is so full that publishes are refused.
 async fn make_room(broker: &Broker, sealed: &[SealedSegment]) {
     let shared = broker.shared();
@@ -96,7 +167,7 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
         return;
     }
     make_room(broker, &sealed).await;
-    let mut live: BTreeMap<u64, Live> = BTreeMap::new();
+    let mut live: BTreeMap<u64, u64> = BTreeMap::new();
     for topic in broker.topics().filter(|topic| topic.is_journalled()) {
         let needs = retention_of(broker, &topic).await;
         topic.with_tail(|tail| {
@@ -105,17 +176,16 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
                 tail.retain_runs(needs.lowest(), |run| needs.needs(run));
             }
             for run in tail.runs() {
-                live.entry(run.segment).or_default().bytes += needs.live_bytes(run);
+                *live.entry(run.segment).or_default() += needs.live_bytes(run);
             }
         });
     }
-    for name in broker.replica_keys() {
-        broker
-            .replicas
-            .lock()
-            .reclaim(&name, |run, bytes| live.entry(run.segment).or_default().bytes += bytes);
+    let mut replica_history = BTreeSet::new();
+    for key in broker.replica_keys() {
+        reclaim_replica(broker, &key, &mut live, &mut replica_history).await;
     }
-    broker.live_bytes.store(live.values().map(|live| live.bytes).sum(), Ordering::Relaxed);
+    evict_replica_history(broker, &replica_history).await;
+    broker.live_bytes.store(live.values().sum(), Ordering::Relaxed);
     let (dead, used): (Vec<_>, Vec<_>) =
         sealed.into_iter().partition(|sealed| !live.contains_key(&sealed.number));
     for segment in dead {
@@ -149,8 +219,8 @@ async fn drop_segment(broker: &Arc<Broker>, number: u64) {
 }
 
 /// The sparsest segment, if any is worth cleaning.
-fn worst(sealed: &[SealedSegment], live: &BTreeMap<u64, Live>, segment_size: u64) -> Option<u64> {
-    let needed = |segment: &SealedSegment| live.get(&segment.number).map_or(0, |live| live.bytes);
+fn worst(sealed: &[SealedSegment], live: &BTreeMap<u64, u64>, segment_size: u64) -> Option<u64> {
+    let needed = |segment: &SealedSegment| live.get(&segment.number).copied().unwrap_or(0);
     let taken: u64 = sealed.iter().map(|segment| segment.end.max(segment_size)).sum();
     let needed_in_all: u64 = sealed.iter().map(needed).sum();
     if taken <= SLACK_FACTOR * needed_in_all + SLACK_SEGMENTS * segment_size {
@@ -172,14 +242,19 @@ async fn clean(broker: &Arc<Broker>, number: u64) {
     }
     for name in broker.replica_keys() {
         let runs: Vec<Run> = broker.replicas.lock().runs(&name).iter().filter(here).copied().collect();
-        let copy = Arc::new(Copy { broker: Arc::clone(broker), name });
+        if runs.is_empty() {
+            continue;
+        }
+        let retention = replica_retention(broker, &name).await;
+        let replica = Arc::new(Replica { broker: Arc::clone(broker), name });
         let needed = |run: &Run, record: &ReadBack| {
             let first = run.span.first.max(record.span.first);
             let end = run.span.end().min(record.span.end());
-            let needed = broker.replicas.lock().needed(&copy.name, first, end);
-            needed.into_iter().flat_map(|(first, end)| Span::over(first, end)).collect()
+            let mut needed = broker.replicas.lock().unfinished(&replica.name, first, end);
+            needed.extend(retention.within(run).within(first, end));
+            needed.spans().collect()
         };
-        if !move_forward(broker, Arc::clone(&copy) as _, &runs, needed).await {
+        if !move_forward(broker, Arc::clone(&replica) as _, &runs, needed).await {
             return;
         }
     }
@@ -208,12 +283,12 @@ async fn move_forward(
 
 /// A copy of another node's topic.
 #[derive(Debug)]
-struct Copy {
+struct Replica {
     broker: Arc<Broker>,
     name: TopicKey,
 }
 
-impl Stored for Copy {
+impl Stored for Replica {
     fn key(&self) -> &TopicKey {
         &self.name
     }
@@ -270,7 +345,7 @@ mod tests {
     #[test]
     fn the_emptiest_segment_is_cleaned_once_there_is_slack() {
         let sealed = |number| SealedSegment { number, stamp: 1, end: 1000, index: 0 };
-        let live = |bytes: &[u64]| (1..).zip(bytes.iter().map(|&bytes| Live { bytes })).collect();
+        let live = |bytes: &[u64]| (1..).zip(bytes.iter().copied()).collect();
         let segments: Vec<_> = (1..=5).map(sealed).collect();
         assert_eq!(worst(&segments, &live(&[900, 100, 50, 900, 900]), 1000), None);
         assert_eq!(worst(&segments, &live(&[100, 100, 50, 100, 100]), 1000), Some(3));

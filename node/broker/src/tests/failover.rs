@@ -1,14 +1,14 @@
-//! Policies for what an absent node has left.
+//! Replicas, and the topics that a node serves for an absent owner.
 
 use std::sync::Arc;
 
-use bruit_journal::ranges::RangeSet;
+use bruit_journal::{JournalConfig, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::{Fixture, dead::follow};
 use crate::{
-    CatchUp, DeadLetters, Limits, ReplicaRecords, Selector, Signal, Topic, dead_letter_channel,
-    dead_letters_in,
+    CatchUp, Chunk, DeadLetters, Description, Limits, ReplicaRecords, Selector, Signal, Topic,
+    dead_letter_channel, tasks::reclaim,
 };
 
 const OWNER: u64 = 7;
@@ -16,7 +16,7 @@ const OWNER: u64 = 7;
 /// Have a node take over what another one has of a topic.
 async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) -> Arc<Topic> {
     let state = owner.broker.describe(topic, owner.broker.reserve_changes(), 1).unwrap();
-    let messages = CatchUp::new(Arc::clone(topic), RangeSet::default()).read(1).await.unwrap().unwrap();
+    let messages = CatchUp::backlog(Arc::clone(topic), &RangeSet::default()).read(1).await.unwrap().unwrap();
     for chunk in [state, messages] {
         let incoming = ReplicaRecords { owner: OWNER, chunk, left_out: Arc::default() };
         replica.broker.settled(replica.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
@@ -62,9 +62,9 @@ async fn die_elsewhere(name: &ChannelName) {
     replica.broker.step_down(OWNER);
     let told =
         replica.broker.describe_replica(&TopicKey::replica(OWNER, &"t".parse().unwrap()).unwrap()).unwrap();
-    let told = dead_letters_in(&told);
+    let told = Description::parse(&told);
     let copied = format!("{OWNER:016x}/t");
-    let dead_lettered: &DeadLetters = &told[&(copied.as_str(), dead)];
+    let dead_lettered: &DeadLetters = &told[copied.as_str()].channels[dead].dead;
     let all = RangeSet::from_iter([(0, u64::MAX)]);
     topic.finish_elsewhere(name, &all, dead_lettered, u64::MAX);
     wait_for_depth(&topic, dead, 2).await;
@@ -103,4 +103,102 @@ async fn what_is_delivered_again_is_not_finished_by_a_node_that_has_not_heard_of
     assert_eq!(consumer.channel.stats().depth, 3);
     topic.finish_elsewhere(&name, &finished, &DeadLetters::new(), owner.broker.reserve_changes());
     assert_eq!(consumer.channel.stats().depth, 0);
+}
+
+async fn store(node: &Fixture, chunk: Chunk) {
+    let incoming = ReplicaRecords { owner: OWNER, chunk, left_out: Arc::default() };
+    node.broker.settled(node.broker.keep(incoming, &Arc::default())).await.unwrap();
+}
+
+/// Send a topic's state, and these of its messages.
+async fn replicate(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture, messages: (u64, u64)) {
+    store(replica, owner.broker.describe(topic, owner.broker.reserve_changes(), 1).unwrap()).await;
+    let mut messages = CatchUp::history(Arc::clone(topic), RangeSet::from_iter([messages]));
+    while let Some(chunk) = messages.read(1).await.unwrap() {
+        store(replica, chunk).await;
+    }
+}
+
+#[tokio::test]
+async fn a_replica_that_is_short_of_space_gives_up_history_but_not_the_backlog() {
+    let (owner, roomy) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let shared = owner.broker.shared();
+    let min_free_bytes = shared.env.disk.free_bytes(owner.dir.path()).await.unwrap() / 4 * 3;
+    let tight = Fixture::open(
+        shared.env.clone(),
+        Limits::default(),
+        JournalConfig { min_free_bytes, ..shared.journal.clone() },
+    )
+    .await;
+    [&owner, &roomy, &tight].into_iter().for_each(|node| follow(node, &[("t", "keep", "7d")]));
+    let (topic, body) = (owner.topic("t"), "x".repeat(300_000));
+    let (consumer, key) = (owner.consumer(&topic, "c"), TopicKey::replica(OWNER, topic.name()).unwrap());
+    owner.publish(&topic, &["unfinished"]).await;
+    consumer.hold(1).await;
+    let mut sent = 0;
+    while sent < 20 || tight.broker.replica_messages(&key) == sent - 1 {
+        owner.publish(&topic, &[&body]).await;
+        consumer.consume(1).await;
+        for replica in [&roomy, &tight] {
+            replicate(&owner, &topic, replica, (sent, u64::MAX)).await;
+            reclaim::pass(&replica.broker).await;
+        }
+        sent = topic.end();
+    }
+    assert_eq!((roomy.broker.replica_messages(&key), tight.broker.replica_unfinished(&key)), (sent - 1, 1));
+    tight.publish(&tight.topic("own"), &["still accepted"]).await;
+}
+
+#[tokio::test]
+async fn two_replicas_with_different_parts_merge_without_cancelling_a_replay() {
+    let start = || Fixture::start(Limits::default());
+    let (owner, first, second) = (start().await, start().await, start().await);
+    let topic = owner.topic("t");
+    let (consumer, key) = (owner.consumer(&topic, "c"), TopicKey::replica(OWNER, topic.name()).unwrap());
+    owner.publish(&topic, &["1", "2", "3", "4"]).await;
+    consumer.consume(4).await;
+    let serve = |node: &Fixture| {
+        node.broker.step_down(OWNER);
+        node.broker.take_over(OWNER, |_| false, |_| Vec::new());
+        node.broker.served_for(OWNER).next().unwrap()
+    };
+    for (replica, part) in [(&first, (1, 3)), (&second, (3, 5))] {
+        follow(replica, &[("t", "keep", "7d")]);
+        replicate(&owner, &topic, replica, part).await;
+        let served = serve(replica);
+        served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
+        replica.broker.settled(replica.broker.barrier()).await.unwrap();
+    }
+    let described = second.broker.describe_replica(&key).unwrap();
+    let theirs = &Description::parse(&described)[&key];
+    first.broker.merge(&serve(&first), theirs, |_| false).await.unwrap();
+    store(&first, first.broker.replica_news(&described, |_, _, _| true).unwrap()).await;
+    let mut missing =
+        second.broker.read_replica(&key, &first.broker.missing_from_replica(&key, theirs)).unwrap();
+    store(&first, missing.read(1).await.unwrap().unwrap()).await;
+    let served = serve(&first);
+    first.broker.merge(&served, theirs, |_| false).await.unwrap();
+    let consumer = first.consumer(&served, "c");
+    assert_eq!(consumer.channel.stats().depth, 4);
+    assert_eq!(consumer.consume(4).await, ["1", "2", "3", "4"]);
+    first.broker.merge(&served, theirs, |_| false).await.unwrap();
+    assert_eq!(consumer.channel.stats().depth, 0, "the same replay is not resumed twice");
+}
+
+#[tokio::test]
+async fn filters_order_and_expiry_apply_during_a_failover() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let _channels = ["only", "order", "expire"].map(|name| owner.consumer(&topic, name));
+    owner.publish(&topic, &[r#"{"k":"a"}"#, r#"{"k":"b"}"#]).await;
+    follow(
+        &replica,
+        &[("t/only", "only", "json:/k = b"), ("t/order", "order", "all"), ("t/expire", "expire", "1ms dead")],
+    );
+    let served = take_over(&owner, &topic, &replica).await;
+    assert_eq!(replica.consumer(&served, "only").consume(1).await, [r#"{"k":"b"}"#]);
+    let ordered = replica.consumer(&served, "order");
+    ordered.hold(1).await;
+    assert_eq!(ordered.take(1), []);
+    wait_for_depth(&served, "expire.dead", 2).await;
 }

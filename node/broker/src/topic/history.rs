@@ -12,8 +12,9 @@ use crate::{
         Channel,
         unfinished::{MessageState, Whereabouts},
     },
-    dead_letters::{self, Cause},
+    dead_letters::Cause,
     policy::Keep,
+    queued_at::QueuedAt,
 };
 
 /// Bytes that one search looks through. The answer says where to go on.
@@ -92,8 +93,9 @@ impl Topic {
         dry: bool,
     ) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
-        let messages = channel.redeliver(&ranges, rate, None, dry);
-        if messages > 0 && !dry {
+        let messages = channel.redeliver(&ranges, rate, dry);
+        // Even if none was finished here: a replica may be about to report that they are.
+        if !ranges.is_empty() && !dry {
             self.note_redeliveries(channel);
         }
         Ok(Picked { messages, next_ms })
@@ -137,8 +139,9 @@ impl Topic {
                 Some((holding, _)) => Some(holding.find(sequence)).unzip(),
                 None => (None, None),
             };
-            let died =
-                holding.as_ref().and_then(|(holding, _)| dead_letters::death(holding.since.at(sequence)?));
+            let died = holding
+                .as_ref()
+                .and_then(|(holding, _)| QueuedAt::decode(holding.since.at(sequence)?).death());
             room = room.saturating_sub(frame.len());
             seen.push(Seen { sequence, frame, whereabouts, attempts: attempts.unwrap_or_default(), died });
             seen.len() < count && room > 0
@@ -158,7 +161,7 @@ impl Topic {
         shared.env.background.spawn(Box::pin(async move {
             let mut past = topic.between(&wanted).await;
             past.remove(end, u64::MAX);
-            channel.redeliver(&past, 0, None, false);
+            channel.redeliver(&past, 0, false);
         }));
     }
 
@@ -169,6 +172,21 @@ impl Topic {
             None => 0,
         };
         young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.newest(bytes))))
+    }
+
+    /// The messages on disk that the policy `keep` retains, finished or not.
+    pub async fn retained(&self) -> RangeSet {
+        let Some(keep) = self.shared().policies().history(self.name().as_str()) else {
+            return RangeSet::default();
+        };
+        let from = self.kept_from(keep).await;
+        self.with_tail(|tail| tail.existing(from, u64::MAX)).into_iter().collect()
+    }
+
+    /// The retained messages that every channel has finished.
+    pub async fn history(&self) -> RangeSet {
+        let retained = self.retained().await;
+        if retained.is_empty() { retained } else { retained.difference(&self.needs().backlog()) }
     }
 
     /// The numbers that are selected, and where to go on if there may be more.

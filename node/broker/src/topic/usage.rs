@@ -14,6 +14,8 @@ pub enum Why {
     Waiting,
     /// Everybody is done with them: the topic keeps them, or they are not cleared away yet.
     History,
+    /// This node keeps them for another node.
+    Replica,
 }
 
 /// What one of them needs. Two channels may need the same bytes.

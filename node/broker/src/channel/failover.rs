@@ -1,0 +1,52 @@
+//! Carries a replay or redrive that began during a failover over to the next node that serves the topic.
+
+use std::sync::Arc;
+
+use bruit_journal::ranges::{RangeMap, RangeSet};
+
+use super::Channel;
+use crate::queued_at::QueuedAt;
+
+impl Channel {
+    /// The unfinished messages that were replayed or redriven while their owner was away.
+    pub(crate) fn failover_redeliveries(&self) -> RangeSet {
+        if !self.topic.is_replica() {
+            return RangeSet::default();
+        }
+        let parts = self.state.lock().queue.since().parts(0, u64::MAX).into_iter();
+        let marked = parts.filter(|(.., due)| due.is_some_and(|due| QueuedAt::decode(due).in_failover));
+        marked.map(|(first, end, _)| (first, end)).collect()
+    }
+
+    /// Redeliver what another node had left to redeliver, at the same due times. Return whether any of it was new.
+    pub(crate) fn resume_redeliveries(self: &Arc<Self>, theirs: &RangeMap<u64>) -> bool {
+        let clock = &self.shared.clock;
+        let mut state = self.change();
+        if state.deleted {
+            return false;
+        }
+        let mut tail = self.tail.lock();
+        let finished: RangeSet =
+            state.queue.redeliverable(&theirs.iter().collect(), &tail).into_iter().collect();
+        let (mut is_new, mut parts) = (false, Vec::new());
+        for ((first, end), due) in theirs.iter().zip(theirs.values()) {
+            // A replica that is behind still lists messages that were redelivered and finished here.
+            for (first, end, _) in
+                state.resumed.parts(first, end).into_iter().filter(|part| part.2 != Some(due))
+            {
+                is_new = true;
+                let at = (due > clock.wall()).then(|| clock.monotonic(due));
+                let due = QueuedAt { in_failover: self.topic.is_replica(), ..QueuedAt::decode(due) }.encode();
+                parts.extend(finished.within(first, end).map(|(first, end)| (first, end, due, at)));
+            }
+            state.resumed.set(first, end, due);
+        }
+        tail.redeliveries += 1;
+        drop(tail);
+        state.queue.redeliver_at(&parts);
+        self.dispatch_pending(&mut state);
+        self.schedule(&mut state);
+        state.waiters.wake_next();
+        is_new
+    }
+}

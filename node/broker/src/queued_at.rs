@@ -1,0 +1,81 @@
+//! When and why a message was queued for redelivery. Pure.
+//!
+//! The journal stores one time for a redelivery: when it is due. A time in the past means "at once", so it also says
+//! since when the channel has had the message, and its lowest three bits say why. Only this file knows those bits.
+
+use crate::dead_letters::Cause;
+
+/// Resolution of these times, ms.
+pub(crate) const GRAIN: u64 = 8;
+const FAILOVER: u64 = 6;
+const FAILOVER_REQUEUED: u64 = 7;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct QueuedAt {
+    /// Milliseconds since the epoch, a multiple of [`GRAIN`].
+    pub(crate) ms: u64,
+    /// Why the message is a dead letter. Together with `in_failover`, the journal has room for `Requeued` only.
+    pub(crate) cause: Option<Cause>,
+    /// Whether a user replayed or redrove the message while its owner was away. Other nodes may still consider it
+    /// finished, and are wrong.
+    pub(crate) in_failover: bool,
+}
+
+impl QueuedAt {
+    /// A time just before `wall_ms`, which means "at once".
+    pub(crate) const fn before(wall_ms: u64, cause: Option<Cause>, in_failover: bool) -> Self {
+        Self { ms: (wall_ms / GRAIN).saturating_sub(1) * GRAIN, cause, in_failover }
+    }
+
+    /// The first time that is not before `wall_ms`.
+    pub(crate) const fn after(wall_ms: u64, in_failover: bool) -> Self {
+        Self { ms: wall_ms.next_multiple_of(GRAIN), cause: None, in_failover }
+    }
+
+    /// The due time to journal.
+    pub(crate) fn encode(self) -> u64 {
+        self.ms
+            + match (self.in_failover, self.cause) {
+                (false, None) => 0,
+                (false, Some(cause)) => cause as u64 + 1,
+                (true, Some(Cause::Requeued)) => FAILOVER_REQUEUED,
+                (true, _) => FAILOVER,
+            }
+    }
+
+    pub(crate) fn decode(due: u64) -> Self {
+        let code = due % GRAIN;
+        let cause = match code {
+            FAILOVER_REQUEUED => Some(Cause::Requeued),
+            _ => Cause::ALL.into_iter().find(|cause| *cause as u64 + 1 == code),
+        };
+        Self { ms: due - code, cause, in_failover: code >= FAILOVER }
+    }
+
+    /// Why and when the message became a dead letter, if that is known.
+    pub(crate) fn death(self) -> Option<(Cause, u64)> {
+        Some((self.cause?, self.ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_in_the_past_says_why_a_message_was_queued() {
+        for wall in [8, 1_800_000_000_001, 1_800_000_000_007, 1_800_000_000_008] {
+            let causes = [None].into_iter().chain(Cause::ALL.map(Some)).map(|cause| (cause, false));
+            for (code, (cause, in_failover)) in
+                (0..).zip(causes.chain([(None, true), (Some(Cause::Requeued), true)]))
+            {
+                let queued = QueuedAt::before(wall, cause, in_failover);
+                let due = queued.encode();
+                assert!(due < wall && wall - due < 2 * GRAIN);
+                assert_eq!((QueuedAt::decode(due), due % GRAIN), (queued, code));
+            }
+            let later = QueuedAt::after(wall, false).encode();
+            assert!(later >= wall && QueuedAt::decode(later).death().is_none());
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The state of a topic, as nodes tell it to each other when a stream opens.
+
+use std::collections::BTreeMap;
+
+use bruit_env::AlignedBuf;
+use bruit_journal::{
+    NewRecord, Op,
+    ranges::{RangeMap, RangeSet},
+    record::Record,
+    replicas,
+};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
+
+use super::inventory;
+use crate::{
+    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel},
+    log::outbox::Chunk,
+    queued_at::QueuedAt,
+    registry::Broker,
+    topic::Topic,
+};
+
+/// What another node knows of a topic that it is a replica of.
+#[derive(Debug, Default)]
+pub struct Description {
+    /// The messages that it has.
+    pub present: RangeSet,
+    /// The number of the latest change that it knows.
+    pub(crate) change: u64,
+    /// The highest change number in the description.
+    pub last_change: u64,
+    /// Its channels.
+    pub channels: BTreeMap<ChannelName, ChannelDescription>,
+}
+
+/// What another node knows of a channel.
+#[derive(Debug, Default)]
+pub struct ChannelDescription {
+    /// The messages that it would not deliver.
+    pub(crate) finished: RangeSet,
+    /// In a dead-letter channel: the messages that it holds.
+    pub(crate) dead: DeadLetters,
+    /// In a dead-letter channel: those that were consumed, purged or redriven.
+    pub(crate) removed: RangeSet,
+    /// What is left of replays and redrives that began during a failover, with due times.
+    pub(crate) redeliveries: RangeMap<u64>,
+}
+
+impl Description {
+    /// Parse the descriptions in `chunk`, under the keys that the other node uses.
+    pub fn parse(chunk: &Chunk) -> BTreeMap<TopicKey, Self> {
+        let mut topics = BTreeMap::<TopicKey, Self>::new();
+        for record in chunk.walk() {
+            let Some(key) = TopicKey::parse_replica(record.topic()) else { continue };
+            let topic = topics.entry(key).or_default();
+            match record {
+                Record::Index { runs, .. } => {
+                    topic.present.extend(runs.iter().map(|run| (run.span.first, run.span.end())))
+                }
+                Record::Control { op: Op::TopicCreated { .. }, number, .. } => {
+                    (topic.change, topic.last_change) = (number, number)
+                }
+                Record::Control { number, .. } => topic.last_change = topic.last_change.max(number),
+                _ => {}
+            }
+            if let Ok(name) = ChannelName::new(record.channel()) {
+                let holds_dead = is_dead_letter_channel(&name);
+                topic.channels.entry(name).or_default().add(&record, holds_dead);
+            }
+        }
+        topics
+    }
+
+    /// The dead letters of a channel.
+    pub(crate) fn dead_letters(&self, topic: &TopicName, channel: &ChannelName) -> DeadLetters {
+        let dead_channel = dead_letter_channel(topic, channel).and_then(|name| self.channels.get(&name));
+        dead_channel.map(|channel| channel.dead.clone()).unwrap_or_default()
+    }
+
+    /// The messages that any channel has to redeliver.
+    pub(crate) fn redeliveries(&self) -> RangeSet {
+        self.channels.values().flat_map(|channel| channel.redeliveries.iter()).collect()
+    }
+}
+
+impl ChannelDescription {
+    fn add(&mut self, record: &Record<'_>, holds_dead: bool) {
+        match *record {
+            Record::Control { op: Op::ChannelCreated { first, follows }, .. } => {
+                self.finished.insert(0, if follows { first } else { u64::MAX });
+            }
+            Record::Finished { spans, .. } => {
+                let set = if holds_dead { &mut self.removed } else { &mut self.finished };
+                set.extend(spans.iter().map(|span| (span.first, span.end())));
+            }
+            Record::Redelivered { redeliveries, .. } => {
+                redeliveries
+                    .iter()
+                    .for_each(|one| self.hold(one.span.first, one.span.end(), one.due, holds_dead));
+            }
+            Record::Requeued { held, .. } => {
+                held.iter().for_each(|one| {
+                    self.hold(one.sequence, one.sequence.saturating_add(1), one.due, holds_dead)
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn hold(&mut self, first: u64, end: u64, due: u64, holds_dead: bool) {
+        let queued = QueuedAt::decode(due);
+        self.finished.remove(first, end);
+        if holds_dead {
+            self.dead.entry(queued.cause.unwrap_or(Cause::Requeued)).or_default().insert(first, end);
+        }
+        if queued.in_failover {
+            self.redeliveries.set(first, end, due);
+        }
+    }
+}
+
+impl Broker {
+    /// Describe the state of a topic in records with `stamp`. `None` if it is gone, or not to be copied.
+    ///
+    /// Take `changes` by [`reserve_changes`](Self::reserve_changes) before anything that the state may contain.
+    pub fn describe(&self, topic: &Topic, changes: u64, stamp: u64) -> Option<Chunk> {
+        let state = topic.state_to_replicate()?;
+        let mut records = AlignedBuf::default();
+        replicas::describe(&state, changes, stamp, &mut records);
+        Some(Chunk { stamp, records: records.freeze() })
+    }
+
+    /// Say that a topic is gone, or one of its channels.
+    pub fn describe_deleted(&self, topic: &str, channel: &str, stamp: u64) -> Chunk {
+        let op =
+            if channel.is_empty() { Op::TopicDeleted { end: 0 } } else { Op::ChannelDeleted { mark: 0 } };
+        let number = self.commits().next_change();
+        let mut records = AlignedBuf::default();
+        NewRecord::Control { topic, channel, op, number }.encode(stamp, &mut records);
+        Chunk { stamp, records: records.freeze() }
+    }
+
+    /// Describe a replica to its owner: its state, and which messages this node has.
+    pub fn describe_replica(&self, name: &TopicKey) -> Option<Chunk> {
+        let (stamp, mut records) = (1, AlignedBuf::default());
+        let state = self.replica_state(name)?;
+        replicas::describe(&state, state.control, stamp, &mut records);
+        inventory::put(name, &self.replicas.lock().present(name), stamp, &mut records);
+        Some(Chunk { stamp, records: records.freeze() })
+    }
+
+    /// Reserve numbers for the changes of one topic's description.
+    pub fn reserve_changes(&self) -> u64 {
+        self.commits().next_changes(replicas::CHANGES_MAX)
+    }
+
+    /// Number changes above `number` from now on.
+    pub fn pass_change(&self, number: u64) {
+        self.commits().pass_change(number);
+    }
+}

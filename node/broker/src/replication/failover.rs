@@ -1,0 +1,130 @@
+//! Serves replicas while their owner is away.
+//!
+//! A served replica is a [`Topic`] like any other, with its owner in its key. Whatever happens to it is journalled under
+//! that key and applied to the replica.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use bruit_wire::ChannelName;
+
+use crate::{registry::Broker, topic::Topic};
+
+impl Broker {
+    /// Serve an owner's backlog and history. Return how many topics were not being served yet.
+    ///
+    /// Leave out topics for which `is_gone` holds: they were deleted while the owner was away. A topic that never had a
+    /// channel begins with those that `beginnings` names.
+    pub fn take_over(
+        &self,
+        owner: u64,
+        is_gone: impl Fn(&str) -> bool,
+        beginnings: impl Fn(&str) -> Vec<ChannelName>,
+    ) -> usize {
+        let mut served = 0;
+        for name in self.replicas_of(owner) {
+            let bare = name.name().clone();
+            if self.served.get(name.as_str()).is_some()
+                || is_gone(bare.as_str())
+                || self.replica_messages(&name) == 0
+            {
+                continue;
+            }
+            let Some(recovered) = self.replicas.lock().recovered(&name) else { continue };
+            let topic = Topic::recovered(name, self.shared(), recovered);
+            if topic.channels().is_empty() {
+                topic.begin(&beginnings(bare.as_str()));
+            }
+            // Clients that look up the topic come here for it then, and whoever pauses, empties or deletes it reaches it.
+            match self.topic_or_new(&bare, true) {
+                Ok(own) => pause_like(&topic, &own),
+                Err(refused) => {
+                    tracing::warn!("what an absent node has left of {bare} is not looked up here: {refused}");
+                }
+            }
+            self.served.insert(topic);
+            served += 1;
+        }
+        served
+    }
+
+    /// Serve nothing more of an owner's messages, and take back what consumers have not answered.
+    pub fn step_down(&self, owner: u64) {
+        for topic in self.served_for(owner) {
+            self.served.remove(topic.key().as_str(), topic.number());
+            topic.stop_serving();
+        }
+    }
+
+    /// Serve nothing more of an owner's messages, but let consumers answer for what they have. Return how many
+    /// messages that are.
+    pub fn halt(&self, owner: u64) -> u64 {
+        let channels = self.served_for(owner).flat_map(|topic| topic.channels());
+        let left = channels.map(|channel| {
+            channel.set_paused(true);
+            channel.stats().in_flight_count
+        });
+        left.sum()
+    }
+
+    /// The topics of an owner that this node has taken over.
+    pub fn served_for(&self, owner: u64) -> impl Iterator<Item = Arc<Topic>> + '_ {
+        let is_its = move |topic: &Arc<Topic>| topic.key().owner() == Some(owner);
+        self.served.walk().filter(is_its)
+    }
+
+    /// The topics whose messages consumers get as those of `name`: this node's own first, then what absent owners have left.
+    pub fn topics_named(&self, name: &str) -> Vec<Arc<Topic>> {
+        self.topic(name).into_iter().chain(self.left_of(name)).collect()
+    }
+
+    /// What absent owners have left of a topic, as far as this node serves it.
+    pub(crate) fn left_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Arc<Topic>> + 'a {
+        let is_its = move |topic: &Arc<Topic>| topic.name().as_str() == name;
+        self.served.walk().filter(is_its)
+    }
+
+    /// A topic that this node serves: its own, or one that it has taken over, by the name of the replica.
+    pub fn topic_here(&self, name: &str) -> Option<Arc<Topic>> {
+        self.topic(name).or_else(|| self.served.get(name))
+    }
+
+    /// Add new channels to served topics if the policy `start` gives them history.
+    pub fn start_served_channels(&self) {
+        let policies = self.policies();
+        for topic in self.failover_topics() {
+            for channel in self.topic(topic.name().as_str()).iter().flat_map(|own| own.channels()) {
+                let name = channel.name();
+                if !name.is_ephemeral() && policies.start(topic.name().as_str(), name.as_str()).is_some() {
+                    drop(topic.channel_or_create(name));
+                }
+            }
+        }
+    }
+
+    /// All failed-over topics.
+    pub fn failover_topics(&self) -> impl Iterator<Item = Arc<Topic>> + '_ {
+        self.served.walk()
+    }
+
+    /// Hold back all deliveries, or go on with them.
+    pub fn hold_back(&self, holds: bool) {
+        if self.shared().holds_back.swap(holds, Ordering::Relaxed) && !holds {
+            self.topics().flat_map(|topic| topic.channels()).for_each(|channel| channel.wake());
+        }
+    }
+}
+
+/// Pause what is paused in `own`, this node's topic of the same name, and resume everything else: nobody could tell the
+/// topic's owner since it is away.
+fn pause_like(topic: &Arc<Topic>, own: &Topic) {
+    let paused = own.stats().paused;
+    if topic.stats().paused != paused {
+        topic.set_paused(paused);
+    }
+    for channel in topic.channels() {
+        let paused = own.channel(channel.name().as_str()).is_some_and(|same| same.stats().paused);
+        if channel.stats().paused != paused {
+            topic.set_channel_paused(&channel, paused);
+        }
+    }
+}

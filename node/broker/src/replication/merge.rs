@@ -1,0 +1,155 @@
+//! Merges what a replica knows into the topics that this node serves.
+//!
+//! Finished messages are merged by union, with two exceptions. A dead letter is not finished until it is a dead letter here
+//! too. And a replay or redrive wins over a node that has not heard of it. When in doubt, a message is delivered again.
+
+use std::sync::Arc;
+
+use bruit_env::AlignedBuf;
+use bruit_journal::{
+    NewRecord, Op, Span,
+    admission::Refused,
+    ranges::{RangeMap, RangeSet},
+    record::{Found, Record, Walk},
+};
+use bruit_wire::{ChannelName, TopicKey};
+
+use super::description::Description;
+use crate::{
+    channel::Channel,
+    dead_letters::{DeadLetters, is_dead_letter_channel, without},
+    log::outbox::Chunk,
+    registry::Broker,
+    topic::Topic,
+};
+
+/// Most spans to write for one record, whatever number another node names. They cover more messages than any topic has.
+const SPANS_MAX: usize = 4096;
+
+impl Broker {
+    /// Apply what happened to a topic at another node. `is_deleted` tells which channels must not come back.
+    ///
+    /// # Errors
+    /// The journal cannot be written. The other node must keep what it knows.
+    pub async fn merge(
+        &self,
+        topic: &Arc<Topic>,
+        theirs: &Description,
+        is_deleted: impl Fn(&ChannelName) -> bool,
+    ) -> Result<(), Refused> {
+        let is_current = topic.has_no_redeliveries_after(theirs.change);
+        let resumed = resume_redeliveries(topic, theirs, is_deleted)?;
+        for (name, channel) in theirs.channels.iter().filter(|(name, _)| !is_dead_letter_channel(name)) {
+            let finished = channel.finished.difference(&channel.redeliveries.iter().collect());
+            topic.finish_elsewhere(name, &finished, &theirs.dead_letters(topic.name(), name), theirs.change);
+        }
+        if let Some(channel) = resumed {
+            topic.note_redeliveries(&channel);
+            // A redriven message must be safe in its channel before it leaves the dead letters.
+            self.settled(self.barrier()).await?;
+        }
+        for (name, channel) in
+            theirs.channels.iter().filter(|(_, channel)| is_current && !channel.removed.is_empty())
+        {
+            topic.finish_elsewhere(name, &channel.removed, &DeadLetters::new(), u64::MAX);
+        }
+        Ok(())
+    }
+
+    /// Turn the descriptions in `chunk` into records for this node's replicas: topics and channels that it lacks, and
+    /// finished messages, including those that it has yet to fetch. `is_wanted` gets the owner, topic and channel.
+    pub fn replica_news(&self, chunk: &Chunk, is_wanted: impl Fn(u64, &str, &str) -> bool) -> Option<Chunk> {
+        let (mut news, described) = (AlignedBuf::default(), Description::parse(chunk));
+        for found in Walk::new(&chunk.records, chunk.stamp, 0) {
+            let Found::Record { offset, len, record } = found else { continue };
+            let (topic, channel) = (record.topic(), record.channel());
+            let Some((key, theirs)) = described.get_key_value(topic) else { continue };
+            if !key.owner().is_some_and(|owner| is_wanted(owner, key.name().as_str(), channel)) {
+                continue;
+            }
+            let (is_known, has_channel) = {
+                let replicas = self.replicas.lock();
+                (replicas.contains(key), channel.is_empty() || replicas.has_channel(key, channel))
+            };
+            let is_new = !(is_known && has_channel);
+            let mut change = |op, number| {
+                // Changes with lower numbers than the replica's own would count as old.
+                let number = if is_known { self.next_change_of(key) } else { number };
+                NewRecord::Control { topic, channel, op, number }.encode(chunk.stamp, &mut news);
+            };
+            let mut finished = RangeSet::default();
+            match record {
+                Record::Control { op: Op::ChannelCreated { first, follows: true }, number, .. } => {
+                    finished =
+                        self.finished_here_too(key, channel, theirs, &RangeSet::from_iter([(0, first)]));
+                    if is_new {
+                        let first =
+                            finished.missing(0, first).next().map_or(first, |(unfinished, _)| unfinished);
+                        change(Op::ChannelCreated { first, follows: true }, number);
+                        finished.remove(0, first);
+                    }
+                }
+                Record::Finished { spans, .. } => {
+                    finished = self.finished_here_too(
+                        key,
+                        channel,
+                        theirs,
+                        &spans.iter().map(|span| (span.first, span.end())).collect(),
+                    );
+                }
+                Record::Control { op, number, .. } if is_new => change(op, number),
+                Record::Redelivered { .. } | Record::Requeued { .. } if is_new => {
+                    news.extend_from_slice(chunk.records.get(offset..offset + len)?);
+                }
+                _ => {}
+            }
+            let spans: Vec<Span> = finished.spans().take(SPANS_MAX).collect();
+            if !spans.is_empty() {
+                NewRecord::Finished { topic, channel, spans: &spans }.encode(chunk.stamp, &mut news);
+            }
+        }
+        (!news.as_slice().is_empty()).then(|| Chunk { stamp: chunk.stamp, records: news.freeze() })
+    }
+
+    /// The part of what another node calls `finished` that this node may finish as well.
+    fn finished_here_too(
+        &self,
+        key: &TopicKey,
+        channel: &str,
+        theirs: &Description,
+        finished: &RangeSet,
+    ) -> RangeSet {
+        let Ok(name) = ChannelName::new(channel) else { return RangeSet::default() };
+        let served = self.served.get(key.as_str()).and_then(|topic| topic.channel(channel));
+        let replayed = served.map(|channel| channel.failover_redeliveries()).unwrap_or_default();
+        without(finished, &theirs.dead_letters(key.name(), &name)).difference(&replayed)
+    }
+}
+
+/// Continue the other node's replays and redrives. Return one of the channels to which that was news.
+fn resume_redeliveries(
+    topic: &Arc<Topic>,
+    theirs: &Description,
+    is_deleted: impl Fn(&ChannelName) -> bool,
+) -> Result<Option<Arc<Channel>>, Refused> {
+    let mut resumed = None;
+    for (name, described) in &theirs.channels {
+        let mut here = RangeMap::default();
+        for ((first, end), due) in described.redeliveries.iter().zip(described.redeliveries.values()) {
+            topic.with_tail(|tail| {
+                // The due time of a deferred publish can look like a redelivery's.
+                let existing =
+                    tail.existing(first, end).into_iter().filter(|(first, _)| tail.due(*first) != due);
+                existing.for_each(|(first, end)| here.set(first, end, due));
+            });
+        }
+        if here.is_empty() || is_deleted(name) {
+            continue;
+        }
+        let channel = topic.channel_or_create(name)?;
+        if channel.resume_redeliveries(&here) {
+            resumed = Some(channel);
+        }
+    }
+    Ok(resumed)
+}

@@ -1,0 +1,83 @@
+//! What replication does to a topic.
+
+use std::collections::BTreeMap;
+
+use bruit_journal::{Op, Run, checkpoint::TopicState, ranges::RangeSet, replicas::CHANGES_MAX};
+use bruit_wire::ChannelName;
+
+use super::Topic;
+use crate::{
+    channel::Channel,
+    dead_letters::{DeadLetters, without},
+};
+
+impl Topic {
+    /// Whether a node that knows the topic's changes up to `change` has heard of every replay and redrive.
+    pub(crate) fn has_no_redeliveries_after(&self, change: u64) -> bool {
+        change >= self.core.lock().redelivered_at
+    }
+
+    /// Note that a channel has to redeliver messages that it had finished. The change has no other effect than its number, which is a
+    /// time: it has to be above what other nodes did for this topic before they heard of the redeliveries, and each counts for itself.
+    pub(crate) fn note_redeliveries(&self, channel: &Channel) {
+        if self.key.is_replica() {
+            // Replicas number changes independently, so they mark the messages instead: see `QueuedAt`.
+            return;
+        }
+        let mut core = self.core.lock();
+        // A clock may be very wrong, and no node makes that many changes: this is the year 2109.
+        let time = self.shared.clock.wall().min(1 << 42);
+        self.shared.commits.pass_change(time * CHANGES_MAX);
+        let paused = channel.stats().paused;
+        self.change(&mut core, Some(channel.name()), Op::ChannelPaused { paused });
+        core.redelivered_at = core.change;
+    }
+
+    /// Finish what consumers of a channel have finished at another node, which knows the topic's changes up to `change`, and
+    /// dead-letter what is `dead` there. If there is no such channel, that counts once there is: only the mesh knows if it was deleted.
+    pub(crate) fn finish_elsewhere(
+        &self,
+        name: &ChannelName,
+        finished: &RangeSet,
+        dead: &DeadLetters,
+        change: u64,
+    ) {
+        let mut core = self.core.lock();
+        if change < core.redelivered_at {
+            // The other node takes for finished what a user wants to be delivered again.
+            return;
+        }
+        if let Some(channel) = core.channels.get(name) {
+            let replayed = channel.failover_redeliveries();
+            channel.dead_letter(
+                &dead.iter().map(|(cause, ranges)| (*cause, ranges.difference(&replayed))).collect(),
+            );
+            channel.finish_ranges(&without(finished, dead).difference(&replayed));
+        } else if core.finished_elsewhere.len() < self.shared.limits.max_channels {
+            let known = core.finished_elsewhere.entry(name.clone()).or_default();
+            without(finished, dead).iter().for_each(|(first, end)| known.insert(first, end));
+        }
+    }
+
+    /// Take back messages that the journal had lost. Each channel gets those that it has not finished elsewhere.
+    pub(crate) fn restore(&self, run: Run, finished: &BTreeMap<ChannelName, RangeSet>) {
+        // Reclaim asks the channels, one by one, what they need: it has to wait until each has been told.
+        let core = self.core.lock();
+        if self.tail.lock().restore(run) == Some(true) {
+            core.channels.values().for_each(|channel| channel.restore(&run, finished.get(channel.name())));
+        }
+    }
+
+    /// The topic's state for other nodes that keep copies; `None` if they should keep none.
+    pub(crate) fn state_to_replicate(&self) -> Option<TopicState> {
+        self.is_replicated().then(|| self.snapshot()).flatten()
+    }
+
+    /// End a topic that was taken over: its owner has its messages again.
+    pub(crate) fn stop_serving(&self) {
+        self.stage.lock().closed = true;
+        self.core.lock().deleted = true;
+        let channels = std::mem::take(&mut self.core.lock().channels);
+        channels.into_values().for_each(|channel| channel.delete());
+    }
+}

@@ -1,0 +1,186 @@
+//! The start of a stream, at the sender: learn what the replica knows, merge it, and fetch the messages that only the
+//! replica has. After that the sender knows at least as much, and may overwrite the replica's state.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_broker::{Chunk, Description, Inventory, ReplicaRecords, Ticket};
+use bruit_gossip::NodeId;
+use bruit_journal::ranges::RangeSet;
+use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
+use quinn::SendStream;
+use tokio::time::timeout;
+
+use super::{
+    Replication,
+    check::check,
+    frames::{Ended, Frames, Received, put_records},
+};
+
+/// How long the replica may take for each frame. Before the first one it waits for its consumers.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a replica said when its stream opened.
+#[derive(Default)]
+pub(super) struct Greeting {
+    /// By the keys that this node uses.
+    pub(super) topics: BTreeMap<TopicKey, Description>,
+    /// False for releases that drop a message as soon as it is finished.
+    pub(super) retains_history: bool,
+}
+
+impl Replication {
+    pub(super) async fn handshake(
+        &self,
+        owners: &[NodeId],
+        send: &mut SendStream,
+        frames: &mut Frames,
+    ) -> Result<Greeting, Ended> {
+        // An earlier stream may have been dropped in the middle of a fetch.
+        self.reload_served().await;
+        let mut greeting = self.learn(owners, frames).await?;
+        let missing = self.missing(&mut greeting).await;
+        let request = (!missing.0.is_empty()).then(|| missing.encode());
+        put_records(send, request, Some(0)).await?;
+        if !missing.0.is_empty() {
+            let fetched = self.fetch(owners, frames, &greeting).await;
+            // Even after a failure: the next stream will not ask again for what has arrived.
+            self.reload_served().await;
+            fetched?;
+            self.merge(&greeting).await?;
+        }
+        Ok(greeting)
+    }
+
+    /// The key under which this node has what a replica calls `key`.
+    pub(super) fn local_key(&self, key: TopicKey) -> TopicKey {
+        if key.owner() == Some(self.mesh.node_id().bits()) { key.name().clone().into() } else { key }
+    }
+
+    async fn learn(&self, owners: &[NodeId], frames: &mut Frames) -> Result<Greeting, Ended> {
+        let (mut greeting, mut chunks) = (Greeting::default(), Vec::new());
+        loop {
+            match next(frames).await? {
+                Received::Records(chunk) => chunks.push(chunk),
+                Received::Frame(Frame::Room(_)) => greeting.retains_history = true,
+                Received::Frame(Frame::Mark(_)) => break,
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Refused(why)),
+                Received::Frame(_) => {}
+            }
+        }
+        for (key, theirs) in chunks.iter().flat_map(Description::parse) {
+            self.broker.pass_change(theirs.last_change);
+            greeting.topics.insert(self.local_key(key), theirs);
+        }
+        self.merge(&greeting).await?;
+        let view = self.mesh.view();
+        let is_wanted = |owner, topic: &str, channel: &str| {
+            owner != view.me().bits() && !view.was_deleted(topic) && !view.channel_was_deleted(topic, channel)
+        };
+        let mut tickets = BTreeSet::new();
+        for news in chunks.iter().filter_map(|chunk| self.broker.replica_news(chunk, is_wanted)) {
+            check(&news, owners, &BTreeSet::new()).map_err(io::Error::other)?;
+            tickets.insert(self.store(news));
+        }
+        // The replicas must exist here before their messages are fetched.
+        self.settled(tickets).await?;
+        Ok(greeting)
+    }
+
+    async fn merge(&self, greeting: &Greeting) -> io::Result<()> {
+        let view = self.mesh.view();
+        for (key, theirs) in &greeting.topics {
+            let Some(topic) = self.broker.topic_here(key.as_str()) else { continue };
+            let is_deleted =
+                |channel: &ChannelName| view.channel_was_deleted(key.name().as_str(), channel.as_str());
+            self.broker.merge(&topic, theirs, is_deleted).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// The messages to fetch: this node's own that it has lost, and those of the owners that it serves.
+    async fn missing(&self, greeting: &mut Greeting) -> Inventory {
+        let mut inventory = Inventory::default();
+        for (key, theirs) in &mut greeting.topics {
+            let missing = match key.is_replica() {
+                true => self.broker.missing_from_replica(key, theirs),
+                false => self.lost(key.name(), theirs).await,
+            };
+            let owner = key.owner().unwrap_or(self.mesh.node_id().bits());
+            inventory.0.extend(
+                TopicKey::replica(owner, key.name())
+                    .filter(|_| !missing.is_empty())
+                    .map(|key| (key, missing)),
+            );
+        }
+        inventory
+    }
+
+    /// Find the messages of a topic that this node has lost, and recreate the topic and channels that they belong in.
+    async fn lost(&self, name: &TopicName, theirs: &mut Description) -> RangeSet {
+        let view = self.mesh.view();
+        let topic = self.broker.topic(name.as_str()).or_else(|| {
+            let is_lost = !theirs.present.is_empty() && !view.was_deleted(name.as_str());
+            is_lost.then(|| self.broker.topic_lost(name)).flatten()
+        });
+        let Some(topic) = topic else { return RangeSet::default() };
+        let lost = self.broker.missing_from_topic(&topic, theirs).await;
+        if !lost.is_empty() {
+            let known = theirs
+                .channels
+                .keys()
+                .filter(|channel| !view.channel_was_deleted(name.as_str(), channel.as_str()));
+            for channel in known.chain(&view.lasting_channels(name.as_str())) {
+                drop(topic.channel_or_create(channel));
+            }
+            tracing::info!(
+                "another node may have messages of {name} that this one has lost: asking for them"
+            );
+        }
+        lost
+    }
+
+    async fn fetch(&self, owners: &[NodeId], frames: &mut Frames, greeting: &Greeting) -> Result<(), Ended> {
+        let mut tickets = BTreeSet::new();
+        loop {
+            let chunk = match next(frames).await? {
+                Received::Records(chunk) => chunk,
+                Received::Frame(Frame::Mark(_)) => return Ok(self.settled(tickets).await?),
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Failed(why)),
+                Received::Frame(_) => continue,
+            };
+            check(&chunk, owners, &BTreeSet::new()).map_err(io::Error::other)?;
+            self.broker.wait_for_room().await;
+            let key = chunk.walk().next().and_then(|record| TopicKey::parse_replica(record.topic()));
+            let Some(key) = key.map(|key| self.local_key(key)) else { continue };
+            if key.is_replica() {
+                tickets.insert(self.store(chunk));
+                self.state.lock().failover.is_stale = true;
+            } else if let Some((topic, theirs)) =
+                self.broker.topic(key.as_str()).zip(greeting.topics.get(&key))
+            {
+                tickets.insert(self.broker.restore(&topic, &chunk, theirs));
+            }
+        }
+    }
+
+    /// Journal records whose keys name their owner.
+    fn store(&self, chunk: Chunk) -> Ticket {
+        self.broker.keep(ReplicaRecords { owner: 0, chunk, left_out: Arc::default() }, &Arc::default())
+    }
+
+    async fn settled(&self, tickets: BTreeSet<Ticket>) -> io::Result<()> {
+        for ticket in tickets {
+            self.broker.settled(ticket).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}
+
+async fn next(frames: &mut Frames) -> io::Result<Received> {
+    timeout(TIMEOUT, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?
+}

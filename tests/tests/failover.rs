@@ -1,0 +1,226 @@
+//! It makes no difference which node accepted a message: history survives its owner, and every tool works on what a
+//! replica serves.
+
+use std::collections::BTreeSet;
+
+use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
+use serde_json::Value;
+
+use crate::{
+    cli_mesh::asked,
+    copies::{bring_back, copies, copy_files, copying, destroy, fill, finish_all, wait_until_safe},
+};
+
+/// Small segments, so that what is not retained is soon gone from the disk.
+fn options() -> Options {
+    Options::new().arg("--segment-size=64KiB")
+}
+
+/// Run a command that has to succeed, and return all that it prints.
+fn run(node: &Node, command: &str) -> String {
+    let ended = asked(node, &command.split(' ').collect::<Vec<_>>());
+    assert_eq!(ended.code, Some(0), "{command}: {ended:?}");
+    ended.stdout + &ended.stderr
+}
+
+fn set_policy(mesh: &Mesh, pattern: &str, key: &str, value: &str) {
+    run(&mesh[0], &format!("policy set {pattern} {key}={value}"));
+    for node in mesh.iter() {
+        wait::until("the node has the policy", || {
+            list(&node.http().get("/policies").json()["policies"]).iter().any(|one| one["key"] == key)
+        });
+    }
+}
+
+fn list(value: &Value) -> Vec<Value> {
+    value.as_array().cloned().unwrap_or_default()
+}
+
+/// Publish to `t` and consume it all. Then fill some segments, so that only `keep` retains those messages.
+fn make_history(node: &Node, count: usize) -> BTreeSet<String> {
+    let bodies = fill(node, "t", count);
+    let mut consumer = node.consumer("t", "c", 100);
+    finish_all(&mut consumer, bodies.clone());
+    consumer.settle();
+    let mut consumer = node.consumer("filler", "c", 1);
+    for _ in 0..8 {
+        node.client().publish("filler", "x".repeat(50_000));
+        consumer.finish_messages(1);
+    }
+    wait_until_safe(node);
+    bodies
+}
+
+/// Wait until a replay of `t/c` would reach `count` messages, with no node missing.
+fn wait_for_history(node: &Node, count: u64) {
+    wait::until("the history is served", || {
+        let answer = node.http().post("/messages/give?topic=t&channel=c&from=-1d&dry=true", "").json();
+        let total: u64 = list(&answer["done"]).iter().filter_map(|part| part["messages"].as_u64()).sum();
+        total == count && list(&answer["missing"]).is_empty()
+    });
+}
+
+fn receive_each_once(consumer: &mut Client, bodies: &BTreeSet<String>) {
+    assert_eq!(&BTreeSet::from_iter(texts(&consumer.finish_messages(bodies.len()))), bodies);
+    assert!(consumer.message_within(wait::QUIET).is_none());
+}
+
+fn replay_delivers(node: &Node, bodies: &BTreeSet<String>) {
+    wait_for_history(node, bodies.len() as u64);
+    run(node, "replay t/c --from -7d");
+    receive_each_once(&mut node.consumer("t", "c", 100), bodies);
+}
+
+#[test]
+fn history_survives_the_loss_of_its_owner_and_a_restart_of_the_replica() {
+    let mut mesh = copying(2, &options());
+    set_policy(&mesh, "t", "keep", "7d");
+    let bodies = make_history(&mesh[0], 500);
+    let usage = run(&mesh[0], "usage t -o table");
+    assert!(usage.contains("history") && usage.contains("replicas on "), "{usage}");
+    destroy(&mut mesh[0]);
+    replay_delivers(&mesh[1], &bodies);
+    mesh[1].kill();
+    mesh[1].start_again();
+    run(&mesh[1], "policy set t/new start=first");
+    receive_each_once(&mut mesh[1].consumer("t", "new", 100), &bodies);
+}
+
+#[test]
+fn history_outlives_two_retirements_in_a_row() {
+    let mut mesh = Mesh::start_with(1, &options());
+    set_policy(&mesh, "t", "keep", "7d");
+    let bodies = fill(&mesh[0], "t", 500);
+    finish_all(&mut mesh[0].consumer("t", "c", 100), bodies.clone());
+    for old in 0..2 {
+        mesh.push(options().join(&mesh[old]).start());
+        run(&mesh[old], "drain --wait");
+        destroy(&mut mesh[old]);
+    }
+    replay_delivers(&mesh[2], &bodies);
+}
+
+#[test]
+fn a_drain_waits_while_no_replica_will_retain_the_history() {
+    let mut mesh = Mesh::start_with(1, &options().arg("--policy=t: keep=7d"));
+    mesh.push(options().join(&mesh[0]).start());
+    wait::until("there is a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
+    let bodies = make_history(&mesh[0], 200);
+    let drained = asked(&mesh[0], &["drain", "--wait", "--timeout=1s"]);
+    assert!(drained.code == Some(4) && drained.stderr.contains("200 messages of history"), "{drained:?}");
+    wait::until("the risk is shown", || run(&mesh[1], "members -o table").contains("history at risk: 200"));
+    // For the replica, this lengthens `keep` after the fact.
+    set_policy(&mesh, "t", "keep", "7d");
+    run(&mesh[0], "drain --wait");
+    destroy(&mut mesh[0]);
+    replay_delivers(&mesh[1], &bodies);
+}
+
+#[test]
+fn a_node_that_is_restored_from_a_backup_gets_its_history_back() {
+    let mut mesh = copying(2, &options());
+    set_policy(&mesh, "t", "keep", "7d");
+    mesh[0].http().post_ok("/topic/create?topic=t", "");
+    mesh[0].kill();
+    let backup = tempfile::tempdir().expect("a directory");
+    copy_files(mesh[0].data_path(), backup.path());
+    bring_back(&mut mesh);
+    wait::until("there is a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
+    let bodies = make_history(&mesh[0], 300);
+    destroy(&mut mesh[0]);
+    copy_files(backup.path(), mesh[0].data_path());
+    bring_back(&mut mesh);
+    wait::until("there is a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
+    replay_delivers(&mesh[0], &bodies);
+}
+
+/// Make dead letters of the next `count` messages of `t/c`, whose policy is `max-attempts=1`.
+fn make_dead_letters(node: &Node, count: usize) -> BTreeSet<String> {
+    let bodies: BTreeSet<String> = (0..count).map(|number| format!("bad {number}")).collect();
+    let mut consumer = node.consumer("t", "c", 1);
+    for body in &bodies {
+        node.client().publish("t", body);
+        let id = consumer.message().id;
+        consumer.requeue(&id, 0);
+    }
+    node.wait_for("t", "c.dead", "depth", count as u64);
+    drop(consumer);
+    node.wait_for("t", "c", "client_count", 0);
+    bodies
+}
+
+#[test]
+fn every_tool_works_on_the_messages_of_a_retired_node() {
+    let mut mesh = copying(3, &options());
+    set_policy(&mesh, "t/c", "max-attempts", "1");
+    make_dead_letters(&mesh[0], 5);
+    fill(&mesh[0], "t", 100);
+    run(&mesh[0], "drain --wait");
+    destroy(&mut mesh[0]);
+    let served = |node: &Node| list(&copies(node)["owners"]).iter().any(|owner| owner["handed_out"] == true);
+    let (node, http) = (&mesh[1], mesh[1].http());
+    let peek = |query: &str| http.get(&format!("/messages?topic=t&n=1000&{query}")).json();
+    wait::until("one node serves them", || {
+        served(&mesh[1]) != served(&mesh[2])
+            && copies(node)["at_risk"] == 0
+            && copies(&mesh[2])["at_risk"] == 0
+            && [peek("channel=c")]
+                .iter()
+                .all(|all| list(&all["messages"]).len() == 100 && list(&all["missing"]).is_empty())
+    });
+    let says = |command: &str, what: &str| {
+        let output = run(node, command).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(output.contains(what), "{command}: {output}");
+    };
+    says("channels -o table", "t/c 100 ");
+    says("dead -o table", "t/c.dead 5 ");
+    says("peek t/c --contains 42", "t 42");
+    says("skip t/c --to now --dry-run", "100 messages");
+    assert_eq!(list(&http.get("/mesh/messages?topic=t&last=7").json()["messages"]).len(), 7);
+    let id = peek("contains=42")["messages"][0]["id"].as_str().expect("an id").to_owned();
+    says(&format!("skip t/c --id {id} --yes"), "1 message");
+    says("dead purge t/c --contains 4 --yes", "1 message");
+    says("dead redrive t/c", "4 messages");
+    says("channels -o table", "t/c 103 ");
+    let waiting = (0..100).filter(|number| *number != 42).map(|number| format!("t {number}"));
+    let bodies = waiting.chain((0..4).map(|number| format!("bad {number}"))).collect();
+    receive_each_once(&mut mesh[2].consumer("t", "c", 20), &bodies);
+}
+
+#[test]
+fn an_owner_that_returns_in_the_middle_of_a_replay_and_a_redrive_completes_them() {
+    let mut mesh = copying(2, &options());
+    set_policy(&mesh, "t", "keep", "7d");
+    set_policy(&mesh, "t/c", "max-attempts", "1");
+    let mut bodies = make_dead_letters(&mesh[0], 5);
+    bodies.extend(make_history(&mesh[0], 50));
+    mesh[0].kill();
+    wait_for_history(&mesh[1], 55);
+    run(&mesh[1], "dead redrive t/c");
+    run(&mesh[1], "replay t/c --from -7d");
+    run(&mesh[1], "skip t/c --contains 7 --yes");
+    bodies.retain(|body| !body.contains('7'));
+    bring_back(&mut mesh);
+    mesh[0].wait_for("t", "c", "depth", 50);
+    mesh[0].wait_for("t", "c.dead", "depth", 0);
+    receive_each_once(&mut mesh[0].consumer("t", "c", 20), &bodies);
+}
+
+#[test]
+fn a_topic_with_three_copies_survives_the_loss_of_two_nodes() {
+    let mut mesh = copying(3, &options());
+    set_policy(&mesh, "t", "copies", "3");
+    let bodies = fill(&mesh[0], "t", 20);
+    fill(&mesh[0], "other", 7);
+    let kept = |node: &Node| {
+        list(&copies(node)["owners"]).iter().filter_map(|owner| owner["messages"].as_u64()).sum()
+    };
+    wait::until("one node has both topics, and another has one", || {
+        BTreeSet::from([kept(&mesh[1]), kept(&mesh[2])]) == BTreeSet::from([20_u64, 27])
+    });
+    let (full, partial) = if kept(&mesh[1]) == 27 { (1, 2) } else { (2, 1) };
+    mesh[partial].wait_for_channel_name("t", "c");
+    destroy(&mut mesh[0]);
+    destroy(&mut mesh[full]);
+    finish_all(&mut mesh[partial].consumer("t", "c", 20), bodies);
+}
