@@ -28,7 +28,7 @@ pub struct Scenario {
 }
 
 /// All scenarios. The first one is the default.
-pub const SCENARIOS: [Scenario; 46] = [
+pub const SCENARIOS: [Scenario; 48] = [
     node("all", "a random mix of everything but flipped bits", all),
     node("calm", "no faults of the machine, only of the clients", |_, _| {}),
     node("backlog", "publishers are fast, and consumers take one message at a time", backlog),
@@ -73,6 +73,12 @@ pub const SCENARIOS: [Scenario; 46] = [
     copies("copies-burn", "a disk is lost for good, under load", burn),
     copies("copies-away", "owners are away for so long that others hand out their messages", away),
     copies("copies-letters", "messages fail and grow old while their owners are away", letters_and_away),
+    copies(
+        "copies-history",
+        "a node with history is lost or retired, and its messages are replayed",
+        history,
+    ),
+    copies("copies-replay", "an owner returns in the middle of a replay", replay),
     copies("copies-all", "a disk is lost, and much else goes wrong", burn_and_all),
     relay("relay-fair", "ten owners with unequal backlogs, and one consumer", fair),
 ];
@@ -416,6 +422,29 @@ fn away(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 3) {
         let (how, down) = (crash_or_power(dice), dice.millis(5_000, 12_000));
         plan.faults.once(dice, Action::End { how, down });
+    }
+}
+
+fn history(plan: &mut Plan, dice: &mut Dice) {
+    let node = 1 + dice.index(plan.nodes.members - 1);
+    plan.nodes.gone = Some(node);
+    plan.clients = Clients::new(plan, dice);
+    plan.clients.errands.push((dice.millis(500, 3_000), Errand::Outlive([node, 0])));
+    let parts: [Draw; 5] = [crash, power, stop, split, mute];
+    for _ in 0..dice.below(3) {
+        parts[dice.index(parts.len())](plan, dice);
+    }
+}
+
+fn replay(plan: &mut Plan, dice: &mut Dice) {
+    let node = 1 + dice.index(plan.nodes.members - 1);
+    plan.clients.errands.push((Duration::ZERO, Errand::ReplayInFailover([node, 0])));
+    plan.faults.end = plan.faults.end.max(Duration::from_secs(13));
+    let away = Action::End { how: crash_or_power(dice), down: dice.millis(7_000, 9_000) };
+    plan.faults.nodes[node].push((Duration::from_secs(3), away));
+    let parts: [Draw; 3] = [crash, power, split];
+    for _ in 0..dice.below(2) {
+        parts[dice.index(parts.len())](plan, dice);
     }
 }
 

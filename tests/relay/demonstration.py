@@ -156,6 +156,29 @@ def count():
         raise Failed("an acknowledged message is missing")
 
 
+def operate(*words):
+    """Runs an operator's command against node 1, and shows what it prints."""
+    command = ["ip", "netns", "exec", f"{prefix}-1", binary, *words, "--node=10.77.0.1:4151"]
+    ended = subprocess.run(command, capture_output=True, text=True)
+    say(f"bruit {' '.join(words)}\n{(ended.stdout + ended.stderr).rstrip()}")
+    if ended.returncode != 0:
+        raise Failed(f"the command ended with {ended.returncode}")
+
+
+def replay_everything():
+    """Replays the whole history, including that of destroyed nodes."""
+    operate("usage", TOPIC, "-o", "table")
+    operate("peek", TOPIC, "-n", "3", "-o", "table")
+    acknowledged = {body for number in ENDS for body in lines(f"{directory}/acknowledged{number}")}
+    received = f"{directory}/pynsq.received"
+    before = len(lines(received))
+    operate("replay", f"{TOPIC}/pynsq", "--from", "-7d")
+    wait_until("the replay is complete", lambda: acknowledged <= set(lines(received)[before:]), every=0.5)
+    replayed = lines(received)[before:]
+    say(f"the replay brought all {len(acknowledged)} messages, {len(replayed) - len(set(replayed))} of them twice")
+    operate("channels", "-o", "table")
+
+
 def links(node):
     """The channel's links on a node, by library."""
     stats = node.json(f"/stats?format=json&topic={TOPIC}")
@@ -174,6 +197,8 @@ def story():
     for node in nodes:
         wait_until(f"{node.name} sees {len(ENDS)} nodes", lambda: len(node.alive()) == len(ENDS), every=0.2)
     say(f"{len(ENDS)} nodes see each other")
+    if loses_disks:
+        operate("policy", "set", TOPIC, "keep=7d")
     children.extend(start_consumer(library) for library in LIBRARIES)
     for node in nodes:
         wait_until(f"{node.name} knows the channels", lambda: node.channels(TOPIC) == set(LIBRARIES), every=0.2)
@@ -192,6 +217,8 @@ def story():
     say("messages come from everywhere again")
     deliver_the_rest(nodes, publishers)
     count()
+    if loses_disks:
+        replay_everything()
     carried, lost = cable.tell("end")
     say(f"the cable ({DELAY_MS} ms, {LOSS:.1%} loss) carried {carried} frames and lost {lost}")
 

@@ -8,7 +8,7 @@ use std::{
 
 use bruit_wire::MessageId;
 
-use super::life::{ADOPTED, Life, RETURNING};
+use super::life::{Life, RETURNING};
 use crate::{
     body::Key,
     history::{Conn, Event, Op, Record},
@@ -19,6 +19,8 @@ use crate::{
 /// How long after a cut was mended links may still be lost because of it: a node that was declared dead must be
 /// heard of again first.
 const AFTERMATH: Duration = Duration::from_secs(10);
+/// Others serve the messages of a node that is merely cut off no sooner than this.
+const FAILOVER_AFTER_CUT: Duration = Duration::from_secs(4);
 
 /// How long other nodes may not know yet that a message is finished.
 const COPIED: Duration = Duration::from_millis(100);
@@ -242,7 +244,7 @@ impl<'p> Ledger<'p> {
         let has_burnt = |(at, last): &(Duration, u32)| {
             process.is_some_and(|process| process <= *last) && *at <= delivery.at
         };
-        if owner.is_stood_for(delivery.at) || owner.burnt.iter().any(has_burnt) {
+        if owner.may_be_failed_over(delivery.at) || owner.burnt.iter().any(has_burnt) {
             return false;
         }
         if delivery.owner == delivery.node {
@@ -275,7 +277,8 @@ impl<'p> Ledger<'p> {
     /// since before it heard that this one was finished `at` that time.
     #[must_use]
     pub fn missed_a_finish(&self, at: Duration, again: &Delivery) -> bool {
-        let hands_out = |cut: &Cut| (cut.since + ADOPTED..cut.until + RETURNING).contains(&again.at);
+        let hands_out =
+            |cut: &Cut| (cut.since + FAILOVER_AFTER_CUT..cut.until + RETURNING).contains(&again.at);
         again.node != again.owner
             && self.cuts.iter().any(|cut| cut.since < at + COPIED && at < cut.until && hands_out(cut))
     }

@@ -12,7 +12,7 @@ use crate::{
 const STOPPING: Duration = Duration::from_secs(2);
 
 /// Others serve the messages of a node no sooner than this.
-pub(super) const ADOPTED: Duration = Duration::from_secs(4);
+pub(super) const FAILOVER: Duration = Duration::from_millis(1500);
 
 /// How long after the node's return others may still serve its messages.
 pub(super) const RETURNING: Duration = Duration::from_secs(3);
@@ -116,13 +116,13 @@ impl Life {
     /// Whether the node has been gone for so long at `time` that others may serve its messages.
     #[must_use]
     pub fn was_away(&self, time: Duration) -> bool {
-        let before = time.saturating_sub(ADOPTED);
+        let before = time.saturating_sub(FAILOVER);
         !self.ran(before) && !self.ups.iter().any(|up| (before..=time).contains(up))
     }
 
     /// Whether others may serve the node's messages at `time` because it has been away, even if it is back.
     #[must_use]
-    pub fn is_stood_for(&self, time: Duration) -> bool {
+    pub fn may_be_failed_over(&self, time: Duration) -> bool {
         let just_before = |up: &Duration| up.saturating_sub(Duration::from_millis(1));
         let mut recent = self.ups.iter().filter(|up| **up <= time && time < **up + RETURNING);
         !self.ran(time) || recent.any(|up| self.was_away(just_before(up)))

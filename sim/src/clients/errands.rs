@@ -141,6 +141,10 @@ impl Errands {
             Errand::Retire(nodes) => self.retire(&format!("retired{number}"), nodes, dice).await,
             Errand::DeadLetters(nodes) => self.dead_letters(&format!("letters{number}"), nodes, dice).await,
             Errand::Replay(node) => self.replay(&format!("history{number}"), node, dice).await,
+            Errand::Outlive(nodes) => self.outlive(&format!("history{number}"), nodes, dice).await,
+            Errand::ReplayInFailover(nodes) => {
+                self.replay_in_failover(&format!("history{number}"), nodes).await
+            }
             Errand::RepeatKeys(nodes) => self.repeat_keys(&format!("keyed{number}"), nodes, dice).await,
             Errand::Introduce(node) => {
                 let join = "/mesh/join?peer=node0:4160";

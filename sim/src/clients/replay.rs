@@ -11,28 +11,13 @@ use super::{
 };
 use crate::{body::Key, check::Finding, dice::Dice};
 
-const CHANNEL: &str = "mended";
+pub(super) const CHANNEL: &str = "mended";
 const MESSAGES: usize = 30;
 
 impl Errands {
     /// I27 and I29: have a consumer finish messages, replay them, and crash the node as soon as it has said yes.
     pub(super) async fn replay(&self, topic: &str, node: usize, mut dice: Dice) -> Result<(), Finding> {
-        self.post(&format!("/policies/set?pattern={topic}&key=keep&value=1h"), node).await?;
-        self.post(&format!("/topic/create?topic={topic}"), node).await?;
-        self.post(&format!("/channel/create?topic={topic}&channel={CHANNEL}"), node).await?;
-        let knows = async || match policies(self.host(node)).await?.contains(topic) {
-            true => Ok(()),
-            false => Err(io::ErrorKind::NotFound.into()),
-        };
-        self.insist("it does not know its own policy", knows).await?;
-        let mut keys = BTreeSet::new();
-        while keys.len() < MESSAGES && !self.is_late() {
-            match self.publish_once(topic, node).await {
-                Ok(key) => drop(keys.insert(key)),
-                Err(_) => sleep(Duration::from_millis(50)).await,
-            }
-        }
-        self.take_all(topic, node, &keys, "I24").await?;
+        let keys = self.make_history(topic, node).await?;
         sleep(dice.millis(0, 3_000)).await;
         self.post(&format!("/messages/give?topic={topic}&channel={CHANNEL}&from=-1h"), node).await?;
         if dice.chance(500) {
@@ -41,8 +26,34 @@ impl Errands {
         self.take_all(topic, node, &keys, "I27").await
     }
 
+    /// Publish messages to a topic that retains them, and finish them.
+    pub(super) async fn make_history(&self, topic: &str, node: usize) -> Result<BTreeSet<Key>, Finding> {
+        self.post(&format!("/policies/set?pattern={topic}&key=keep&value=1h"), node).await?;
+        self.post(&format!("/topic/create?topic={topic}"), node).await?;
+        self.post(&format!("/channel/create?topic={topic}&channel={CHANNEL}"), node).await?;
+        let knows = async || match policies(self.host(node)).await?.contains(topic) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::NotFound.into()),
+        };
+        self.insist("it does not know its own policy", knows).await?;
+        let keys = self.publish_some(topic, node).await;
+        self.take_all(topic, node, &keys, "I24").await?;
+        Ok(keys)
+    }
+
+    pub(super) async fn publish_some(&self, topic: &str, node: usize) -> BTreeSet<Key> {
+        let mut keys = BTreeSet::new();
+        while keys.len() < MESSAGES && !self.is_late() {
+            match self.publish_once(topic, node).await {
+                Ok(key) => drop(keys.insert(key)),
+                Err(_) => sleep(Duration::from_millis(50)).await,
+            }
+        }
+        keys
+    }
+
     /// Consume until all of `keys` have come.
-    async fn take_all(
+    pub(super) async fn take_all(
         &self,
         topic: &str,
         node: usize,

@@ -74,6 +74,10 @@ pub enum Errand {
     DeadLetters([usize; 2]),
     /// Consume messages of this node, and have them delivered again.
     Replay(usize),
+    /// Throw the first node away with its history, and work with its messages through the second.
+    Outlive([usize; 2]),
+    /// Replay messages of the first node through the second, while the first is away.
+    ReplayInFailover([usize; 2]),
     /// Publish messages with keys to a node, some of them twice, and consume them there and at the second one.
     RepeatKeys([usize; 2]),
     /// Tell this node to join the first one.

@@ -1,0 +1,167 @@
+//! Errands in which an operator works with the messages of a node that is gone, or away for a while.
+
+use std::{collections::BTreeSet, io, time::Duration};
+
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    TIMEOUT,
+    dead_letters::policies,
+    errands::{Errands, take},
+    replay::CHANNEL,
+};
+use crate::{
+    body::Key,
+    check::Finding,
+    client::{get_json, http},
+    dice::Dice,
+};
+
+/// How long after the faults replicas may take to agree on who serves an owner.
+const SETTLED_AFTER: Duration = Duration::from_secs(15);
+/// How long a consumer stays. Links are retried every two seconds.
+const RECEIVING: Duration = Duration::from_secs(4);
+
+impl Errands {
+    /// I36 and I37: give `node` a history and a backlog, and throw it away with or without a drain. Once the faults are
+    /// over, the figures say what a consumer then receives, and a replay delivers every message once.
+    pub(super) async fn outlive(
+        &self,
+        topic: &str,
+        [node, elsewhere]: [usize; 2],
+        mut dice: Dice,
+    ) -> Result<(), Finding> {
+        let history = self.make_history(topic, node).await?;
+        let backlog = self.publish_some(topic, node).await;
+        // Policies and names spread by gossip, which may take longer than this node has left.
+        self.until(elsewhere, "/policies", |policies| policies.to_string().contains(topic)).await?;
+        self.post(&format!("/topic/create?topic={topic}"), elsewhere).await?;
+        self.post(&format!("/channel/create?topic={topic}&channel={CHANNEL}"), elsewhere).await?;
+        let ask = async || get_json(self.host(node), "/mesh/copies", TIMEOUT).await;
+        let id = self.insist("it does not say who it is", ask).await?["node"].take();
+        if dice.chance(500) {
+            self.post("/mesh/drain", node).await?;
+            self.until(node, "/mesh/drain", |handover| handover["left"] == 0).await?;
+            self.post("/mesh/leave?for_good=1", node).await?;
+        } else {
+            let is_safe = |copies: &Value| copies["at_risk"] == 0 && copies["history_at_risk"] == 0;
+            self.until(node, "/mesh/copies?nodes=here", is_safe).await?;
+        }
+        self.throw_away(node);
+        while !self.is_healed() {
+            sleep(Duration::from_millis(200)).await;
+        }
+        sleep(SETTLED_AFTER).await;
+        let figures = self.insist("no figures", async || self.figures(topic, elsewhere).await).await?;
+        let received = self.receive(topic, elsewhere).await?;
+        if figures != [received.len() as u64; 4] || !backlog.iter().all(|key| received.contains(key)) {
+            let text = format!(
+                "{topic} had {backlog:?} waiting, the figures said {figures:?}, and {received:?} came"
+            );
+            return Err(Finding::new("I36", text));
+        }
+        for host in self.hosts() {
+            // A node that has restarted since may not know it.
+            drop(
+                http(
+                    "POST",
+                    host,
+                    &format!("/mesh/forget?node={}", id.as_str().unwrap_or_default()),
+                    TIMEOUT,
+                )
+                .await,
+            );
+        }
+        let promised =
+            self.insist("no replay", async || self.order_replay(topic, elsewhere, 0).await).await?;
+        let received = self.receive(topic, elsewhere).await?;
+        let distinct = BTreeSet::from_iter(received.iter().copied());
+        if [received.len(), distinct.len()] != [promised; 2] || !distinct.is_superset(&(&history | &backlog))
+        {
+            let text = format!(
+                "{topic} kept {history:?} and {backlog:?}; a replay of {promised} brought {received:?}"
+            );
+            return Err(Finding::new("I37", text));
+        }
+        Ok(())
+    }
+
+    /// I27: start a slow replay while `node` is away. It goes on when the node returns.
+    pub(super) async fn replay_in_failover(
+        &self,
+        topic: &str,
+        [node, elsewhere]: [usize; 2],
+    ) -> Result<(), Finding> {
+        let keys = self.make_history(topic, node).await?;
+        while !self.is_healed() && policies(self.host(node)).await.is_ok() {
+            sleep(Duration::from_millis(200)).await;
+        }
+        // Until a replica takes over there is nothing to replay, and the answer says so.
+        let mut promised = 0;
+        while promised == 0 && !self.is_late() {
+            sleep(Duration::from_millis(200)).await;
+            promised = self.order_replay(topic, elsewhere, 3).await.unwrap_or(0);
+            if self.is_healed() {
+                break;
+            }
+        }
+        self.note(format!("replaying {promised} of {} messages of {topic}", keys.len()));
+        if promised < keys.len() {
+            return Ok(());
+        }
+        self.take_all(topic, elsewhere, &keys, "I27").await
+    }
+
+    /// Wait until a node's answer is as wanted.
+    async fn until(&self, node: usize, path: &str, wanted: impl Fn(&Value) -> bool) -> Result<(), Finding> {
+        let ask = async || {
+            let answer = get_json(self.host(node), path, TIMEOUT).await?;
+            if wanted(&answer) { Ok(()) } else { Err(io::Error::other(answer.to_string())) }
+        };
+        self.insist(&format!("{} still answers {path} with", self.host(node)), ask).await
+    }
+
+    /// Replay everything. Return how many messages that is.
+    async fn order_replay(&self, topic: &str, node: usize, rate: u64) -> io::Result<usize> {
+        let path = format!("/messages/give?topic={topic}&channel={CHANNEL}&from=-1h&rate={rate}");
+        let answer: Value = serde_json::from_slice(&http("POST", self.host(node), &path, TIMEOUT).await?.1)?;
+        Ok(list(&answer["done"]).filter_map(|part| part["messages"].as_u64()).sum::<u64>() as usize)
+    }
+
+    /// The channel's depth according to `/stats` of all nodes, `bruit channels`, the web UI and `bruit peek`.
+    async fn figures(&self, topic: &str, node: usize) -> io::Result<[u64; 4]> {
+        let depth = |answer: Value| -> u64 {
+            list(&answer["topics"])
+                .flat_map(|topic| list(&topic["channels"]))
+                .filter_map(|channel| channel["depth"].as_u64())
+                .sum()
+        };
+        let mut stats = 0;
+        for host in self.hosts() {
+            stats += depth(get_json(host, &format!("/stats?format=json&topic={topic}"), TIMEOUT).await?);
+        }
+        let get =
+            async |path: &str| get_json(self.host(node), &format!("{path}topic={topic}"), TIMEOUT).await;
+        let peeked = list(&get(&format!("/messages?n=1000&channel={CHANNEL}&")).await?["messages"]).count();
+        Ok([stats, depth(get("/mesh/queues?").await?), depth(get("/ui/data?fresh=1&").await?), peeked as u64])
+    }
+
+    /// Finish all messages that come within a few seconds.
+    async fn receive(&self, topic: &str, node: usize) -> Result<Vec<Key>, Finding> {
+        let mut client =
+            self.insist("cannot subscribe", async || self.subscribe(topic, CHANNEL, node).await).await?;
+        let mut received = Vec::new();
+        let receiving = async {
+            while let Ok(key) = take(&mut client).await {
+                received.extend(key);
+            }
+        };
+        let _ = timeout(RECEIVING, receiving).await;
+        Ok(received)
+    }
+}
+
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
