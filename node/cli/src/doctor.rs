@@ -56,7 +56,13 @@ pub(super) fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let document = runtime.block_on(ask(&http))?;
     let mesh = read(&document)?;
     match Output::or_suitable(args.output) {
-        Output::Json => table::print(&format!("{:#}\n", document["findings"]))?,
+        Output::Json => {
+            // An empty list must not pass for "all is well" when something is not known.
+            if mesh.findings.is_empty() && !(is_healthy(&mesh) && mesh.unsettled.is_empty()) {
+                eprint!("{}", diagnosis(&mesh));
+            }
+            table::print(&format!("{:#}\n", document["findings"]))?
+        }
         Output::Table | Output::Wide => table::print(&diagnosis(&mesh))?,
     };
     Ok(if is_healthy(&mesh) { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
@@ -99,16 +105,16 @@ fn is_healthy(mesh: &Snapshot) -> bool {
 }
 
 fn diagnosis(mesh: &Snapshot) -> String {
+    let (so_far, unknown) = match printable(&mesh.unsettled.join(", ")).as_str() {
+        "" => ("", String::new()),
+        new => (
+            " so far",
+            format!("Whether messages are read in time is not known yet: {new} started just now.\n"),
+        ),
+    };
     if is_healthy(mesh) {
         let (nodes, topics) = (counted(mesh.nodes.len() as u64, "node"), counted(mesh.topic_count, "topic"));
-        if mesh.unsettled.is_empty() {
-            return format!("Nothing is wrong: {nodes}, {topics}.\n");
-        }
-        let started = printable(&mesh.unsettled.join(", "));
-        return format!(
-            "Nothing is wrong so far: {nodes}, {topics}.\nWhether messages are read in time is not known yet: \
-                 {started} started just now.\n"
-        );
+        return format!("Nothing is wrong{so_far}: {nodes}, {topics}.\n{unknown}");
     }
     let findings = mesh.findings.iter().map(|finding| {
         let since = finding.for_ms.map(|ms| format!(" ({})", span(ms))).unwrap_or_default();

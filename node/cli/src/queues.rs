@@ -64,6 +64,8 @@ pub(super) struct Channel {
     pub(super) trouble: Option<String>,
     pub(super) finished_lately: u64,
     pub(super) failed_lately: u64,
+    /// Its consumers are too new to judge.
+    pub(super) unsettled: bool,
     /// Why its messages are dead letters, if they are, and how long the first of them has been dead.
     pub(super) died: BTreeSet<String>,
     pub(super) dead_ms: Option<u64>,

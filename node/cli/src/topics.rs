@@ -244,6 +244,10 @@ impl Row {
             reasons.push(format!("{}: {}{others}", worst.name, obstacles(worst).join(", ")));
             is_stuck = true;
         }
+        let troubled = topic.channels.iter().filter(|channel| channel.trouble.is_some());
+        reasons.extend(
+            troubled.filter_map(|channel| Some(format!("{}: {}", channel.name, trouble(channel)?))).take(1),
+        );
         let mut load = topic.load.clone();
         topic.channels.iter().for_each(|channel| load.add(&channel.load));
         let out: Vec<f64> = topic.channels.iter().filter_map(|channel| channel.out_per_s).collect();
@@ -270,11 +274,11 @@ fn part_of_topic(topic: &Topic, own: &Part) -> Part {
 /// What is wrong with the consumers of a channel.
 fn trouble(channel: &Channel) -> Option<String> {
     let Channel { failed_lately: failed, finished_lately: finished, .. } = channel;
-    match channel.trouble.as_deref()? {
+    match channel.trouble.as_deref().unwrap_or_default() {
         "behind" => Some("falls behind".to_owned()),
         "failing" => Some(format!("fails {} %", failed * 100 / (failed + finished).max(1))),
         // That nobody reads it is an obstacle already.
-        _ => None,
+        _ => channel.unsettled.then(|| "trend not known yet".to_owned()),
     }
 }
 

@@ -54,6 +54,7 @@ pub(super) struct Series {
     shows_policies: bool,
     /// What is wrong with topics and channels.
     troubles: Vec<(String, String, Trouble)>,
+    is_unsettled: bool,
     percentiles: Vec<f64>,
     /// Series left out for lack of room.
     pub(super) omitted: usize,
@@ -100,7 +101,14 @@ impl Series {
         let room = if shows_policies { room - more } else { room };
         omitted += troubles.len().saturating_sub(room);
         troubles.truncate(room);
-        Self { rows, shows_policies, troubles, percentiles, omitted }
+        Self {
+            rows,
+            shows_policies,
+            troubles,
+            is_unsettled: sources.watch.is_unsettled(),
+            percentiles,
+            omitted,
+        }
     }
 
     /// The places and names of the quantiles. If quantiles share a name, only the first is shown, because a family
@@ -152,6 +160,9 @@ impl Series {
                 "bruit_trouble{{topic=\"{topic}\",channel=\"{channel}\",trouble=\"{trouble}\"}} 1"
             );
         }
+        let help = "1 while the node or a channel's consumers are too new to rule out trouble.";
+        family(out, "bruit_unsettled", false, help);
+        let _ = writeln!(out, "bruit_unsettled {}", u8::from(self.is_unsettled));
         for (name, counts, help, value) in POLICIES {
             family(out, &format!("bruit_topic_channel_{name}"), counts, help);
             let done = channels().filter(|(_, channel)| self.shows_policies && value(&channel.stats) > 0);

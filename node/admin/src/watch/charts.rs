@@ -152,6 +152,12 @@ impl Charts {
         series.map(|series| series.fine(step)).or_else(|| is_known.then_some(0.0))
     }
 
+    /// A channel's depth at a step. It is exactly `now` if the two differ only by the chart's rounding.
+    pub(crate) fn depth_at(&self, number: u64, step: u64, now: u64) -> Option<u64> {
+        let then = self.at(number, Measure::Waiting, step)?;
+        Some(if then == unpack(pack(now as f64)) { now } else { then as u64 })
+    }
+
     /// How many there were in the steps behind `from` up to `to`, of what is noted per second.
     pub(crate) fn sum(&self, number: u64, measure: Measure, from: u64, to: u64) -> f64 {
         let Some(series) = self.series.get(&(number, measure)) else { return 0.0 };
@@ -238,6 +244,12 @@ mod tests {
 
     fn near(found: f32, wanted: f32) -> bool {
         (found - wanted).abs() <= wanted * 0.004
+    }
+
+    #[test]
+    fn rounding_does_not_look_like_growth() {
+        let depth = |now| noted([(0, 1001.0)]).depth_at(7, NOON / STEP_MS, now);
+        assert_eq!((depth(1001), depth(1010)), (Some(1001), Some(1000)));
     }
 
     #[test]

@@ -74,6 +74,12 @@ impl Watch {
         Arc::clone(last.insert(Arc::new(Active { made: Instant::now(), own, topics, dead_letters, copies })))
     }
 
+    /// Whether this node or some consumers are too new to rule out trouble.
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.started.elapsed() < self.config.alarms.settled
+            || self.active().topics.iter().flat_map(|topic| &topic.channels).any(|row| row.unsettled)
+    }
+
     /// This node's part of a screen.
     pub(crate) async fn report(&self, wanted: &ReportQuery) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
@@ -158,7 +164,11 @@ impl Watch {
                 topic: row.topic.clone(),
                 held_in: figures.channel.clone(),
                 count: figures.unfinished(),
-                before: self.charts.lock().at(channel.number(), Measure::Waiting, then).unwrap_or(0.0) as u64,
+                before: self
+                    .charts
+                    .lock()
+                    .depth_at(channel.number(), then, figures.unfinished())
+                    .unwrap_or(0),
                 oldest_ms: figures.oldest_ms,
             })
         });

@@ -83,7 +83,7 @@ impl Watch {
             _ if is_consumed => Some(0),
             Some(_) => Some(lasts),
             // Consumers from before the restart may still be reconnecting.
-            None => (up < self.config.alarms.settled).then_some(ms(up)),
+            None => (up < self.config.alarms.settled && stats.depth > 0).then_some(ms(up)),
         };
         let charts = self.charts.lock();
         let (finished_lately, failed_lately) = self.answered(&charts, &rates, number);

@@ -26,6 +26,13 @@ impl Snapshot {
         let answered = self.nodes.iter().filter(|node| node.has_answered());
         let unsettled = answered.filter(|node| node.figures.uptime_s < alarms.settled.as_secs());
         self.unsettled = unsettled.map(|node| node.host.clone()).collect();
+        if self.unsettled.is_empty() {
+            for topic in &self.topics {
+                let new = topic.channels.iter().filter(|row| row.unsettled);
+                self.unsettled
+                    .extend(new.map(|row| format!("the consumers of {}/{}", topic.topic, row.channel)));
+            }
+        }
     }
 }
 

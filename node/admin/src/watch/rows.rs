@@ -74,6 +74,9 @@ pub struct ChannelRow {
     pub(crate) dead_ms: Option<u64>,
     #[serde(skip_deserializing)]
     pub(crate) trouble: Option<Trouble>,
+    /// Messages wait, and its consumers are too new to say whether they keep up.
+    #[serde(skip_deserializing)]
+    pub(crate) unsettled: bool,
     #[serde(flatten)]
     pub(crate) detail: Option<ChannelDetail>,
     /// The parts that were summed.

@@ -19,6 +19,11 @@ impl TopicRow {
         self.trouble = is_unread.then_some(Trouble::Unread);
         for channel in &mut self.channels {
             channel.trouble = trouble(alarms, channel).filter(|_| !self.paused);
+            let is_consumed = channel.served_ms.is_some() && !self.paused && !channel.paused;
+            channel.unsettled = is_consumed
+                && channel.depth > 0
+                && channel.change_per_s.is_none()
+                && channel.trouble.is_none();
         }
     }
 }

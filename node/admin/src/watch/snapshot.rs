@@ -35,7 +35,7 @@ pub struct Snapshot {
     pub(crate) activity: Vec<AuditEvent>,
     /// What is wrong. `findings` judges that.
     pub findings: Vec<Finding>,
-    /// Nodes that have not run for long enough to know whether something is wrong.
+    /// Nodes or consumers that started too recently to know whether something is wrong.
     pub unsettled: Vec<String>,
 }
 
