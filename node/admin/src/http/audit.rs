@@ -7,7 +7,10 @@ use axum::http::{header::USER_AGENT, request::Parts};
 use bruit_access::http_client::{Bounds, HttpClient};
 use bruit_config::{Config, Webhook};
 use bruit_env::Env;
-use bruit_layers::certificates::{Named, Trust};
+use bruit_layers::{
+    Layered,
+    certificates::{Named, Trust},
+};
 use bruit_wire::auth::Grant;
 use bytes::Bytes;
 use http::{Request, header::CONTENT_TYPE};
@@ -115,6 +118,15 @@ impl AuditLog {
         self.watch.activity.note(event);
     }
 
+    /// The URL that the client requested. A proxy that terminates TLS says so in a header, as for nsqadmin.
+    fn absolute_url(&self, request: &Parts) -> String {
+        let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
+        let is_secure = request.extensions.get::<Layered>().is_some()
+            || ["x-scheme", "x-forwarded-proto"].map(header).contains(&Some("https"));
+        let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
+        format!("http{}://{}{target}", if is_secure { "s" } else { "" }, header("host").unwrap_or(&self.host))
+    }
+
     /// The event as nsqadmin tells it; `None` for what nsqadmin cannot do.
     fn action(&self, event: &AuditEvent, request: &Parts) -> Option<Bytes> {
         let (kind, verb) =
@@ -137,7 +149,7 @@ impl AuditLog {
             user: &event.who,
             remote_ip: &event.from,
             user_agent: agent.unwrap_or_default(),
-            url: request.uri.to_string(),
+            url: self.absolute_url(request),
             via: &self.host,
         };
         serde_json::to_vec(&action).ok().map(Bytes::from)
