@@ -76,6 +76,7 @@ const TESTS: &[(&str, &str)] = &[
         "node/admin/src/watch/charts.rs::the_number_of_series",
     ),
     ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
+    ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),
     ("nodes whose messages a node keeps copies of", "node/replication/src/receive.rs::a_server_too_many"),
     (
         "new messages waiting for one node that keeps copies",

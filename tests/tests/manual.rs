@@ -9,7 +9,7 @@ use bruit_tests::{Options, command::bruit, tree};
 const UPDATE: &str = "UPDATE_MANUAL=1 cargo test --workspace --test black_box manual::";
 
 /// Limits without a setting: the name in `limits.md`, and the constant after the name of its file.
-const FIXED: [(&str, &str); 32] = [
+const FIXED: [(&str, &str); 33] = [
     ("topic or channel name", "name::NAME_LEN_MAX bytes"),
     ("delayed messages of a channel, for REQ", "config::DEFERRED_MAX"),
     ("delayed messages of a channel, for publishes", "config::DEFERRED_PUBLISHES_MAX"),
@@ -32,6 +32,7 @@ const FIXED: [(&str, &str); 32] = [
     ("a pause in reading the reply", "timeouts::WRITE_STALL_MAX"),
     ("histories for charts, each queue has up to two", "charts::SERIES_MAX"),
     ("answers to the web UI that are kept for 2 s", "data::KEPT_MAX"),
+    ("events that wait to be written", "log::UNWRITTEN_MAX"),
     ("nodes whose messages a node keeps copies of", "receive::INBOUND_MAX"),
     ("new messages waiting for one node that keeps copies", "outbox::WAITING_MAX bytes"),
     ("nodes whose topics are known", "digest::OWNERS_MAX"),

@@ -351,6 +351,8 @@ await step('acts', 'a connection is closed and a node drained from any other', a
   await page.getByRole('button', { name: 'Drain…' }).waitFor()
   await page.goto(`${home}activity`)
   await page.getByText('Drain', { exact: true }).first().waitFor()
+  await page.goto(`${home}mesh`)
+  await page.locator('.events li', { hasText: 'started' }).first().waitFor()
   await page.close()
 })
 

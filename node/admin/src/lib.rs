@@ -2,7 +2,9 @@
 //!
 //! [`http`] serves the endpoints. [`figures`] collects this node's numbers, which [`statsd`] also sends. [`watch`]
 //! measures rates and decides what is wrong. [`selection`] parses which messages a request means.
+//! [`events`] records what happens.
 
+pub mod events;
 pub mod figures;
 pub mod http;
 pub mod listen;

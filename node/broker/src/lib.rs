@@ -54,7 +54,7 @@ pub use self::{
         outbox::{Behind, Chunk, Outbox, Parcel},
     },
     opening::{Opening, Tasks},
-    policy::{KEYS, Policies, Policy, glob_for, span},
+    policy::{EVENTS, KEYS, Policies, Policy, glob_for, span},
     queue::{
         Output, RequeueError,
         delivery::Want,

@@ -100,6 +100,7 @@ impl Broker {
             excessive: Worklist::default(),
             full: Full::default(),
             policies: Mutex::default(),
+            reserves_events: false.into(),
             have_policies: Notify::new(),
             secret,
             holds_back: AtomicBool::new(false),

@@ -209,6 +209,11 @@ impl Policy {
     }
 }
 
+/// The topic in which nodes record the events of the mesh.
+pub const EVENTS: &str = "bruit.events";
+/// What each node keeps of it, unless a policy names that very topic.
+const EVENTS_KEEP: Keep = Keep { age: Some(30 * 86_400_000), bytes: Some(16 << 20) };
+
 impl Policies {
     /// Those of `policies` that this version understands.
     pub fn new(policies: impl Iterator<Item = Policy>) -> Self {
@@ -229,13 +234,15 @@ impl Policies {
 
     /// What the policy `keep` retains of a topic, on its owner and on replicas.
     pub(super) fn history(&self, topic: &str) -> Option<Keep> {
-        self.0.iter().find_map(|(policy, value)| match value {
+        let keep = self.0.iter().find_map(|(policy, value)| match value {
+            Value::Keep(_) if topic == EVENTS && policy.pattern != EVENTS => None,
             Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
             _ => None,
-        })
+        });
+        keep.or((topic == EVENTS).then_some(EVENTS_KEEP))
     }
 
-    /// Whether any topic may retain history.
+    /// Whether any topic besides the events may retain history.
     pub fn retain_history(&self) -> bool {
         self.0.iter().any(|(_, value)| matches!(value, Value::Keep(_)))
     }

@@ -20,7 +20,7 @@ use crate::{
     clock::Clock,
     consumer::client::{Client, ClientStats},
     log::commits::{Commits, Ticket},
-    policy::Policies,
+    policy::{EVENTS, Policies},
     shared::Shared,
     topic::{Topic, directory::Directory},
 };
@@ -171,9 +171,21 @@ impl Broker {
         self.topics.walk()
     }
 
-    /// Number of topics.
+    /// Number of topics, without the events topic.
     pub fn topic_count(&self) -> usize {
-        self.topics.len()
+        self.topics
+            .len()
+            .saturating_sub(usize::from(self.is_reserved(EVENTS) && self.topic(EVENTS).is_some()))
+    }
+
+    /// Reserve the events topic for the node, or leave its name to users.
+    pub fn reserve_events(&self, reserved: bool) {
+        self.shared.reserves_events.store(reserved, Ordering::Relaxed);
+    }
+
+    /// Whether `topic` names the events topic, and that is reserved.
+    pub fn is_reserved(&self, topic: &str) -> bool {
+        topic == EVENTS && self.shared.reserves_events.load(Ordering::Relaxed)
     }
 
     /// Find the topic `name`, or create it.
@@ -194,7 +206,7 @@ impl Broker {
             return Ok(topic);
         }
         self.shared.admission.check_running()?;
-        if self.topics.len() >= self.shared.limits.max_topics {
+        if self.topic_count() >= self.shared.limits.max_topics && !self.is_reserved(name.as_str()) {
             return Err(Refused::TooMany("topics"));
         }
         let first = if name.is_ephemeral() { floors.ephemeral } else { floors.journalled };

@@ -23,6 +23,8 @@ use crate::{
 };
 
 pub(crate) struct Shared {
+    /// Whether the events topic belongs to the node, so that clients may not publish to it.
+    pub(crate) reserves_events: AtomicBool,
     /// 16 bits of the node's id, for message ids.
     pub(super) node: u16,
     pub(super) env: Env,

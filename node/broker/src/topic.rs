@@ -30,6 +30,7 @@ use crate::{
 
 pub(crate) mod browse;
 pub(crate) mod directory;
+mod events;
 mod figures;
 pub(crate) mod history;
 mod replication;

@@ -128,7 +128,9 @@ pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn change(http: &Http, wanted: &Definitions, args: &ImportArgs) -> anyhow::Result<ExitCode> {
-    let (now, mut queues) = current(http).await?;
+    let (mut now, mut queues) = current(http).await?;
+    // A file that does not mention the events must not prune them.
+    now.topics.retain(|name, _| name != bruit_broker::EVENTS || wanted.topics.contains_key(name));
     let steps = steps(&now, wanted, args.prune);
     if steps.is_empty() {
         table::print("the mesh has all of it already\n")?;

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
+use bruit_broker::EVENTS;
 use bruit_env::ALIGNMENT;
 use bruit_journal::{
     checkpoint::Checkpoint, checkpoint::CheckpointError, record::Found, record::Record, record::Walk,
@@ -161,6 +162,8 @@ fn dump(
                 eprintln!("bruit: {name}{what}");
             }
             Content::Record { record, .. } if only.is_some_and(|only| record.topic() != only.as_str()) => {}
+            Content::Record { record, .. }
+                if bodies && only.is_none() && record.topic().rsplit('/').next() == Some(EVENTS) => {}
             Content::Record { record: Record::Messages { frames, .. }, .. } if bodies => {
                 for frame in each_frame(frames) {
                     if let Some(message) = MessageView::parse_frame(frame) {

@@ -16,6 +16,7 @@ mod definitions;
 mod dev;
 mod doctor;
 mod drain;
+mod events;
 #[cfg(test)]
 mod fake_node;
 mod history;
@@ -115,6 +116,8 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Show what the mesh is doing, again and again
     Top(doctor::TopArgs),
+    /// Show what happened in the mesh, and who changed what
+    Events(events::EventsArgs),
     /// Show the nodes of the mesh
     Members(members::MembersArgs),
     /// Show topics and what waits in them, the most urgent first
@@ -261,6 +264,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Stat(args) => stat::run(&args),
         Command::Doctor(args) => doctor::doctor(&args),
         Command::Top(args) => doctor::top(&args),
+        Command::Events(args) => events::run(&args),
         Command::Members(args) => members::run(&args),
         Command::Topics(args) => topics::topics(&args),
         Command::Channels(args) => topics::channels(&args),

@@ -152,7 +152,7 @@ fn without_rtt(members: &Value) -> Value {
 }
 
 /// Milliseconds since 1970.
-fn wall_ms() -> u64 {
+pub(super) fn wall_ms() -> u64 {
     #[expect(clippy::disallowed_methods, reason = "client code, beside the node and not within it")]
     let now = SystemTime::now();
     now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)

@@ -75,6 +75,8 @@ pub struct Config {
     pub latency: LatencyConfig,
     /// When something is wrong with a queue.
     pub alarms: Alarms,
+    /// Whether events are published to `bruit.events`.
+    pub events: bool,
     /// What is sent to statsd.
     pub statsd: StatsdConfig,
     /// Who may do what.
@@ -195,6 +197,7 @@ impl Default for Config {
             policies: Vec::new(),
             latency: LatencyConfig::default(),
             alarms: Alarms::default(),
+            events: true,
             statsd: StatsdConfig::default(),
             auth: AuthConfig::default(),
             mesh: MeshConfig::default(),

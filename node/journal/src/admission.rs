@@ -26,6 +26,8 @@ pub enum Refused {
     TooMany(&'static str),
     /// A channel of the topic has as many messages as its policy allows, which says that publishes wait then.
     Full(Arc<str>),
+    /// Only the node itself publishes to the events topic.
+    Reserved,
     /// The disk failed, with this error. A refused publish is not acknowledged, but its messages may still arrive.
     Failed(Arc<str>),
 }
@@ -39,6 +41,7 @@ impl fmt::Display for Refused {
                 write!(f, "fewer than {nodes} nodes can keep this message now, and --when-alone is refuse")
             }
             Self::TooMany(what) => write!(f, "too many {what}: delete some, or raise --max-{what}"),
+            Self::Reserved => f.write_str("only nodes publish to bruit.events: choose another topic"),
             Self::Full(channel) => write!(f, "channel {channel} is full"),
             Self::DiskFull(why) | Self::Failed(why) => f.write_str(why),
         }

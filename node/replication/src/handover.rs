@@ -65,13 +65,17 @@ impl Replication {
             (state.on_behalf_of.clone(), followed, audits)
         };
         let has_backlog = complete > 0 && complete >= wanted;
+        // Events are waited for only while a replica may still take them.
+        let (is_sending_events, mut events) = (complete > 0 && audits.is_none(), 0);
         // Every replica has taken what it will, and at least one has all of it.
         let has_history = has_backlog && audits.is_some_and(|audits| audits.contains(&true));
         for topic in self.broker.topics() {
             if !(has_backlog && topic.is_replicated()) {
                 handover.left += topic.unfinished();
             }
-            if !(has_history && topic.is_replicated()) {
+            if topic.is_reserved() {
+                events += if is_sending_events { topic.history().await.count() } else { 0 };
+            } else if !(has_history && topic.is_replicated()) {
                 handover.history += topic.history().await.count();
             }
         }
@@ -86,10 +90,21 @@ impl Replication {
                 if !(is_sent && has_backlog) {
                     handover.left += unfinished;
                 }
-                if !(is_sent && has_history) {
+                if self.broker.is_reserved(key.name().as_str()) {
+                    let is_served = complete > 0 && self.broker.topic_here(key.as_str()).is_some();
+                    events += if is_served && (is_sending_events || !is_sent) {
+                        self.broker.replica_messages(&key)
+                    } else {
+                        0
+                    };
+                } else if !(is_sent && has_history) {
                     handover.history += self.broker.replica_messages(&key).saturating_sub(unfinished);
                 }
             }
+        }
+        // They count last, so that the figures are those of the user's messages.
+        if handover.left + handover.history == 0 {
+            handover.history = events;
         }
         handover.left += handover.history;
         handover

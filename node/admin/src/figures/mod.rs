@@ -221,7 +221,7 @@ impl Sources {
         mut has_room: impl FnMut(usize) -> bool,
     ) -> Option<Vec<TopicFigures>> {
         let topics = match &wanted.topic {
-            None => self.broker.topics().collect(),
+            None => self.broker.topics().filter(|topic| !topic.is_hidden()).collect(),
             Some(name) => vec![self.broker.topic(name)?],
         };
         let shown = topics.iter().filter(|topic| wanted.ephemeral || !topic.name().is_ephemeral());

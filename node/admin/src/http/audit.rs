@@ -1,5 +1,4 @@
-//! What happens after somebody has changed something: it is noted for the activity list, and told to a server, in nsqadmin's
-//! form, if one is named.
+//! Records who changed what as an event, and notifies a webhook in nsqadmin's format if one is configured.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,15 +16,20 @@ use http::{Request, header::CONTENT_TYPE};
 use serde::Serialize;
 
 use super::{query::Query, serve::ClientAddress};
-use crate::watch::{Watch, activity::AuditEvent};
+use crate::{
+    events::event::{Change, Event, Level},
+    watch::Watch,
+};
 
 const TIMEOUT: Bounds =
     Bounds { connect: Duration::from_secs(2), answer: Duration::from_secs(5), body_max: 64 << 10 };
 
-/// Longest name that somebody may give himself.
+/// Most characters of a parameter that an event repeats.
+const VALUE_MAX: usize = 200;
+/// Longest name that a request may give for its author.
 const NAME_MAX: usize = 40;
 
-/// Notes changes.
+/// Records changes.
 #[derive(Debug, Clone)]
 pub(super) struct AuditLog {
     watch: Arc<Watch>,
@@ -72,33 +76,58 @@ impl AuditLog {
         Self { watch: Arc::clone(watch), env: env.clone(), host: config.hostname.clone(), webhook }
     }
 
-    /// What a request is about to do; `None` if it changes nothing.
-    pub(super) fn describe(&self, request: &Parts) -> Option<AuditEvent> {
-        let path = request.uri.path();
+    /// What a request did. `None` for a dry run.
+    fn describe(&self, request: &Parts) -> Option<Event> {
         let query = Query::of(&request.uri).ok()?;
-        if query.flag("dry", false) {
+        let what = request.uri.path().trim_matches('/').replace('/', " ");
+        // Other endpoints ignore `dry`, and make the change.
+        if what.starts_with("messages ") && query.flag("dry", false) {
             return None;
         }
-        let named = |name| query.first(name).unwrap_or_default();
-        let on = ["node", "peer", "client", "at", "pattern"].into_iter().find_map(|name| query.first(name));
-        Some(AuditEvent {
-            at_ms: self.watch.now_ms(),
-            who: author(request.extensions.get::<Arc<Grant>>().map(|grant| &**grant), &query),
-            from: request
-                .extensions
-                .get::<ClientAddress>()
-                .map(|ClientAddress(from)| from.ip().to_string())
-                .unwrap_or_default(),
-            what: path.trim_matches('/').replace('/', " "),
-            topic: named("topic"),
-            channel: named("channel"),
-            on: on.unwrap_or_default(),
-            node: String::new(),
+        let named = |name| query.first(name).unwrap_or_default().chars().take(VALUE_MAX).collect::<String>();
+        let on = ["node", "peer", "client", "at", "pattern"]
+            .map(named)
+            .into_iter()
+            .find(|on| !on.is_empty())
+            .unwrap_or_default();
+        let (topic, channel) =
+            (named("topic"), if what.starts_with("topic ") { String::new() } else { named("channel") });
+        let queue = if channel.is_empty() { topic.clone() } else { format!("{topic}/{channel}") };
+        let node = self.watch.events.name(named("at").parse().ok());
+        let did = match what.split_once(' ').unwrap_or_default() {
+            (kind, verb @ ("create" | "delete" | "pause" | "unpause")) => format!("{verb}d {kind} {queue}"),
+            (kind, "empty") => format!("emptied {kind} {queue}"),
+            (_, "tombstone") => format!("tombstoned topic {queue} on {on}"),
+            ("messages", "finish") => format!("skipped messages of {queue}"),
+            ("messages", _) => format!("redelivered messages to {queue}"),
+            ("policies", "set") => format!("set the policy {on}: {}={}", named("key"), named("value")),
+            ("policies", _) => format!("unset the policy {on}: {}", named("key")),
+            (_, "drain") if query.flag("cancel", false) => format!("stopped draining {node}"),
+            (_, "drain") => format!("started draining {node}"),
+            (_, "join") => format!("told {node} to join {on}"),
+            (_, "leave") => format!("told {node} to leave the mesh"),
+            (_, "forget") => format!("removed {on} from the mesh"),
+            (_, "disconnect") => format!("disconnected the client {on} from {node}"),
+            (_, "keys") => "listed or changed the cluster's keys".to_owned(),
+            (_, setting) => format!("changed {setting} on {node}"),
+        };
+        let who = author(request.extensions.get::<Arc<Grant>>().map(|grant| &**grant), &query);
+        let from =
+            request.extensions.get().map(|ClientAddress(from)| from.ip().to_string()).unwrap_or_default();
+        let event =
+            Event::new("change", Level::Info, format!("{} {did}", if who.is_empty() { &from } else { &who }));
+        Some(Event {
+            at_ms: self.env.wall_ms(),
+            topic,
+            channel,
+            change: Some(Change { what, on, who, from }),
+            ..event
         })
     }
 
-    /// Note that it was done.
-    pub(super) fn note(&self, event: AuditEvent, request: &Parts) {
+    /// Record a request that has succeeded.
+    pub(super) fn record(&self, request: &Parts) {
+        let Some(event) = self.describe(request) else { return };
         if let Some((webhook, client)) = &self.webhook
             && let Some(body) = self.action(&event, request)
         {
@@ -115,7 +144,7 @@ impl AuditLog {
                 }
             }));
         }
-        self.watch.activity.note(event);
+        self.watch.events.record(event);
     }
 
     /// The URL that the client requested. A proxy that terminates TLS says so in a header, as for nsqadmin.
@@ -127,10 +156,11 @@ impl AuditLog {
         format!("http{}://{}{target}", if is_secure { "s" } else { "" }, header("host").unwrap_or(&self.host))
     }
 
-    /// The event as nsqadmin tells it; `None` for what nsqadmin cannot do.
-    fn action(&self, event: &AuditEvent, request: &Parts) -> Option<Bytes> {
+    /// The event in nsqadmin's format; `None` for what nsqadmin cannot do.
+    fn action(&self, event: &Event, request: &Parts) -> Option<Bytes> {
+        let change = event.change.as_ref()?;
         let (kind, verb) =
-            event.what.split_once(' ').filter(|(kind, _)| ["topic", "channel"].contains(kind))?;
+            change.what.split_once(' ').filter(|(kind, _)| ["topic", "channel"].contains(kind))?;
         let action = if verb == "tombstone" {
             "tombstone_topic_producer".to_owned()
         } else {
@@ -144,10 +174,10 @@ impl AuditLog {
             action,
             topic: &event.topic,
             channel: &event.channel,
-            node: &event.on,
+            node: &change.on,
             timestamp: event.at_ms / 1000,
-            user: &event.who,
-            remote_ip: &event.from,
+            user: &change.who,
+            remote_ip: &change.from,
             user_agent: agent.unwrap_or_default(),
             url: self.absolute_url(request),
             via: &self.host,

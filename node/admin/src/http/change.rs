@@ -85,8 +85,7 @@ pub(super) async fn apply(call: Call, action: Action) -> Answer {
         // nsqd looks up an invalid topic like any other, and does not find it.
         Name::topic(TopicName::new(&named_topic(&call.query)?).map_err(|_| TOPIC_NOT_FOUND)?)
     };
-    // A client that disconnects must not leave the queue changed on only some nodes.
-    call.state.clone().finish(apply_everywhere(call, name, action)).await
+    apply_everywhere(call, name, action).await
 }
 
 async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer {

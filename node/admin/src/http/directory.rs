@@ -6,15 +6,17 @@ use std::{
     sync::Arc,
 };
 
+use bruit_broker::Broker;
 use bruit_cluster::Vantage;
 use bruit_config::NSQ_VERSION;
 use bruit_gossip::{About, Holding, Member, NodeId, View};
-use bruit_wire::lookup;
+use bruit_wire::{TopicName, lookup};
 
 use super::HttpState;
 
 pub(super) struct Directory {
     view: Arc<View>,
+    broker: Arc<Broker>,
     /// The addresses of this host that the mesh knows.
     here: Vec<IpAddr>,
 }
@@ -36,11 +38,16 @@ impl Directory {
     pub(super) async fn now(state: &HttpState) -> Self {
         let view = state.mesh.current_view().await;
         let here = view.member(view.me()).map(addresses).unwrap_or_default();
-        Self { view, here }
+        Self { view, broker: Arc::clone(&state.broker), here }
     }
 
     pub(super) fn view(&self) -> &View {
         &self.view
+    }
+
+    /// All topics but the events, which tools that archive or delete "every topic" must not find.
+    pub(super) fn topics(&self) -> Vec<TopicName> {
+        self.view.topics().into_iter().filter(|topic| !self.broker.is_reserved(topic.as_str())).collect()
     }
 
     /// The live nodes that accept clients, by id, then the nsqds registered at them.
@@ -98,6 +105,7 @@ impl Directory {
         for twin in self.twins(id).filter(|twin| *twin != id) {
             holdings.extend(self.view.holdings(twin));
         }
+        holdings.retain(|held| !self.broker.is_reserved(held.topic.as_str()));
         holdings.sort_by(|one, other| one.topic.cmp(&other.topic));
         holdings.dedup_by(|later, first| later.topic == first.topic);
         holdings

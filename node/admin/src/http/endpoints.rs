@@ -5,6 +5,7 @@
 use super::{
     HttpState,
     change::{self, Action},
+    events,
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     history, info, keys, lookup, mesh, metrics, names, nodes, options,
     parameters::{Parameter, flag, number, text},
@@ -92,6 +93,9 @@ fn bruit() -> Vec<Route> {
         get("/mesh/messages", Consume, tail::tail)
             .takes(&[text("topic"), number("last"), text("after")])
             .takes(&[text("filter"), number("cut")]),
+        get("/events", Read, events::events)
+            .takes(&["from", "to", "zone", "contains"].map(text))
+            .takes(&[number("n")]),
         get("/usage", Read, usage::usage).takes(&[text("topic")]),
         get("/policies", Read, policies::list).takes(&[text("topic"), text("channel")]),
         get("/policies/losses", Read, policies::losses).takes(&["pattern", "key", "value"].map(text)),

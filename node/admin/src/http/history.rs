@@ -55,7 +55,7 @@ struct Wanted {
 
 /// How the times of a request were understood, in its zone.
 #[derive(Debug, Default, Serialize)]
-struct Period {
+pub(super) struct Period {
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -133,8 +133,7 @@ async fn change(call: Call, body: Body, verb: Verb) -> Answer {
     if ![&b""[..], b"{}", b"null"].contains(&body.trim_ascii()) {
         return Err(ApiError::bad("write the parameters into the URL: a body is not read here"));
     }
-    // A client that disconnects must not leave it done on only some nodes.
-    state.finish(change_everywhere(wanted, verb)).await
+    change_everywhere(wanted, verb).await
 }
 
 async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
@@ -271,7 +270,7 @@ impl Wanted {
 }
 
 /// Which messages a request means, and how its times were understood.
-fn selected(
+pub(super) fn selected(
     query: &Query,
     now_ms: u64,
     (is_from_peer, is_peek): (bool, bool),

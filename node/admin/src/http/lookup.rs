@@ -55,7 +55,7 @@ pub(super) async fn lookup(
 
 /// `GET /topics`: every name, including topics that no node holds any more.
 pub(super) async fn topics(State(state): State<HttpState>) -> Response {
-    let topics = Directory::now(&state).await.view().topics();
+    let topics = Directory::now(&state).await.topics();
     document(b"{\"topics\":[".to_vec(), topics.into_iter().map(|topic| item(&topic)), "]}")
 }
 

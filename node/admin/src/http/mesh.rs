@@ -37,7 +37,7 @@ pub(super) async fn members(State(state): State<HttpState>) -> Response {
 /// `GET /mesh/topics`: every topic with its channels and the nodes that hold it.
 pub(super) async fn topics(State(state): State<HttpState>) -> Response {
     let known = Directory::now(&state).await;
-    let topics = known.view().topics().into_iter().map(move |topic| {
+    let topics = known.topics().into_iter().map(move |topic| {
         let producers = known.owners(topic.as_str()).iter().map(|owner| owner.id).collect();
         let channels = known.view().channels(topic.as_str());
         item(&Topic { topic, channels, producers, deleted: false })
@@ -92,8 +92,7 @@ pub(super) async fn disconnect(State(state): State<HttpState>, uri: Uri) -> Resu
 /// takes them again.
 pub(super) async fn drain(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
     let cancels = Query::of(&uri)?.flag("cancel", false);
-    let of_work = state.clone();
-    state.finish(async move { Ok(set_draining(&of_work, !cancels).await) }).await
+    Ok(set_draining(&state, !cancels).await)
 }
 
 /// `GET /mesh/drain?at=`: what would be lost with the node's disk, and how many others have the rest.

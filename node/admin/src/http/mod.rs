@@ -16,6 +16,7 @@ mod cookie;
 mod directory;
 mod document;
 mod endpoints;
+mod events;
 mod filter;
 #[cfg(test)]
 mod fixture;
@@ -52,7 +53,7 @@ mod usage;
 
 use std::{future::Future, sync::Arc};
 
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Ports};
@@ -129,13 +130,10 @@ impl HttpState {
     }
 
     /// Run `work` to completion even if the client disconnects.
-    async fn finish(
-        &self,
-        work: impl Future<Output = Result<Response, ApiError>> + Send + 'static,
-    ) -> Result<Response, ApiError> {
+    async fn finish(&self, work: impl Future<Output = Response> + Send + 'static) -> Response {
         let (done, answer) = oneshot::channel();
         self.env.background.spawn(Box::pin(async move { drop(done.send(work.await)) }));
-        answer.await.unwrap_or(Err(ApiError::internal()))
+        answer.await.unwrap_or_else(|_| ApiError::internal().into_response())
     }
 }
 

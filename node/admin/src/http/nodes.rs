@@ -46,7 +46,7 @@ pub(super) async fn debug(
         now: nanoseconds(state.env.wall.now()),
     };
     let mut categories = vec![None];
-    categories.extend(rows.known.view().topics().into_iter().map(Some));
+    categories.extend(rows.known.topics().into_iter().map(Some));
     let entries = categories.into_iter().filter_map(move |topic| match topic {
         None => rows.clients(),
         Some(topic) => rows.topic(topic.as_str()),

@@ -82,6 +82,9 @@ fn refusal(state: &HttpState, refused: &Refused) -> Response {
     if *refused == Refused::Exiting {
         return ApiError::unavailable("EXITING").into_response();
     }
+    if *refused == Refused::Reserved {
+        return reply::message(StatusCode::FORBIDDEN, &refused.to_string());
+    }
     if let Some(count) = state.refusals.due() {
         tracing::warn!(count, "publishes over HTTP are refused: {refused}");
     }

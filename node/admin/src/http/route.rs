@@ -165,20 +165,24 @@ impl App {
         if let Err(wrong) = route.check(&mut parts, is_from_peer) {
             return reply::message(StatusCode::BAD_REQUEST, &wrong);
         }
-        let audited = (route.is_audited && !is_from_peer).then(|| parts.clone());
-        let forwarded = match route.is_forwarded {
-            true => forward(&self.state, &parts).await.transpose(),
-            false => None,
+        let audit = (route.is_audited && !is_from_peer).then(|| (self.audit_log.clone(), parts.clone()));
+        let (router, forwarder) = (self.router.clone(), route.is_forwarded.then(|| self.state.clone()));
+        let work = async move {
+            let forwarded = match forwarder {
+                Some(state) => forward(&state, &parts).await.transpose(),
+                None => None,
+            };
+            let response = match forwarded {
+                Some(answer) => answer.into_response(),
+                None => router.oneshot(Request::from_parts(parts, body)).await.into_response(),
+            };
+            if let Some((log, request)) = audit.filter(|_| response.status().is_success()) {
+                log.record(&request);
+            }
+            response
         };
-        let mut response = match forwarded {
-            Some(answer) => answer.into_response(),
-            None => self.router.clone().oneshot(Request::from_parts(parts, body)).await.into_response(),
-        };
-        if let Some(request) = audited.filter(|_| response.status().is_success())
-            && let Some(event) = self.audit_log.describe(&request)
-        {
-            self.audit_log.note(event, &request);
-        }
+        // A client that disconnects must not leave a change half done, or unrecorded.
+        let mut response = if route.is_audited { self.state.finish(work).await } else { work.await };
         if route.path.starts_with("/ui/") {
             ui::protect(&mut response);
         }

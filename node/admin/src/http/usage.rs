@@ -40,7 +40,9 @@ struct Row {
 /// `GET /usage?topic=`
 pub(super) async fn usage(call: Call) -> Answer {
     let (wanted, broker) = (call.query.text("topic"), &call.state.broker);
-    let is_wanted = |key: &TopicKey| wanted.as_ref().is_none_or(|one| one == key.name().as_str());
+    let is_wanted = |key: &TopicKey| {
+        wanted.as_ref().map_or(!broker.is_reserved(key.name().as_str()), |one| one == key.name().as_str())
+    };
     let is_served = |topic: &Arc<Topic>| call.state.figures.copies.answers_for(topic);
     let mut mine = Document::default();
     for topic in broker.topics().chain(broker.failover_topics()) {

@@ -15,8 +15,8 @@ use super::{
     Watch,
     charts::{Measure, STEP_MS},
     facts::WINDOW,
-    report::{DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
-    rows::{ChannelDetail, ClientRow, TopicRow},
+    report::{Activity, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
+    rows::{ChannelDetail, ChannelRow, ClientRow, TopicRow},
     rules::{ms, trouble},
 };
 
@@ -61,7 +61,7 @@ impl Watch {
             let channels = topic.unfinished_channels();
             let row = self.row(name, &topic, &channels);
             dead_letters.extend(self.dead_letters(&topic, &row, &channels));
-            (row.unfinished() > 0 || row.in_per_s > 0.0).then_some(row)
+            ((row.unfinished() > 0 || row.in_per_s > 0.0) && !topic.is_hidden()).then_some(row)
         };
         let own = self.broker.topics().filter(|topic| !is_idle(topic));
         let own: Vec<TopicRow> = own.filter_map(|topic| row((topic.name().to_string(), topic))).collect();
@@ -102,12 +102,15 @@ impl Watch {
                 trips.filter_map(|member| Some((member.peer.id, member.rtt?.as_micros() as u64))).collect();
         }
         if wanted.activity {
-            report.activity = self.activity.latest();
+            report.activity = self.events.latest(true).await.into_iter().filter_map(Activity::of).collect();
+        }
+        if wanted.events {
+            report.events = self.events.latest(false).await;
         }
         report
     }
 
-    fn host(&self) -> HostFigures {
+    pub(super) fn host(&self) -> HostFigures {
         let journal = self.broker.journal_stats();
         HostFigures {
             uptime_s: self.started.elapsed().as_secs(),
@@ -157,22 +160,27 @@ impl Watch {
 
     /// The dead-letter queues among `channels`, which are those of `row`.
     fn dead_letters(&self, topic: &Topic, row: &TopicRow, channels: &[Arc<Channel>]) -> Vec<DeadLetters> {
-        let (all, then) = (topic.channels(), self.now_ms().saturating_sub(ms(NEW)) / STEP_MS);
+        let all = topic.channels();
         let queues = channels.iter().zip(&row.channels).filter_map(|(channel, figures)| {
             Some(DeadLetters {
                 channel: source_channel(channel.name(), all.iter().map(|channel| channel.name()))?.to_owned(),
                 topic: row.topic.clone(),
                 held_in: figures.channel.clone(),
                 count: figures.unfinished(),
-                before: self
-                    .charts
-                    .lock()
-                    .depth_at(channel.number(), then, figures.unfinished())
-                    .unwrap_or(0),
+                before: self.old_dead_letters(channel.number(), figures),
                 oldest_ms: figures.oldest_ms,
             })
         });
         queues.collect()
+    }
+
+    /// How many dead letters a queue had an hour ago.
+    fn old_dead_letters(&self, number: u64, row: &ChannelRow) -> u64 {
+        let (charts, now_ms) = (self.charts.lock(), self.now_ms());
+        // Those that were there when the node started are old, unless something says otherwise.
+        let were_old = row.dead_ms > Some(ms(NEW)) && !self.inherited.lock().contains(&number);
+        let ago = if were_old { charts.age_ms(now_ms).min(ms(NEW)) } else { ms(NEW) };
+        charts.depth_at(number, now_ms.saturating_sub(ago) / STEP_MS, row.unfinished()).unwrap_or(0)
     }
 
     async fn detailed_row(&self, name: String, topic: &Topic, wanted: &ReportQuery) -> TopicRow {

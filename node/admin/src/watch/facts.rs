@@ -28,6 +28,7 @@ impl Watch {
             None => self.broker.topics().map(named).collect(),
         };
         topics.extend(self.taken_over().filter(|(name, _)| only.is_none_or(|names| names.contains(name))));
+        topics.retain(|(_, topic)| only.is_some() || !topic.is_hidden());
         topics
     }
 
@@ -83,7 +84,10 @@ impl Watch {
             _ if is_consumed => Some(0),
             Some(_) => Some(lasts),
             // Consumers from before the restart may still be reconnecting.
-            None => (up < self.config.alarms.settled && stats.depth > 0).then_some(ms(up)),
+            None => {
+                let may_return = up < self.config.alarms.settled && stats.depth > 0;
+                (may_return && !self.inherited.lock().contains(&number)).then_some(ms(up))
+            }
         };
         let charts = self.charts.lock();
         let (finished_lately, failed_lately) = self.answered(&charts, &rates, number);

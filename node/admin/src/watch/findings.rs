@@ -47,8 +47,9 @@ fn findings(mesh: &Snapshot) -> Vec<Finding> {
 }
 
 fn of_node(mesh: &Snapshot, node: &NodeRow) -> Vec<Finding> {
-    let finding = |severity, says: String, for_ms| Finding {
+    let finding = |severity, kind: &str, says: String, for_ms| Finding {
         severity,
+        kind: kind.to_owned(),
         trouble: None,
         at: vec!["mesh".to_owned(), node.id.clone()],
         what: node.host.clone(),
@@ -63,7 +64,7 @@ fn of_node(mesh: &Snapshot, node: &NodeRow) -> Vec<Finding> {
         if node.lost > 0 {
             says.push_str(&format!(" At least {} unread messages come back with it.", count(node.lost)));
         }
-        return vec![finding(Severity::Bad, says, Some(mesh.now_ms.saturating_sub(node.since_ms)))];
+        return vec![finding(Severity::Bad, "down", says, Some(mesh.now_ms.saturating_sub(node.since_ms)))];
     }
     if !node.has_answered() {
         return Vec::new();
@@ -71,18 +72,18 @@ fn of_node(mesh: &Snapshot, node: &NodeRow) -> Vec<Finding> {
     let mut found = Vec::new();
     let figures = &node.figures;
     if let Some(why) = &figures.refusing {
-        found.push(finding(Severity::Bad, format!("refuses publishes: {why}."), None));
+        found.push(finding(Severity::Bad, "refusing", format!("refuses publishes: {why}."), None));
     } else if let Some(free) = figures.free_bytes.filter(|free| *free < 2 * figures.min_free_bytes) {
         let least = bytes(figures.min_free_bytes);
         let says = format!("has {} left on its disk. It refuses publishes below {least}.", bytes(free));
-        found.push(finding(Severity::Warn, says, None));
+        found.push(finding(Severity::Warn, "disk_low", says, None));
     }
     let apart = mesh.now_ms.abs_diff(figures.now_ms);
     if figures.now_ms > 0 && apart > SKEW_MS {
         let way = if figures.now_ms > mesh.now_ms { "ahead of" } else { "behind" };
         let says =
             format!("has a clock {} {way} this node's. Delayed messages come early or late.", span(apart));
-        found.push(finding(Severity::Warn, says, None));
+        found.push(finding(Severity::Warn, "clock", says, None));
     }
     found
 }
@@ -107,6 +108,7 @@ fn other_versions(mesh: &Snapshot) -> Option<Finding> {
     let youngest = mesh.nodes.iter().map(|node| mesh.now_ms.saturating_sub(node.since_ms)).min()?;
     (youngest > UPGRADE_MS).then(|| Finding {
         severity: Severity::Warn,
+        kind: "version".to_owned(),
         trouble: None,
         at: vec!["mesh".to_owned(), node.id.clone()],
         what: node.host.clone(),
@@ -122,6 +124,7 @@ fn of_dead_letters(letters: &DeadLetters) -> Finding {
     let new = if *before > 0 { format!(", {} of them new", count(all - before)) } else { String::new() };
     Finding {
         severity: Severity::Warn,
+        kind: "dead_letters".to_owned(),
         trouble: None,
         at: vec!["letters".to_owned(), topic.clone(), channel.clone()],
         what: format!("{topic} / {channel}"),
@@ -133,6 +136,7 @@ fn of_dead_letters(letters: &DeadLetters) -> Finding {
 fn of_topic(topic: &TopicRow) -> Vec<Finding> {
     let finding = |channel: Option<&str>, trouble, says, for_ms| Finding {
         severity: Severity::Warn,
+        kind: Trouble::name(trouble).to_owned(),
         trouble: Some(trouble),
         at: ["topics", &topic.topic].into_iter().chain(channel).map(str::to_owned).collect(),
         what: [&*topic.topic].into_iter().chain(channel).collect::<Vec<_>>().join(" / "),

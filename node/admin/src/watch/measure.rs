@@ -23,7 +23,9 @@ impl Watch {
         let mut next = old.next(Instant::now(), is_whole);
         next.free_bytes = self.env.disk.free_bytes(&self.config.data_path).await.ok();
         let (mut noted, mut waiting) = (Vec::new(), 0);
-        for topic in self.broker.topics().chain(self.broker.failover_topics()) {
+        for topic in
+            self.broker.topics().chain(self.broker.failover_topics()).filter(|topic| !topic.is_hidden())
+        {
             // First this: what moves meanwhile is looked at again.
             let (number, moves) = (topic.number(), topic.moves());
             let last = old.samples.get(&number).filter(|last| last.moves == moves);

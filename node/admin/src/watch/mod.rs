@@ -2,22 +2,28 @@
 //!
 //! `measure` samples every queue into `rates` and `charts`. `facts` turns queues into [`rows`], which `rules` diagnose.
 //! `collect` builds a node's [`report`], [`snapshot`] merges the reports of all nodes, and `findings` puts the problems into
-//! sentences. `neighbours` keeps the backlog of a dead node in view.
+//! sentences. `neighbours` keeps the backlog of a dead node in view. `membership` and `problems` turn what changes into
+//! events.
 
-pub(crate) mod activity;
 pub(crate) mod charts;
 pub(crate) mod collect;
 mod facts;
 mod findings;
 mod measure;
+mod membership;
 pub(crate) mod neighbours;
+mod problems;
 mod rates;
 pub mod report;
 pub mod rows;
 mod rules;
 pub mod snapshot;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
@@ -29,13 +35,15 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use self::{
-    activity::Activity,
     charts::{Charts, STEP_MS},
     collect::Active,
+    membership::Membership,
     neighbours::{Neighbour, QueueReport},
+    problems::Problems,
     rates::Rates,
     rows::TopicRow,
 };
+use crate::events::log::EventLog;
 
 /// Measures the queues of this node.
 pub struct Watch {
@@ -48,8 +56,9 @@ pub struct Watch {
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,
-    /// Who changed what here.
-    pub(crate) activity: Activity,
+    pub(crate) events: Arc<EventLog>,
+    /// Channels that were unread or had new dead letters before the restart, by number.
+    inherited: Mutex<BTreeSet<u64>>,
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
     skews: Seldom,
 }
@@ -80,7 +89,8 @@ impl Watch {
             rates: Mutex::default(),
             charts: Mutex::default(),
             active: Mutex::default(),
-            activity: Activity::default(),
+            events: EventLog::start(env, config, broker, mesh, exit.clone()),
+            inherited: Mutex::default(),
             neighbours: Mutex::default(),
             skews: Seldom::default(),
         });
@@ -89,25 +99,32 @@ impl Watch {
     }
 
     async fn run(self: Arc<Self>, exit: Exiting) {
+        tokio::select! {
+            biased;
+            () = exit.told() => {}
+            () = self.follow_queues() => {}
+            () = self.follow_members() => {}
+        }
+    }
+
+    async fn follow_queues(&self) {
+        let mut problems = Problems::restore(self).await;
         self.measure().await;
-        let mut next = self.next_step();
         loop {
-            let shown = self.mesh.views_shown();
-            self.log_lost_backlogs(&self.mesh.view());
-            tokio::select! {
-                biased;
-                () = exit.told() => return,
-                () = sleep_until(next) => {
-                    next = self.next_step();
-                    self.measure().await;
-                    tokio::select! {
-                        biased;
-                        () = exit.told() => return,
-                        () = self.ask_neighbours() => {}
-                    }
-                }
-                () = self.mesh.view_after(shown) => {}
-            }
+            sleep_until(self.next_step()).await;
+            self.measure().await;
+            problems.update(self);
+            self.ask_neighbours().await;
+        }
+    }
+
+    async fn follow_members(&self) {
+        let mut membership = Membership::default();
+        loop {
+            let (shown, view) = (self.mesh.views_shown(), self.mesh.view());
+            self.log_lost_backlogs(&view);
+            membership.update(self, &view);
+            self.mesh.view_after(shown).await;
         }
     }
 

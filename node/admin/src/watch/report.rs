@@ -8,10 +8,10 @@ use bruit_replication::ReplicationReport;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    activity::AuditEvent,
     charts::ChartRange,
     rows::{ClientRow, TopicRow, add_series, brief, sum, unchanged},
 };
+use crate::events::event::{Change, Event};
 
 /// What is asked of a node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +33,8 @@ pub(crate) struct ReportQuery {
     pub(crate) trips: bool,
     /// Whether the audit log is wanted.
     pub(crate) activity: bool,
+    /// Whether the latest events are wanted.
+    pub(crate) events: bool,
     pub(crate) range: ChartRange,
     /// The last step of the charts.
     pub(crate) until: u64,
@@ -58,7 +60,27 @@ pub(crate) struct NodeReport {
     pub(crate) clients: Vec<ClientRow>,
     /// Round trips to other nodes, µs.
     pub(crate) trips: BTreeMap<NodeId, u64>,
-    pub(crate) activity: Vec<AuditEvent>,
+    pub(crate) activity: Vec<Activity>,
+    pub(crate) events: Vec<Event>,
+}
+
+/// A change as the Activity screen lists it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Activity {
+    pub(crate) at_ms: u64,
+    topic: String,
+    channel: String,
+    #[serde(flatten)]
+    change: Option<Change>,
+    /// The host that got the request. Older nodes leave it to the one that asks them.
+    pub(crate) node: String,
+}
+
+impl Activity {
+    pub(super) fn of(Event { at_ms, topic, channel, change, host, .. }: Event) -> Option<Self> {
+        change.is_some().then_some(Self { at_ms, topic, channel, change, node: host })
+    }
 }
 
 /// Dead letters of a channel, on one node or on all of them.

@@ -7,12 +7,12 @@ use bruit_replication::ReplicationReport;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    activity::AuditEvent,
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
-    report::{DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
+    report::{Activity, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
     rows::{ClientRow, TopicRow, Trouble},
 };
+use crate::events::event::{Event, LATEST, newest};
 
 /// What a screen shows, and `/ui/data` answers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -32,7 +32,9 @@ pub struct Snapshot {
     /// Channels with dead letters, those with most of them first.
     pub(crate) letters: Vec<DeadLetters>,
     /// Who did what, the latest first.
-    pub(crate) activity: Vec<AuditEvent>,
+    pub(crate) activity: Vec<Activity>,
+    /// What else happened, the oldest first.
+    pub(crate) events: Vec<Event>,
     /// What is wrong. `findings` judges that.
     pub findings: Vec<Finding>,
     /// Nodes or consumers that started too recently to know whether something is wrong.
@@ -45,6 +47,8 @@ pub struct Snapshot {
 pub struct Finding {
     #[serde(rename = "gravity")]
     pub severity: Severity,
+    /// A stable name for the rule, such as `unread` or `disk_low`.
+    pub(crate) kind: String,
     /// What is wrong with a queue, if it is about one.
     #[serde(skip_deserializing)]
     pub(crate) trouble: Option<Trouble>,
@@ -177,6 +181,7 @@ impl Snapshot {
         disambiguate(&mut nodes);
         let (mut sums, mut topics) = (Sums { change_per_s: Some(0.0), ..Sums::default() }, Vec::new());
         let (mut clients, mut activity, mut letters) = (Vec::new(), Vec::new(), Vec::new());
+        let mut events = Vec::new();
         let mut lost: BTreeMap<String, (u64, u64)> = BTreeMap::new();
         for node in &mut nodes {
             let Some(id) = node.id.parse().ok() else { continue };
@@ -189,7 +194,9 @@ impl Snapshot {
             node.trips = report.trips;
             node.copies = report.copies;
             letters.append(&mut report.letters);
-            report.activity.iter_mut().for_each(|event| event.node.clone_from(&node.host));
+            events.append(&mut report.events);
+            let unnamed = report.activity.iter_mut().filter(|change| change.node.is_empty());
+            unnamed.for_each(|event| event.node.clone_from(&node.host));
             activity.append(&mut report.activity);
             node.figures = report.host;
             for (gone, asked_ms, held) in report.lost {
@@ -218,7 +225,8 @@ impl Snapshot {
             (&one.zone, &one.host, &one.id).cmp(&(&other.zone, &other.host, &other.id))
         });
         clients.sort_by_key(|client: &ClientRow| Reverse(client.in_flight));
-        activity.sort_by_key(|event: &AuditEvent| Reverse(event.at_ms));
+        activity.sort_by_key(|event: &Activity| Reverse(event.at_ms));
+        activity.dedup();
         let mut merged = TopicRow::merge(topics);
         // In the order in which they were asked for.
         let topics: Vec<TopicRow> = wanted.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
@@ -239,6 +247,7 @@ impl Snapshot {
             clients,
             letters: DeadLetters::merge(letters, DEAD_LETTER_QUEUES_MAX),
             activity,
+            events: newest(events, LATEST),
             ..Self::default()
         }
     }

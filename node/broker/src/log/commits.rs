@@ -40,7 +40,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    const fn here(batch: u64) -> Self {
+    pub(crate) const fn here(batch: u64) -> Self {
         Self { batch, copied: false }
     }
 }

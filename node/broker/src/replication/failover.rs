@@ -31,6 +31,9 @@ impl Broker {
             }
             let Some(recovered) = self.replicas.lock().recovered(&name) else { continue };
             let topic = Topic::recovered(name, self.shared(), recovered);
+            if topic.is_reserved() {
+                topic.make_history();
+            }
             if topic.channels().is_empty() {
                 topic.begin(&beginnings(bare.as_str()));
             }

@@ -136,6 +136,9 @@ impl Topic {
     /// # Errors
     /// Publishes are currently refused, or the topic is being deleted.
     pub fn stager(self: &Arc<Self>, timestamp: i64) -> Result<Stager<'_>, Refused> {
+        if self.is_reserved() {
+            return Err(Refused::Reserved);
+        }
         self.shared().full.check(self.name())?;
         if self.is_journalled() {
             self.shared().admission.check()?;

@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 18] = [
+const PAGES: [Page; 19] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("history", "Replay, skip and keep messages; dead letters; policies"),
@@ -50,6 +50,7 @@ const PAGES: [Page; 18] = [
     page!("settings", "Every setting with its default, and where to set it"),
     page!("limits", "What can fill up, and what happens then"),
     page!("ui", "The web page: what is wrong, and how to mend it there"),
+    page!("monitoring", "Events: what happened, who changed what, and how to page on it"),
     page!("metrics", "Prometheus, statsd, and what to alert on"),
     page!("tools", "Publish, read, archive and forward from the command line"),
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),

@@ -304,6 +304,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Warn of a channel whose consumers fail this percentage of its messages, 1 to 100"),
     applied!("warn-after", "TIME", GoDuration, Duration, alarms.settled,
         "Warn only once a node has run, and a channel has had consumers, for this long"),
+    applied!("events", "BOOL", Word, Switch, events, "Record what happens in the mesh in the topic bruit.events"),
     applied!("statsd-address", "HOST:PORT", HostOrOff, One, statsd.address,
         "Send metrics to this statsd by UDP; empty sends none"),
     applied!("statsd-prefix", "TEXT", Text, One, statsd.prefix,

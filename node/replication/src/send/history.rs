@@ -60,11 +60,12 @@ impl Sender<'_> {
         sent: &BTreeSet<TopicKey>,
     ) -> io::Result<Audit> {
         let (mut audit, policies) = (Audit::default(), self.replication.broker.policies());
-        if !policies.retain_history() {
+        let topics = self.topics().filter(|topic| topic.is_reserved() || policies.retain_history());
+        // Messages after these ends may reach the replica after the question does.
+        let topics: Vec<_> = topics.map(|topic| (topic.end(), topic)).collect();
+        if topics.is_empty() {
             return Ok(audit);
         }
-        // Messages after these ends may reach the replica after the question does.
-        let topics: Vec<_> = self.topics().map(|topic| (topic.end(), topic)).collect();
         let (mut inventory, mut room) = (Inventory::default(), 0);
         if let Some(answers) = answers {
             put(&mut *self.flush().await?, &[Frame::Audit]).await?;
@@ -78,12 +79,14 @@ impl Sender<'_> {
         for (end, topic) in topics {
             let mut lacking = topic.retained().await;
             lacking.remove(end, u64::MAX);
+            // Events go to replicas that take them, but their absence raises no alarm and holds up no drain.
+            let weight = u64::from(!topic.is_reserved());
             let Some(present) = inventory.0.get(topic.key()) else {
-                audit.missing += lacking.count();
+                audit.missing += weight * lacking.count();
                 continue;
             };
             let lacking = lacking.difference(present);
-            audit.missing += lacking.count();
+            audit.missing += weight * lacking.count();
             if !lacking.is_empty() && !sent.contains(topic.key()) {
                 let lacking = CatchUp::history(Arc::clone(&topic), lacking);
                 if let Some(left) = room.checked_sub(lacking.bytes().max(1)) {

@@ -87,7 +87,7 @@ impl SnapshotCache {
     }
 }
 
-/// `GET /ui/data?topic=&channel=&find=&sort=&rows=&range=&clients=&trips=&activity=&node=`
+/// `GET /ui/data?topic=&channel=&find=&sort=&rows=&range=&clients=&trips=&activity=&events=&node=`
 pub(in crate::http) async fn data(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
     if call.is_local() {
@@ -122,6 +122,7 @@ async fn snapshot(call: &Call) -> Snapshot {
         clients: query.flag("clients", false),
         trips: query.flag("trips", false),
         activity: query.flag("activity", false),
+        events: query.flag("events", false),
         range: query.text("range").and_then(|range| ChartRange::parse(&range)).unwrap_or_default(),
         // The last step that every node has measured.
         until: (now_ms / STEP_MS).saturating_sub(1),
@@ -130,6 +131,7 @@ async fn snapshot(call: &Call) -> Snapshot {
     };
     let mut round = Round { call, view: &view, reports: BTreeMap::new(), late: BTreeMap::new() };
     let mut names = view.topics();
+    names.retain(|name| !state.broker.is_reserved(name.as_str()) || !view.channels(name.as_str()).is_empty());
     let topic_count = names.len() as u64;
     if wanted.topics.is_empty() && rows > 0 {
         names.retain(|name| wanted.finds(&view, name.as_str()));

@@ -56,7 +56,7 @@ export function chart({ label, series, range, pace_ms, until_ms, since_ms, show 
     { 'aria-label': label },
     h(
       'figcaption',
-      series.map((one) => h('span', { class: `key ${one.look}` }, one.name, ' ', h('b', at < first ? '–' : show(one.values[at])))),
+      series.map((one) => h('span', { class: `key ${one.look}` }, one.name, ' ', h('b', at < first || until_ms < since_ms ? '–' : show(one.values[at])))),
       h('time', hover == null ? 'now' : clock(when(at))),
     ),
     h(

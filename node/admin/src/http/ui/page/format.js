@@ -43,3 +43,9 @@ export function bytes(n) {
 
 /** 12:04:31, by the clock of whoever looks */
 export const clock = (ms) => new Date(ms).toLocaleTimeString('en-GB')
+
+/** 12:04:31 today, 24 Dec 12:04:31 on other days */
+export function dated(ms) {
+  const day = (date) => date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })
+  return day(new Date(ms)) === day(new Date()) ? clock(ms) : `${day(new Date(ms))} ${clock(ms)}`
+}

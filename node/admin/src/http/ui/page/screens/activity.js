@@ -1,5 +1,5 @@
 import { h } from '../dom.js'
-import { clock } from '../format.js'
+import { dated } from '../format.js'
 import { finder, link, panel, table } from '../parts.js'
 
 const kinds = { topic: 'topic', channel: 'channel', messages: 'messages', policies: 'policy', mesh: '' }
@@ -16,7 +16,7 @@ export const activity = {
   ask: () => ({ activity: 1 }),
 
   draw(data, state, set) {
-    const text = (deed) => `${deed.what} ${deed.topic} ${deed.channel} ${deed.on} ${deed.who} ${deed.from}`.toLowerCase()
+    const text = (change) => `${change.what} ${change.topic} ${change.channel} ${change.on} ${change.who} ${change.from}`.toLowerCase()
     return [
       h('header.title', h('h1', 'Activity'), h('span.space'), finder(state, set, 'Find a name, or who did it')),
       data.who.open && h('p.absence', 'Anyone who reaches this port may change this mesh. ', h('code', 'bruit help security'), ' says how to guard it.'),
@@ -25,10 +25,10 @@ export const activity = {
         table({
           label: 'Who did what',
           id: (row) => `${row.at_ms} ${row.node} ${row.what} ${row.topic} ${row.channel}`,
-          rows: data.activity.filter((deed) => text(deed).includes(state.find.toLowerCase())),
-          empty: state.find ? `Nobody did anything with “${state.find}” lately.` : 'Nobody has changed anything since the nodes started.',
+          rows: data.activity.filter((change) => text(change).includes(state.find.toLowerCase())),
+          empty: state.find ? `Nobody did anything with “${state.find}” lately.` : 'Nobody has changed anything lately.',
           columns: [
-            { name: 'When', cell: (row) => h('time', clock(row.at_ms)) },
+            { name: 'When', cell: (row) => h('time', dated(row.at_ms)) },
             { name: 'What', cell: (row) => words(row.what) },
             {
               name: 'On',

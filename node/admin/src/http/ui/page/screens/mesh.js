@@ -1,6 +1,6 @@
 import { adding } from '../dialogs.js'
 import { h } from '../dom.js'
-import { clock, count, rate, span } from '../format.js'
+import { count, dated, rate, span } from '../format.js'
 import { badge, button, copies, figures, findings, link, panel, table } from '../parts.js'
 import { full } from './overview.js'
 
@@ -8,7 +8,7 @@ import { full } from './overview.js'
 const median = (values) => values.toSorted((one, other) => one - other)[Math.floor(values.length / 2)]
 
 export const mesh = {
-  ask: () => ({ trips: 1 }),
+  ask: () => ({ trips: 1, events: 1 }),
 
   draw(data, state, set, _, tools) {
     const { nodes } = data
@@ -36,7 +36,7 @@ export const mesh = {
         ]),
       ),
       panel({ title: 'Nodes' }, table({ label: 'Nodes', id: (row) => row.id, rows: nodes.toSorted((one, other) => !!other.why - !!one.why), empty: 'This node is alone.', columns: columns(data, versions) })),
-      h('div.columns', nodes.length > 1 && panel({ title: 'Round trips', note: 'from row to column' }, matrix(nodes)), panel({ title: 'What happened' }, events(data))),
+      h('div.columns', nodes.length > 1 && panel({ title: 'Round trips', note: 'from row to column' }, matrix(nodes)), panel({ title: 'What happened' }, happened(data))),
     ]
   },
 }
@@ -65,23 +65,13 @@ export function disk(node) {
   return h(`span.meter${free < 2 * least ? '.warn' : ''}`, h('i', { style: { width: `${100 * used}%` } }), `${Math.round(100 * used)} %`)
 }
 
-/** When each node came to be as it is, the latest first. */
-const events = ({ nodes }) =>
-  h(
-    'ol.events',
-    nodes
-      .filter((node) => node.since_ms > 0)
-      .toSorted((one, other) => other.since_ms - one.since_ms)
-      .slice(0, 12)
-      .map((node) =>
-        h(
-          'li',
-          { key: node.id, class: { down: 'bad', suspect: 'warn' }[node.state] },
-          h('time', clock(node.since_ms)),
-          h('p', h('b', node.host), { down: ' went down', suspect: ' does not respond', left: ' left' }[node.state] ?? ' came up'),
-        ),
-      ),
-  )
+/** The latest events, newest first. */
+function happened({ events = [] }) {
+  if (events.length === 0) return h('p.empty', 'Nothing has happened lately.')
+  const row = ({ id, level, at_ms, text }) =>
+    h('li', { key: id, class: { error: 'bad', warning: 'warn' }[level] }, h('time', dated(at_ms)), h('p', level === 'info' ? text : h('b', text)))
+  return h('ol.events', events.slice(-20).toReversed().map(row))
+}
 
 /** Most places for whose names there is room beside their pairs. */
 const NAMED = 12

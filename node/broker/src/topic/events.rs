@@ -1,0 +1,55 @@
+//! How the events topic differs from others: only the node publishes to it, and its messages never wait for a first channel.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use bruit_journal::{Op, admission::Refused};
+
+use super::{Topic, stager::Stager};
+use crate::{log::commits::Ticket, policy::EVENTS};
+
+impl Topic {
+    /// Whether this is the events topic, and not a user's topic of that name.
+    pub fn is_reserved(&self) -> bool {
+        self.name().as_str() == EVENTS && self.shared.reserves_events.load(Ordering::Relaxed)
+    }
+
+    /// Whether lists leave this topic out. The events topic appears once somebody consumes it.
+    pub fn is_hidden(&self) -> bool {
+        self.is_reserved() && self.core.lock().channels.is_empty()
+    }
+
+    /// Publish events, and wait until they are on this node's disk. A node that is draining, alone or low on disk space
+    /// refuses clients, but still records events: that is when they matter most.
+    ///
+    /// # Errors
+    /// The journal cannot be written, or the topic was deleted.
+    pub async fn publish_events(self: &Arc<Self>, bodies: &[Vec<u8>]) -> Result<(), Refused> {
+        self.shared.admission.check_running()?;
+        let ticket = {
+            let stage = Some(self.stage.lock()).filter(|stage| !stage.closed).ok_or(Refused::Exiting)?;
+            let mut stager = Stager::new(self, stage, self.shared.clock.timestamp());
+            stager.push(0, bodies.iter().map(Vec::as_slice));
+            stager.finish(None)
+        };
+        self.shared.commits.wait(Ticket::here(ticket.batch)).await?;
+        self.make_history();
+        Ok(())
+    }
+
+    /// Turn the messages that wait for a first channel into history, so that they are no backlog and expire by `keep`.
+    pub(crate) fn make_history(&self) {
+        let mut core = self.core.lock();
+        if core.deleted
+            || self.with_tail(|tail| tail.mark() == tail.end())
+            || core.channels.values().any(|channel| channel.follows())
+        {
+            return;
+        }
+        let mark = self.with_tail(|tail| {
+            tail.advance();
+            tail.mark()
+        });
+        // An empty range moves the fan-out mark and drops nothing, in every release.
+        self.change(&mut core, None, Op::TopicEmptied { from: mark, to: mark });
+    }
+}

@@ -1,0 +1,98 @@
+//! `bruit events`: what happened in the mesh.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use bruit_admin::{
+    events::event::{Event, Level},
+    selection::SelectionInput,
+};
+use clap::Args;
+use jiff::{Timestamp, tz::TimeZone};
+use serde::Deserialize;
+
+use super::{
+    change::exit_code,
+    members::wall_ms,
+    node::NodeArgs,
+    queues::Missing,
+    table::{self, Output, printable},
+};
+
+/// Arguments of `bruit events`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Prints sentences on a terminal and JSON otherwise, oldest first. `bruit tail bruit.events` follows new \
+    events.\n\nExit codes: 0 done, 4 the events of some nodes are missing."
+)]
+pub(super) struct EventsArgs {
+    /// At this time or later: -1d, 03:00, "yesterday 22:00", 2026-12-10
+    #[arg(long, visible_alias = "from", value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<String>,
+    /// Before this time
+    #[arg(long, visible_alias = "to", value_name = "TIME", allow_hyphen_values = true)]
+    until: Option<String>,
+    /// With this text in the sentence, or of this kind, such as node_down
+    #[arg(long, value_name = "TEXT")]
+    contains: Option<String>,
+    /// Show the newest N, at most 10000 [default: 100, or 1000 with --since]
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    count: Option<u16>,
+    /// Output format
+    #[arg(short, long, value_enum)]
+    output: Option<Output>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Deserialize)]
+struct Events {
+    events: Vec<Event>,
+    more: bool,
+    missing: Vec<Missing>,
+}
+
+/// Show events.
+///
+/// # Errors
+/// A time is invalid, or the node cannot be reached or refuses.
+pub(super) fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
+    // `--since 1d` is what other tools take, and can only mean a day ago.
+    let ago = |time: &String| {
+        let is_duration = time.ends_with(char::is_alphabetic) && bruit_wire::parse_duration(time).is_ok();
+        if is_duration { format!("-{time}") } else { time.clone() }
+    };
+    let [from, to] = [&args.since, &args.until].map(|time| time.as_ref().map(ago));
+    let count = args.count.unwrap_or(if from.is_some() { 1000 } else { 100 });
+    let wanted = SelectionInput { from, to, id: None, contains: args.contains.clone() };
+    let wanted = wanted.read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let document =
+        runtime.block_on(args.node.http().json(&format!("/events?n={count}{}", wanted.query())))?;
+    let found = Events::deserialize(&document)
+        .context("the node lists its events in a form that this version cannot read")?;
+    table::print(&match Output::or_suitable(args.output) {
+        Output::Json => format!("{document:#}\n"),
+        _ if found.events.is_empty() => "no events\n".to_owned(),
+        output => found.events.iter().map(|event| line(event, output == Output::Wide)).collect(),
+    })?;
+    if found.more && args.count.is_none() {
+        eprintln!("bruit: these are the newest {count} events; -n or --until shows older ones");
+    }
+    for Missing { at, why, .. } in &found.missing {
+        eprintln!("bruit: the events of {at} are missing: {}", printable(why));
+    }
+    Ok(exit_code(&found.missing))
+}
+
+fn line(event: &Event, wide: bool) -> String {
+    let time =
+        Timestamp::from_millisecond(event.at_ms as i64).unwrap_or_default().to_zoned(TimeZone::system());
+    let mark = match event.level {
+        Level::Error => '!',
+        Level::Warning => '-',
+        Level::Info => ' ',
+    };
+    let source = if wide { format!(" ({}, recorded by {})", event.event, event.host) } else { String::new() };
+    printable(&format!("{} {mark} {}{source}", time.strftime("%Y-%m-%d %H:%M:%S"), event.text)) + "\n"
+}
