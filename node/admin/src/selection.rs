@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 
 use crate::time;
 
-/// A selection as somebody has written it. What is `None` was not given.
+/// A selection as it was typed. `None` means that the part was left out.
 #[derive(Debug, Clone, Default)]
 pub struct SelectionInput {
     /// Published at this time or later.
@@ -19,7 +19,7 @@ pub struct SelectionInput {
     pub contains: Option<String>,
 }
 
-/// Which messages are meant. All that is set has to hold.
+/// A filter on messages. Every part that is set must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection {
     /// Published at this time or later, in milliseconds since 1970.
@@ -33,7 +33,7 @@ pub struct Selection {
 }
 
 impl SelectionInput {
-    /// Understand what was written at `now_ms`, in milliseconds since 1970. Times without a zone are those of `zone`.
+    /// Parse the input relative to `now_ms`. Times without a zone are in `zone`.
     ///
     /// # Errors
     /// A part is empty or wrong. An unset variable of a script must not mean all messages.

@@ -10,13 +10,12 @@ use jiff::{
     tz::{TimeZone, TimeZoneDatabase},
 };
 
-/// A point in time that somebody has written. They speak of messages, which were published in the past: at 00:10, `23:45` was
-/// yesterday.
+/// A parsed time. Messages were published in the past, so at 00:10, `23:45` means yesterday.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ParsedTime {
     /// Milliseconds since 1970.
     pub(crate) ms: u64,
-    /// The same time of day or day of the week once more, if that is still to come.
+    /// The next occurrence of that time of day or weekday, if it lies in the future.
     pub(crate) next_ms: Option<u64>,
 }
 
@@ -32,7 +31,7 @@ pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<ParsedTi
         "now" => Some(fixed(now_ms)),
         "" => None,
         _ if text.bytes().all(|byte| byte.is_ascii_digit()) => of_digits(text, zone),
-        // Chats and word processors make other dashes of it.
+        // Chat programs and word processors replace the hyphen with other dashes.
         _ => match text.strip_prefix(['-', '\u{2013}', '\u{2212}']).or_else(|| text.strip_suffix(" ago")) {
             Some(ago) => parse_duration(ago).ok().map(|ago| fixed(before(now_ms, ago))),
             None => of_calendar(text, now_ms, zone),
@@ -50,7 +49,7 @@ pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<ParsedTi
 /// Parse a time zone: `Europe/Berlin`, `+01:00` or `UTC`.
 ///
 /// # Errors
-/// There is none. The error says what to write.
+/// The zone is unknown. The error says what to write.
 pub(crate) fn zone(text: &str) -> Result<TimeZone, String> {
     // An unescaped plus sign is a space in a URL.
     let text = text.replace(' ', "+");
@@ -83,7 +82,7 @@ const fn fixed(ms: u64) -> ParsedTime {
     ParsedTime { ms, next_ms: None }
 }
 
-/// Other programs write times as numbers, whose length tells the unit. Messages have theirs in nanoseconds.
+/// A Unix time, whose length gives its unit. Message timestamps are in nanoseconds.
 fn of_digits(text: &str, zone: &TimeZone) -> Option<ParsedTime> {
     let number: u64 = text.parse().ok()?;
     Some(fixed(match text.len() {

@@ -182,7 +182,7 @@ pub(super) fn rate(text: &str) -> Result<u64, String> {
 }
 
 impl SelectorArgs {
-    /// What is meant by messages that something is to happen to.
+    /// Parse the selection for a command that changes messages.
     ///
     /// # Errors
     /// A part is wrong or empty.
@@ -195,8 +195,8 @@ impl SelectorArgs {
         selection.map_err(anyhow::Error::msg)
     }
 
-    /// The same for a look, which too many messages do not harm: an id or a text that is empty does not matter.
-    fn read_for_look(&self) -> anyhow::Result<Selection> {
+    /// The same for `peek`, where an empty id or text is harmless and ignored.
+    fn read_for_peek(&self) -> anyhow::Result<Selection> {
         let mut given = self.clone();
         given.id.retain(|id| !id.is_empty());
         given.contains.take_if(|text| text.is_empty());
@@ -212,7 +212,7 @@ pub(super) fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let http = args.node.http();
     let QueueName { topic, channel } = &args.queue;
-    let selection = args.selector.read_for_look()?;
+    let selection = args.selector.read_for_peek()?;
     let mut target =
         format!("/messages?topic={}&n={}{}", encoded(topic.as_str()), args.count, selection.query());
     channel.iter().for_each(|channel| target.push_str(&format!("&channel={}", encoded(channel.as_str()))));
@@ -335,7 +335,7 @@ fn parameters(ChannelPath { topic, channel }: &ChannelPath) -> String {
     format!("topic={}&channel={}", encoded(topic.as_str()), encoded(channel.as_str()))
 }
 
-/// Put a request to the node until no part of the messages is left. `None` if the mesh does not know the queue.
+/// Repeat a request until it has covered the whole selection. `None` if the mesh does not know the queue.
 async fn send(http: &Http, target: &str, selection: &Selection) -> anyhow::Result<Option<Report>> {
     let mut whole = Report::default();
     let mut selection = selection.clone();

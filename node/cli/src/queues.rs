@@ -57,10 +57,10 @@ pub(super) struct Channel {
     pub(super) name: String,
     #[serde(flatten)]
     pub(super) load: Load,
-    /// What comes, if that is not what is published to the topic.
+    /// The rate of new dead letters. Other channels receive at their topic's rate.
     pub(super) in_per_s: Option<f64>,
     pub(super) out_per_s: Option<f64>,
-    /// What is wrong with it, as the node judges, and of how many messages.
+    /// The node's diagnosis, and the counts behind it.
     pub(super) trouble: Option<String>,
     pub(super) finished_lately: u64,
     pub(super) failed_lately: u64,
@@ -82,7 +82,7 @@ pub(super) struct Part {
     pub(super) load: Load,
 }
 
-/// What a queue, or a part of it, has to do.
+/// The backlog of a queue, or of one node's part of it.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
 pub(super) struct Load {

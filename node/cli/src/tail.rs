@@ -1,8 +1,8 @@
 //! `bruit tail`: show the messages of topics beside their channels, or consume a channel and finish each message only
 //! once it is printed.
 
+mod confirm;
 mod follow;
-mod stakes;
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
@@ -89,7 +89,7 @@ async fn tail(args: &TailArgs, output: &mut impl Write) -> anyhow::Result<ExitCo
         ),
         (Some(channel), http) => {
             if let Some(http) = http.filter(|_| !args.classic)
-                && let Some(code) = stakes::refusal(&http, args, channel).await?
+                && let Some(code) = confirm::refusal(&http, args, channel).await?
             {
                 return Ok(code);
             }

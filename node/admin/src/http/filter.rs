@@ -1,4 +1,4 @@
-//! Which messages somebody wants to see: those that contain a text, or whose JSON has a field that compares as said.
+//! The filter of the live tail: a text to search for, or a comparison with a JSON field.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 

@@ -1,4 +1,4 @@
-//! What an endpoint of bruit's own may be asked. What it does not know is refused: a dry run that is misspelt would be none.
+//! Validates the parameters of bruit's own endpoints. Unknown ones are refused, or a misspelt dry run would be a real one.
 //!
 //! NSQ's endpoints ignore what they do not know, as NSQ does, and have no table.
 
@@ -46,7 +46,7 @@ const fn one_of(name: &'static str, words: &'static [&'static str]) -> Parameter
 /// Check the query of a request. Return it with `1` or `0` for each yes or no, as handlers and nodes of any version
 /// understand them. `None` stands for a query that can stay as it is.
 ///
-/// Other nodes hand on what their clients wrote, and may know more parameters: `is_from_peer` allows for that.
+/// Peers forward their clients' parameters and may know newer ones, so `is_from_peer` relaxes the check.
 ///
 /// # Errors
 /// A sentence about the first thing that is wrong.

@@ -1,4 +1,4 @@
-//! `/policies`: what users want of all topics and channels whose names match a pattern, in the whole mesh.
+//! `/policies`: mesh-wide settings for the topics and channels that match a pattern.
 
 use bruit_broker::{KEYS, Loss, Policies, Policy, Sifted, dead_letter_channel, glob_for};
 use bruit_cluster::{
@@ -40,10 +40,10 @@ struct Losses {
     /// The value as the mesh will have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value: Option<String>,
-    /// What the policy `only` makes of the last messages.
+    /// How many of the latest messages the policy `only` would let through.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     only: Option<Sifted>,
-    /// What whoever sets the policy may not expect, as sentences without a full stop.
+    /// Warnings for the user, as sentences without a full stop.
     #[serde(default)]
     notes: Vec<String>,
 }
@@ -51,7 +51,7 @@ struct Losses {
 #[derive(Serialize, Deserialize)]
 struct Lost {
     topic: String,
-    /// None for what the topic keeps although everybody is done with it.
+    /// `None` for the topic's retained history.
     channel: Option<String>,
     messages: u64,
     /// Whether they become dead letters.
@@ -61,7 +61,7 @@ struct Lost {
 #[derive(Serialize)]
 struct Document<'a> {
     policies: Vec<PolicyRow<'a>>,
-    /// What policies there are, with what to write.
+    /// The available policies, with their syntax.
     keys: Vec<Key>,
 }
 
@@ -133,7 +133,7 @@ pub(super) async fn losses(call: Call) -> Answer {
     Ok(reply::json(&report))
 }
 
-/// What is worth a word before a policy is set.
+/// Warnings to show before a policy is set.
 fn notes(policy: &Policy, view: &View) -> Vec<String> {
     let (mut is_about_any, mut without) = (false, Vec::new());
     for topic in view.topics().iter().filter(|topic| policy.matches_topic(topic.as_str())) {

@@ -1,4 +1,4 @@
-//! What queues did in the last day, in fixed memory.
+//! A day of time series for each queue, in bounded memory.
 //!
 //! All series have one shape: 360 steps of 10 s, then 288 of 5 min, on the grid of the wall clock, so that those of
 //! several nodes add up step by step. A series begins when its value first differs from 0, and goes on as it was while nobody
@@ -48,12 +48,12 @@ pub(crate) struct Charts {
     series: BTreeMap<(u64, Measure), Series>,
     /// The step that is being noted.
     step: u64,
-    /// The first step that was noted. From then on, what has no series is 0.
+    /// The first recorded step. From then on, a missing series means 0.
     began: u64,
     /// The first step after series were forgotten for lack of room.
     whole_from: u64,
-    /// Whether all queues are noted in it, so that those that are not are gone.
-    is_whole: bool,
+    /// Whether this step samples every queue, so that any series without a sample can be dropped.
+    is_full_scan: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -92,17 +92,17 @@ impl ChartRange {
 }
 
 impl Charts {
-    /// Begin the step at `now_ms`. If the clock jumped, all series begin anew. Return whether all queues have to be noted, and
-    /// not only those that have moved.
+    /// Begin the step at `now_ms`; a clock jump resets all series. Return whether this step must sample every queue, and not
+    /// only those that changed.
     pub(crate) fn begin(&mut self, now_ms: u64) -> bool {
         let step = now_ms / STEP_MS;
         if step < self.step || step > self.step + FINE {
             self.series.clear();
             self.began = step;
         }
-        self.is_whole = step / FOLD != self.step / FOLD;
+        self.is_full_scan = step / FOLD != self.step / FOLD;
         self.step = step;
-        self.is_whole
+        self.is_full_scan
     }
 
     /// Note a value of the current step.
@@ -122,7 +122,7 @@ impl Charts {
     /// End the step: forget queues that are gone and, if there are too many, those that have not moved for longest.
     pub(crate) fn end(&mut self) {
         let step = self.step;
-        self.series.retain(|_, series| series.end == step || !self.is_whole);
+        self.series.retain(|_, series| series.end == step || !self.is_full_scan);
         if self.series.len() > SERIES_MAX {
             let mut moved: Vec<u64> = self.series.values().map(|series| series.moved).collect();
             moved.sort_unstable_by(|one, other| other.cmp(one));
@@ -158,7 +158,7 @@ impl Charts {
         Some(if then == unpack(pack(now as f64)) { now } else { then as u64 })
     }
 
-    /// How many there were in the steps behind `from` up to `to`, of what is noted per second.
+    /// The total of a per-second series over the steps after `from`, up to and including `to`.
     pub(crate) fn sum(&self, number: u64, measure: Measure, from: u64, to: u64) -> f64 {
         let Some(series) = self.series.get(&(number, measure)) else { return 0.0 };
         let steps = from.max(to.saturating_sub(FINE - 1)) + 1..=to.min(series.end);

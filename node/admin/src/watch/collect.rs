@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::{
     Watch,
     charts::{Measure, STEP_MS},
-    facts::WINDOW,
+    queues::WINDOW,
     report::{Activity, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
     rows::{ChannelDetail, ChannelRow, ClientRow, TopicRow},
     rules::{ms, trouble},

@@ -1,4 +1,4 @@
-//! What somebody should look at now, as sentences: the web UI shows them first, and `bruit doctor` prints them.
+//! Current problems as sentences, for the web UI, `bruit doctor` and events.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +88,7 @@ fn of_node(mesh: &Snapshot, node: &NodeRow) -> Vec<Finding> {
     found
 }
 
-/// Who hands out the messages of a node that is away, and how many there are. Several may; the copies of some are not whole.
+/// The replica that serves an absent node, and how many messages it has. If there are several, the one with most.
 fn serving<'a>(mesh: &'a Snapshot, id: &str) -> Option<(&'a str, u64)> {
     let owners = mesh.nodes.iter().flat_map(|node| node.copies.owners.iter().map(move |owner| (node, owner)));
     let served = owners.filter(|(_, owner)| owner.handed_out && owner.messages > 0);
@@ -117,7 +117,7 @@ fn other_versions(mesh: &Snapshot) -> Option<Finding> {
     })
 }
 
-/// Dead letters that came in the last hour. Older ones wait until somebody has time for them.
+/// Only dead letters from the last hour are a finding.
 fn of_dead_letters(letters: &DeadLetters) -> Finding {
     let DeadLetters { topic, channel, count: all, before, .. } = letters;
     let noun = if *all == 1 { "dead letter" } else { "dead letters" };
@@ -187,7 +187,7 @@ fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
 }
 
 impl ClientRow {
-    /// What its operator calls it.
+    /// The client id, or else the address.
     fn name(&self) -> &str {
         if self.id.is_empty() { &self.address } else { &self.id }
     }

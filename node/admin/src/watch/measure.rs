@@ -15,21 +15,20 @@ use super::{
 type Noted = Vec<(u64, Measure, f64)>;
 
 impl Watch {
-    /// Count what topics took and channels finished since the last time, find the oldest messages, and note it all in the
-    /// charts. Topics that have not moved cost nothing but a glance.
+    /// Update the rates, the ages of the oldest messages and the charts. Unchanged topics are skipped.
     pub(crate) async fn measure(&self) {
         let old = Arc::clone(&self.rates.lock());
-        let is_whole = self.charts.lock().begin(self.now_ms());
-        let mut next = old.next(Instant::now(), is_whole);
+        let is_full_scan = self.charts.lock().begin(self.now_ms());
+        let mut next = old.next(Instant::now(), is_full_scan);
         next.free_bytes = self.env.disk.free_bytes(&self.config.data_path).await.ok();
         let (mut noted, mut waiting) = (Vec::new(), 0);
         for topic in
             self.broker.topics().chain(self.broker.failover_topics()).filter(|topic| !topic.is_hidden())
         {
-            // First this: what moves meanwhile is looked at again.
+            // Read the change counter first, so that a concurrent change is sampled next time.
             let (number, moves) = (topic.number(), topic.moves());
             let last = old.samples.get(&number).filter(|last| last.moves == moves);
-            match last.filter(|last| last.is_settled && !is_whole) {
+            match last.filter(|last| last.is_settled && !is_full_scan) {
                 Some(last) => waiting += last.waiting,
                 None => {
                     let found = self.sample(&topic, &old, &mut next, &mut noted).await;
@@ -53,10 +52,10 @@ impl Watch {
         *self.active.lock() = None;
     }
 
-    /// Measure a topic and its channels. Return how many messages wait in these, and for the first one.
+    /// Sample a topic and its channels, and return their total depth.
     async fn sample(&self, topic: &Topic, old: &Rates, next: &mut Rates, noted: &mut Noted) -> u64 {
-        let is_adopted = topic.key().is_replica();
-        let published = next.count(old, topic.number(), topic.stats().message_count, is_adopted);
+        let is_taken_over = topic.key().is_replica();
+        let published = next.count(old, topic.number(), topic.stats().message_count, is_taken_over);
         noted.push((topic.number(), Measure::Published, published));
         next.published_per_s += published;
         let depth = topic.stats().depth;
@@ -64,7 +63,7 @@ impl Watch {
         let mut waiting = depth;
         for channel in topic.channels() {
             let (number, stats) = (channel.number(), channel.stats());
-            let done = next.count(old, number, finished(&stats), is_adopted);
+            let done = next.count(old, number, finished(&stats), is_taken_over);
             noted.push((number, Measure::Finished, done));
             noted.push((number, Measure::Waiting, stats.depth as f64));
             let returned = next.count_failures(old, number, stats.requeue_count + stats.timeout_count);

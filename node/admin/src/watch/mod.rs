@@ -1,18 +1,18 @@
 //! The figures that operators see, and what is wrong with them.
 //!
-//! `measure` samples every queue into `rates` and `charts`. `facts` turns queues into [`rows`], which `rules` diagnose.
+//! `measure` samples every queue into `rates` and `charts`. `queues` turns queues into [`rows`], which `rules` diagnose.
 //! `collect` builds a node's [`report`], [`snapshot`] merges the reports of all nodes, and `findings` puts the problems into
 //! sentences. `neighbours` keeps the backlog of a dead node in view. `membership` and `problems` turn what changes into
 //! events.
 
 pub(crate) mod charts;
 pub(crate) mod collect;
-mod facts;
 mod findings;
 mod measure;
 mod membership;
 pub(crate) mod neighbours;
 mod problems;
+mod queues;
 mod rates;
 pub mod report;
 pub mod rows;

@@ -113,7 +113,7 @@ impl Watch {
         }
     }
 
-    /// What neighbours that are gone were last known to hold.
+    /// The last known backlogs of neighbours that are gone.
     pub(super) fn last_known(&self, topic: Option<&str>) -> Vec<LastKnown> {
         let view = self.mesh.view();
         let neighbours = self.neighbours.lock();
@@ -131,7 +131,7 @@ impl Watch {
         remembered.collect()
     }
 
-    /// Say in the log what a neighbour held that has just died.
+    /// Log the unreplicated backlog of a neighbour that has just died.
     pub(super) fn log_lost_backlogs(&self, view: &View) {
         for (id, neighbour) in &mut *self.neighbours.lock() {
             let member = view.member(*id).filter(|member| member.state == MemberState::Down);

@@ -18,10 +18,10 @@ pub(super) struct Rates {
     /// Messages that each consumer has finished, by its id.
     pub(super) finished: Counts,
     requeued: Counts,
-    /// Messages that channels for dead letters were given, and those that others had back from consumers.
+    /// New dead letters, and messages that were requeued or timed out.
     pub(super) arrived: Counts,
     pub(super) returned: Counts,
-    /// Consumers that requeue too much of what they get, and the channels that have such.
+    /// Consumers that requeue too many messages, and their channels.
     pub(super) failing: BTreeSet<u64>,
     pub(super) failed: BTreeSet<u64>,
     /// The oldest waiting message of each channel: its number, and when it was published, in milliseconds since 1970.
@@ -53,9 +53,9 @@ pub(super) struct Sample {
 }
 
 impl Rates {
-    /// Begin the next measurement with what is known of queues that have not moved; with nothing if all are looked at.
-    pub(super) fn next(&self, now: Instant, is_whole: bool) -> Self {
-        let mut next = if is_whole { Self::default() } else { self.clone() };
+    /// Begin the next measurement. Unless it is a full scan, it inherits the values of unchanged queues.
+    pub(super) fn next(&self, now: Instant, is_full_scan: bool) -> Self {
+        let mut next = if is_full_scan { Self::default() } else { self.clone() };
         let seconds = self.measured.map(|measured| (now - measured).as_secs_f64());
         (next.measured, next.seconds) = (Some(now), seconds.filter(|seconds| *seconds > 0.0));
         (next.published_per_s, next.finished_per_s) = (0.0, 0.0);
@@ -66,10 +66,10 @@ impl Rates {
         next
     }
 
-    /// Note how many messages a queue has published or finished, and return the rate. What was not there the last time has
-    /// begun at 0 since, unless `is_adopted`: another node counted before.
-    pub(super) fn count(&mut self, before: &Self, number: u64, total: u64, is_adopted: bool) -> f64 {
-        let seconds = self.seconds.filter(|_| !is_adopted || before.counts.totals.contains_key(&number));
+    /// Record how many messages a queue has published or finished, and return the rate. A new queue starts from 0, unless it was
+    /// taken over with its owner's count.
+    pub(super) fn count(&mut self, before: &Self, number: u64, total: u64, is_taken_over: bool) -> f64 {
+        let seconds = self.seconds.filter(|_| !is_taken_over || before.counts.totals.contains_key(&number));
         self.counts.note(&before.counts, seconds, number, total)
     }
 

@@ -29,7 +29,7 @@ impl TopicRow {
 }
 
 pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
-    // Dead letters wait until somebody has time for them.
+    // Dead letters are not expected to have a consumer.
     let is_dead_letter_queue = ChannelName::new(&row.channel).is_ok_and(|name| is_dead_letter_channel(&name));
     if row.paused || is_dead_letter_queue || row.unfinished() == 0 {
         return None;
