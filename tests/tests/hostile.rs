@@ -238,6 +238,20 @@ fn a_node_that_runs_out_of_files_goes_on_when_there_are_some_again() {
 }
 
 #[test]
+fn clients_of_all_listeners_together_leave_descriptors_for_the_journal() {
+    let options = Options::new().arg("--segment-size=64KiB").arg("--lookupd-http-address=127.0.0.1:0");
+    let node = options.open_files_max(100).start();
+    let mut producer = node.client();
+    producer.publish("t", "first");
+    let (http, lookupd) = (node.http(), node.lookupd());
+    let _crowd: Vec<_> =
+        (0..100).map(|_| (node.silent_client(), http.connect(), lookupd.connect())).collect();
+    // Each of these needs a new segment.
+    (0..20).for_each(|_| producer.publish("t", [b'x'; 50_000]));
+    assert!(!node.log().contains("Too many open files"), "{}", node.log());
+}
+
+#[test]
 fn random_bytes_do_not_kill_the_node() {
     let mut node = Node::start();
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;

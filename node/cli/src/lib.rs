@@ -13,6 +13,7 @@ mod consumer;
 mod copies;
 mod dead;
 mod definitions;
+mod descriptors;
 mod dev;
 mod doctor;
 mod drain;

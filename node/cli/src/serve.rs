@@ -10,11 +10,9 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_broker::Limits;
 use bruit_env::{Reload, memory::MemoryDisk, real};
 use bruit_journal::{Durability, JournalConfig, RecoveryReport};
 use bruit_node::{MeshReady, Ready, Role};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     runtime::{Builder, Runtime},
     select,
@@ -23,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    classic, config, log,
+    classic, config, descriptors, log,
     settings::{Flags, Persona, Settings},
     version,
 };
@@ -69,7 +67,8 @@ pub(super) fn run_as(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitC
         tracing::warn!("{warning}");
     }
 
-    keep_descriptors(&mut settings.config.limits);
+    let listeners = descriptors::http_listeners(&settings.config);
+    descriptors::reserve(&mut settings.config.limits, listeners);
     let background = background()?;
     let data_plane =
         Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
@@ -116,28 +115,6 @@ pub(super) fn background() -> anyhow::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
     let builder = builder.worker_threads(1).thread_name("bruit-background").enable_all();
     builder.build().context("cannot start the background thread")
-}
-
-/// Take as many file descriptors as the system grants, and reserve a quarter of them for the journal, HTTP and the
-/// runtime: many clients must not keep the journal from opening its next segment.
-pub(super) fn keep_descriptors(limits: &mut Limits) {
-    let granted = getrlimit(Resource::Nofile);
-    // The soft limit is often 1,024 for the sake of old programs; raising it to the hard limit needs no privilege.
-    let raised = Rlimit { current: granted.maximum, maximum: granted.maximum };
-    let descriptors = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => granted.maximum,
-        Err(_) => granted.current,
-    };
-    let Some(descriptors) = descriptors.and_then(|limit| usize::try_from(limit).ok()) else { return };
-    let most = (descriptors - descriptors / 4).max(1);
-    if limits.max_connections > most {
-        tracing::warn!(
-            "--max-connections is lowered from {} to {most}: the system grants {descriptors} file descriptors \
-             (ulimit -n)",
-            limits.max_connections
-        );
-        limits.max_connections = most;
-    }
 }
 
 /// Resolve the receiver at the first SIGTERM or SIGINT, and end the process at the second. This runs on the

@@ -44,7 +44,7 @@ pub(super) struct DevArgs {
 pub(super) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
     let set_level = log::start(&LogControl { level: args.log_level.clone(), ..LogControl::default() })?;
     let mut limits = Limits::default();
-    serve::keep_descriptors(&mut limits);
+    crate::descriptors::reserve(&mut limits, 1);
     limits.max_connections = (limits.max_connections / usize::from(args.nodes)).max(1);
     let background = serve::background()?;
     let stopping = serve::watch_signals(&background).context("cannot listen to signals")?;
