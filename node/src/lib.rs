@@ -193,6 +193,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         broker: &broker,
         tcp: tcp_address,
         http: http_address,
+        retired: stays_retired(&config, &env).await.map_err(unreadable)?,
     };
     let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
         bruit_cluster::start(joining, &exiting).await?;
@@ -311,6 +312,14 @@ fn server_facts(
         doorkeeper,
         tls_required: config.tls.required != TlsRequired::No,
     })
+}
+
+/// Whether the node retired before this start, and is to stay out of the mesh.
+async fn stays_retired(config: &Config, env: &Env) -> std::io::Result<bool> {
+    if !config.remember_drain {
+        drain::forget(env, &config.data_path).await?;
+    }
+    drain::has_retired(env, &config.data_path).await
 }
 
 /// Have the node retire once it is asked to. The result tells that it has.

@@ -256,6 +256,11 @@ impl Node {
         self.process.wait_for_exit()
     }
 
+    /// Wait until the process ends by itself.
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
+        self.process.wait_for_exit()
+    }
+
     /// Send a signal by name.
     pub fn signal(&self, name: &str) {
         let status = Command::new("sh").args(["-c", &format!("kill -{name} {}", self.pid())]).status();

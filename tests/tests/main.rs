@@ -51,6 +51,7 @@ mod relay_names;
 mod relay_sharing;
 mod relay_shown;
 mod releases;
+mod retirement;
 mod routing;
 mod statsd;
 mod story;

@@ -130,6 +130,8 @@ pub struct Opening<'a> {
     /// The addresses actually bound.
     pub tcp: SocketAddr,
     pub http: Option<SocketAddr>,
+    /// Whether the node left the mesh for good before this start.
+    pub retired: bool,
 }
 
 /// A mesh that has started.
@@ -226,6 +228,9 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         seeds: Arc::new(Seeds::new(&config.mesh.join, remembered.awaited.clone())),
         challenges: Arc::new(Mutex::new(Challenges::of(env))),
     };
+    if opening.retired {
+        handle.leave(false);
+    }
     let socket = bound.map(|bound| Datagrams::new(bound.gossip));
     let ended = spawn(&handle, socket, remembered, exit);
     Ok(Started { handle, ready, broadcast_addresses, ended })

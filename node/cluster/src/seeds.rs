@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::core::Core;
+use super::{MeshHandle, core::Core};
 
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
@@ -116,6 +116,17 @@ impl Seeds {
         // A disk that cannot be written is named in the log, and keeps nobody from joining.
         core.saves.settled().await;
         Ok(addresses)
+    }
+}
+
+impl MeshHandle {
+    /// Return to the mesh after leaving it.
+    pub fn rejoin(&self) {
+        self.core.left.store(false, Relaxed);
+        for member in self.core.view().members() {
+            self.core.input(Input::Join { address: member.peer.gossip });
+        }
+        self.seeds.woken.notify_one();
     }
 }
 

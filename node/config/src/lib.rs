@@ -93,6 +93,8 @@ pub struct Config {
     pub reload: Reload,
     /// Tells the node to hand over everything that it holds, leave the mesh, and stop.
     pub retire: Reload,
+    /// Whether a drained node is still drained after a restart.
+    pub remember_drain: bool,
 }
 
 /// When something is wrong with a queue. `bruit doctor`, `bruit channels`, the web UI and `/metrics` all say so then.
@@ -206,6 +208,7 @@ impl Default for Config {
             settings: "{}".to_owned(),
             reload: Reload::default(),
             retire: Reload::default(),
+            remember_drain: true,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Draining: a node that is to be retired refuses publishes, while consumers take what it holds.
 //!
 //! A file in the data directory remembers the drain, because the node may restart before it is empty. Publishes that a
-//! restarted node took would be lost with its disk.
+//! restarted node took would be lost with its disk. The file also remembers that the node has retired, because
+//! supervisors restart whatever stops.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -17,12 +18,36 @@ use crate::Replication;
 
 /// File that exists while the node is being drained.
 const DRAINING: &str = "draining";
+/// Its content once the node has left the mesh for good. Older versions only check that the file exists.
+const RETIRED: &[u8] = b"retired\n";
 /// How often to look at what is left.
 const LOOK: Duration = Duration::from_millis(500);
 /// How often to say it in the log.
 const SAY: Duration = Duration::from_secs(30);
 /// How often to ask whether the replicas have confirmed the last messages. They have less than a second for it.
 const STEP: Duration = Duration::from_millis(10);
+
+/// Whether the node has handed over everything and left the mesh for good.
+///
+/// # Errors
+/// The data directory cannot be read.
+pub async fn has_retired(env: &Env, dir: &Path) -> io::Result<bool> {
+    Ok(env.disk.read_small(dir, DRAINING, RETIRED.len()).await?.is_some_and(|content| content == RETIRED))
+}
+
+/// Leave the mesh for good. A drained node stays out of it after a restart, too.
+pub async fn leave(env: &Env, dir: &Path, mesh: &MeshHandle) {
+    let noted = async {
+        match env.disk.read_small(dir, DRAINING, 1).await? {
+            Some(_) => env.disk.replace_small(dir, DRAINING, RETIRED).await,
+            None => Ok(()),
+        }
+    };
+    if let Err(error) = noted.await {
+        tracing::warn!("cannot note in {} that the node has retired: {error}", dir.display());
+    }
+    mesh.leave(true);
+}
 
 /// Go on with a drain that began before the node restarted. Call this before clients are served.
 ///
@@ -32,7 +57,9 @@ pub async fn resume(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) -
     if env.disk.read_small(dir, DRAINING, 1).await?.is_some() {
         broker.set_draining(true);
         mesh.set_draining(true);
-        tracing::warn!("this node is still being drained: it refuses publishes until `bruit drain --cancel`");
+        let state =
+            if mesh.has_left() { "has retired and stays out of the mesh" } else { "is still being drained" };
+        tracing::warn!("this node {state}: it refuses publishes until `bruit drain --cancel`");
     }
     Ok(())
 }
@@ -42,7 +69,9 @@ pub async fn resume(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) -
 /// # Errors
 /// The disk reports an error, and the node is not drained.
 pub async fn begin(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) -> io::Result<()> {
-    env.disk.replace_small(dir, DRAINING, b"bruit drain\n").await?;
+    if !has_retired(env, dir).await? {
+        env.disk.replace_small(dir, DRAINING, b"bruit drain\n").await?;
+    }
     broker.set_draining(true);
     mesh.set_draining(true);
     // Publishers are told if their messages could not be written. Those need not be served.
@@ -88,7 +117,7 @@ impl Retiring {
         let mut said: Option<Instant> = None;
         loop {
             let handover = copies.handover().await;
-            if handover.left == 0 {
+            if handover.left == 0 || has_retired(env, dir).await.unwrap_or(false) {
                 break;
             }
             if said.is_none_or(|at| at.elapsed() >= SAY) {
@@ -97,19 +126,31 @@ impl Retiring {
             }
             sleep(LOOK).await;
         }
-        mesh.leave(true);
+        leave(env, dir, mesh).await;
         tracing::info!("nothing is left that only this node has: it has left the mesh, and its disk can go");
     }
 }
 
-/// Take publishes again.
+/// Remove the record of a drain, if there is one.
+///
+/// # Errors
+/// The disk reports an error.
+pub async fn forget(env: &Env, dir: &Path) -> io::Result<()> {
+    match env.disk.remove(&dir.join(DRAINING)).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => env.disk.sync_dir(dir).await,
+    }
+}
+
+/// Take publishes again. A node that has retired returns to the mesh.
 ///
 /// # Errors
 /// The disk reports an error, and the node is still drained.
 pub async fn cancel(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) -> io::Result<()> {
-    match env.disk.remove(&dir.join(DRAINING)).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => env.disk.sync_dir(dir).await?,
+    let had_retired = has_retired(env, dir).await?;
+    forget(env, dir).await?;
+    if had_retired {
+        mesh.rejoin();
     }
     broker.set_draining(false);
     mesh.set_draining(false);

@@ -87,6 +87,7 @@ impl Fixture {
         config.broadcast_addresses = vec!["127.0.0.1".to_owned()];
         config.hostname = "vm".to_owned();
         let joining = bruit_cluster::Opening {
+            retired: false,
             config: &config,
             env: &env,
             identity: Identity::first(1),

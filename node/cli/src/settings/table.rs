@@ -168,6 +168,8 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("join", "HOST[:PORT]", Peers, Many, mesh.join,
         "Gossip address of a node to join, port 4160 by default. May be repeated; every address of a name \
          is tried, again and again"),
+    applied!("remember-drain", "BOOL", Word, Switch, remember_drain,
+        "Stay drained after a restart; false where a node is only started if it is wanted, as in a StatefulSet"),
     applied!("cluster-name", "NAME", ClusterName, One, mesh.cluster_name,
         "Nodes talk only to nodes with the same cluster name"),
     Setting { name: "cluster-secret-file", value_name: "FILE", file_key: None, shape: Shape::One,

@@ -1,0 +1,50 @@
+//! A node that has retired stays away, even if a supervisor starts it again.
+
+use bruit_tests::{Mesh, Node, wait};
+
+use crate::cli_mesh::asked;
+
+fn assert_retired(node: &Node) {
+    assert_eq!(node.members().into_values().collect::<Vec<_>>(), ["left"]);
+    assert_eq!(node.http().post("/pub?topic=t", "late").status, 503);
+    assert!(node.log().contains("has retired and stays out of the mesh"), "{}", node.log());
+}
+
+#[test]
+fn a_node_retired_by_sigusr2_stays_out_of_the_mesh_until_the_drain_is_cancelled() {
+    let mut mesh = Mesh::start(2);
+    mesh[1].client().publish("t", "handed over");
+    // The second signal finds a node that has retired already.
+    for _ in 0..2 {
+        mesh[1].signal("USR2");
+        assert_eq!(mesh[1].wait_for_exit().code(), Some(0));
+        mesh[1].start_again();
+        mesh[0].http().post_ok(&format!("/mesh/join?peer={}", mesh[1].gossip_address()), "");
+        assert_retired(&mesh[1]);
+    }
+    wait::until("the other node is alone", || mesh[0].alive().len() == 1);
+    assert_eq!(asked(&mesh[1], &["drain", "--cancel"]).code, Some(0));
+    mesh.wait_until_whole();
+    mesh[1].client().publish("t", "back");
+}
+
+#[test]
+fn a_drained_node_stays_away_unless_it_is_told_to_forget_the_drain() {
+    let mut mesh = Mesh::start(2);
+    assert_eq!(asked(&mesh[1], &["drain", "--wait"]).code, Some(0));
+    mesh[1].crash();
+    assert_retired(&mesh[1]);
+    mesh[1].kill();
+    mesh[1].start_again_with("--remember-drain=false");
+    mesh.wait_until_whole();
+    mesh[1].client().publish("t", "back");
+}
+
+#[test]
+fn cancelling_a_finished_drain_brings_back_a_node_without_seeds() {
+    let mesh = Mesh::start(2);
+    assert_eq!(asked(&mesh[0], &["drain", "--wait"]).code, Some(0));
+    wait::until("the other node is alone", || mesh[1].alive().len() == 1);
+    assert_eq!(asked(&mesh[0], &["drain", "--cancel"]).code, Some(0));
+    mesh.wait_until_whole();
+}
