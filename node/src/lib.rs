@@ -13,6 +13,7 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 use bruit_access::auth::Auth;
 use bruit_admin::{
     figures::Sources,
+    health,
     http::{self, HttpState},
     listen::{listen, listen_in_background},
     statsd,
@@ -48,7 +49,7 @@ pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
     Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, ReplicationConfig, Role,
-    StatsdConfig, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
+    StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
 };
 
 /// How long connections may take to close when the node stops.
@@ -237,6 +238,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         copies,
         auth,
     };
+    health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
     let state = HttpState::new(figures, lookups, ports);
     let peers = http::answer_peers(&state);

@@ -24,6 +24,7 @@ pub struct Options {
     data_path: Option<PathBuf>,
     open_files_max: Option<u32>,
     program: Option<String>,
+    variables: Vec<(&'static str, String)>,
 }
 
 impl Options {
@@ -37,6 +38,13 @@ impl Options {
     #[must_use]
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());
+        self
+    }
+
+    /// Set an environment variable.
+    #[must_use]
+    pub fn variable(mut self, name: &'static str, value: String) -> Self {
+        self.variables.push((name, value));
         self
     }
 
@@ -362,7 +370,7 @@ impl Process {
             }
             None => Command::new(program),
         };
-        command.args(&args).env("NO_COLOR", "1");
+        command.args(&args).env("NO_COLOR", "1").envs(options.variables.clone());
         binary::hide_own_variables(&mut command);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the binary can be started");

@@ -20,6 +20,7 @@ mod examples;
 mod failing;
 mod failover;
 mod findings;
+mod health;
 mod history;
 mod hostile;
 mod http_admin;

@@ -6,6 +6,7 @@
 
 pub mod events;
 pub mod figures;
+pub mod health;
 pub mod http;
 pub mod listen;
 pub mod selection;

@@ -20,6 +20,7 @@ mod drain;
 mod events;
 #[cfg(test)]
 mod fake_node;
+mod health;
 mod history;
 mod http;
 mod join;
@@ -37,6 +38,7 @@ mod queues;
 mod serve;
 mod settings;
 mod stat;
+mod systemd;
 mod table;
 mod tail;
 mod text;
@@ -117,6 +119,8 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Show what the mesh is doing, again and again
     Top(doctor::TopArgs),
+    /// Check whether one node is alive, or ready for publishes
+    Health(health::HealthArgs),
     /// Show what happened in the mesh, and who changed what
     Events(events::EventsArgs),
     /// Show the nodes of the mesh
@@ -286,6 +290,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Key(args) => key::run(&args),
         Command::Config(args) => config::run(&args),
         Command::Journal(args) => journal::run(&args),
+        Command::Health(args) => health::run(&args),
         Command::Bench(args) => bruit_bench::run(args),
         Command::Help(args) => manual::run(&args, command_line()),
     }

@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     classic, config, descriptors, log,
     settings::{Flags, Persona, Settings},
-    version,
+    systemd, version,
 };
 
 /// How long file operations may take to finish after the node has stopped.
@@ -63,6 +63,7 @@ pub(super) fn run_as(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitC
     settings.config.log.latest = Arc::new(log::latest);
     settings.config.settings = config::for_viewers(&settings.rows);
     settings.config.mesh.version = version::announced();
+    settings.config.supervisor = systemd::supervisor();
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
@@ -94,10 +95,14 @@ pub(super) fn run_as(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitC
     let shutdown = async {
         // The sender lives as long as the background runtime, which outlives the node.
         let _ = stopping.await;
+        systemd::stopping();
     };
-    let greet = |ready: &Ready| match persona {
-        Persona::Bruit => log::print(&banner(ready, &data, &journal, copies)),
-        Persona::Nsqd | Persona::Nsqlookupd => classic::greet(persona, ready),
+    let greet = |ready: &Ready| {
+        match persona {
+            Persona::Bruit => log::print(&banner(ready, &data, &journal, copies)),
+            Persona::Nsqd | Persona::Nsqlookupd => classic::greet(persona, ready),
+        }
+        systemd::ready();
     };
     let outcome = data_plane.block_on(bruit_node::run(settings.config, env, shutdown, greet));
     drop(data_plane);

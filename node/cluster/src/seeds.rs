@@ -3,7 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -41,6 +44,8 @@ pub(super) struct Seeds {
     /// Names joined at run time, by this process or an earlier one.
     joined: Mutex<BTreeMap<Endpoint, Attempt>>,
     woken: Notify,
+    /// Whether the node has met another one since it started, or has found that there is none.
+    settled: AtomicBool,
 }
 
 /// What came of the last attempt to join a node.
@@ -120,6 +125,11 @@ impl Seeds {
 }
 
 impl MeshHandle {
+    /// Whether the node has joined the mesh since it started, or has nobody to join.
+    pub fn has_settled(&self) -> bool {
+        self.seeds.settled.load(Relaxed) || self.core.pool.is_none() || !is_alone(&self.core)
+    }
+
     /// Return to the mesh after leaving it.
     pub fn rejoin(&self) {
         self.core.left.store(false, Relaxed);
@@ -137,6 +147,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet
     loop {
         let alone = join_missing(&core, &seeds, &remembered, &mut named, first).await;
         first = false;
+        seeds.settled.fetch_or(!alone, Relaxed);
         let pause = jittered(&core, if alone { ALONE } else { TOGETHER });
         select! {
             biased;
@@ -159,11 +170,13 @@ async fn join_missing(
         return false;
     }
     let mut silent = Vec::new();
+    let mut has_missing = false;
     for name in seeds.names() {
         let mut attempt = Attempt::Silent;
         match resolve(&core.env, &name).await {
             Ok(addresses) => {
                 let missing = missing(core, &addresses);
+                has_missing |= !missing.is_empty();
                 if missing.len() < addresses.len() {
                     attempt = Attempt::Answered;
                 } else if !addresses.is_empty() {
@@ -180,10 +193,8 @@ async fn join_missing(
     for address in missing(core, remembered) {
         core.input(Input::Join { address });
     }
-    let view = core.view();
-    let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
-    let alone = alive.count() <= 1;
-    let hopes = !silent.is_empty() || !remembered.is_empty();
+    let alone = is_alone(core);
+    let hopes = has_missing || !silent.is_empty() || !remembered.is_empty();
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
     if alone && !silent.is_empty() && !first && due {
         *named = Some(Instant::now());
@@ -194,6 +205,10 @@ async fn join_missing(
         );
     }
     alone && hopes
+}
+
+fn is_alone(core: &Core) -> bool {
+    core.view().members().iter().filter(|member| member.state == MemberState::Alive).count() <= 1
 }
 
 /// The `addresses` without a live member.

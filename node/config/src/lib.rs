@@ -95,6 +95,17 @@ pub struct Config {
     pub retire: Reload,
     /// Whether a drained node is still drained after a restart.
     pub remember_drain: bool,
+    /// The service manager that watches the node, if there is one.
+    pub supervisor: Option<Supervisor>,
+}
+
+/// A service manager that expects regular signs of life.
+#[derive(Debug, Clone, Copy)]
+pub struct Supervisor {
+    /// Time between two reports.
+    pub interval: Duration,
+    /// Sends a sign of life with a status line.
+    pub report: fn(&str),
 }
 
 /// When something is wrong with a queue. `bruit doctor`, `bruit channels`, the web UI and `/metrics` all say so then.
@@ -209,6 +220,7 @@ impl Default for Config {
             reload: Reload::default(),
             retire: Reload::default(),
             remember_drain: true,
+            supervisor: None,
         }
     }
 }

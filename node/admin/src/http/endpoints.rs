@@ -9,7 +9,7 @@ use super::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     history, info, keys, lookup, mesh, metrics, names, nodes, options,
     parameters::{Parameter, flag, number, text},
-    ping, policies, publish, queues,
+    ping, policies, probes, publish, queues,
     route::{App, Route, get, post, put},
     stats, tail, ui, usage,
 };
@@ -20,12 +20,12 @@ const SELECTION: [Parameter; 7] =
 
 /// The node's HTTP port. Where nsqd and nsqlookupd share a path, it answers as nsqd.
 pub(super) fn app(state: HttpState) -> App {
-    App::new(state, [nsqd(), discovery(), bruit()])
+    App::new(state, [nsqd(), health(), discovery(), bruit()])
 }
 
 /// A port that answers exactly as nsqlookupd.
 pub(super) fn lookup_app(state: HttpState) -> App {
-    App::new(state, [nsqlookupd(), discovery()])
+    App::new(state, [nsqlookupd(), discovery(), health()])
 }
 
 fn nsqd() -> Vec<Route> {
@@ -60,6 +60,14 @@ fn discovery() -> Vec<Route> {
         get("/nodes", Read, nodes::nodes),
         get("/debug", Read, nodes::debug),
         post("/topic/tombstone", Admin, nodes::tombstone),
+    ]
+}
+
+fn health() -> Vec<Route> {
+    vec![
+        get("/health/live", Anyone, probes::live),
+        get("/health/ready", Anyone, probes::ready),
+        get("/health/startup", Anyone, probes::startup),
     ]
 }
 
@@ -127,9 +135,10 @@ mod tests {
 
     #[test]
     fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
-        for route in [nsqd(), discovery(), nsqlookupd(), bruit()].iter().flatten() {
+        for route in [nsqd(), discovery(), nsqlookupd(), health(), bruit()].iter().flatten() {
             let expected = match route.path {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
+                path if probes::is_probe(path) => Anyone,
                 "/info" => Token,
                 "/pub" | "/mpub" => Publish,
                 "/lookup" => LookUp,

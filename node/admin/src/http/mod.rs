@@ -36,6 +36,7 @@ mod origin;
 mod parameters;
 mod ping;
 mod policies;
+mod probes;
 mod publish;
 mod query;
 mod queues;

@@ -115,7 +115,7 @@ impl App {
     }
 
     pub(super) async fn answer(&self, request: Request) -> Response {
-        let mut response = match self.refusing {
+        let mut response = match self.refusing.filter(|_| !super::probes::is_probe(request.uri().path())) {
             Some(https_port) => tls_required(https_port),
             None => self.route(request).await,
         };

@@ -1,0 +1,83 @@
+//! Whether a node has started and takes publishes, for probes and for the service manager.
+
+use std::time::Duration;
+
+use bruit_config::Supervisor;
+use bruit_env::exit::Exiting;
+use serde::Serialize;
+use tokio::{sync::oneshot, time::sleep};
+
+use crate::figures::Sources;
+
+/// How long a node waits for its seeds before it counts as started. Without a limit, the first host to come back from
+/// an outage would get no clients.
+const JOINING_MAX: Duration = Duration::from_secs(30);
+
+/// Why a probe fails.
+#[derive(Debug, Serialize)]
+pub(crate) struct Reason {
+    code: &'static str,
+    message: String,
+}
+
+/// Why the start is not complete. The journal is open, or nobody could ask.
+pub(crate) fn starting(node: &Sources) -> Vec<Reason> {
+    if node.mesh.has_settled() || node.started_at.elapsed() >= JOINING_MAX {
+        return Vec::new();
+    }
+    vec![Reason { code: "joining", message: "no other node has answered yet".to_owned() }]
+}
+
+/// Why publishers should go to another node.
+pub(crate) fn unready(node: &Sources) -> Vec<Reason> {
+    let mut reasons = starting(node);
+    if let Err(message) = node.broker.health() {
+        let view = node.mesh.view();
+        let about = view.member(view.me()).and_then(|me| me.about.as_deref());
+        reasons.push(match (about.is_some_and(|about| about.draining), node.mesh.has_left()) {
+            (true, true) => Reason {
+                code: "retired",
+                message: "this node has retired: remove it, or run `bruit drain --cancel`".to_owned(),
+            },
+            (true, false) => Reason { code: "draining", message },
+            (false, _) => Reason { code: "refusing", message },
+        });
+    }
+    reasons
+}
+
+/// Report to the service manager, if there is one, until the node exits.
+pub fn supervise(node: &Sources, exit: &Exiting) {
+    if let Some(supervisor) = node.config.supervisor {
+        node.env.background.spawn(Box::pin(report(node.clone(), supervisor, exit.clone())));
+    }
+}
+
+/// Each report also waits for the data plane, so reports stop if either thread hangs.
+async fn report(node: Sources, supervisor: Supervisor, exit: Exiting) {
+    loop {
+        let (answer, answered) = oneshot::channel();
+        node.env.spawn.spawn(Box::pin(async move {
+            // The receiver is gone if the node has exited.
+            let _ = answer.send(());
+        }));
+        if answered.await.is_err() || exit.is_told() {
+            return;
+        }
+        (supervisor.report)(&status(&node));
+        tokio::select! {
+            biased;
+            () = exit.told() => return,
+            () = sleep(supervisor.interval) => {}
+        }
+    }
+}
+
+fn status(node: &Sources) -> String {
+    if let Some(reason) = unready(node).pop() {
+        return format!("not ready: {}", reason.message);
+    }
+    let view = node.mesh.view();
+    let alive = view.members().iter().filter(|member| member.is_live()).count();
+    format!("ready; {alive} of {} nodes alive", view.members().len())
+}

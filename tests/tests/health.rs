@@ -1,0 +1,90 @@
+//! What a node tells probes and systemd about itself.
+
+use std::{fs, os::unix::net::UnixDatagram};
+
+use bruit_tests::{Node, Options, wait};
+
+use crate::cli_mesh::asked;
+
+/// Wait until a probe gives these reasons.
+pub(crate) fn wait_for(node: &Node, probe: &str, codes: &[&str]) {
+    wait::until(&format!("/health/{probe} gives {codes:?}"), || {
+        let reply = node.http().get(&format!("/health/{probe}"));
+        let verdict = reply.json();
+        let reasons = verdict["reasons"].as_array().expect("a list of reasons");
+        assert_eq!(reply.status, if reasons.is_empty() { 200 } else { 503 });
+        assert_eq!(verdict["ok"], reasons.is_empty());
+        reasons.iter().map(|reason| &reason["code"]).eq(codes)
+    });
+}
+
+#[test]
+fn a_node_is_ready_once_it_has_joined_and_until_it_is_drained() {
+    let seed = Node::start();
+    wait_for(&seed, "ready", &[]);
+    seed.signal("STOP");
+    let node = Options::new().join(&seed).start();
+    wait_for(&node, "startup", &["joining"]);
+    wait_for(&node, "ready", &["joining"]);
+    wait_for(&node, "live", &[]);
+    seed.signal("CONT");
+    wait_for(&node, "ready", &[]);
+    node.http().post_ok("/mesh/drain", "");
+    wait_for(&node, "ready", &["draining"]);
+    assert_eq!(asked(&node, &["drain", "--wait"]).code, Some(0));
+    wait_for(&node, "ready", &["retired"]);
+    wait_for(&node, "startup", &[]);
+}
+
+#[test]
+fn a_full_disk_is_not_ready_and_not_dead() {
+    let node = Options::new().arg("--min-free-disk=1000000GiB").start();
+    wait_for(&node, "ready", &["refusing"]);
+    let ready = asked(&node, &["health"]);
+    assert!(ready.code == Some(5) && ready.stdout.starts_with("disk full"), "{ready:?}");
+    let live = asked(&node, &["health", "live"]);
+    assert_eq!((live.code, live.stdout.as_str()), (Some(0), "ok\n"));
+}
+
+#[test]
+fn probes_need_neither_a_token_nor_tls() {
+    let directory = tempfile::tempdir().unwrap();
+    let flag = |name: &str, content: &str| {
+        let path = directory.path().join(name);
+        fs::write(&path, content).unwrap();
+        format!("--{name}={}", path.display())
+    };
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let node = Options::new()
+        .arg(flag("auth-tokens-file", "[[tokens]]\ntoken = \"x\"\nscopes = [\"admin\"]\n"))
+        .arg(flag("tls-cert", &own.cert.pem()))
+        .arg(flag("tls-key", &own.signing_key.serialize_pem()))
+        .arg("--https-address=127.0.0.1:0")
+        .arg("--tls-required=true")
+        .arg("--http-auth=all")
+        .start();
+    wait_for(&node, "ready", &[]);
+    assert_eq!(node.http().get("/health/../stats").status, 403);
+}
+
+#[test]
+fn systemd_hears_of_readiness_status_and_shutdown() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("notify");
+    let systemd = UnixDatagram::bind(&path).unwrap();
+    systemd.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    let hears = |start: &str| {
+        wait::until(start, || {
+            let mut message = [0; 512];
+            systemd.recv(&mut message).expect("a notification");
+            message.starts_with(start.as_bytes())
+        });
+    };
+    let node = Options::new().variable("NOTIFY_SOCKET", path.display().to_string()).start();
+    hears("READY=1\n");
+    hears("WATCHDOG=1\nSTATUS=ready; 1 of 1 nodes alive\n");
+    node.http().post_ok("/mesh/drain", "");
+    hears("WATCHDOG=1\nSTATUS=not ready: this node is being drained");
+    node.signal("TERM");
+    hears("STOPPING=1\n");
+}
