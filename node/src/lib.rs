@@ -49,7 +49,7 @@ pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
     Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, ReplicationConfig, Role,
-    StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
+    SeedSource, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
 };
 
 /// How long connections may take to close when the node stops.
@@ -215,7 +215,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     )));
     let copies = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await;
     let copies = copies.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
-    let has_others = mesh_ready.is_some() && !(config.mesh.join.is_empty() && copies.is_alone());
+    let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !copies.is_alone());
     let retired = retire_on_request(&config, &env, &broker, &mesh, &copies, &exiting);
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());

@@ -14,6 +14,7 @@ mod copies;
 mod data_directory;
 mod dead;
 mod delivery;
+mod discovery;
 mod durability;
 mod events;
 mod examples;

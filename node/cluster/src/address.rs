@@ -10,6 +10,8 @@ use bruit_env::Env;
 use bruit_wire::Endpoint;
 use tokio::time::sleep;
 
+use super::{discovery, seeds::GOSSIP_PORT};
+
 /// Documentation addresses (RFC 5737, RFC 3849): the route to them is the default route.
 const WORLD: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
@@ -60,7 +62,11 @@ async fn find(config: &Config, env: &Env, bound: SocketAddr) -> Option<IpAddr> {
     }
     let route = |to: IpAddr| env.net.route(SocketAddr::new(to, 9)).ok().filter(|ip| !ip.is_unspecified());
     let mut seeds = Vec::new();
-    for seed in &config.mesh.join {
+    let mut names = config.mesh.join.clone();
+    for source in &config.mesh.seed_sources {
+        names.extend(discovery::list(env, source, GOSSIP_PORT).await.unwrap_or_default());
+    }
+    for seed in &names {
         seeds.extend(addresses_of(seed, env).await);
         if let Some(ip) = seeds.iter().copied().filter(is_preferred).find_map(route) {
             return Some(ip);

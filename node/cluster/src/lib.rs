@@ -10,6 +10,7 @@
 mod address;
 pub mod ask;
 mod core;
+mod discovery;
 mod exchange;
 mod gossip;
 mod hide;

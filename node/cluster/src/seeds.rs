@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_config::SeedSource;
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Input, MemberState};
 use bruit_wire::Endpoint;
@@ -20,7 +21,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{MeshHandle, core::Core};
+use super::{MeshHandle, core::Core, discovery};
 
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
@@ -28,6 +29,8 @@ pub const GOSSIP_PORT: u16 = 4160;
 const ALONE: Duration = Duration::from_secs(1);
 /// Pause between attempts otherwise. A seed may belong to a part of the mesh that is unknown here.
 const TOGETHER: Duration = Duration::from_secs(15);
+/// Pause between two queries for a list of seeds while this node is alone.
+const LIST_ALONE: Duration = Duration::from_secs(3);
 /// Time limit for the resolver. The next attempt asks it again.
 const RESOLVE: Duration = Duration::from_secs(5);
 /// Log silent seeds at most this often.
@@ -43,6 +46,8 @@ pub(super) struct Seeds {
     configured: Vec<Endpoint>,
     /// Names joined at run time, by this process or an earlier one.
     joined: Mutex<BTreeMap<Endpoint, Attempt>>,
+    /// What each source listed last, by its position. A source that has never been read is absent.
+    listed: Mutex<BTreeMap<usize, Vec<Endpoint>>>,
     woken: Notify,
     /// Whether the node has met another one since it started, or has found that there is none.
     settled: AtomicBool,
@@ -79,7 +84,8 @@ impl Seeds {
     }
 
     fn names(&self) -> BTreeSet<Endpoint> {
-        self.joined.lock().keys().chain(&self.configured).cloned().collect()
+        let listed = self.listed.lock();
+        self.joined.lock().keys().chain(&self.configured).chain(listed.values().flatten()).cloned().collect()
     }
 
     fn keep(&self, peer: Endpoint) -> Result<(), JoinError> {
@@ -142,10 +148,25 @@ impl MeshHandle {
 
 /// Join every seed and remembered address that is not a member, repeatedly, until `exit`.
 pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet<SocketAddr>, exit: Exiting) {
+    for (position, source) in core.config.seed_sources.iter().cloned().enumerate() {
+        let (following, exit) =
+            (follow(Arc::clone(&core), Arc::clone(&seeds), position, source), exit.clone());
+        core.env.background.spawn(Box::pin(async move {
+            select! {
+                biased;
+                () = exit.told() => {}
+                () = following => {}
+            }
+        }));
+    }
     let mut named: Option<Instant> = None;
     let mut first = true;
     loop {
-        let alone = join_missing(&core, &seeds, &remembered, &mut named, first).await;
+        let alone = select! {
+            biased;
+            () = exit.told() => return,
+            alone = join_missing(&core, &seeds, &remembered, &mut named, first) => alone,
+        };
         first = false;
         seeds.settled.fetch_or(!alone, Relaxed);
         let pause = jittered(&core, if alone { ALONE } else { TOGETHER });
@@ -155,6 +176,33 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet
             () = seeds.woken.notified() => {}
             () = sleep(pause) => {}
         }
+    }
+}
+
+/// Read a list of seeds again and again. While that fails, the last list stays in force.
+async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: SeedSource) {
+    let mut warned: Option<Instant> = None;
+    loop {
+        match discovery::list(&core.env, &source, GOSSIP_PORT).await {
+            Ok(list) => {
+                let list: Vec<Endpoint> = list.into_iter().take(SEEDS_MAX).collect();
+                if seeds.listed.lock().insert(position, list.clone()) != Some(list) {
+                    seeds.woken.notify_one();
+                }
+                warned = None;
+            }
+            Err(error) if warned.is_none_or(|at| at.elapsed() >= NAMED_EVERY) => {
+                warned = Some(Instant::now());
+                tracing::warn!("cannot read the nodes to join from {source}: {error}; still trying");
+            }
+            Err(_) => {}
+        }
+        let pause = match source {
+            SeedSource::File(_) => ALONE,
+            _ if is_alone(&core) && !core.left.load(Relaxed) => LIST_ALONE,
+            _ => TOGETHER,
+        };
+        sleep(jittered(&core, pause)).await;
     }
 }
 
@@ -170,10 +218,15 @@ async fn join_missing(
         return false;
     }
     let mut silent = Vec::new();
-    let mut has_missing = false;
+    let mut has_missing = seeds.listed.lock().len() < core.config.seed_sources.len();
     for name in seeds.names() {
         let mut attempt = Attempt::Silent;
-        match resolve(&core.env, &name).await {
+        let resolved = resolve(&core.env, &name).await;
+        // A join would bring back a node that has left meanwhile.
+        if core.left.load(Relaxed) {
+            return false;
+        }
+        match resolved {
             Ok(addresses) => {
                 let missing = missing(core, &addresses);
                 has_missing |= !missing.is_empty();

@@ -1,5 +1,6 @@
 //! The settings of a node. Values here are already checked; `cli::settings` reads flags, environment and file.
 
+mod seed_source;
 mod version;
 
 use std::{
@@ -17,6 +18,7 @@ pub use bruit_journal::{Durability, DurabilityRule, JournalConfig};
 pub use bruit_layers::{ClientAuth, TlsConfig, TlsRequired, TlsVersion};
 use bruit_wire::Endpoint;
 
+pub use self::seed_source::SeedSource;
 pub use self::version::{BRUIT_VERSION, NSQ_VERSION};
 
 /// The purpose of a node.
@@ -251,6 +253,8 @@ pub struct MeshConfig {
     pub secret: Option<Secret>,
     /// Nodes to join: every address of every name, retried indefinitely.
     pub join: Vec<Endpoint>,
+    /// Lists of more nodes to join, which are read again and again.
+    pub seed_sources: Vec<SeedSource>,
     /// How fast a network the time-outs assume.
     pub profile: Profile,
     /// Certificates to use for QUIC instead of those derived from the secret.
@@ -271,11 +275,20 @@ impl Default for MeshConfig {
             cluster_name: "bruit".to_owned(),
             secret: None,
             join: Vec::new(),
+            seed_sources: Vec::new(),
             profile: Profile::Lan,
             pki: None,
             lookupd_http_address: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
+    }
+}
+
+impl MeshConfig {
+    /// Whether the node is told to join others.
+    #[must_use]
+    pub fn has_seeds(&self) -> bool {
+        !(self.join.is_empty() && self.seed_sources.is_empty())
     }
 }
 

@@ -91,6 +91,23 @@ pub trait Net: Send + Sync + 'static {
     fn interfaces(&self) -> Vec<IpAddr> {
         Vec::new()
     }
+    /// Ask `server`, or the system's name servers, for the SRV records of `name`. Return their hosts and ports.
+    fn resolve_srv<'a>(
+        &'a self,
+        _name: &'a str,
+        _server: Option<SocketAddr>,
+    ) -> BoxFut<'a, io::Result<Vec<(String, u16)>>> {
+        unsupported()
+    }
+    /// Run a program that lists hosts, and return its output of at most `max` bytes. Dropping the future kills it.
+    fn ask_program<'a>(&'a self, _argv: &'a [String], _max: usize) -> BoxFut<'a, io::Result<Vec<u8>>> {
+        unsupported()
+    }
+}
+
+/// The answer of a simulated network to what only an operating system can do.
+fn unsupported<'a, T>() -> BoxFut<'a, io::Result<T>> {
+    Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
 }
 
 /// A bound stream socket that hands out connections.

@@ -4,10 +4,13 @@ use std::{fs, net::IpAddr, os::unix::fs::PermissionsExt, path::Path};
 
 use bruit_cluster::GOSSIP_PORT;
 use bruit_gossip::Secret;
-use bruit_node::{MeshConfig, Pki};
+use bruit_node::{Config, MeshConfig, Pki, SeedSource};
 use bruit_wire::Endpoint;
 
-use super::{Origin, SettingsError, form::Form};
+use super::{
+    Origin, SettingsError,
+    form::{Form, parts},
+};
 use crate::text;
 
 /// Size limit of a secret file, bytes: the secret takes 64, the rest is white space.
@@ -34,6 +37,27 @@ impl Form<String> for ClusterName {
     fn show(value: &String) -> String {
         value.clone()
     }
+}
+
+/// Set the nodes to join, and the sources of more.
+pub(super) fn apply_join(config: &mut Config, text: &str) -> Result<(), String> {
+    let (mut join, mut sources) = (Vec::new(), Vec::new());
+    for part in parts(text) {
+        // Addresses come first: `file:4160` is a host.
+        match (Endpoint::parse(part, Some(GOSSIP_PORT)), SeedSource::parse(part)) {
+            (Ok(peer), _) => join.push(peer),
+            (_, Ok(Some(source))) => sources.push(source),
+            (_, Err(error)) => return Err(format!("cannot be used: {part:?} {error}")),
+            (Err(error), Ok(None)) => return Err(format!("cannot be used: {part:?} {error}")),
+        }
+    }
+    (config.mesh.join, config.mesh.seed_sources) = (join, sources);
+    Ok(())
+}
+
+pub(super) fn show_join(config: &Config) -> String {
+    let sources = config.mesh.seed_sources.iter().map(SeedSource::to_string);
+    config.mesh.join.iter().map(Endpoint::to_string).chain(sources).collect::<Vec<_>>().join(",")
 }
 
 /// Read the secret from the file at `path`.
@@ -126,7 +150,7 @@ pub(super) fn check(mesh: &MeshConfig, problems: &mut Vec<String>) {
         }
     }
     let Some(gossip) = mesh.gossip_address else {
-        if !mesh.join.is_empty() {
+        if mesh.has_seeds() {
             problems.push("--join needs a --gossip-address, which is turned off".to_owned());
         }
         return;

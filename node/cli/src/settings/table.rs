@@ -165,9 +165,10 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("mesh-address", "ADDR", Address, One, mesh.mesh_address,
         "UDP address for QUIC connections of other nodes. By default the port after that of \
          --gossip-address"),
-    applied!("join", "HOST[:PORT]", Peers, Many, mesh.join,
-        "Gossip address of a node to join, port 4160 by default. May be repeated; every address of a name \
-         is tried, again and again"),
+    Setting { name: "join", value_name: "HOST[:PORT]", file_key: None, shape: Shape::Many,
+        help: "Gossip address of a node to join, port 4160 by default; or a list of them: dns+srv://NAME, \
+               file:PATH or exec:PROGRAM. May be repeated; every address is tried, again and again",
+        effect: Effect::Applied { apply: mesh::apply_join, show: mesh::show_join } },
     applied!("remember-drain", "BOOL", Word, Switch, remember_drain,
         "Stay drained after a restart; false where a node is only started if it is wanted, as in a StatefulSet"),
     applied!("cluster-name", "NAME", ClusterName, One, mesh.cluster_name,

@@ -12,6 +12,8 @@ mod disk;
 mod net;
 mod pace;
 mod pool;
+mod program;
+mod srv;
 
 use std::{sync::Arc, time::SystemTime};
 

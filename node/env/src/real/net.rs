@@ -46,6 +46,18 @@ impl Net for RealNet {
         Box::pin(async move { Ok(lookup_host((host, port)).await?.collect()) })
     }
 
+    fn resolve_srv<'a>(
+        &'a self,
+        name: &'a str,
+        server: Option<SocketAddr>,
+    ) -> BoxFut<'a, io::Result<Vec<(String, u16)>>> {
+        Box::pin(super::srv::resolve(name, server))
+    }
+
+    fn ask_program<'a>(&'a self, argv: &'a [String], max: usize) -> BoxFut<'a, io::Result<Vec<u8>>> {
+        Box::pin(super::program::output(argv, max))
+    }
+
     fn route(&self, to: SocketAddr) -> io::Result<IpAddr> {
         let any: IpAddr =
             if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

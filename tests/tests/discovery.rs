@@ -1,0 +1,128 @@
+//! `--join` with a list of nodes: SRV records, a file, or a program.
+
+#![expect(clippy::disallowed_types, reason = "the test is the name server")]
+
+use std::{
+    fs,
+    io::{Read, Write},
+    net::{Ipv4Addr, TcpListener, UdpSocket},
+    path::Path,
+};
+
+use bruit_tests::{Node, Options, command::bruit, wait};
+use simple_dns::{
+    CLASS, Name, Packet, PacketFlag, ResourceRecord,
+    rdata::{RData, SRV},
+};
+
+use crate::health;
+
+fn wait_for_log(node: &Node, text: &str) {
+    wait::until(text, || node.log().contains(text));
+}
+
+#[test]
+fn a_file_of_seeds_is_watched() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("seeds");
+    let node = Options::new().arg(format!("--join=file://{}", file.display())).start();
+    wait_for_log(&node, "No such file");
+    health::wait_for(&node, "ready", &["joining"]);
+    let others = [Node::start(), Node::start()];
+    for other in &others {
+        fs::write(
+            &file,
+            format!("\u{feff}# saved on Windows\r\n\r\n{}, # rack 1\r\n", other.gossip_address()),
+        )
+        .unwrap();
+        node.wait_for_state(&other.id(), "alive");
+    }
+    fs::write(&file, "\n<html>\n").unwrap();
+    wait_for_log(&node, "line 2 is not a valid address");
+}
+
+#[test]
+fn a_program_is_asked_until_it_lists_a_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("seeds");
+    let node = Options::new().arg(format!("--join=exec:cat {}", file.display())).start();
+    wait_for_log(&node, "exec:cat ...: exit status: 1");
+    let other = Node::start();
+    fs::write(&file, other.gossip_address().to_string()).unwrap();
+    node.wait_for_state(&other.id(), "alive");
+}
+
+#[test]
+fn a_program_that_hangs_or_never_stops_printing_is_killed() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = directory.path().join("hang");
+    fs::write(&script, "echo $$ > $0.pid; exec sleep 600").unwrap();
+    let mut node =
+        Options::new().arg("--join=exec:yes").arg(format!("--join=exec:sh {}", script.display())).start();
+    wait_for_log(&node, "it prints more than");
+    let pid = || fs::read_to_string(script.with_extension("pid")).unwrap_or_default();
+    wait::until("the script runs", || pid().ends_with('\n'));
+    assert!(node.terminate().success());
+    assert!(!Path::new("/proc").join(pid().trim()).exists());
+}
+
+/// Answer an SRV query with `port` on this machine, or say that the answer needs TCP.
+fn reply(query: &[u8], port: Option<u16>) -> Vec<u8> {
+    let mut reply = Packet::parse(query).unwrap().into_reply();
+    let (name, target) = (reply.questions[0].qname.clone(), Name::new("node.test").unwrap());
+    assert_eq!(name.to_string(), "_gossip._udp.bruit.test");
+    match port {
+        None => reply.set_flags(PacketFlag::TRUNCATION),
+        Some(port) => {
+            let address = RData::A(Ipv4Addr::LOCALHOST.into());
+            reply.additional_records.push(ResourceRecord::new(target.clone(), CLASS::IN, 0, address));
+            let service = RData::SRV(SRV { priority: 0, weight: 0, port, target });
+            reply.answers.push(ResourceRecord::new(name, CLASS::IN, 0, service));
+        }
+    }
+    reply.build_bytes_vec_compressed().unwrap()
+}
+
+#[test]
+fn srv_records_are_read_over_udp_and_over_tcp() {
+    for is_long in [false, true] {
+        let bind = |_| {
+            let tcp = TcpListener::bind("127.0.0.1:0").ok()?;
+            Some((UdpSocket::bind(tcp.local_addr().ok()?).ok()?, tcp))
+        };
+        let (udp, tcp) = (0..100).find_map(bind).expect("a port that is free for both");
+        udp.set_nonblocking(true).and(tcp.set_nonblocking(true)).unwrap();
+        let other = Node::start();
+        let port = Some(other.gossip_address().port());
+        let source = format!("--join=dns+srv://{}/_gossip._udp.bruit.test", udp.local_addr().unwrap());
+        let node = Options::new().arg(source).start();
+        wait::until("the nodes have met", || {
+            let mut query = [0; 512];
+            if let Ok((len, from)) = udp.recv_from(&mut query) {
+                udp.send_to(&query[..3], from).expect("noise can be sent");
+                udp.send_to(&reply(&query[..len], port.filter(|_| !is_long)), from).unwrap();
+            }
+            if let Ok((mut stream, _)) = tcp.accept()
+                && let Ok(len @ 3..) = stream.read(&mut query)
+            {
+                let reply = reply(&query[2..len], port);
+                let len = u16::try_from(reply.len()).unwrap().to_be_bytes();
+                drop(stream.write_all(&[&len[..], &reply].concat()));
+            }
+            node.alive().len() == 2
+        });
+    }
+}
+
+#[test]
+fn a_mistyped_source_says_what_to_write() {
+    for (typed, advice) in [
+        ("/etc/bruit/seeds", "put file: before it"),
+        ("dns+srv://", "write dns+srv://NAME"),
+        ("exec:", "names no program"),
+        ("exec:hosts | head", "put the command into a script"),
+    ] {
+        let ended = bruit(&["config", "show", "--join", typed]);
+        assert!(ended.code == Some(2) && ended.stderr.contains(advice), "{ended:?}");
+    }
+}
