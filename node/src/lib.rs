@@ -15,7 +15,7 @@ use bruit_admin::{
     figures::Sources,
     health,
     http::{self, HttpState},
-    listen::{listen, listen_in_background},
+    listen::{Address, listen, listen_in_background},
     statsd,
     watch::Watch,
 };
@@ -49,7 +49,7 @@ pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
     Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, ReplicationConfig, Role,
-    SeedSource, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
+    SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
 };
 
 /// How long connections may take to close when the node stops.
@@ -358,8 +358,9 @@ async fn listen_to_clients(
     config: &Config,
     env: &Env,
 ) -> Result<(Option<Box<dyn bruit_env::Listener>>, SocketAddr), RunError> {
+    let address = Address::either(config.sockets.tcp.clone(), config.tcp_address);
     let tcp = match config.role {
-        Role::Node => Some(listen(env, config.tcp_address, "tcp").await?),
+        Role::Node => Some(listen(env, address, "tcp").await?),
         Role::Lookup => None,
     };
     let bound = tcp.as_ref().and_then(|listener| listener.local_addr().ok());

@@ -395,7 +395,8 @@ impl Process {
             let log = self.log();
             self.tcp = address_after(&log, "TCP: listening on ");
             self.http = address_after(&log, "HTTP: listening on ");
-            exited || (self.tcp.is_some() && (self.http.is_some() || !self.http_wanted))
+            let listens = |name: &str| log.contains(&format!("{name}: listening on "));
+            exited || (listens("TCP") && (listens("HTTP") || !self.http_wanted))
         });
         if exited {
             self.read_to_the_end();

@@ -64,4 +64,5 @@ mod tools_access;
 mod tools_mesh;
 mod traps;
 mod ui;
+mod unix_sockets;
 mod world;

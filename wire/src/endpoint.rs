@@ -4,6 +4,7 @@ use std::{
     fmt::{self, Display},
     net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6},
     ops::RangeInclusive,
+    path::Path,
 };
 
 /// The longest host, in bytes: DNS has no longer names.
@@ -13,7 +14,7 @@ const USUAL_PORTS: RangeInclusive<u16> = 4150..=4171;
 /// The host that an address without one means, as in Go.
 const THIS_MACHINE: &str = "127.0.0.1";
 
-/// An address to connect to: a host name or an IP address, and a port.
+/// An address to connect to: a host name or an IP address, and a port. Or a Unix socket, which has port 0.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
     /// An IPv6 address has no brackets here.
@@ -98,6 +99,24 @@ impl Endpoint {
         found.ok_or(wrong)
     }
 
+    /// The Unix socket that `text` names, if it looks like a path. [`Self::parse`] never returns one, so addresses
+    /// from the network cannot lead to local sockets.
+    #[must_use]
+    pub fn unix(text: &str) -> Option<Self> {
+        let bare = text.strip_prefix("unix://");
+        let is_path = text.starts_with('/')
+            || text.starts_with("./")
+            || (text.ends_with(".sock") && !text.contains(':'));
+        let path = bare.or(is_path.then_some(text)).filter(|path| !path.is_empty())?;
+        Some(Self { host: path.to_owned(), port: 0 })
+    }
+
+    /// The path, if this is a Unix socket.
+    #[must_use]
+    pub fn path(&self) -> Option<&Path> {
+        (self.port == 0 && self.host.parse::<IpAddr>().is_err()).then(|| Path::new(&self.host))
+    }
+
     /// The host. An IPv6 address has no brackets here.
     #[must_use]
     pub fn host(&self) -> &str {
@@ -145,6 +164,9 @@ impl From<SocketAddr> for Endpoint {
 impl Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port } = self;
+        if self.path().is_some() {
+            return f.write_str(host);
+        }
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
 }

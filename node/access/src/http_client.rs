@@ -128,6 +128,9 @@ impl HttpServer {
 
     /// The value of the `Host` header.
     fn authority(&self) -> String {
+        if self.endpoint.path().is_some() {
+            return "localhost".to_owned();
+        }
         let text = self.endpoint.to_string();
         let usual = format!(":{}", usual_port(self.secure));
         text.strip_suffix(&usual).map_or_else(|| text.clone(), str::to_owned)
@@ -264,7 +267,11 @@ impl HttpClient {
 
     async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Sender, RequestError> {
         let HttpServer { endpoint, secure, .. } = server;
-        let connecting = timeout(bounds.connect, self.env.connect(endpoint.host(), endpoint.port())).await;
+        let connecting = match endpoint.path() {
+            Some(path) => self.env.net.connect_unix(path),
+            None => Box::pin(self.env.connect(endpoint.host(), endpoint.port())),
+        };
+        let connecting = timeout(bounds.connect, connecting).await;
         let conn = connecting.map_err(|_| RequestError::ConnectTimeout(bounds.connect))?;
         let mut conn = conn.map_err(RequestError::Unreachable)?;
         if *secure {

@@ -1,44 +1,86 @@
 //! Listening on the node's addresses.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    fmt::{self, Display},
+    io,
+    net::SocketAddr,
+    path::PathBuf,
+};
 
 use bruit_env::{Env, Listener};
 use tokio::sync::oneshot;
 
+/// Where to listen.
+#[derive(Debug, Clone)]
+pub enum Address {
+    Tcp(SocketAddr),
+    Unix(PathBuf),
+}
+
+impl Address {
+    /// The Unix socket if there is one, or else `address`.
+    #[must_use]
+    pub fn either(socket: Option<PathBuf>, address: SocketAddr) -> Self {
+        socket.map_or(Self::Tcp(address), Self::Unix)
+    }
+}
+
+impl From<SocketAddr> for Address {
+    fn from(address: SocketAddr) -> Self {
+        Self::Tcp(address)
+    }
+}
+
+impl Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => address.fmt(f),
+            Self::Unix(path) => path.display().fmt(f),
+        }
+    }
+}
+
 /// An address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {error}; is another node running there? name another --{flag}-address")]
+#[error(
+    "cannot listen on {address}: {error}; {}name another --{flag}-address",
+    if .error.kind() == io::ErrorKind::AddrInUse { "is another node running there? " } else { "" }
+)]
 pub struct ListenError {
-    pub address: SocketAddr,
+    pub address: Address,
     /// `tcp`, `http`, `https`, `lookupd-http` or `lookupd-listen-tcp`.
     pub flag: &'static str,
     /// The operating system's error.
     pub error: io::Error,
 }
 
-/// Listen for clients, on the runtime of the data plane.
+/// Listen on the runtime that polls this.
 pub async fn listen(
     env: &Env,
-    address: SocketAddr,
+    address: impl Into<Address>,
     flag: &'static str,
 ) -> Result<Box<dyn Listener>, ListenError> {
-    env.net.listen(address).await.map_err(|error| ListenError { address, flag, error })
+    let address = address.into();
+    let listener = match &address {
+        Address::Tcp(address) => env.net.listen(*address).await,
+        Address::Unix(path) => env.net.listen_unix(path).await,
+    };
+    listener.map_err(|error| ListenError { address, flag, error })
 }
 
 /// Listen on the background runtime, if there is an address: a socket belongs to the runtime that opened it.
 pub async fn listen_in_background(
     env: &Env,
-    address: Option<SocketAddr>,
+    address: Option<impl Into<Address>>,
     flag: &'static str,
 ) -> Result<Option<Box<dyn Listener>>, ListenError> {
-    let Some(address) = address else { return Ok(None) };
+    let Some(address) = address.map(Into::into) else { return Ok(None) };
     let (bound, binding) = oneshot::channel();
-    let net = Arc::clone(&env.net);
+    let (there, wanted) = (env.clone(), address.clone());
     env.background.spawn(Box::pin(async move {
         // The receiver is gone if the start was given up.
-        let _ = bound.send(net.listen(address).await);
+        let _ = bound.send(listen(&there, wanted, flag).await);
     }));
-    let gone = || io::Error::other("the background runtime has ended");
-    let listener = binding.await.unwrap_or_else(|_| Err(gone()));
-    listener.map(Some).map_err(|error| ListenError { address, flag, error })
+    let gone = |_| ListenError { address, flag, error: io::Error::other("the background runtime has ended") };
+    binding.await.map_err(gone)?.map(Some)
 }

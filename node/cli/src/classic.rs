@@ -6,7 +6,8 @@ use std::{
     path::Path,
 };
 
-use bruit_node::Ready;
+use bruit_admin::listen::Address;
+use bruit_node::{Ready, Sockets};
 
 use super::settings::Persona;
 
@@ -79,17 +80,17 @@ pub(super) fn name_usage(command: clap::Command, argv: &[OsString]) -> clap::Com
 }
 
 /// Log the startup lines of nsqd and nsqlookupd, which scripts wait for.
-pub(super) fn greet(persona: Persona, ready: &Ready) {
+pub(super) fn greet(persona: Persona, ready: &Ready, sockets: &Sockets) {
     tracing::info!("{} {VERSION}", persona.name());
     tracing::info!("ID: {}", ready.node_id);
     let (tcp, http) = match persona {
         Persona::Nsqlookupd => (ready.registry_address, ready.lookup_http_address),
         _ => (Some(ready.tcp_address), ready.http_address),
     };
-    if let Some(tcp) = tcp {
+    if let Some(tcp) = sockets.tcp.clone().map(Address::Unix).or(tcp.map(Address::Tcp)) {
         tracing::info!("TCP: listening on {tcp}");
     }
-    if let Some(http) = http {
+    if let Some(http) = sockets.http.clone().map(Address::Unix).or(http.map(Address::Tcp)) {
         tracing::info!("HTTP: listening on {http}");
     }
     if let Some(https) = ready.https_address {

@@ -29,7 +29,7 @@ static NAMED: OnceLock<HttpServer> = OnceLock::new();
 /// Which node to ask.
 #[derive(Debug, Clone, Args)]
 pub(super) struct NodeArgs {
-    /// Any node of the mesh, with its HTTP port if that is not 4151 [default: 127.0.0.1] [env: BRUIT_NODE]
+    /// Any node of the mesh, with its HTTP port if that is not 4151, or its Unix socket [default: 127.0.0.1] [env: BRUIT_NODE]
     #[arg(long, value_name = "HOST[:PORT]", alias = "http-address", value_parser = address)]
     node: Option<HttpServer>,
 }
@@ -62,8 +62,16 @@ impl NodeArgs {
                 Endpoint::new(server.endpoint.host(), TCP_PORT).unwrap_or_else(|| local(TCP_PORT))
             );
         }
-        let port = answer.json(&http)?["tcp_port"].as_u64().and_then(|port| u16::try_from(port).ok());
-        port.and_then(|port| Endpoint::new(server.endpoint.host(), port)).ok_or_else(|| {
+        let info = answer.json(&http)?;
+        let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
+        if let Some(socket) = info["tcp_socket"].as_str().and_then(Endpoint::unix) {
+            if !["127.0.0.1", "::1", "localhost"].contains(&host) {
+                bail!("the node at {} takes clients only on its own host, at a Unix socket", http.address());
+            }
+            return Ok(socket);
+        }
+        let port = info["tcp_port"].as_u64().and_then(|port| u16::try_from(port).ok());
+        port.and_then(|port| Endpoint::new(host, port)).ok_or_else(|| {
             anyhow!(
                 "what answers at {} has no port for clients: is it an nsqlookupd? name a node",
                 http.address()
@@ -93,6 +101,9 @@ pub(super) fn read_variable() -> anyhow::Result<()> {
 /// # Errors
 /// The text is not an address. The error completes a sentence that begins with the text.
 fn address(text: &str) -> Result<HttpServer, String> {
+    if let Some(endpoint) = Endpoint::unix(text) {
+        return Ok(HttpServer::plain(endpoint));
+    }
     if text.contains("://") {
         return http::address(text);
     }

@@ -10,9 +10,10 @@ use std::{
 };
 
 use anyhow::Context;
+use bruit_admin::listen::Address;
 use bruit_env::{Reload, memory::MemoryDisk, real};
 use bruit_journal::{Durability, JournalConfig, RecoveryReport};
-use bruit_node::{MeshReady, Ready, Role};
+use bruit_node::{MeshReady, Ready, Role, Sockets};
 use tokio::{
     runtime::{Builder, Runtime},
     select,
@@ -91,7 +92,7 @@ pub(super) fn run_as(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitC
         env.disk = Arc::new(MemoryDisk::default());
     }
     let (data, journal) = (DataPath::new(&settings.config.data_path), settings.config.journal.clone());
-    let copies = settings.config.copies.copies;
+    let (copies, sockets) = (settings.config.copies.copies, settings.config.sockets.clone());
     let shutdown = async {
         // The sender lives as long as the background runtime, which outlives the node.
         let _ = stopping.await;
@@ -99,8 +100,8 @@ pub(super) fn run_as(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitC
     };
     let greet = |ready: &Ready| {
         match persona {
-            Persona::Bruit => log::print(&banner(ready, &data, &journal, copies)),
-            Persona::Nsqd | Persona::Nsqlookupd => classic::greet(persona, ready),
+            Persona::Bruit => log::print(&banner(ready, &sockets, &data, &journal, copies)),
+            Persona::Nsqd | Persona::Nsqlookupd => classic::greet(persona, ready, &sockets),
         }
         systemd::ready();
     };
@@ -182,20 +183,27 @@ impl DataPath {
 
 /// The startup banner. Addresses are printed in nsqd's form, which scripts wait for. All lines are written at
 /// once, so that a script that has seen one has seen all.
-fn banner(ready: &Ready, data: &DataPath, journal: &JournalConfig, copies: usize) -> String {
+fn banner(
+    ready: &Ready,
+    sockets: &Sockets,
+    data: &DataPath,
+    journal: &JournalConfig,
+    copies: usize,
+) -> String {
     let mut banner = format!(
         "bruit {} node {} ready in {} ms\nTCP: listening on {}\n",
         env!("CARGO_PKG_VERSION"),
         ready.node_id,
         ready.took.as_millis(),
-        ready.tcp_address,
+        Address::either(sockets.tcp.clone(), ready.tcp_address),
     );
     // Writing to a String cannot fail.
-    let _ = match ready.http_address {
-        Some(address) => {
+    let _ = match (ready.http_address, &sockets.http) {
+        (Some(address), _) => {
             writeln!(banner, "HTTP: listening on {address}\nweb UI: http://{}/", reachable(address))
         }
-        None => writeln!(banner, "HTTP: off"),
+        (None, Some(path)) => writeln!(banner, "HTTP: listening on {}", path.display()),
+        (None, None) => writeln!(banner, "HTTP: off"),
     };
     if let Some(address) = ready.https_address {
         let _ = writeln!(banner, "HTTPS: listening on {address}");

@@ -33,7 +33,7 @@ use std::{
 };
 
 use bruit_broker::Broker;
-use bruit_config::{Config, Role};
+use bruit_config::{Config, Role, Sockets};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{About, Identity, Input, Keyring, Mesh, Name, NodeId, Order, Peer, Sealer, Setup, View};
 use bruit_layers::certificates::TlsError;
@@ -385,6 +385,9 @@ fn about(opening: &Opening<'_>, peer: Peer) -> About {
         broadcast_addresses,
         hostname: config.hostname.clone(),
         tcp_port: match config.role {
+            Role::Node if config.sockets.tcp.is_some() => {
+                config.broadcast_tcp_port.unwrap_or(Sockets::NO_PORT)
+            }
             Role::Node => config.broadcast_tcp_port.unwrap_or(tcp.port()),
             Role::Lookup => 0,
         },
@@ -395,6 +398,7 @@ fn about(opening: &Opening<'_>, peer: Peer) -> About {
         draining: false,
         tcp_at_gossip: config.role == Role::Node
             && config.broadcast_tcp_port.is_none()
+            && config.sockets.tcp.is_none()
             && (tcp.ip().is_unspecified() || tcp.ip() == ip),
         registrants: Vec::new(),
         registered_from: None,

@@ -39,6 +39,8 @@ pub struct Config {
     pub tcp_address: SocketAddr,
     /// Where HTTP is served; `None` turns it off.
     pub http_address: Option<SocketAddr>,
+    /// Unix sockets that replace those two addresses.
+    pub sockets: Sockets,
     /// Where HTTPS is served, if there is a certificate; `None` turns it off.
     pub https_address: Option<SocketAddr>,
     /// How connections are encrypted.
@@ -99,6 +101,21 @@ pub struct Config {
     pub remember_drain: bool,
     /// The service manager that watches the node, if there is one.
     pub supervisor: Option<Supervisor>,
+}
+
+/// Unix sockets to listen on instead of ports.
+#[derive(Debug, Clone, Default)]
+pub struct Sockets {
+    /// For clients of NSQ's protocol.
+    pub tcp: Option<PathBuf>,
+    /// For HTTP.
+    pub http: Option<PathBuf>,
+}
+
+impl Sockets {
+    /// The port that a node announces if its clients use a socket: nsqd's -1. Port 0 would tell other nodes that it
+    /// only answers lookups, and they would give it no copies.
+    pub const NO_PORT: u16 = u16::MAX;
 }
 
 /// A service manager that expects regular signs of life.
@@ -195,6 +212,7 @@ impl Default for Config {
             tcp_address: SocketAddr::from(([0, 0, 0, 0], 4150)),
             http_address: Some(SocketAddr::from(([0, 0, 0, 0], 4151))),
             https_address: Some(SocketAddr::from(([0, 0, 0, 0], 4152))),
+            sockets: Sockets::default(),
             tls: TlsConfig::default(),
             data_path: PathBuf::from("bruit-data"),
             broadcast_addresses: Vec::new(),

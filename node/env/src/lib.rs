@@ -91,6 +91,14 @@ pub trait Net: Send + Sync + 'static {
     fn interfaces(&self) -> Vec<IpAddr> {
         Vec::new()
     }
+    /// Listen on a Unix socket. Its clients appear to come from loopback, and the listener has no local address.
+    fn listen_unix<'a>(&'a self, _path: &'a Path) -> BoxFut<'a, io::Result<Box<dyn Listener>>> {
+        unsupported()
+    }
+    /// Open a stream to a Unix socket.
+    fn connect_unix<'a>(&'a self, _path: &'a Path) -> BoxFut<'a, io::Result<Conn>> {
+        unsupported()
+    }
     /// Ask `server`, or the system's name servers, for the SRV records of `name`. Return their hosts and ports.
     fn resolve_srv<'a>(
         &'a self,

@@ -11,7 +11,7 @@ use super::{
     HttpState,
     serve::{ListenerKind, serve},
 };
-use crate::listen::{ListenError, listen_in_background};
+use crate::listen::{Address, ListenError, listen_in_background};
 
 /// Listeners that are bound but not served yet.
 pub struct Listeners {
@@ -30,7 +30,8 @@ impl Listeners {
         env: &Env,
         doorkeeper: Option<&Arc<Doorkeeper>>,
     ) -> Result<Self, ListenError> {
-        let http = listen_in_background(env, config.http_address, "http").await?;
+        let http = config.http_address.map(|address| Address::either(config.sockets.http.clone(), address));
+        let http = listen_in_background(env, http, "http").await?;
         let https_address = config.https_address.filter(|_| doorkeeper.is_some());
         let https = listen_in_background(env, https_address, "https").await?;
         let lookup_http = listen_in_background(env, config.mesh.lookupd_http_address, "lookupd-http").await?;

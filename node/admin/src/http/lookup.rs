@@ -9,7 +9,8 @@ use axum::{
     response::Response,
 };
 use bruit_broker::is_dead_letter_channel;
-use bruit_config::NSQ_VERSION;
+use bruit_config::{NSQ_VERSION, Sockets};
+use bruit_gossip::About;
 use bruit_lookupd::{FOR_A_NODE, known_channels};
 use bruit_wire::{ChannelName, TopicName};
 use serde::Serialize;
@@ -41,15 +42,18 @@ pub(super) async fn lookup(
     let client = client.map(|Extension(client)| client.0);
     let owners = known.owners(&topic);
     let shown = owners.iter().filter(|owner| !owner.tombstoned);
-    let mut producers: Vec<_> =
-        shown.map(|owner| item(&known.producer(owner.member, owner.about, client))).collect();
+    let mut nodes: Vec<_> = shown.map(|owner| (owner.member, owner.about)).collect();
     // If nobody holds the topic any more, consumers go to those who hand out what is left. Otherwise relays bring it.
     let failover_nodes = if owners.is_empty() { known.view().failover_nodes_of(&topic) } else { Vec::new() };
-    let failover_nodes = failover_nodes.into_iter();
-    producers.extend(failover_nodes.filter_map(|member| {
-        let about = member.about.as_deref()?;
-        Some(item(&known.producer(member, about, client)))
-    }));
+    nodes.extend(failover_nodes.into_iter().filter_map(|member| Some((member, member.about.as_deref()?))));
+    // Other hosts cannot reach a Unix socket, so a node with a port relays for it.
+    let has_port = |about: &About| about.tcp_port != Sockets::NO_PORT || about.tcp_at_gossip;
+    if !nodes.is_empty() && !nodes.iter().any(|(_, about)| has_port(about)) {
+        nodes.extend(known.live().find(|(_, about)| has_port(about) && about.registered_from.is_none()));
+    }
+    nodes.retain(|(_, about)| has_port(about));
+    let producers: Vec<_> =
+        nodes.into_iter().map(|(member, about)| item(&known.producer(member, about, client))).collect();
     Ok(document(head, producers.into_iter(), "]}"))
 }
 

@@ -118,6 +118,12 @@ fn value(config: &Config, live: &LiveOptions, option: &str) -> Option<Value> {
         "nsqlookupd_tcp_addresses" => {
             json!(live.lookups.addresses().iter().map(Endpoint::to_string).collect::<Vec<_>>())
         }
+        "tcp_address" if config.sockets.tcp.is_some() => {
+            json!(config.sockets.tcp.as_ref().and_then(|path| path.to_str()))
+        }
+        "http_address" if config.sockets.http.is_some() => {
+            json!(config.sockets.http.as_ref().and_then(|path| path.to_str()))
+        }
         "tcp_address" => json!(config.tcp_address.to_string()),
         "http_address" => json!(config.http_address.map(|address| address.to_string()).unwrap_or_default()),
         "https_address" => json!(config.https_address.map(|address| address.to_string()).unwrap_or_default()),

@@ -52,7 +52,7 @@ const READ_SIZE: usize = 64 << 10;
 /// # Errors
 /// The text is not `host:port`.
 pub(super) fn address(text: &str) -> Result<Endpoint, InvalidEndpoint> {
-    Endpoint::parse(text, None)
+    Endpoint::unix(text).map_or_else(|| Endpoint::parse(text, None), Ok)
 }
 
 /// A connection that has introduced itself.
@@ -284,7 +284,11 @@ impl Client {
 }
 
 async fn connect(address: &Endpoint) -> io::Result<Conn> {
-    real::env(Handle::current(), Handle::current()).connect(address.host(), address.port()).await
+    let env = real::env(Handle::current(), Handle::current());
+    match address.path() {
+        Some(path) => env.net.connect_unix(path).await,
+        None => env.connect(address.host(), address.port()).await,
+    }
 }
 
 fn unreachable(address: &Endpoint, error: &io::Error) -> anyhow::Error {

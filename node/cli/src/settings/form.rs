@@ -187,6 +187,11 @@ impl Form<SocketAddr> for Address {
     }
 }
 
+/// The Unix socket that `text` names, if any. The path is absolute, since commands ask the node for it.
+pub(super) fn socket_path(text: &str) -> Option<PathBuf> {
+    std::path::absolute(Endpoint::unix(text)?.path()?).ok()
+}
+
 /// Parse an address to listen on. The error completes a sentence that begins with the text.
 pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
     Address::parse(text)

@@ -11,7 +11,7 @@ use super::{
     figures::Percentiles,
     form::{
         Address, AddressOrOff, Count, Form, GoDuration, HostOrOff, Hosts, LogLevel, LogPrefix, PathOrNone,
-        PathText, Peers, PortOrSame, Rules, Size, Text, Uncopied, WebhookOrNone,
+        PathText, Peers, PortOrSame, Rules, Size, Text, Uncopied, WebhookOrNone, socket_path,
     },
     mesh::{self, ClusterName},
     policies::Policies,
@@ -104,6 +104,31 @@ macro_rules! applied {
     };
 }
 
+/// An address to listen on, or a Unix socket in its place.
+macro_rules! listener {
+    ($name:literal, $form:ident, $address:ident, $socket:ident, $help:literal) => {
+        Setting {
+            name: $name,
+            value_name: "ADDR",
+            help: $help,
+            file_key: None,
+            shape: Shape::One,
+            effect: Effect::Applied {
+                apply: |config, text| {
+                    config.sockets.$socket = socket_path(text);
+                    config.$address =
+                        $form::parse(if config.sockets.$socket.is_some() { ":0" } else { text })?;
+                    Ok(())
+                },
+                show: |config| match &config.sockets.$socket {
+                    Some(path) => path.display().to_string(),
+                    None => $form::show(&config.$address),
+                },
+            },
+        }
+    };
+}
+
 const fn ignored(name: &'static str, shape: Shape, why: &'static str) -> Setting {
     Setting { name, value_name: "VALUE", help: "", file_key: None, shape, effect: Effect::Ignored(why) }
 }
@@ -140,10 +165,10 @@ const IDENTITY: &str = "a node chooses its id once and keeps it in its data dire
 /// The settings, in the order of `--help` and `config show`.
 #[rustfmt::skip] // A table reads by rows.
 pub(super) static SETTINGS: &[Setting] = &[
-    applied!("tcp-address", "ADDR", Address, One, tcp_address,
-        "Address for clients; port 0 takes a free one"),
-    applied!("http-address", "ADDR", AddressOrOff, One, http_address,
-        "Address for HTTP; empty turns it off"),
+    listener!("tcp-address", Address, tcp_address, tcp,
+        "Address for clients, or the path of a Unix socket; port 0 takes a free one"),
+    listener!("http-address", AddressOrOff, http_address, http,
+        "Address for HTTP, or the path of a Unix socket; empty turns it off"),
     applied!("data-path", "DIR", PathText, One, data_path,
         "Directory for messages; created if missing, used by one node at a time"),
     applied!("broadcast-address", "HOST", Hosts, Many, broadcast_addresses,

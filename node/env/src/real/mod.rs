@@ -14,6 +14,7 @@ mod pace;
 mod pool;
 mod program;
 mod srv;
+mod unix;
 
 use std::{sync::Arc, time::SystemTime};
 

@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -44,6 +45,14 @@ impl Net for RealNet {
 
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFut<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move { Ok(lookup_host((host, port)).await?.collect()) })
+    }
+
+    fn listen_unix<'a>(&'a self, path: &'a Path) -> BoxFut<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(super::unix::listen(path))
+    }
+
+    fn connect_unix<'a>(&'a self, path: &'a Path) -> BoxFut<'a, io::Result<Conn>> {
+        Box::pin(super::unix::connect(path))
     }
 
     fn resolve_srv<'a>(
