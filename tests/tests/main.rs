@@ -2,6 +2,7 @@
 
 mod auth;
 mod auth_tokens;
+mod backup;
 mod classic_lookupd;
 mod classic_names;
 mod cli;

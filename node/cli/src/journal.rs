@@ -81,6 +81,14 @@ pub(super) fn run(args: &JournalArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
+/// Do what `bruit journal verify` does.
+///
+/// # Errors
+/// A file cannot be read.
+pub(super) fn verify_directory(dir: &Path) -> anyhow::Result<ExitCode> {
+    run(&JournalArgs { command: JournalCommand::Verify { dir: dir.to_owned() } })
+}
+
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }

@@ -4,6 +4,7 @@
 
 mod admin;
 mod argv;
+mod backup;
 mod change;
 mod classic;
 mod client;
@@ -161,6 +162,10 @@ enum Command {
     Key(key::KeyArgs),
     /// Show the settings of a node, and where each one comes from
     Config(config::ConfigArgs),
+    /// Copy the data directory of a running node
+    Backup(backup::BackupArgs),
+    /// Fill an empty data directory from a backup
+    Restore(backup::BackupArgs),
     /// Check or print a data directory
     Journal(journal::JournalArgs),
     /// Measure a server, or what this machine itself allows
@@ -291,6 +296,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Config(args) => config::run(&args),
         Command::Journal(args) => journal::run(&args),
         Command::Health(args) => health::run(&args),
+        Command::Backup(args) => backup::backup(&args),
+        Command::Restore(args) => backup::restore(&args),
         Command::Bench(args) => bruit_bench::run(args),
         Command::Help(args) => manual::run(&args, command_line()),
     }

@@ -1,0 +1,115 @@
+//! `bruit backup` and `bruit restore`. Both work on files, so they need no token and suit nodes of every release.
+
+mod manifest;
+mod snapshot;
+
+use std::{
+    env, fs,
+    os::unix::fs::{MetadataExt, lchown},
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use anyhow::{Context, ensure};
+use bruit_env::{Disk, real};
+use clap::Args;
+
+use self::manifest::{LOCK, Manifest, write_file};
+use super::{journal, text::plain};
+
+/// The file with a node's identity.
+const IDENTITY: &str = "node";
+/// Where the packages keep the data.
+const PACKAGED: &str = "/var/lib/bruit";
+
+/// Arguments of `bruit backup` and `bruit restore`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Run it on the node's host, as the node's user or as root. `bruit help backups` has the steps.\n\n\
+    Exit codes: 0 done, 1 failed, 5 the backup was made, but the node's journal is damaged."
+)]
+pub(super) struct BackupArgs {
+    /// The directory of the backup
+    dir: PathBuf,
+    /// The node's data directory [default: bruit-data, or /var/lib/bruit if only that exists] [env: BRUIT_DATA_PATH]
+    #[arg(long, value_name = "DIR")]
+    data_path: Option<PathBuf>,
+}
+
+impl BackupArgs {
+    fn data_path(&self) -> PathBuf {
+        let variable = env::var("BRUIT_DATA_PATH").unwrap_or_default();
+        let variable = Some(plain(&variable)).filter(|path| !path.is_empty()).map(PathBuf::from);
+        self.data_path.clone().or(variable).unwrap_or_else(|| {
+            let usual = bruit_node::Config::default().data_path;
+            if !usual.exists() && Path::new(PACKAGED).exists() { PACKAGED.into() } else { usual }
+        })
+    }
+}
+
+/// Copy a data directory while its node runs, and check every record of the copy.
+///
+/// # Errors
+/// There is no data directory, the target is not empty, or a disk fails.
+pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
+    let (from, to) = (args.data_path(), &args.dir);
+    fs::metadata(from.join(IDENTITY))
+        .with_context(|| format!("cannot find a node's data in {} (see --data-path)", from.display()))?;
+    with_disk(async |disk| {
+        create_empty(to)?;
+        let manifest = snapshot::take(disk, &from, to).await?;
+        disk.sync_dir(to).await?;
+        manifest.save(to)?;
+        Ok(disk.sync_dir(to).await?)
+    })
+    .with_context(|| format!("cannot back up {} to {}", from.display(), to.display()))?;
+    println!("backed up {} to {}", from.display(), to.display());
+    journal::verify_directory(to)
+}
+
+/// Fill an empty data directory from a backup.
+///
+/// # Errors
+/// The backup is incomplete or has changed, the data directory is not empty, or a disk fails.
+pub(super) fn restore(args: &BackupArgs) -> anyhow::Result<ExitCode> {
+    let (from, to) = (&args.dir, args.data_path());
+    let manifest = Manifest::load(from)?;
+    with_disk(async |disk| {
+        create_empty(&to)?;
+        let _lock = disk.lock(to.join(LOCK)).await?;
+        // No node starts with this identity, so none runs on half a backup.
+        write_file(&to.join(IDENTITY), b"`bruit restore` did not finish\n")?;
+        disk.sync_dir(&to).await?;
+        for name in manifest.files.keys().filter(|name| *name != IDENTITY) {
+            write_file(&to.join(name), &manifest.read(from, name)?)?;
+        }
+        if rustix::process::geteuid().is_root() {
+            let owner = fs::metadata(&to)?;
+            for name in manifest.files.keys().map(String::as_str).chain([LOCK]) {
+                lchown(to.join(name), Some(owner.uid()), Some(owner.gid()))?;
+            }
+        }
+        disk.sync_dir(&to).await?;
+        Ok(write_file(&to.join(IDENTITY), &manifest.read(from, IDENTITY)?)?)
+    })
+    .with_context(|| format!("cannot restore {} to {}", from.display(), to.display()))?;
+    println!("restored {} to {}: start the node where it reaches its mesh", from.display(), to.display());
+    Ok(ExitCode::SUCCESS)
+}
+
+fn with_disk(work: impl AsyncFnOnce(&dyn Disk) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let env = real::env(runtime.handle().clone(), runtime.handle().clone());
+    runtime.block_on(work(&*env.disk))
+}
+
+fn create_empty(dir: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(dir)?;
+    for entry in fs::read_dir(dir)? {
+        ensure!(
+            entry?.file_name() == "lost+found",
+            "the directory is not empty: move it away, or name another"
+        );
+    }
+    Ok(())
+}
