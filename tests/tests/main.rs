@@ -14,6 +14,7 @@ mod compression;
 mod copies;
 mod data_directory;
 mod dead;
+mod debug_bundle;
 mod delivery;
 mod discovery;
 mod durability;

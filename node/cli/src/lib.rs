@@ -13,6 +13,7 @@ mod consent;
 mod consumer;
 mod copies;
 mod dead;
+mod debug;
 mod definitions;
 mod descriptors;
 mod dev;
@@ -168,6 +169,8 @@ enum Command {
     Restore(backup::BackupArgs),
     /// Check or print a data directory
     Journal(journal::JournalArgs),
+    /// Collect what a bug report needs
+    Debug(debug::DebugArgs),
     /// Measure a server, or what this machine itself allows
     Bench(bruit_bench::BenchArgs),
     /// Show the help of a command, or a page of the manual
@@ -298,6 +301,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Health(args) => health::run(&args),
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(&args),
+        Command::Debug(args) => debug::run(&args),
         Command::Bench(args) => bruit_bench::run(args),
         Command::Help(args) => manual::run(&args, command_line()),
     }
