@@ -22,6 +22,7 @@ mod drain;
 mod events;
 #[cfg(test)]
 mod fake_node;
+mod generate;
 mod health;
 mod history;
 mod http;
@@ -173,6 +174,8 @@ enum Command {
     Debug(debug::DebugArgs),
     /// Measure a server, or what this machine itself allows
     Bench(bruit_bench::BenchArgs),
+    /// Make shell completions or man pages
+    Generate(generate::GenerateArgs),
     /// Show the help of a command, or a page of the manual
     Help(manual::HelpArgs),
 }
@@ -302,6 +305,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(&args),
         Command::Debug(args) => debug::run(&args),
+        Command::Generate(args) => generate::run(&args, command_line()),
         Command::Bench(args) => bruit_bench::run(args),
         Command::Help(args) => manual::run(&args, command_line()),
     }
