@@ -111,7 +111,8 @@ fn no_crate_outgrows_its_readers() {
 
 #[test]
 fn the_picture_of_the_crates_is_the_one_that_their_dependencies_draw() {
-    let named = |folder: &String| (folder.trim_start_matches("node/").to_owned(), dependencies(folder));
+    let named =
+        |folder: &String| (folder.rsplit('/').next().unwrap_or_default().to_owned(), dependencies(folder));
     let graph: BTreeMap<_, _> = crates().iter().map(named).collect();
     let mut arrows = BTreeSet::new();
     for (name, direct) in graph.iter().filter(|(_, direct)| !direct.is_empty()) {
@@ -172,8 +173,7 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
     ];
     let outside = |path: &str| {
         let tests = path.ends_with("/tests.rs") || path.contains("/tests/");
-        ["node/bench/", "node/env/", "node/cli/", "node/main/"].iter().any(|folder| path.starts_with(folder))
-            || tests
+        ["node/bench/", "node/env/", "node/cli/"].iter().any(|folder| path.starts_with(folder)) || tests
     };
     let found = mentions(&["node/"], &words, outside);
     assert_none(&found, "use Env, or the simulation cannot see it");
@@ -183,7 +183,7 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
 fn only_the_command_line_reads_environment_variables() {
     let found =
         mentions(&["wire/", "gossip/", "node/"], &["std::env::var", "env::var(", "env::vars"], |path| {
-            path.starts_with("node/cli/") || path.starts_with("node/main/")
+            path.starts_with("node/cli/")
         });
     assert_none(&found, "settings come in through bruit_node::Config");
 }
