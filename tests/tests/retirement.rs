@@ -1,6 +1,6 @@
 //! A node that has retired stays away, even if a supervisor starts it again.
 
-use bruit_tests::{Mesh, Node, wait};
+use bruit_tests::{Mesh, Node, Options, command::bruit_with, wait};
 
 use crate::cli_mesh::asked;
 
@@ -47,4 +47,40 @@ fn cancelling_a_finished_drain_brings_back_a_node_without_seeds() {
     wait::until("the other node is alone", || mesh[1].alive().len() == 1);
     assert_eq!(asked(&mesh[0], &["drain", "--cancel"]).code, Some(0));
     mesh.wait_until_whole();
+}
+
+#[test]
+fn the_hook_of_a_pod_drains_when_in_doubt_and_does_nothing_outside_a_pod() {
+    let mesh = Mesh::start(2);
+    let (empty, node) = (tempfile::tempdir().unwrap(), mesh[1].http_address());
+    let hook = |host: &str| {
+        let words = [
+            "pre-stop",
+            "--delay=0s",
+            "--node",
+            &node.to_string(),
+            "--service-account",
+            empty.path().to_str().unwrap(),
+        ];
+        let api = [("KUBERNETES_SERVICE_HOST", host), ("KUBERNETES_SERVICE_PORT", &node.port().to_string())];
+        bruit_with(&words, &api, b"")
+    };
+    assert_eq!(hook("").code, Some(1));
+    mesh[1].client().publish("t", "taken");
+    let ended = hook("127.0.0.1");
+    assert!(
+        ended.stderr.contains("may not come back") && ended.stdout.contains("has left the mesh"),
+        "{ended:?}"
+    );
+}
+
+#[test]
+fn with_drain_on_stop_sigterm_waits_until_another_node_has_the_messages() {
+    let mut sidecar = Options::new().arg("--drain-on-stop").start();
+    sidecar.client().publish("t", "only here");
+    sidecar.signal("TERM");
+    crate::health::wait_for(&sidecar, "ready", &["draining"]);
+    let other = Options::new().join(&sidecar).start();
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
+    other.consumer("t", "c", 1).collect(["only here"]);
 }

@@ -73,6 +73,14 @@ pub(super) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     runtime.block_on(drain(args))
 }
 
+/// Do what `bruit drain --wait` does.
+///
+/// # Errors
+/// As [`run`].
+pub(super) fn retire(node: &NodeArgs) -> anyhow::Result<ExitCode> {
+    run(&DrainArgs { wait: true, timeout: None, cancel: false, node: node.clone() })
+}
+
 async fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     post(&http, if args.cancel { "/mesh/drain?cancel=1" } else { "/mesh/drain" }).await?;

@@ -36,6 +36,7 @@ mod manual;
 mod members;
 mod node;
 mod policy;
+mod pre_stop;
 mod publish;
 mod queues;
 mod serve;
@@ -158,6 +159,8 @@ enum Command {
     Join(join::JoinArgs),
     /// Empty a node before it is retired
     Drain(drain::DrainArgs),
+    /// Drain a node if its StatefulSet is scaled down: a hook for Kubernetes
+    PreStop(pre_stop::PreStopArgs),
     /// Take a running node out of its mesh; it keeps running on its own
     Leave(join::LeaveArgs),
     /// Make a cluster secret, or change that of a running mesh
@@ -297,6 +300,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Lookup(args) => lookup::run(&args),
         Command::Join(args) => join::join(&args),
         Command::Drain(args) => drain::run(&args),
+        Command::PreStop(args) => pre_stop::run(&args),
         Command::Leave(args) => join::leave(&args),
         Command::Key(args) => key::run(&args),
         Command::Config(args) => config::run(&args),

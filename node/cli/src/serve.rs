@@ -93,10 +93,16 @@ pub(super) fn run_as(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitC
     }
     let (data, journal) = (DataPath::new(&settings.config.data_path), settings.config.journal.clone());
     let (copies, sockets) = (settings.config.copies.copies, settings.config.sockets.clone());
+    let retire = settings.config.drain_on_stop.then(|| settings.config.retire.clone());
     let shutdown = async {
         // The sender lives as long as the background runtime, which outlives the node.
         let _ = stopping.await;
         systemd::stopping();
+        if let Some(retire) = retire {
+            retire.ask();
+            // The node stops by itself once it has retired.
+            std::future::pending::<()>().await;
+        }
     };
     let greet = |ready: &Ready| {
         match persona {

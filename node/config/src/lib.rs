@@ -99,6 +99,8 @@ pub struct Config {
     pub retire: Reload,
     /// Whether a drained node is still drained after a restart.
     pub remember_drain: bool,
+    /// Whether a request to stop retires the node first.
+    pub drain_on_stop: bool,
     /// The service manager that watches the node, if there is one.
     pub supervisor: Option<Supervisor>,
 }
@@ -240,6 +242,7 @@ impl Default for Config {
             reload: Reload::default(),
             retire: Reload::default(),
             remember_drain: true,
+            drain_on_stop: false,
             supervisor: None,
         }
     }

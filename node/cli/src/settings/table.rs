@@ -194,6 +194,8 @@ pub(super) static SETTINGS: &[Setting] = &[
         help: "Gossip address of a node to join, port 4160 by default; or a list of them: dns+srv://NAME, \
                file:PATH or exec:PROGRAM. May be repeated; every address is tried, again and again",
         effect: Effect::Applied { apply: mesh::apply_join, show: mesh::show_join } },
+    applied!("drain-on-stop", "BOOL", Word, Switch, drain_on_stop,
+        "Hand over all messages at SIGTERM, as at SIGUSR2: for a node whose disk goes with it"),
     applied!("remember-drain", "BOOL", Word, Switch, remember_drain,
         "Stay drained after a restart; false where a node is only started if it is wanted, as in a StatefulSet"),
     applied!("cluster-name", "NAME", ClusterName, One, mesh.cluster_name,

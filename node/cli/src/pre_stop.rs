@@ -1,0 +1,98 @@
+//! `bruit pre-stop`: the hook of a StatefulSet's pod, which drains its node unless the pod will come back.
+//!
+//! Kubernetes does not tell a pod why it is stopped, so the hook asks the API server how many replicas are wanted.
+
+use std::{env, fs, path::PathBuf, process::ExitCode, time::Duration};
+
+use anyhow::{Context, ensure};
+use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
+use bruit_env::real;
+use bruit_layers::certificates::{Named, Trust};
+use bruit_wire::{Endpoint, parse_duration};
+use bytes::Bytes;
+use clap::Args;
+use http::{Request, StatusCode, header::AUTHORIZATION};
+use serde_json::Value;
+use tokio::runtime::Handle;
+
+use super::{drain, node::NodeArgs};
+
+const BOUNDS: Bounds =
+    Bounds { connect: Duration::from_secs(5), answer: Duration::from_secs(10), body_max: 1 << 20 };
+
+/// Arguments of `bruit pre-stop`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The pod needs the right to get statefulsets/scale. If the API server does not answer, the node is \
+    drained to be safe, so run it with --remember-drain=false."
+)]
+pub(super) struct PreStopArgs {
+    /// Keep serving for this long first, while Services stop sending clients
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
+    delay: Duration,
+    /// Directory with the pod's token, namespace and ca.crt
+    #[arg(long, value_name = "DIR", default_value = "/var/run/secrets/kubernetes.io/serviceaccount")]
+    service_account: PathBuf,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// Run the hook.
+///
+/// # Errors
+/// This is not a pod, or the node cannot be drained.
+pub(super) fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
+    let api =
+        api_server().context("this is not a pod of Kubernetes; `bruit drain --wait` retires any node")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let is_removed = runtime.block_on(async {
+        tokio::time::sleep(args.delay).await;
+        is_scaled_away(args, api).await
+    });
+    match is_removed {
+        Ok(true) => {}
+        Ok(false) => {
+            println!("the node keeps its messages for its next start");
+            return Ok(ExitCode::SUCCESS);
+        }
+        Err(error) => eprintln!("bruit: draining, since the pod may not come back: {error:#}"),
+    }
+    drain::retire(&args.node)
+}
+
+fn api_server() -> Option<HttpServer> {
+    let endpoint = Endpoint::new(
+        &env::var("KUBERNETES_SERVICE_HOST").ok()?,
+        env::var("KUBERNETES_SERVICE_PORT").ok()?.parse().ok()?,
+    )?;
+    HttpServer::parse(&format!("https://{endpoint}")).map(|(server, _)| server)
+}
+
+/// Whether this pod goes while others stay. If all go, none could take its messages.
+async fn is_scaled_away(args: &PreStopArgs, api: HttpServer) -> anyhow::Result<bool> {
+    let read = |name: &str| {
+        let path = args.service_account.join(name);
+        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    let (namespace, token) = (read("namespace")?, read("token")?);
+    let pod = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let parts = pod.rsplit_once('-').and_then(|(set, ordinal)| Some((set, ordinal.parse::<u64>().ok()?)));
+    let (set, ordinal) = parts.with_context(|| format!("{pod} is not a pod of a StatefulSet"))?;
+    let request =
+        Request::get(format!("/apis/apps/v1/namespaces/{}/statefulsets/{set}/scale", namespace.trim()))
+            .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
+            .body(Bytes::new())?;
+    let authorities = Some(Named { flag: "service-account", path: args.service_account.join("ca.crt") });
+    let client = HttpClient::new(
+        &real::env(Handle::current(), Handle::current()),
+        Trust { authorities, ..Trust::default() },
+    );
+    let answer = client.ask(&api, request, BOUNDS).await?;
+    // Uninstalling deletes the set, its service account and its role.
+    if [StatusCode::NOT_FOUND, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status()) {
+        return Ok(false);
+    }
+    ensure!(answer.status().is_success(), "the API server answers {}", answer.status());
+    let scale: Value = serde_json::from_slice(answer.body())?;
+    Ok((1..=ordinal).contains(&scale["spec"]["replicas"].as_u64().unwrap_or(0)))
+}
