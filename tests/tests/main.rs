@@ -16,6 +16,7 @@ mod data_directory;
 mod dead;
 mod debug_bundle;
 mod delivery;
+mod deploy;
 mod discovery;
 mod durability;
 mod events;

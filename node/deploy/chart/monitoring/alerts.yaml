@@ -1,0 +1,57 @@
+groups:
+  - name: bruit
+    rules:
+      - alert: BruitUnreachable
+        expr: up == 0 and on (job, instance) max_over_time(bruit_build_info[1d])
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer."
+      - alert: BruitRefusesPublishes
+        expr: bruit_healthy == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses publishes. `bruit health` says why."
+      - alert: BruitNodeDown
+        expr: max by (job) (bruit_mesh_members{state="down"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node is down. `bruit members` names it."
+      - alert: BruitMessagesAtRisk
+        expr: bruit_copies_at_risk > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Messages on {{ $labels.instance }} have too few copies."
+      - alert: BruitJournalDamaged
+        expr: bruit_journal_damaged_records > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged records. Check its disk."
+      - alert: BruitQueueInTrouble
+        expr: max by (job, topic, channel, trouble) (bruit_trouble) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.topic }}/{{ $labels.channel }} is {{ $labels.trouble }}. See `bruit doctor`."
+      - alert: BruitChannelFull
+        expr: max by (job, topic, channel) (bruit_topic_channel_full) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.topic }}/{{ $labels.channel }} is full, so publishes are refused."
+      - alert: BruitDeadLetters
+        expr: sum by (job, topic, channel) (nsq_topic_channel_depth{channel=~".*[.]dead"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.topic }}/{{ $labels.channel }} has dead letters. See `bruit dead`."
+      - alert: BruitMetricsOmitted
+        expr: bruit_metrics_omitted_series > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} leaves out queues. Raise --max-metrics-series."

@@ -1,0 +1,24 @@
+{{- if eq .Values.mode "daemonset" }}
+{{- /* The kubelet creates the host's directory for root. The node runs as root for that, without capabilities. */}}
+{{- $node := dict "root" . "user" 0 "settings" dict }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "bruit.labels" . | nindent 4 }}
+spec:
+  # Time for a restarted node to catch up on copies before the next one stops.
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "bruit.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "bruit.selector" . | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      containers:
+        - {{ include "bruit.container" $node | indent 10 | trim }}
+      {{- include "bruit.pod" . | nindent 6 }}
+        - name: bruit-data
+          hostPath: {path: {{ quote .Values.hostPath }}, type: DirectoryOrCreate}
+{{- end }}

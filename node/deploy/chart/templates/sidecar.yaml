@@ -1,0 +1,28 @@
+{{- if eq .Values.mode "sidecar" }}
+{{- $app := deepCopy .Values.app.podSpec }}
+{{- $_ := required "mode sidecar needs your application in app.podSpec.containers" $app.containers }}
+{{- /* The disk goes with the pod, so the node always drains, and keeps no copies for others.
+       A preStop hook would be too early: it runs while the application may still publish. */}}
+{{- $settings := dict "hold-copies" false "remember-drain" false "drain-on-stop" true }}
+{{- $node := dict "root" . "user" 65532 "settings" $settings }}
+{{- $sidecar := set (include "bruit.container" $node | fromYaml) "restartPolicy" "Always" }}
+{{- $pod := include "bruit.pod" . | fromYaml }}
+{{- $_ := set $app "initContainers" (prepend ($app.initContainers | default list) $sidecar) }}
+{{- $_ := set $app "volumes" (concat $pod.volumes ($app.volumes | default list) (list (dict "name" "bruit-data" "emptyDir" dict))) }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-app
+  labels: {{- include "bruit.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.app.replicas }}
+  selector:
+    matchLabels: {{- include "bruit.labels" . | nindent 6 }}
+      app.kubernetes.io/component: app
+  template:
+    metadata:
+      labels: {{- include "bruit.labels" . | nindent 8 }}
+        app.kubernetes.io/component: app
+        {{- with .Values.app.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec: {{- mergeOverwrite $pod $app | toYaml | nindent 6 }}
+{{- end }}

@@ -1,0 +1,13 @@
+# One node on this host. Put BRUIT_VERSION, BRUIT_JOIN and BRUIT_CLUSTER_SECRET into a file called .env beside this one.
+services:
+  bruit:
+    image: bruit:${BRUIT_VERSION:?}
+    environment: [BRUIT_JOIN, BRUIT_CLUSTER_SECRET]
+    network_mode: host
+    # A node that has retired is started again, and idles outside the mesh.
+    restart: unless-stopped
+    read_only: true
+    cap_drop: [ALL]
+    volumes: [data:/data]
+volumes:
+  data:

@@ -1,0 +1,73 @@
+# For `promtool test rules`: each alert is silent at minute 20, and fires at minute 50.
+rule_files: [../../node/deploy/chart/monitoring/alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="other",instance="x"}', values: 0x60}
+      - {series: 'up{job="b",instance="a"}', values: 1x20 0x40}
+      - {series: 'bruit_build_info{job="b",instance="a"}', values: 1x20}
+      - {series: 'bruit_healthy{job="b",instance="a"}', values: 1x20 0x40}
+      - {series: 'bruit_mesh_members{job="b",instance="a",state="down"}', values: 0x20 1x40}
+      - {series: 'bruit_mesh_members{job="b",instance="a",state="alive"}', values: 3x60}
+      - {series: 'bruit_copies_at_risk{job="b",instance="a"}', values: 0x15 9x45}
+      - {series: 'bruit_journal_damaged_records{job="b",instance="a"}', values: 0x20 1x40}
+      - {series: 'bruit_trouble{job="b",instance="a",topic="t",channel="c",trouble="behind"}', values: _x18 1x42}
+      - {series: 'bruit_topic_channel_full{job="b",instance="a",topic="t",channel="c"}', values: 0x20 1x40}
+      - {series: 'nsq_topic_channel_depth{job="b",instance="a",topic="t",channel="c.dead"}', values: 0x20 1x40}
+      - {series: 'nsq_topic_channel_depth{job="b",instance="a",topic="t",channel="c"}', values: 5x60}
+      - {series: 'bruit_metrics_omitted_series{job="b",instance="a"}', values: 0x20 1x40}
+    alert_rule_test:
+      - {alertname: BruitUnreachable, eval_time: 20m}
+      - alertname: BruitUnreachable
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: b, instance: a}
+            exp_annotations: {summary: "a does not answer."}
+      - {alertname: BruitRefusesPublishes, eval_time: 20m}
+      - alertname: BruitRefusesPublishes
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: b, instance: a}
+            exp_annotations: {summary: "a refuses publishes. `bruit health` says why."}
+      - {alertname: BruitNodeDown, eval_time: 20m}
+      - alertname: BruitNodeDown
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b}
+            exp_annotations: {summary: "A node is down. `bruit members` names it."}
+      - {alertname: BruitMessagesAtRisk, eval_time: 20m}
+      - alertname: BruitMessagesAtRisk
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b, instance: a}
+            exp_annotations: {summary: "Messages on a have too few copies."}
+      - {alertname: BruitJournalDamaged, eval_time: 20m}
+      - alertname: BruitJournalDamaged
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b, instance: a}
+            exp_annotations: {summary: "a has found damaged records. Check its disk."}
+      - {alertname: BruitQueueInTrouble, eval_time: 20m}
+      - alertname: BruitQueueInTrouble
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b, topic: t, channel: c, trouble: behind}
+            exp_annotations: {summary: "t/c is behind. See `bruit doctor`."}
+      - {alertname: BruitChannelFull, eval_time: 20m}
+      - alertname: BruitChannelFull
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: b, topic: t, channel: c}
+            exp_annotations: {summary: "t/c is full, so publishes are refused."}
+      - {alertname: BruitDeadLetters, eval_time: 20m}
+      - alertname: BruitDeadLetters
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b, topic: t, channel: c.dead}
+            exp_annotations: {summary: "t/c.dead has dead letters. See `bruit dead`."}
+      - {alertname: BruitMetricsOmitted, eval_time: 20m}
+      - alertname: BruitMetricsOmitted
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b, instance: a}
+            exp_annotations: {summary: "a leaves out queues. Raise --max-metrics-series."}

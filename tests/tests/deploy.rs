@@ -1,0 +1,153 @@
+//! The files in `node/deploy`, checked by the programs that read them. `tests/deploy/run` installs and runs a release.
+
+use std::{env, fs, process::Command, sync::LazyLock};
+
+use bruit_tests::{
+    Node, binary,
+    command::{Ended, bruit, run},
+    tree,
+};
+use serde_json::{Value, json};
+
+const UNIT: &str = "node/deploy/systemd/bruit.service";
+const ALERTS: &str = "node/deploy/chart/monitoring/alerts.yaml";
+const DASHBOARD: &str = "node/deploy/chart/monitoring/dashboard.json";
+
+/// A search path with the checkers, which are installed if they are missing.
+static PATH: LazyLock<String> = LazyLock::new(|| {
+    let test = env::current_exe().expect("the running test has a path");
+    let tools = test.ancestors().nth(3).expect("a test lies in <target>/<profile>/deps").join("deploy");
+    let installed = Command::new(tree::root().join("tests/deploy/install")).arg(&tools).output().unwrap();
+    assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
+    format!("{}/bin:{}", tools.display(), env::var("PATH").unwrap())
+});
+
+/// Run a shell command, in which `$1` is a file with this name and content.
+fn shell(line: &str, name: &str, content: &str) -> Ended {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join(name);
+    fs::write(&file, content).unwrap();
+    let mut command = Command::new("sh");
+    command.args(["-c", line, "sh"]).arg(file).env("PATH", &*PATH).current_dir(tree::root());
+    run(command, b"")
+}
+
+/// As [`shell`], for a command that has to succeed. Returns all its output.
+fn check(line: &str, name: &str, content: &str) -> String {
+    let Ended { code, stdout, stderr } = shell(line, name, content);
+    assert_eq!(code, Some(0), "{line}\n{stdout}{stderr}");
+    stdout + &stderr
+}
+
+#[test]
+fn the_unit_is_valid_and_hardened() {
+    let unit =
+        tree::text(UNIT).replace("ExecStart=bruit", &format!("ExecStart={}", binary::bruit().display()));
+    let complaints = check("systemd-analyze verify --man=no $1", "bruit.service", &unit);
+    assert!(!complaints.contains("bruit"), "{complaints}");
+    check("systemd-analyze security --offline=yes --threshold=20 $1", "bruit.service", &unit);
+    let settings = tree::root().join("node/deploy/systemd/bruit.toml");
+    let shown = bruit(&["config", "show", "--config", settings.to_str().unwrap()]);
+    assert_eq!((shown.code, shown.stderr.as_str()), (Some(0), ""));
+}
+
+#[test]
+fn the_unit_restarts_after_every_failure_and_not_after_retirement() {
+    let unit = tree::text(UNIT);
+    let rules = unit.lines().filter(|line| line.starts_with("Restart") || line.starts_with("StartLimit"));
+    assert_eq!(rules.collect::<Vec<_>>(), ["StartLimitIntervalSec=0", "Restart=on-failure", "RestartSec=2s"]);
+}
+
+#[test]
+fn every_alert_fires_when_it_should() {
+    let (alerts, tests) = (tree::text(ALERTS), tree::text("tests/deploy/alerts.yaml"));
+    check("promtool check rules $1 && promtool test rules tests/deploy/alerts.yaml", "alerts.yaml", &alerts);
+    for (_, name) in alerts.lines().filter_map(|line| line.split_once("- alert: ")) {
+        assert!(tests.contains(name), "{name} has no test");
+    }
+}
+
+#[test]
+fn every_query_of_the_dashboard_is_valid() {
+    let dashboard: Value =
+        serde_json::from_str(&tree::text(DASHBOARD).replace("$__rate_interval", "1m")).unwrap();
+    let targets =
+        dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array().unwrap());
+    let rules: Vec<_> = targets
+        .zip(0..)
+        .map(|(target, n)| json!({ "record": format!("query{n}"), "expr": target["expr"] }))
+        .collect();
+    check(
+        "promtool check rules $1",
+        "rules.json",
+        &json!({ "groups": [{ "name": "g", "rules": rules }] }).to_string(),
+    );
+}
+
+#[test]
+fn alerts_and_dashboard_use_only_metrics_that_a_node_exports() {
+    let node = Node::start();
+    let _consumer = node.consumer("t", "c", 1);
+    let metrics = node.http().get("/metrics").text();
+    for file in [ALERTS, DASHBOARD] {
+        let text = tree::text(file);
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let names: Vec<_> =
+            words.filter(|word| word.starts_with("bruit_") || word.starts_with("nsq_")).collect();
+        assert!(names.len() > 5, "{names:?}");
+        for name in names {
+            assert!(metrics.contains(&format!("# TYPE {name} ")), "{file} uses {name}");
+        }
+    }
+}
+
+const RENDER: &str = "helm template queue node/deploy/chart --values $1";
+
+#[test]
+fn the_chart_fits_the_schema_of_kubernetes_and_the_flags_of_a_node() {
+    let mut all = String::new();
+    for (mode, kind) in
+        [("statefulset", "StatefulSet"), ("daemonset", "DaemonSet"), ("sidecar", "Deployment")]
+    {
+        let mut values = json!({
+            "mode": mode,
+            "settings": { "max_msg_size": 2_097_152, "ui-host": ["a", "b"], "snappy": false },
+            "app": { "podSpec": { "containers": [{ "name": "app", "image": "app" }] } },
+            "monitoring": { "dashboard": true },
+        });
+        let rendered = check(RENDER, "values.yaml", &values.to_string());
+        assert!(rendered.contains(&format!("\nkind: {kind}\n")), "{rendered}");
+        // A DaemonSet restarts a node that has retired, which then has to stay away.
+        assert_eq!(rendered.contains("--remember-drain=false"), mode != "daemonset");
+        all += &rendered;
+        values["monitoring"]["prometheus"] = true.into();
+        check("helm lint --strict node/deploy/chart --values $1", "values.yaml", &values.to_string());
+    }
+    check("kubernetes-validate --strict $1", "all.yaml", &all);
+
+    let (_directory, secret) = bruit_tests::mesh::secret_file('1');
+    let all = all.replace("/secret/secret", secret.to_str().unwrap()).replace("$(POD_IP)", "fd00::5");
+    let items = all.lines().filter_map(|line| Some(line.trim().strip_prefix("- ")?.trim_matches('"')));
+    let words: Vec<_> =
+        ["config", "show"].into_iter().chain(items.filter(|item| item.starts_with("--"))).collect();
+    let shown = bruit(&words);
+    assert!(shown.stdout.contains("[fd00::5]:4161") && shown.stdout.contains(" 2MiB "), "{shown:?}");
+}
+
+#[test]
+fn the_chart_explains_wrong_values() {
+    for (values, advice) in [("mode: cluster", "mode must be"), ("mode: sidecar", "app.podSpec.containers")] {
+        let ended = shell(RENDER, "values.yaml", values);
+        assert!(ended.code == Some(1) && ended.stderr.contains(advice), "{ended:?}");
+    }
+}
+
+#[test]
+fn completions_and_man_pages_cover_the_commands() {
+    let script = bruit(&["generate", "completions", "bash"]).stdout
+        + "COMP_WORDS=(bruit drain --can) COMP_CWORD=2; _bruit bruit --can drain; echo $COMPREPLY";
+    assert_eq!(check("bash $1", "script", &script), "--cancel\n");
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(bruit(&["generate", "man", directory.path().to_str().unwrap()]).code, Some(0));
+    assert!(fs::read_to_string(directory.path().join("bruit-serve.1")).unwrap().contains(r"\-\-data\-path"));
+}
