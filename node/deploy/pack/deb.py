@@ -1,0 +1,33 @@
+"""Debian packages, as deb(5) describes them."""
+
+import hashlib
+import lzma
+import os
+
+from archive import EPOCH, tar
+
+
+def package(fields, files, scripts):
+    regular = {path: content for path, content in sorted(files.items()) if isinstance(content, bytes)}
+    fields = fields | {
+        "Maintainer": os.environ.get("DEBEMAIL", "bruit maintainers"),
+        "Section": "net",
+        "Priority": "optional",
+        "Installed-Size": sum(len(content) // 1024 + 1 for content in regular.values()),
+    }
+    texts = {
+        "control": "".join(f"{name}: {value}\n" for name, value in fields.items()),
+        "conffiles": "".join(f"/{path}\n" for path in regular if path.startswith("etc/")),
+        "md5sums": "".join(f"{hashlib.md5(content).hexdigest()}  {path}\n" for path, content in regular.items()),
+    }
+    control = {name: text.encode() for name, text in texts.items() if text} | scripts
+    members = {
+        "debian-binary": b"2.0\n",
+        "control.tar.xz": lzma.compress(tar(control, "./")),
+        "data.tar.xz": lzma.compress(tar(files, "./")),
+    }
+    archive = b"!<arch>\n"
+    for name, content in members.items():
+        archive += f"{name:16}{EPOCH:<12}{0:<6}{0:<6}{100644:<8}{len(content):<10}`\n".encode()
+        archive += content + b"\n" * (len(content) % 2)
+    return archive
