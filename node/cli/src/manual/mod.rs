@@ -35,16 +35,20 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 19] = [
+const PAGES: [Page; 23] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
+    page!("installing", "Packages, tarball, container image, and from source"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("history", "Replay, skip and keep messages; dead letters; policies"),
     page!("routing", "Give a channel only some of the messages, one after the other, or once"),
     page!("durability", "What OK promises, and what crashes and full disks do"),
     page!("copies", "When a node is lost: who has copies, and how to retire a node"),
     page!("mesh", "Nodes that find each other: start, addresses, retiring a host"),
-    page!("deploying", "systemd, containers, Kubernetes, and logs in JSON"),
-    page!("operating", "Backups, moving a node, several on one machine, certificates, alerts"),
+    page!("deploying", "systemd, Compose, discovery, Unix sockets, health probes, logs"),
+    page!("kubernetes", "The Helm chart: StatefulSet, DaemonSet or sidecar"),
+    page!("sizing", "How much CPU, memory and disk a node needs"),
+    page!("backups", "Back up a running node, and restore it"),
+    page!("operating", "Moving a node, several on one machine, certificates, alerts, bug reports"),
     page!("upgrading", "From release to release, and back"),
     page!("security", "Tokens, TLS, and the secret of a mesh"),
     page!("settings", "Every setting with its default, and where to set it"),
@@ -185,16 +189,20 @@ mod tests {
 
     #[test]
     fn every_flag_that_readme_and_manual_name_exists() {
-        // These flags belong to cargo, curl and kubectl.
-        let mut flags = BTreeSet::from(["profile", "cacert", "from-file"].map(str::to_owned));
+        // These flags belong to other programs.
+        let foreign = "cacert from-file git locked now path print-architecture profile set strip-components";
+        let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
         let mut short = BTreeSet::new();
         argv::collect_flags(&Cli::command(), &mut flags, &mut short);
         for text in PAGES.iter().map(|page| page.text).chain([README]) {
             for rest in text.split([' ', '`', '(']).filter_map(|word| word.strip_prefix("--")) {
                 let name =
                     rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next().unwrap_or_default();
-                // A `--` by itself separates arguments.
-                assert!(name.is_empty() || flags.contains(name), "there is no flag --{name}");
+                // A `--` by itself separates arguments, and more dashes are a line in a picture.
+                assert!(
+                    name.trim_matches('-').is_empty() || flags.contains(name),
+                    "there is no flag --{name}"
+                );
             }
         }
     }
