@@ -1,0 +1,138 @@
+"""A small Kubernetes: the real API server, dnsmasq for headless Services, and `Pod` in place of the kubelet."""
+
+import itertools
+import json
+import os
+import re
+import signal
+import ssl
+import sys
+import urllib.request
+from pathlib import Path
+
+from shell import SCRATCH, SHIP, child, sh, spawn, until
+
+IPV6 = sys.argv[3] == "6"
+ADDRESSES = (f"fd00:9::{number}" if IPV6 else f"10.9.0.{number}" for number in itertools.count(1))
+PREFIX = "/64 nodad" if IPV6 else "/24"
+GATEWAY = next(ADDRESSES)
+DOMAIN = "default.svc.cluster.local"
+
+
+def bracketed(address):
+    return f"[{address}]" if IPV6 else address
+
+
+class Cluster:
+    def __init__(self):
+        self.pods = {}
+        self.url = f"https://{bracketed(GATEWAY)}:6443"
+        sh(f"""ip link add pods address 02:00:00:00:00:01 type bridge; ip address add {GATEWAY}{PREFIX} dev pods
+               ip link set pods up; touch hosts; {SHIP}/bruit key generate > secret
+               echo admin,admin,1,system:masters > tokens; openssl genrsa -out accounts.key
+               mkdir layout; tar -xf {SHIP}/*-amd64.oci.tar -C layout
+               umoci unpack --image layout:$(umoci list --layout layout) image""")
+        config = json.loads(Path("layout/manifest.json").read_text())[0]["Config"]
+        self.image = json.loads(Path("layout", config).read_text())["config"]
+        self.dns = spawn("dns", f"""dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/
+            --addn-hosts={SCRATCH}/hosts --srv-host=_gossip._udp.bruit-mesh.{DOMAIN},bruit-mesh.{DOMAIN},4160""".split())
+        spawn("etcd", ["etcd"])
+        spawn("api", f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --advertise-address={GATEWAY}
+            --service-cluster-ip-range={"fd00:8::/112" if IPV6 else "10.8.0.0/24"} --authorization-mode=RBAC
+            --token-auth-file=tokens --service-account-issuer=test --service-account-key-file=accounts.key
+            --service-account-signing-key-file=accounts.key""".split())
+        ready = f"curl -g --cacert apiserver.crt -H 'Authorization: Bearer admin' {self.url}/readyz"
+        until("the API server is ready", lambda: sh(ready, check=False) == "ok")
+
+    def api(self, group, path, body=None):
+        headers = {"Authorization": "Bearer admin", "Content-Type": "application/json"}
+        request = urllib.request.Request(f"{self.url}/{group}/namespaces/default/{path}", body, headers)
+        return json.load(urllib.request.urlopen(request, context=ssl.create_default_context(cafile="apiserver.crt")))
+
+    def helm(self, **values):
+        Path("values.json").write_text(json.dumps(values))
+        sh(f"""KUBECONFIG=/dev/null HOME=$PWD helm upgrade --install bruit {SHIP}/bruit-chart-*.tgz --values values.json \
+               --reset-values --kube-apiserver '{self.url}' --kube-token admin --kube-ca-file apiserver.crt""")
+
+    def publish_names(self):
+        service = self.api("api/v1", "services/bruit-mesh")["spec"]
+        assert service["clusterIP"] == "None" and service["publishNotReadyAddresses"]
+        pods = [pod for pod in self.pods.values() if service["selector"].items() <= pod.labels.items()]
+        Path("hosts").write_text("".join(f"{pod.address} bruit-mesh.{DOMAIN}\n" for pod in pods))
+        self.dns.send_signal(signal.SIGHUP)
+
+    def endpoints(self):
+        return [pod.address for pod in list(self.pods.values()) if pod.is_endpoint]
+
+
+class Pod:
+    """The container `bruit` of a workload: PID 1 on a read-only root, at a new address, with the volume of its name."""
+
+    def __init__(self, cluster, workload, name):
+        self.cluster, self.name, self.address, self.is_endpoint = cluster, name, next(ADDRESSES), False
+        self.workload = cluster.api("apis/apps/v1", workload)["spec"]
+        self.labels, spec = self.workload["template"]["metadata"]["labels"], self.workload["template"]["spec"]
+        self.container = spec.get("initContainers", spec["containers"])[0]
+        self.user = self.container["securityContext"]["runAsUser"]
+        self.root = "pod" + re.split("[.:]", self.address)[-1]
+        self.env = dict(variable.split("=") for variable in cluster.image["Env"])
+        self.env |= {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": "6443"}
+        for variable in self.container["env"]:
+            self.env[variable["name"]] = self.address if variable["valueFrom"]["fieldRef"]["fieldPath"] == "status.podIP" else ""
+        self.prepare(spec)
+        cluster.pods[name] = self
+        cluster.publish_names()
+        self.start()
+
+    def prepare(self, spec):
+        root, group = self.root, spec["securityContext"]["fsGroup"]
+        sh(f"""ip netns add {root}; ip link add {root} type veth peer name eth0 netns {root}; ip link set {root} master pods up
+               ip -n {root} address add {self.address}{PREFIX} dev eth0; ip -n {root} link set eth0 up; ip -n {root} link set lo up
+               cp -al image/rootfs {root}; printf 'nameserver {GATEWAY}\nsearch {DOMAIN}\noptions ndots:5\n' > {root}/etc/resolv.conf
+               install -D -m 440 -g {group} secret {root}/secret/secret
+               install -d -m 2775 -g {group} volumes/{self.name}; install -d -m 700 volumes/{self.name}/lost+found""")
+        if account := spec.get("serviceAccountName"):
+            token = self.cluster.api("api/v1", f"serviceaccounts/{account}/token", b"{}")["status"]["token"]
+            sh(f"""mkdir -p {root}/var/run/secrets/kubernetes.io/serviceaccount; cd $_
+                   printf {token} > token; printf default > namespace; cat {SCRATCH}/apiserver.crt > ca.crt""")
+
+    def start(self):
+        arguments = [re.sub(r"\$\((\w+)\)", lambda name: self.env[name[1]], text) for text in self.container["args"]]
+        script = f"""hostname {self.name}; mount -o bind,ro {self.root} {self.root}; mount --bind volumes/{self.name} {self.root}/data
+                     exec /usr/sbin/chroot --userspec={self.user}:{self.user} {self.root} "$@" """
+        isolate = f"nsenter --net=/run/netns/{self.root} unshare --mount --uts --pid --fork".split()
+        command = [*isolate, "sh", "-ec", script, "sh", *self.cluster.image["Entrypoint"], *arguments]
+        self.process = spawn(self.name, command, env=self.env)
+        self.pid = child(self.process, "bruit")
+
+    def exec(self, command, check=True):
+        variables = " ".join(f"{name}={value}" for name, value in self.env.items())
+        return sh(f"env -i {variables} nsenter -t {self.pid} --all --root -S {self.user} -G {self.user} {command} 2>&1", check=check)
+
+    def probe(self, kind):
+        probe = self.container[f"{kind}Probe"]["httpGet"]
+        try:
+            return urllib.request.urlopen(f"http://{bracketed(self.address)}:{probe['port']}{probe['path']}", timeout=5).status == 200
+        except OSError:
+            return False
+
+    def ready(self):
+        until(f"{self.name} is ready", lambda: self.probe("startup") and self.probe("readiness"))
+        self.is_endpoint = self.labels["app.kubernetes.io/component"] == "node"
+        return self
+
+    def stop(self, how=signal.SIGTERM):
+        os.kill(self.pid, how)
+        until(f"{self.name} ends", lambda: self.process.poll() is not None)
+        assert self.process.returncode == 0 or how == signal.SIGKILL
+
+    def delete(self, how=signal.SIGTERM):
+        """Return what the hook has printed."""
+        self.is_endpoint, said = False, ""
+        if "lifecycle" in self.container and how == signal.SIGTERM:
+            said = self.exec(" ".join(self.container["lifecycle"]["preStop"]["exec"]["command"]))
+        self.stop(how)
+        sh(f"ip link delete {self.root}")
+        del self.cluster.pods[self.name]
+        self.cluster.publish_names()
+        return said

@@ -1,0 +1,114 @@
+"""Packages and tarball on a fresh Debian that runs systemd, with the commands of the manual."""
+
+import sys
+import time
+
+from shell import MANUAL, SHIP, child, sh, spawn, until
+
+
+def host(script, check=True):
+    return sh(script, ["nsenter", f"--target={init}", "--all", "env", "-i", "-C", "/root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin"], check)
+
+
+def follow(page, heading, lines=None):
+    """Run the first commands below a heading of the manual."""
+    script = (MANUAL / f"{page}.md").read_text().split(f"## {heading}\n")[1].split("```sh\n")[1].split("```")[0]
+    for line in script.splitlines()[:lines]:
+        output = host(line)
+        print(f"# {line}", *output.splitlines()[-2:], sep="\n")
+    return output
+
+
+def unit(name):
+    return host(f"systemctl show bruit --value -p {name}")
+
+
+def wait_for_status(start):
+    until(start, lambda: unit("ActiveState") == "active" and unit("StatusText").startswith(start))
+
+
+def install():
+    began = time.monotonic()
+    assert follow("installing", "Debian and Ubuntu") == "OK"
+    print(f"from installing to the first OK: {time.monotonic() - began:.1f} s")
+    wait_for_status("ready; 1 of 1")
+    assert host("systemd-analyze verify --man=no bruit.service 2>&1; dpkg --verify bruit") == ""
+    print(host("systemd-analyze security --threshold=20 bruit").splitlines()[-1])
+    host("systemctl reload bruit; apt-get install -y ./bruit-nsq_*.deb")
+    assert host("nsq_tail -topic greetings -channel c -n 1 -nsqd-tcp-address 127.0.0.1:4150") == "hello"
+
+
+def upgrade_back_up_and_restore():
+    host("seq 10000 | bruit pub backlog; echo '# edited' >> /etc/bruit/bruit.toml")
+    before = unit("MainPID")
+    host("""dpkg-deb -R bruit_*_amd64.deb next; sed -i '/^Version/s/$/+1/' next/DEBIAN/control
+            dpkg-deb -Znone -b next next.deb; apt-get install -y ./next.deb; grep edited /etc/bruit/bruit.toml""")
+    assert unit("MainPID") not in (before, "0")
+    follow("backups", "Back up")
+    follow("backups", "Restore")
+    host("bruit tail backlog --channel c -n 10000 | sort -n | cmp - <(seq 10000)")
+    print("10,000 messages survived an upgrade and a restore")
+
+
+def late_network():
+    host("bruit key generate > secret")
+    follow("deploying", "systemd", lines=3)
+    # A node waits for a route by itself, but fails if it cannot bind its address.
+    host("""echo 'gossip_address = "10.0.0.1:4160"' >> /etc/bruit/bruit.toml; systemctl restart --no-block bruit""")
+    until("it has failed more often than systemd usually allows", lambda: int(unit("NRestarts")) > 6)
+    host("ip address add 10.0.0.1/32 dev lo; ip address add 10.0.0.2/32 dev lo")
+    host("""systemd-run --unit=peer bruit --cluster-secret-file /root/secret --gossip-address 10.0.0.2:4160 \
+            --tcp-address 10.0.0.2:4150 --http-address 10.0.0.2:4151 --data-path /root/peer""")
+    wait_for_status("ready; 2 of 2")
+    print(f"the network came after {unit('NRestarts')} restarts:", unit("StatusText"))
+
+
+def watchdog():
+    host("""mkdir /run/systemd/system/bruit.service.d; cd $_; printf '[Service]\nWatchdogSec=10' > quick.conf
+            systemctl daemon-reload; systemctl restart bruit""")
+    before = unit("MainPID")
+    host(f"kill -STOP {before}")
+    until("a node that hangs is replaced", lambda: unit("MainPID") not in (before, "0"))
+    wait_for_status("ready; 2 of 2")
+    print("the watchdog replaced a node that hung")
+
+
+def retire():
+    host("bruit pub last words; systemctl kill -s USR2 bruit")
+    until("it has stopped, and is not about to restart", lambda: unit("ActiveState") == "inactive")
+    assert unit("ExecMainStatus") == "0"
+    host("systemctl start bruit")
+    wait_for_status("not ready: this node has retired")
+    assert host("bruit tail last --channel c -n 1 --node 10.0.0.2; systemctl stop peer") == "words"
+    print("SIGUSR2 left it stopped; started by hand:", unit("StatusText"))
+
+
+def remove_and_purge():
+    host("apt-get remove -y bruit; test -e /var/lib/bruit/node; test -e /etc/bruit/bruit.toml")
+    assert unit("ActiveState") == "inactive"
+    host("apt-get purge -y bruit; rm -r /var/lib/bruit.old")
+    left = host("find /etc /usr /var/lib -name '*bruit*' -o -name 'nsq*'")
+    assert left == "", left
+    print("remove kept the data, and purge left nothing")
+
+
+def tarball():
+    host("userdel bruit")
+    follow("installing", "Other distributions")
+    assert host("curl -d hello 'http://127.0.0.1:4151/pub?topic=t'") == "OK"
+    print("the tarball's node answers OK")
+
+
+sh(f"cp -a {sys.argv[3]} root; cp {SHIP}/*.deb {SHIP}/*.tar.gz root/root")
+machine = spawn("machine", "systemd-nspawn -D root --boot --private-network --register=no --keep-unit --link-journal=no".split())
+init = child(machine, "systemd")
+until("it has booted", lambda: host("systemctl is-system-running", check=False) in ("running", "degraded"))
+try:
+    for step in [install, upgrade_back_up_and_restore, late_network, watchdog, retire, remove_and_purge, tarball]:
+        step()
+except AssertionError:
+    print(host("journalctl -u bruit -n 40"))
+    raise
+finally:
+    machine.terminate()
+    machine.wait()

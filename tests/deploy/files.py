@@ -1,0 +1,39 @@
+"""The files of a release are whole and small, and their binaries run."""
+
+import json
+import os
+import sys
+from pathlib import Path
+
+from shell import SHIP, sh, spawn, until
+
+print(sh(f"cd {SHIP}; sha256sum -c SHA256SUMS"))
+for pattern, limit in [("*.deb", 7e6), ("*.oci.tar", 20e6)]:
+    for file in sorted(SHIP.glob(pattern)):
+        print(f"{file.name}: {file.stat().st_size:,} bytes")
+        assert file.stat().st_size <= limit or "RELEASE_PROFILE" in os.environ
+
+for arch in ["x86_64", *os.environ.get("RELEASE_ARCHS", "aarch64").split()]:
+    name = {"x86_64": "amd64", "aarch64": "arm64"}[arch]
+    sh(f"mkdir {name}; tar -xf {SHIP}/*-{name}.tar.gz -C {name} --strip-components=1")
+    sh(f"cd {name}/share; zsh -n zsh/*/_bruit; fish -n fish/*/bruit.fish; gzip -t man/man1/bruit.1.gz")
+    crates = {crate["name"] for crate in json.loads(Path(name, "share/doc/bruit/sbom.cdx.json").read_text())["components"]}
+    assert "rustls" in crates and "turmoil" not in crates, crates
+    assert sys.argv[3].encode() not in Path(name, "bin/bruit").read_bytes(), "the binary names the toolchain's path"
+
+    old = f"{sys.argv[3]}/build/{arch}-conda-linux-gnu/sysroot/lib64"
+    gcc = next(Path(sys.argv[3]).glob(f"build/lib/gcc/{arch}-*/*"))
+    emulator = "" if arch == "x86_64" else f"qemu-{arch}-static"
+    bruit = f"{emulator} {old}/ld-2.17.so --library-path {old}:{gcc} {name}/bin/bruit"
+    node = spawn(name, f"{bruit} --data-path {name}/data".split())
+    until("the node is ready", lambda: sh(f"{bruit} health", check=False) == "ok")
+    assert sh(f"{bruit} pub t hello >&2; {bruit} tail t --channel c -n 1") == "hello"
+    node.terminate()
+    assert node.wait() == 0
+    print(f"{name} delivers a message with glibc 2.17:", sh(f"{bruit} --version"))
+
+    layer = json.loads(sh(f"tar -xOf {SHIP}/*-{name}.oci.tar manifest.json"))[0]["Layers"][0]
+    sh(f"mkdir {name}/image; tar -xOf {SHIP}/*-{name}.oci.tar {layer} | tar -xz -C {name}/image")
+    if emulator:
+        sh(f"cp $(command -v {emulator}) {name}/image/usr/bin")
+    print(f"{name} runs in its image:", sh(f"chroot {name}/image {emulator} /usr/bin/bruit --version"))
