@@ -21,7 +21,7 @@ use bruit_admin::{
 };
 use bruit_broker::{Broker, Location, Opening, Tasks};
 use bruit_clients::ServerFacts;
-use bruit_cluster::MeshHandle;
+use bruit_cluster::{MeshHandle, policies};
 use bruit_config::{NSQ_VERSION, Ports};
 use bruit_env::{
     Env,
@@ -203,16 +203,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
     warn_of_open_http(&config, http_address, mesh_ready.as_ref());
     // Before anybody can consume.
-    let followed = bruit_cluster::policies::apply(&mesh, &broker, &config.policies);
-    bruit_cluster::policies::warn_of_patterns(&config, &broker);
-    broker.recover_dedupe().await;
-    env.background.spawn(Box::pin(bruit_cluster::policies::follow(
-        mesh.clone(),
-        Arc::clone(&broker),
-        config.policies.clone(),
-        followed,
-        exiting.clone(),
-    )));
+    follow_policies(&config, &env, &broker, &mesh, &exiting).await;
     let copies = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await;
     let copies = copies.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !copies.is_alone());
@@ -298,6 +289,21 @@ impl Running {
         drop(data);
         ended.map_err(|_| RunError::CommitLoop)
     }
+}
+
+/// Apply the policies now, and again whenever they change.
+async fn follow_policies(
+    config: &Config,
+    env: &Env,
+    broker: &Arc<Broker>,
+    mesh: &MeshHandle,
+    exiting: &Exiting,
+) {
+    let followed = policies::apply(mesh, broker, &config.policies);
+    policies::warn_of_patterns(config, broker);
+    broker.recover_dedupe().await;
+    let (mesh, broker, own) = (mesh.clone(), Arc::clone(broker), config.policies.clone());
+    env.background.spawn(Box::pin(policies::follow(mesh, broker, own, followed, exiting.clone())));
 }
 
 /// What clients are told, and what they may do.
