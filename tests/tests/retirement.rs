@@ -84,3 +84,13 @@ fn with_drain_on_stop_sigterm_waits_until_another_node_has_the_messages() {
     assert_eq!(sidecar.wait_for_exit().code(), Some(0));
     other.consumer("t", "c", 1).collect(["only here"]);
 }
+
+#[test]
+fn a_node_that_leaves_with_the_only_copy_of_a_message_has_not_retired() {
+    let mut node = Node::start();
+    node.client().publish("t", "only here");
+    node.http().post_ok("/mesh/drain", "");
+    node.http().post_ok("/mesh/leave?for_good=1", "");
+    node.restart();
+    assert!(node.log().contains("is still being drained"), "{}", node.log());
+}

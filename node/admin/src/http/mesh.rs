@@ -79,8 +79,10 @@ pub(super) async fn join(State(state): State<HttpState>, uri: Uri) -> Result<Res
 /// `POST /mesh/leave?for_good=`: tells the other nodes; this node goes on serving by itself.
 pub(super) async fn leave(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
     match Query::of(&uri)?.flag("for_good", false) {
-        true => drain::leave(&state.env, &state.config.data_path, &state.mesh).await,
-        false => state.mesh.leave(false),
+        true if state.figures.copies.handover().await.left == 0 => {
+            drain::leave(&state.env, &state.config.data_path, &state.mesh).await
+        }
+        for_good => state.mesh.leave(for_good),
     }
     Ok(reply::empty())
 }
