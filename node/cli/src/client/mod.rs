@@ -301,6 +301,7 @@ fn unreachable(address: &Endpoint, error: &io::Error) -> anyhow::Error {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "the tests play the node")]
 mod tests {
     use bruit_wire::{MessageId, nsq::HEARTBEAT_FRAME, nsq::OK_FRAME};
     use tokio::{
