@@ -459,7 +459,9 @@ impl Topic {
     pub fn unfinished(&self) -> u64 {
         let channels = self.channels().into_iter().map(|channel| channel.stats());
         let most = channels.map(|stats| stats.depth + stats.in_flight_count + stats.deferred_count).max();
-        self.stats().depth + most.unwrap_or_default()
+        // Events without a channel are about to become history.
+        let unseen = if self.is_hidden() { 0 } else { self.stats().depth };
+        unseen + most.unwrap_or_default()
     }
 
     /// Create the channels with which the topic begins. Each gets all messages so far.
