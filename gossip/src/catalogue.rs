@@ -272,7 +272,7 @@ impl Catalogue {
         if self.doomed.len() != known {
             self.names_changed();
         }
-        if self.clock.has_run_away(now) {
+        if self.clock.reset_if_run_away(now) {
             self.calm(now);
         }
         self.unhide(now);

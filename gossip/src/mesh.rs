@@ -345,7 +345,7 @@ impl Mesh {
     }
 
     /// Whether to make this complaint now. If so, count it as made.
-    fn may_complain(&mut self, now: Now, about: &'static str) -> bool {
+    fn admit_complaint(&mut self, now: Now, about: &'static str) -> bool {
         let may = self.complaints.get(about).is_none_or(|last| now.elapsed >= *last + COMPLAINT);
         if may {
             self.complaints.insert(about, now.elapsed);
@@ -354,7 +354,7 @@ impl Mesh {
     }
 
     fn same_node(&mut self, now: Now, address: SocketAddr) {
-        if self.may_complain(now, "same node") {
+        if self.admit_complaint(now, "same node") {
             self.outputs.push_back(Output::Event(Event::SameNode { address }));
         }
     }

@@ -87,7 +87,7 @@ impl Clock {
 
     /// Whether the latest stamp is beyond what others believe, because the wall clock was set back by days. If so,
     /// start again from the wall clock; the caller must replace the stamps that were issued.
-    pub(crate) fn has_run_away(&mut self, now: Now) -> bool {
+    pub(crate) fn reset_if_run_away(&mut self, now: Now) -> bool {
         let away = self.latest > self.limit(now);
         if away {
             self.latest = Stamp::at(self.wall_ms(now));
@@ -124,8 +124,8 @@ mod tests {
     fn a_clock_that_was_days_ahead_starts_again() {
         let mut clock = Clock::default();
         clock.observe(Stamp::at(10 * DAY));
-        assert!(!clock.has_run_away(at(0, 8 * DAY)));
-        assert!(clock.has_run_away(at(0, 7 * DAY)));
+        assert!(!clock.reset_if_run_away(at(0, 8 * DAY)));
+        assert!(clock.reset_if_run_away(at(0, 7 * DAY)));
         assert!(clock.next(at(0, 7 * DAY)) <= Stamp::limit(7 * DAY));
     }
 
@@ -137,7 +137,7 @@ mod tests {
         clock.compare(at(1_000, 20 * DAY), Stamp::at(19 * DAY));
         clock.observe(Stamp::at(21 * DAY));
         assert_eq!(clock.wall_ms(at(5_000, 5 * DAY)), 20 * DAY + 4_000);
-        assert!(!clock.has_run_away(at(5_000, 5 * DAY)));
+        assert!(!clock.reset_if_run_away(at(5_000, 5 * DAY)));
         assert_eq!(clock.limit(at(5_000, 5 * DAY)), Stamp::limit(20 * DAY + 4_000));
         // Stamps of others confirm the time, but do not advance it.
         clock.compare(at(5_000, 5 * DAY), Stamp::at(21 * DAY));

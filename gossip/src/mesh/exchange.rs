@@ -94,7 +94,7 @@ impl Exchanging {
     }
 
     /// Whether a hello was sent to this address. Forgets the hello.
-    pub(super) fn expects(&mut self, address: SocketAddr) -> bool {
+    pub(super) fn take_expected(&mut self, address: SocketAddr) -> bool {
         self.expected.remove(&address).is_some()
     }
 

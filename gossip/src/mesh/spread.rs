@@ -225,7 +225,7 @@ impl Mesh {
 
     pub(super) fn refuse_from(&mut self, now: Now, sender: NodeId, why: &'static str) {
         self.refuse(why);
-        if self.may_complain(now, why) {
+        if self.admit_complaint(now, why) {
             self.outputs.push_back(Output::Event(Event::Refused { sender, why }));
         }
     }

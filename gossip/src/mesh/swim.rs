@@ -308,7 +308,7 @@ impl Mesh {
 
     /// Handle the arrival of a member.
     fn arrived(&mut self, now: Now, peer: &Peer) {
-        if self.roster.count_active() == 1 || self.exchange.expects(peer.gossip) {
+        if self.roster.count_active() == 1 || self.exchange.take_expected(peer.gossip) {
             // This is the first member that this node meets, or one that was lost: each knows what the other does
             // not.
             self.want_exchange(now, Some(*peer));

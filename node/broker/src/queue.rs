@@ -472,7 +472,7 @@ impl Queue {
     /// Put back what a failed commit should have written.
     pub(super) fn restore_pending(&mut self, mut pending: Pending) {
         if !pending.redeliveries.is_empty() {
-            // What was given and emptied since must not come back.
+            // Redeliveries that were emptied since must not come back.
             let held = self.held();
             pending.keep_redeliveries(
                 &held.iter().map(|range| (range.first, range.first + range.count)).collect(),

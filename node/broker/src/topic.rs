@@ -71,7 +71,7 @@ struct Core {
     deleted: bool,
     /// The number of the latest change.
     change: u64,
-    /// The same when a channel was last given messages that it had finished.
+    /// The same when a replay or redrive was last ordered.
     redelivered_at: u64,
     /// What consumers have finished at other nodes, on channels that this node has lost or not heard of yet.
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,

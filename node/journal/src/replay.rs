@@ -2,7 +2,7 @@
 //!
 //! Replay may meet a record twice, or one whose effect the checkpoint already contains, so every step is
 //! idempotent. Finished wins over held, and a change to a topic or channel is applied once, by its number. What was
-//! given is unfinished again, until a later record finishes it: for each message the last record counts.
+//! redelivered is unfinished again, until a later record finishes it: for each message the last record counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -342,7 +342,7 @@ impl ChannelReplay {
         self.message_count.saturating_add(mark.saturating_sub(self.counted_to))
     }
 
-    /// What the channel has finished of what it was given, if it gets nothing else. The latest ones, if they are many.
+    /// The redeliveries that the channel has finished, if it gets nothing else. The latest ones, if they are many.
     pub(crate) const fn ended(&self) -> &RangeSet {
         &self.ended
     }
@@ -381,8 +381,7 @@ impl RecoveredTopic {
 }
 
 impl TopicReplay {
-    /// Apply a change that the state contains already, and that comes behind records of messages which the channel was
-    /// given and which it dropped: those were just given once more.
+    /// Reapply a change that the state already contains. Replay has just requeued the redeliveries that it dropped.
     fn finish_again(&mut self, channel: &str, op: Op) {
         if let Op::ChannelCreated { first: end, .. } | Op::ChannelEmptied { end } = op
             && let Some(channel) = self.channels.get_mut(channel)

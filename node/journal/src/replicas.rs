@@ -237,7 +237,7 @@ pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBu
     }
 }
 
-/// What the channel was given, or is to deliver later for the first time; all that it holds if it gets nothing else.
+/// The channel's redeliveries and deferred publishes; all that it holds if it gets nothing else.
 fn redeliveries(channel: &ChannelState) -> Vec<Redelivery> {
     let is_apart = channel.next == u64::MAX;
     let held = channel.held.iter().filter(|held| is_apart || (held.due > 0 && held.attempts == 0));

@@ -223,7 +223,7 @@ impl Replication {
         }
     }
 
-    /// End the failover of an owner for which `server` speaks from now on: the owner itself, which is back, or a node that
+    /// End the failover of an owner that `server` serves from now on: the owner itself, which is back, or a node that
     /// has taken it over too. Consumers get a moment to answer for what they have.
     pub(super) async fn yield_to(&self, owner: NodeId, server: NodeId) {
         if !self.state.lock().failover.served.contains_key(&owner) {

@@ -91,7 +91,7 @@ struct Streams {
     failover: failover::Failover,
     /// By owner: the node from which its copies came last.
     last_sender: BTreeMap<NodeId, NodeId>,
-    /// For which absent owners the streams speak too.
+    /// The absent owners whose topics the streams carry too.
     on_behalf_of: BTreeSet<NodeId>,
     /// Whether the log says last that enough nodes have every message.
     is_safe: bool,

@@ -71,7 +71,7 @@ impl Replication {
         self.tell_whether_alone();
     }
 
-    /// Nodes that have copies and hear nothing of the owner, although it is this node, or one for which this node speaks
+    /// Nodes that have copies and hear nothing of the owner, although it is this node, or one for which this node sends
     /// and comes first.
     fn orphans(&self, state: &Streams, view: &View) -> Vec<NodeId> {
         let me = view.me();
@@ -83,7 +83,7 @@ impl Replication {
         own.chain(served).collect()
     }
 
-    /// Begin all streams again if they are to speak for other owners than before.
+    /// Restart all streams if they have to carry other owners than before.
     fn send_on_behalf_of(&self, state: &mut Streams, view: &View) {
         let owners = state.failover.pick_rereplicated(view);
         if owners == state.on_behalf_of {

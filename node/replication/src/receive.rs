@@ -245,9 +245,9 @@ impl Replication {
         })
     }
 
-    /// Divide the owners for which a server speaks into those whose messages this node takes from it, and the others.
+    /// Divide the owners that a stream carries into those whose messages this node takes from it, and the others.
     ///
-    /// Several nodes may have copies of an absent owner and speak for it. This node follows the one that comes first by
+    /// Several nodes may serve the same absent owner. This node follows the one that comes first by
     /// rank, and nobody else: what only another one has would otherwise seem to be served already.
     fn divide(&self, from: NodeId, owners: Vec<NodeId>) -> (Vec<NodeId>, Arc<BTreeSet<u64>>) {
         let me = self.mesh.node_id();
@@ -261,7 +261,7 @@ impl Replication {
                 others.all(|(server, stream)| !stream.owners.contains(owner) || comes_first(*server));
             *owner != me && (*owner == from || (is_first && (is_new || comes_first(me))))
         });
-        // Whoever else has spoken for them begins again, and is told that this node does not take them from it.
+        // Whoever else was sending them has to restart, and is told that this node does not take them from it.
         state.inbound.retain(|server, stream| {
             *server == from || !taken.iter().any(|owner| owner != server && stream.owners.contains(owner))
         });

@@ -20,7 +20,7 @@ pub enum Failing {
 
 impl Failing {
     /// Whether the operation fails this time.
-    pub fn strikes(&mut self, dice: &mut Dice) -> bool {
+    pub fn roll(&mut self, dice: &mut Dice) -> bool {
         match *self {
             Self::Never => false,
             Self::Once => {

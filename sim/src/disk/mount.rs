@@ -177,7 +177,7 @@ impl Disk for Mount {
             self.take(delay, freeze).await;
             {
                 let mut state = self.state()?;
-                if state.strikes(|faults| &mut faults.sync) {
+                if state.roll(|faults| &mut faults.sync) {
                     state.wear.failed_syncs += 1;
                     return Err(input_output_error());
                 }
@@ -271,7 +271,7 @@ impl File {
         })?;
         self.mount.take(delay, freeze).await;
         self.effect(|state| {
-            let failed = state.strikes(|faults| &mut faults.sync);
+            let failed = state.roll(|faults| &mut faults.sync);
             let State { dice, inodes, wear, .. } = state;
             let (Some(inode), Some(snapshot)) = (inodes.get_mut(&self.inode), snapshot) else {
                 return Ok(());
@@ -314,7 +314,7 @@ impl DiskFile for File {
             let delay = self.effect(|state| Ok(state.faults.pace.transfer(&mut state.dice)))?;
             self.mount.take(delay, freeze).await;
             let bytes = self.effect(|state| {
-                if state.strikes(|faults| &mut faults.read) {
+                if state.roll(|faults| &mut faults.read) {
                     return Err(input_output_error());
                 }
                 let cache = state.inodes.get(&self.inode).map_or(&[][..], super::Inode::cache);
@@ -347,8 +347,8 @@ impl DiskFile for File {
 }
 
 impl State {
-    fn strikes(&mut self, which: impl FnOnce(&mut super::Faults) -> &mut super::Failing) -> bool {
-        which(&mut self.faults).strikes(&mut self.dice)
+    fn roll(&mut self, which: impl FnOnce(&mut super::Faults) -> &mut super::Failing) -> bool {
+        which(&mut self.faults).roll(&mut self.dice)
     }
 
     fn free_bytes(&self) -> u64 {
@@ -373,7 +373,7 @@ impl State {
 
     /// Write `data`, or as much as fits before reporting that there is no room, as `write(2)` in a loop does.
     fn write(&mut self, inode: InodeId, offset: usize, data: &[u8]) -> io::Result<()> {
-        if self.strikes(|faults| &mut faults.write) {
+        if self.roll(|faults| &mut faults.write) {
             let done = usize::try_from(self.dice.below(data.len() as u64 + 1)).unwrap_or(0);
             let done = done / super::SECTOR * super::SECTOR;
             self.inodes.entry(inode).or_default().write(offset, &data[..done]);

@@ -296,7 +296,7 @@ impl Commits {
 
     /// Whether so many bytes wait that connections should stop reading publishes. If so, `signal` is woken after
     /// the next batch.
-    pub fn is_full(&self, signal: &Arc<Signal>) -> bool {
+    pub fn throttle(&self, signal: &Arc<Signal>) -> bool {
         if self.staged.load(Ordering::Relaxed) < STAGED_MAX {
             return false;
         }

@@ -324,7 +324,7 @@ impl Outbox {
         if reached == u64::MAX && before < last && self.config.refuses_alone() {
             state.miss(before + 1, last);
         }
-        // A new replica cannot speak for batches from before it came, so it counts once these are copied.
+        // A new replica cannot confirm batches from before it came, so it counts once these are copied.
         for replica in state.replicas.values_mut().filter(|replica| replica.joined <= reached) {
             replica.counts |= replica.is_ready;
         }

@@ -114,7 +114,7 @@ impl Tail {
         (self.waiting, self.deferred_count)
     }
 
-    /// Whether a channel was given what it holds here: it is no deferred publish, and nothing that came back unseen.
+    /// Whether this range is a redelivery, as opposed to a deferred publish or messages that came back unseen.
     pub(crate) fn is_redelivery(&self, held: &HeldRange) -> bool {
         held.attempts == 0 && held.due > 0 && self.due(held.first) != held.due
     }
@@ -365,7 +365,7 @@ impl Tail {
     }
 
     /// Add messages that were lost, and that another node had. Cursors pass over them, as over others with a due time.
-    /// Return whether the mark has passed them, so that each channel has to be given them; `None` if they were not lost.
+    /// Return whether the mark has passed them, so that each channel has to redeliver them; `None` if they were not lost.
     pub(crate) fn restore(&mut self, run: Run) -> Option<bool> {
         let Run { span, due, .. } = run;
         if !self.lost.contains(span.first) {

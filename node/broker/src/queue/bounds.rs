@@ -17,7 +17,7 @@ const STRIDE: u64 = 100_000;
 /// Messages that are to leave a channel.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
-    /// Those that it was given, or that consumers gave back.
+    /// Redeliveries and requeued messages.
     held: RangeSet,
     /// Below this number, all that wait for their first delivery.
     edge: u64,

@@ -95,7 +95,7 @@ impl Queue {
     }
 
     /// Have what waits for a delivery out of line come in the order of its numbers, and now: nobody knows yet what has to wait
-    /// behind it. What was given again keeps its pace.
+    /// behind it. Redeliveries keep their pace.
     fn line_up(&mut self) {
         let early = std::mem::take(&mut self.requeued);
         early.iter().for_each(|held| self.requeued.put(FRONT, held.first, held.count, held.attempts));

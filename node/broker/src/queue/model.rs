@@ -265,7 +265,7 @@ impl World {
                 self.line.clear();
             }
             Step::FinishRanges(ref ranges) => self.finish_ranges(ranges),
-            // A topic in memory has nothing to give again.
+            // A topic in memory has nothing to redeliver.
             Step::Give { .. } if self.queue.storage.in_memory => {}
             Step::Give { back, len, per_second } => self.redeliver(back, len, per_second),
         }

@@ -11,7 +11,7 @@ use crate::{
     log::tail::{Lookup, Tail},
 };
 
-/// When messages are given: the time now, and how many to deliver each second.
+/// The pace of a redelivery: the time now, and how many to deliver each second.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
     /// Node time in ms.

@@ -1,6 +1,6 @@
 //! Ranges of messages that a channel has to redeliver: to deliver once more, or without waiting for the cursor. Pure.
 //!
-//! There is a message for each number of a range when it is given, so their number is known without the topic's index.
+//! There is a message for each number of a range when it is queued, so their number is known without the topic's index.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,9 +24,9 @@ pub(super) struct Redeliveries {
     later: BTreeMap<(u64, u64), Later>,
     /// Messages in `later`.
     deferred: u64,
-    /// Messages ever given.
+    /// Messages ever queued.
     pub(super) total: u64,
-    /// When messages were given that the channel is not done with, wherever in it they are. Their age begins then. See
+    /// When the unfinished redeliveries were queued, wherever they are now. Their age begins then. See
     /// `QueuedAt`.
     since: RangeMap<u64>,
 }
@@ -62,7 +62,7 @@ impl Redeliveries {
         self.since.set(first, end, since);
     }
 
-    /// When a message was given, if it was.
+    /// When a message was queued for redelivery, if it was.
     pub(super) fn since(&self, sequence: u64) -> Option<u64> {
         self.since.at(sequence)
     }
@@ -76,7 +76,7 @@ impl Redeliveries {
         &self.since
     }
 
-    /// Forget when messages were given that the channel is done with.
+    /// Forget when these finished messages were queued.
     pub(super) fn forget(&mut self, finished: impl Iterator<Item = (u64, u64)>) {
         if !self.since.is_empty() {
             finished.for_each(|(first, end)| self.since.remove(first, end));

@@ -1,4 +1,4 @@
-//! Whose turn it is: a channel delivers some messages again, was given some, and has new ones. Pure.
+//! Whose turn it is: a channel has requeued messages, redeliveries, and new messages. Pure.
 //!
 //! Each source has a place in a line, and the one that comes first delivers next. That moves it back by what it has
 //! delivered, so none of them waits for long, however many messages the others have.

@@ -35,7 +35,7 @@ impl Broker {
         let signal = Arc::new(Signal::default());
         poll_fn(|cx| {
             signal.register(cx);
-            if self.commits().is_full(&signal) { Poll::Pending } else { Poll::Ready(()) }
+            if self.commits().throttle(&signal) { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
     }

@@ -4,7 +4,7 @@
 //! They are in a channel of the same topic, named like the one that gave up, with `.dead` behind it. A channel with such a
 //! name gets nothing that is published, only what is handed over to it; in all else it is a channel like any other.
 //!
-//! To hand over is to give a message to one channel, and to finish it in the other once that is on disk. A crash in between
+//! A message is moved by queueing it in one channel, and finishing it in the other once that is on disk. A crash in between
 //! leaves it in both, never in neither.
 
 use std::{sync::Arc, time::Duration};
@@ -79,7 +79,7 @@ async fn dead_letter(
 }
 
 impl Broker {
-    /// Give messages of a channel to another one of the topic, and finish them once that is on disk. Return how many there
+    /// Queue messages of one channel in another, and finish them once that is on disk. Return how many there
     /// were. `rate` of them are delivered each second, or all at once if that is 0.
     async fn hand_over(
         &self,
@@ -92,7 +92,7 @@ impl Broker {
         self.finish_moved(from, to, ranges).await
     }
 
-    /// Finish messages of a channel that were given to another one, once that is on disk. Return how many there were.
+    /// Finish messages of a channel that were queued in another one, once that is on disk. Return how many there were.
     async fn finish_moved(
         &self,
         from: &Arc<Channel>,

@@ -171,7 +171,7 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     for topic in broker.topics().filter(|topic| topic.is_journalled()) {
         let needs = retention_of(broker, &topic).await;
         topic.with_tail(|tail| {
-            // A channel may have been given messages since it was asked.
+            // A channel may have queued redeliveries since it was asked.
             if tail.redeliveries == needs.redeliveries {
                 tail.retain_runs(needs.lowest(), |run| needs.needs(run));
             }

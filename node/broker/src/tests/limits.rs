@@ -93,9 +93,9 @@ async fn nothing_more_is_read_from_publishers_while_too_much_waits_for_a_commit(
     let (topic, signal) = (node.topic("t#ephemeral"), Arc::new(Signal::default()));
     let body = vec![b'x'; 64 << 20];
     let ticket = topic.publish(std::iter::once(body.as_slice()), None).unwrap();
-    assert!(node.broker.commits().is_full(&signal));
+    assert!(node.broker.commits().throttle(&signal));
     node.broker.settled(ticket).await.unwrap();
-    assert!(!node.broker.commits().is_full(&signal));
+    assert!(!node.broker.commits().throttle(&signal));
 }
 
 #[tokio::test]

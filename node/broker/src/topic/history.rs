@@ -38,7 +38,7 @@ pub struct Selector {
 /// How many messages were picked.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Picked {
-    /// Messages that were finished or given, or would have been.
+    /// Messages that were finished or redelivered, or would have been.
     pub messages: u64,
     /// Where the search for a text goes on, if it has not come to the end: when the next message was published, in
     /// milliseconds since 1970.
@@ -101,7 +101,7 @@ impl Topic {
         Ok(Picked { messages, next_ms })
     }
 
-    /// Count the selected messages that the topic still has: what a new channel would be given.
+    /// Count the selected messages that the topic still has: what a new channel would get from a replay.
     ///
     /// # Errors
     /// The disk cannot be read.

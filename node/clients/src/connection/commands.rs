@@ -30,7 +30,7 @@ impl Connection {
         self.need = None;
         while !self.ending && !self.upgrade.holds_reading() {
             let waits = self.is_stuffed() || self.authorization.is_asking();
-            if waits || self.broker.commits().is_full(&self.client.signal) {
+            if waits || self.broker.commits().throttle(&self.client.signal) {
                 self.blocked = at < bytes.len();
                 break;
             }
