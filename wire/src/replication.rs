@@ -148,12 +148,14 @@ mod tests {
 
     #[test]
     fn golden_frames() {
-        let golden: [(Frame, &[u8]); 5] = [
+        let golden: [(Frame, &[u8]); 7] = [
             (
                 Frame::Open { generation: 2, owners: vec![1, 3] },
                 b"\x01\x19\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
             ),
             (Frame::Records { stamp: 7, len: 3 }, b"\x02\x0b\0\0\0\x07\0\0\0\0\0\0\0"),
+            (Frame::Room(9), b"\x06\x08\0\0\0\x09\0\0\0\0\0\0\0"),
+            (Frame::Audit, b"\x07\0\0\0\0"),
             (Frame::Mark(9), b"\x03\x08\0\0\0\x09\0\0\0\0\0\0\0"),
             (Frame::Refuse("no".to_owned()), b"\x04\x02\0\0\0no"),
             (Frame::Release(5), b"\x05\x08\0\0\0\x05\0\0\0\0\0\0\0"),

@@ -80,7 +80,9 @@ impl RunList {
         match self.runs.back_mut() {
             Some(last) if last.takes(&run, most(last)) => last.append(&run),
             Some(last) if last.span.end() > run.span.first => self.replace(run),
-            _ => self.runs.push_back(run),
+            Some(_) => self.runs.push_back(run),
+            // Most topics have a single run per segment, and a first push would allocate room for four.
+            None => self.runs = [run].into(),
         }
     }
 

@@ -37,8 +37,9 @@ pub(super) struct Failover {
     probed: BTreeMap<NodeId, bool>,
     /// Those whose messages this node serves, since when, and whether to replicate them again.
     pub(super) served: BTreeMap<NodeId, (Instant, bool)>,
-    /// Whether the replicas have messages that the served topics do not list.
-    pub(super) is_stale: bool,
+    /// Chunks fetched from other replicas, and how many of them the served topics contain.
+    pub(super) fetched: u64,
+    loaded: u64,
     /// What the mesh was told last, in which generation of this node.
     told: Option<(u64, Vec<NodeId>, Vec<NodeId>)>,
 }
@@ -182,13 +183,14 @@ impl Replication {
 
     /// Rebuild the served topics from their replicas, if messages were fetched into those.
     pub(super) async fn reload_served(&self) {
-        if !self.state.lock().failover.is_stale {
+        let Failover { fetched, loaded, .. } = self.state.lock().failover;
+        if fetched == loaded {
             return;
         }
         // What was finished here, or learnt from others, has to reach the replicas first.
         drop(self.broker.settled(self.broker.barrier()).await);
         let mut state = self.state.lock();
-        state.failover.is_stale = false;
+        state.failover.loaded = fetched;
         // Messages in flight are delivered again.
         state.failover.served.keys().for_each(|owner| self.broker.step_down(owner.bits()));
         drop(state);

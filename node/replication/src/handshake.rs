@@ -159,7 +159,7 @@ impl Replication {
             let Some(key) = key.map(|key| self.local_key(key)) else { continue };
             if key.is_replica() {
                 tickets.insert(self.store(chunk));
-                self.state.lock().failover.is_stale = true;
+                self.state.lock().failover.fetched += 1;
             } else if let Some((topic, theirs)) =
                 self.broker.topic(key.as_str()).zip(greeting.topics.get(&key))
             {

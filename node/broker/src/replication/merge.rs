@@ -47,6 +47,10 @@ impl Broker {
             topic.note_redeliveries(&channel);
             // A redriven message must be safe in its channel before it leaves the dead letters.
             self.settled(self.barrier()).await?;
+            if topic.is_closed() {
+                // The topic was reloaded, perhaps before the redeliveries were written.
+                return Err(Refused::Exiting);
+            }
         }
         for (name, channel) in
             theirs.channels.iter().filter(|(_, channel)| is_current && !channel.removed.is_empty())
