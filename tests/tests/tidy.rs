@@ -173,7 +173,8 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
     ];
     let outside = |path: &str| {
         let tests = path.ends_with("/tests.rs") || path.contains("/tests/");
-        ["node/bench/", "node/env/", "node/cli/"].iter().any(|folder| path.starts_with(folder)) || tests
+        ["node/bench/", "node/chaos/", "node/env/", "node/cli/"].iter().any(|folder| path.starts_with(folder))
+            || tests
     };
     let found = mentions(&["node/"], &words, outside);
     assert_none(&found, "use Env, or the simulation cannot see it");

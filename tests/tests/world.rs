@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use bruit_tests::{binary, tree};
+use bruit_tests::{binary, libraries, tree};
 
 fn python(args: &[&str]) {
     let mut command = Command::new("python3");
@@ -11,7 +11,7 @@ fn python(args: &[&str]) {
         .args(args)
         .current_dir(tree::root().join("tests/world"))
         .env("BRUIT_BIN", binary::bruit());
-    let ended = command.output().expect("python3 can be started");
+    let ended = command.env("LIBRARIES", libraries()).output().expect("python3 can be started");
     print!("{}", String::from_utf8_lossy(&ended.stdout));
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
 }
@@ -39,4 +39,14 @@ fn tools_among_redirects_crashes_and_old_command_lines() {
 #[test]
 fn in_the_place_of_nsqadmin() {
     python(&["nsqadmin.py"]);
+}
+
+#[test]
+fn chaos_passes_correct_consumers() {
+    python(&["chaos.py", "Correct"]);
+}
+
+#[test]
+fn chaos_catches_broken_consumers_and_plans() {
+    python(&["chaos.py", "Broken"]);
 }

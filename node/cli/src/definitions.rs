@@ -163,13 +163,23 @@ async fn change(http: &Http, wanted: &Definitions, args: &ImportArgs) -> anyhow:
         {
             return Ok(code);
         }
-        let answer = http.post(&step.target(), b"").await?;
-        if answer.status != 200 {
-            bail!("cannot {}: {}", step.says(), answer.refusal(http));
-        }
+        step.take(http).await?;
         table::print(&format!("{}\n", step.says()))?;
     }
     Ok(if queues.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) })
+}
+
+/// Give a new node the topics and policies of a chaos plan.
+///
+/// # Errors
+/// They are invalid, or the node refuses.
+pub(super) async fn create(http: &Http, plan: &str) -> anyhow::Result<()> {
+    let mut plan: toml::Table = plan.parse()?;
+    plan.retain(|key, _| ["topics", "policies"].contains(&key));
+    for step in steps(&Definitions::default(), &plan.try_into()?, false) {
+        step.take(http).await?;
+    }
+    Ok(())
 }
 
 /// Say what will be deleted, if anything is.
@@ -301,6 +311,14 @@ impl Definitions {
 }
 
 impl Step {
+    async fn take(&self, http: &Http) -> anyhow::Result<()> {
+        let answer = http.post(&self.target(), b"").await?;
+        if answer.status != 200 {
+            bail!("cannot {}: {}", self.says(), answer.refusal(http));
+        }
+        Ok(())
+    }
+
     fn says(&self) -> String {
         match self {
             Self::Policy { pattern, key, value: Some(value) } => format!("set {key}={value:?} for {pattern}"),

@@ -1,5 +1,6 @@
 //! `bruit dev`: run a mesh of several nodes in one process on loopback, to try bruit.
 
+mod chaos;
 mod demonstration;
 mod nodes;
 
@@ -28,13 +29,14 @@ pub(super) struct DevArgs {
     /// Directory for messages; by default a temporary one that is deleted at the end
     #[arg(long, value_name = "DIR")]
     data_path: Option<PathBuf>,
-    /// Stop after the demonstration, with exit code 1 if it failed
+    /// Stop after the demonstration, with exit code 1 if it failed; with --chaos, stop after the plan
     #[arg(long)]
     once: bool,
-    /// Log level of the nodes
-    #[arg(long, value_name = "LEVEL", default_value = "warn",
-          value_parser = ["debug", "info", "warn", "error", "fatal"])]
-    log_level: String,
+    /// Log level of the nodes [default: warn, or fatal with --chaos]
+    #[arg(long, value_name = "LEVEL", value_parser = ["debug", "info", "warn", "error", "fatal"])]
+    log_level: Option<String>,
+    #[command(flatten)]
+    chaos: chaos::ChaosArgs,
 }
 
 /// Run a mesh until a signal stops it.
@@ -42,7 +44,12 @@ pub(super) struct DevArgs {
 /// # Errors
 /// A node cannot start or has died, or the demonstration has failed with `--once`.
 pub(super) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
-    let set_level = log::start(&LogControl { level: args.log_level.clone(), ..LogControl::default() })?;
+    // Faults make the nodes warn and complain all the time.
+    let usual = if args.chaos.plan.is_some() { "fatal" } else { "warn" };
+    let set_level = log::start(&LogControl {
+        level: args.log_level.as_deref().unwrap_or(usual).to_owned(),
+        ..LogControl::default()
+    })?;
     let mut limits = Limits::default();
     crate::descriptors::reserve(&mut limits, 1);
     limits.max_connections = (limits.max_connections / usize::from(args.nodes)).max(1);
@@ -52,6 +59,9 @@ pub(super) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
     let place = Place::new(args.data_path.as_deref())?;
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
     let outcome = runtime.block_on(async {
+        if let Some(plan) = &args.chaos.plan {
+            return chaos::run(args, plan, &place, stopping).await;
+        }
         let mut nodes =
             Nodes::start(args.nodes, &place, limits, &set_level, background.handle().clone()).await?;
         let ready = nodes.ready().to_vec();

@@ -48,6 +48,10 @@ impl Place {
             temporary.context("cannot create a temporary directory; choose one with --data-path")?;
         Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) })
     }
+
+    pub(super) fn of_node(&self, number: u16) -> PathBuf {
+        self.path.join(format!("node-{number}"))
+    }
 }
 
 impl fmt::Display for Place {
@@ -85,7 +89,7 @@ impl Nodes {
         let mut nodes = Self { ready: Vec::new(), threads: Vec::new(), stop, ended };
         for number in 1..=count {
             let seed = nodes.ready.first().and_then(|first| first.mesh.as_ref()).map(|mesh| mesh.gossip);
-            let mut config = config(place.path.join(format!("node-{number}")), seed);
+            let mut config = on_loopback(Config::default(), place.of_node(number), seed);
             config.limits = limits.clone();
             let (level, set) = ("warn".to_owned(), Arc::clone(set_level));
             config.log = LogControl { level, set, ..LogControl::default() };
@@ -152,7 +156,8 @@ fn live(
     Ok(outcome?)
 }
 
-fn config(data_path: PathBuf, seed: Option<SocketAddr>) -> Config {
+/// Make `base` the settings of a small node on free ports of this machine.
+pub(super) fn on_loopback(base: Config, data_path: PathBuf, seed: Option<SocketAddr>) -> Config {
     let free = SocketAddr::from(([127, 0, 0, 1], 0));
     Config {
         tcp_address: free,
@@ -160,11 +165,7 @@ fn config(data_path: PathBuf, seed: Option<SocketAddr>) -> Config {
         data_path,
         broadcast_addresses: vec!["127.0.0.1".to_owned()],
         hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
-        journal: JournalConfig {
-            segment_size: SEGMENT_SIZE,
-            min_free_bytes: FREE_DISK,
-            ..JournalConfig::default()
-        },
+        journal: JournalConfig { segment_size: SEGMENT_SIZE, min_free_bytes: FREE_DISK, ..base.journal },
         mesh: MeshConfig {
             gossip_address: Some(free),
             mesh_address: free,
@@ -174,7 +175,7 @@ fn config(data_path: PathBuf, seed: Option<SocketAddr>) -> Config {
             version: version::announced(),
             ..MeshConfig::default()
         },
-        ..Config::default()
+        ..base
     }
 }
 

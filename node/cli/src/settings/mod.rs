@@ -84,7 +84,7 @@ pub(crate) enum Origin {
 
 /// Invalid settings: one sentence each, which says what to do.
 #[derive(Debug)]
-pub(crate) struct SettingsError(Vec<String>);
+pub(crate) struct SettingsError(pub(crate) Vec<String>);
 
 impl Display for SettingsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

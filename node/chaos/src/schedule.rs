@@ -1,0 +1,122 @@
+//! The faults of one run: those of the plan, and those that the seed draws. Pure.
+
+use std::time::Duration;
+
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
+
+use crate::{
+    fault::{Fault, Kind, Target},
+    plan::{Intensity, Plan},
+};
+
+/// Kinds of faults, and whether each hits the consumers instead of a node. `mild` draws from the first three.
+const DECK: [(Kind, bool); 9] = [
+    (Kind::Restart, false),
+    (Kind::Disconnect, true),
+    (Kind::Delay, false),
+    (Kind::Kill, false),
+    (Kind::PowerOff, false),
+    (Kind::Partition, false),
+    (Kind::Partition, true),
+    (Kind::SlowDisk, false),
+    (Kind::FillDisk, false),
+];
+
+/// All faults in the order of their times. The same plan and seed give the same ones.
+pub(crate) fn faults(plan: &Plan, seed: u64) -> Vec<Fault> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut faults = plan.faults.clone();
+    faults.extend(plan.random.into_iter().flat_map(|intensity| draw(intensity, plan.length, &mut rng)));
+    faults.sort_by_key(|fault| fault.at);
+    for index in 0..faults.len() {
+        if faults[index].target == Target::AnyNode {
+            let on = |node: usize| Fault {
+                name: plan.nodes[node].0.clone(),
+                target: Target::Nodes(vec![node]),
+                ..faults[index].clone()
+            };
+            let mut choices: Vec<Fault> = (0..plan.nodes.len()).map(on).collect();
+            choices.shuffle(&mut rng);
+            let free =
+                choices.iter().position(|choice| !faults.iter().any(|other| choice.clashes_with(other)));
+            faults[index] = choices.swap_remove(free.unwrap_or_default());
+        }
+    }
+    faults
+}
+
+/// Deal from a shuffled deck, so that every kind comes before any comes twice. No fault outlasts two gaps.
+fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> {
+    let (kinds, gap) = match intensity {
+        Intensity::Mild => (&DECK[..3], 10..=20),
+        Intensity::Rough => (&DECK[..], 4..=8),
+    };
+    let (mut faults, mut at) = (Vec::new(), Duration::ZERO);
+    loop {
+        let mut deck = kinds.to_vec();
+        deck.shuffle(rng);
+        for (kind, hits_consumers) in deck {
+            at += Duration::from_secs(rng.random_range(gap.clone()));
+            if at >= length {
+                return faults;
+            }
+            let seconds = match kind {
+                Kind::Disconnect => 0,
+                // Longer than the message timeout.
+                Kind::Partition => 7,
+                _ => rng.random_range(2..=7),
+            };
+            let by = Duration::from_millis(if kind.slows() { 20 * rng.random_range(2..=15) } else { 0 });
+            let (name, target) = if hits_consumers {
+                ("consumers", Target::Consumers(None))
+            } else {
+                ("any", Target::AnyNode)
+            };
+            let lasts = Duration::from_secs(seconds).min(length - at);
+            faults.push(Fault { at, kind, name: name.to_owned(), target, from: None, by, lasts });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Surroundings;
+
+    fn plan(faults: &str) -> Plan {
+        let around = Surroundings {
+            nodes: 3,
+            has_program: false,
+            read: &|_| Ok(String::new()),
+            check: &|_| Vec::new(),
+        };
+        Plan::parse(&format!("faults = {faults}"), &around).unwrap()
+    }
+
+    #[test]
+    fn a_seed_draws_faults_that_can_be_written_down_and_overlap_no_more_than_promised() {
+        for (name, at_once) in [("'mild'", 1), ("'rough'", 2)] {
+            for seed in 0..100 {
+                let drawn = faults(&plan(name), seed);
+                assert!(drawn.len() >= 2);
+                assert_eq!(drawn, faults(&plan(name), seed));
+                let written =
+                    Vec::from_iter(drawn.iter().map(|fault| format!("{}s {fault}", fault.at.as_secs())));
+                assert_eq!(plan(&format!("{written:?}")).faults, drawn);
+                let active = |at| {
+                    drawn.iter().filter(|fault| (fault.at..=fault.at + fault.lasts).contains(&at)).count()
+                };
+                assert!(drawn.iter().all(|fault| active(fault.at) <= at_once), "{written:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_partition_cuts_both_ways_and_only_between_its_sides() {
+        let cuts = |text| {
+            [(0, 1), (1, 0), (0, 2), (1, 2)].map(|(one, other)| plan(text).faults[0].separates(one, other))
+        };
+        assert_eq!(cuts("'partition n1'"), [true, true, true, false]);
+        assert_eq!(cuts("'partition n1 from n2'"), [true, true, false, false]);
+    }
+}

@@ -1,0 +1,154 @@
+//! Reads NSQ's protocol as it passes a valve, so that clients need no library of ours.
+
+use std::{
+    collections::VecDeque,
+    mem,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use bruit_wire::nsq::{
+    Command, Decoded, Decoder, Frame, FrameDecoder, FrameType, MAGIC_V2, MessageView, Phase, Rules,
+};
+
+use crate::{
+    board::{Board, Client},
+    ledger::fingerprint,
+};
+
+/// Longest command or frame that is followed. The node enforces its own limits.
+pub(crate) const SIZE_MAX: usize = 256 << 20;
+
+/// The tap of one connection.
+pub(crate) struct Tap {
+    board: Arc<Board>,
+    connection: u64,
+    /// False for HTTP, and after bytes that the node will refuse too.
+    understands: bool,
+    /// Bytes of the protocol's greeting that have yet to come.
+    magic: usize,
+    decoder: Decoder,
+    rules: Rules,
+    /// Incomplete input in each direction.
+    from_client: Vec<u8>,
+    from_node: Vec<u8>,
+    /// The commands that await a response. Publishes have a topic and the fingerprints of their bodies.
+    awaited: VecDeque<Option<(String, Vec<u64>)>>,
+    /// The subscribed `topic/channel`.
+    queue: String,
+}
+
+impl Tap {
+    pub(crate) fn new(board: Arc<Board>, connection: u64, understands: bool) -> Self {
+        let rules = Rules {
+            phase: Phase::Init,
+            heartbeats: true,
+            max_msg_size: SIZE_MAX,
+            max_body_size: SIZE_MAX,
+            max_rdy_count: u64::MAX,
+            max_req_timeout_ms: u64::MAX,
+            max_defer_timeout_ms: u64::MAX,
+        };
+        let (from_client, from_node, awaited, queue) = Default::default();
+        Self {
+            board,
+            connection,
+            understands,
+            magic: MAGIC_V2.len(),
+            decoder: Decoder::new(),
+            rules,
+            from_client,
+            from_node,
+            awaited,
+            queue,
+        }
+    }
+
+    /// Follow what the client sends. Return whether it has finished a message.
+    pub(crate) fn commands(&mut self, bytes: &[u8]) -> bool {
+        let skipped = self.magic.min(bytes.len());
+        self.magic -= skipped;
+        let mut input = mem::take(&mut self.from_client);
+        input.extend_from_slice(&bytes[skipped..]);
+        let (mut taken, mut has_fin) = (0, false);
+        while self.understands {
+            match self.decoder.decode(&input[taken..], &self.rules) {
+                Ok(Decoded::Command { command, consumed }) => {
+                    has_fin |= matches!(command, Command::Finish { .. });
+                    self.command(command);
+                    taken += consumed;
+                }
+                Ok(Decoded::Need(_)) => {
+                    self.from_client = input.split_off(taken);
+                    break;
+                }
+                Err(_) => self.understands = false,
+            }
+        }
+        has_fin
+    }
+
+    fn command(&mut self, command: Command<'_>) {
+        match command {
+            Command::Publish { topic, body } | Command::DeferredPublish { topic, body, .. } => {
+                self.publish(topic, vec![fingerprint(body)])
+            }
+            Command::MultiPublish { topic, messages } => {
+                self.publish(topic, messages.iter().map(fingerprint).collect())
+            }
+            Command::Subscribe { topic, channel } => {
+                (self.rules.phase, self.queue) = (Phase::Subscribed, format!("{topic}/{channel}"));
+                self.describe(|client| client.consumes = Some(self.queue.clone()));
+                self.board.ledger.lock().channel(&self.queue);
+                self.awaited.push_back(None);
+            }
+            Command::Identify { .. } | Command::Auth { .. } | Command::Close => self.awaited.push_back(None),
+            Command::Finish { id } => self.board.ledger.lock().finished(&self.queue, id),
+            Command::Ready { .. } | Command::Requeue { .. } | Command::Touch { .. } | Command::Nop => {}
+        }
+    }
+
+    fn publish(&mut self, topic: &str, bodies: Vec<u64>) {
+        self.describe(|client| client.publishes.extend([topic.to_owned()]));
+        self.awaited.push_back(Some((topic.to_owned(), bodies)));
+    }
+
+    fn describe(&self, change: impl FnOnce(&mut Client)) {
+        self.board.now.lock().clients.entry(self.connection).and_modify(change);
+    }
+
+    /// Follow what the node sends.
+    pub(crate) fn frames(&mut self, bytes: &[u8]) {
+        if !self.understands {
+            return;
+        }
+        let (mut input, mut taken) = (mem::take(&mut self.from_node), 0);
+        input.extend_from_slice(bytes);
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        while let Ok(Some((frame, length))) = FrameDecoder::new(SIZE_MAX).decode(&input[taken..]) {
+            self.frame(&frame, now);
+            taken += length;
+        }
+        self.from_node = input.split_off(taken);
+    }
+
+    fn frame(&mut self, frame: &Frame<'_>, now: Duration) {
+        let mut ledger = self.board.ledger.lock();
+        match frame.kind {
+            FrameType::Message => {
+                if let Some(message) = MessageView::parse_payload(frame.body) {
+                    ledger.delivered(&self.queue, &message, now);
+                }
+            }
+            FrameType::Response if frame.body == b"_heartbeat_" => {}
+            FrameType::Response => {
+                if let Some(Some((topic, bodies))) = self.awaited.pop_front() {
+                    ledger.acknowledged.entry(topic).or_default().extend(bodies);
+                }
+            }
+            FrameType::Error => {
+                ledger.refused += u64::from(String::from_utf8_lossy(frame.body).contains("PUB"))
+            }
+        }
+    }
+}
