@@ -1,14 +1,11 @@
-"""`bruit dev --chaos` passes correct consumers and catches broken ones. LIBRARIES is where the clients are installed."""
+"""`bruit dev --chaos` passes correct consumers and catches broken ones."""
 
 import json
-import os
 import re
 import unittest
-from pathlib import Path
 
-from harness import BRUIT, Case
+from harness import BRUIT, LIBRARIES, ROOT, Case
 
-ROOT, LIBRARIES = Path(__file__).resolve().parents[2], Path(os.environ["LIBRARIES"])
 MANUAL = (ROOT / "node/manual/testing.md").read_text()
 ORDERS, EVERYTHING = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
 PYNSQ = ["--", LIBRARIES / "py/bin/python", "-c", re.search(r"```python\n(.*?)```", MANUAL, re.S)[1]]

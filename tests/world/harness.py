@@ -14,6 +14,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 BRUIT = os.environ["BRUIT_BIN"]
+ROOT = Path(__file__).resolve().parents[2]
+LIBRARIES = Path(os.environ.get("LIBRARIES", ROOT / "target/clients"))
 # A node would take the tests' variables for settings, and nothing here goes through a proxy.
 ENV = {name: value for name, value in os.environ.items() if not re.match("BRUIT_|.*_proxy$", name, re.I)}
 TIMEOUT = 90

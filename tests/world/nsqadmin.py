@@ -2,7 +2,7 @@
 
 import unittest
 
-from harness import BRUIT, Case, request, until
+from harness import BRUIT, LIBRARIES, ROOT, Case, request, until
 
 DONE = (200, {"message": ""})
 
@@ -62,8 +62,9 @@ class Nsqadmin(Case):
         self.assertEqual((p99["min"], p99["average"], p99["max"]), (100, 250, 300))
         self.assertIn(f"WARNING: http://{broken}: 500", mail["message"])
         self.assertEqual([node["out_of_date"] for node in ask("/api/nodes")[1]["nodes"]], [True, False])
-        ask("/api/topics/orders/mail", "POST", {"action": "pause"})
-        self.assertEqual(seen[-1].path, "/channel/pause?topic=orders&channel=mail")
+        browse = ["node", ROOT / "tests/ui/nsqadmin.mjs", f"http://{self.address}/topics/orders"]
+        self.assertRegex(self.call(*browse, UI_MODULES=str(LIBRARIES / "ui")), r"Total\s+4\s")
+        self.assertIn("/channel/pause?topic=orders&channel=mail", [asked.path for asked in seen])
         self.assertEqual((ask("/ping"), ask("/topics/orders")), ((200, "OK"), (302, "/nsq/#/topics/orders")))
         self.assertIn("name the node with --node", self.call(BRUIT, "members", "--node", one, code=1))
 

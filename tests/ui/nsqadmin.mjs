@@ -1,0 +1,16 @@
+// Opens the address of a topic on the page for classic nsqds, pauses its channel, and prints what the page shows.
+
+import { browser } from './chromium.mjs'
+
+const chromium = await browser()
+const page = await chromium.newPage()
+page.setDefaultTimeout(80_000)
+page.on('dialog', (dialog) => dialog.accept())
+await page.goto(process.argv[2])
+await page.getByRole('link', { name: 'mail' }).click()
+await page.getByRole('heading', { name: 'orders / mail' }).waitFor()
+console.log(await page.locator('main').innerText())
+const answered = page.waitForResponse((response) => response.request().method() === 'POST')
+await page.getByRole('button', { name: 'Pause' }).click()
+await answered
+await chromium.close()
