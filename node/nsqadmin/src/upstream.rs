@@ -1,6 +1,6 @@
 //! Asking the nsqlookupds and nsqds, classic or not, through NSQ's own HTTP API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::{
     HeaderMap, HeaderValue, Method, Request, StatusCode,
@@ -45,7 +45,7 @@ pub(crate) struct Producer {
 pub(crate) struct Round<'a> {
     pub(crate) upstreams: &'a Upstreams,
     headers: HeaderMap,
-    warnings: Mutex<Vec<String>>,
+    warnings: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Round<'a> {
@@ -59,7 +59,7 @@ impl<'a> Round<'a> {
 
     /// The `message` of the answer: empty, or which servers failed.
     pub(crate) fn message(&self) -> String {
-        let warnings = self.warnings.lock();
+        let warnings = Vec::from_iter(self.warnings.lock().clone());
         if warnings.is_empty() { String::new() } else { format!("WARNING: {}", warnings.join(", ")) }
     }
 
