@@ -85,7 +85,7 @@ const TESTS: &[(&str, &str)] = &[
     ("nodes whose topics are known", "gossip/src/catalogue/tests/size.rs::a_node_too_many"),
     ("topics and channels that one node announces", "gossip/src/catalogue/tests/size.rs::a_name_too_many"),
     ("names that the mesh knows", "gossip/src/catalogue/tests/size.rs::a_million_names_fit"),
-    ("`--broadcast-address`", "node/cli/src/settings/check.rs::what_is_told_to_others"),
+    ("`--broadcast-address`", "node/settings/src/check.rs::what_is_told_to_others"),
     ("nodes to join", "node/cluster/src/seeds.rs::a_node_too_many_is_joined"),
     ("secrets that a node holds", "gossip/src/keyring.rs::a_full_keyring"),
     ("a gossip datagram", "gossip/src/seal/tests.rs::the_largest_datagram_fits"),
@@ -95,7 +95,7 @@ const TESTS: &[(&str, &str)] = &[
     ("names that they register", "registration::an_nsqd_registers_as_many_names"),
     (
         "nsqlookupds to register at (`--lookupd-tcp-address`)",
-        "node/cli/src/settings/check.rs::what_is_told_to_others",
+        "node/settings/src/check.rs::what_is_told_to_others",
     ),
 ];
 

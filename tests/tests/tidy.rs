@@ -173,7 +173,9 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
     ];
     let outside = |path: &str| {
         let tests = path.ends_with("/tests.rs") || path.contains("/tests/");
-        ["node/bench/", "node/chaos/", "node/env/", "node/cli/"].iter().any(|folder| path.starts_with(folder))
+        ["node/bench/", "node/chaos/", "node/settings/", "node/env/", "node/cli/"]
+            .iter()
+            .any(|folder| path.starts_with(folder))
             || tests
     };
     let found = mentions(&["node/"], &words, outside);

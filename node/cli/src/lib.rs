@@ -40,12 +40,10 @@ mod pre_stop;
 mod publish;
 mod queues;
 mod serve;
-mod settings;
 mod stat;
 mod systemd;
 mod table;
 mod tail;
-mod text;
 mod to_file;
 mod to_http;
 mod to_mesh;
@@ -56,6 +54,7 @@ mod version;
 
 use std::{ffi::OsString, process::ExitCode};
 
+use bruit_settings::{self as settings, text};
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::{client::AccessArgs, settings::Persona};

@@ -1,4 +1,4 @@
-//! The settings of a node. Values here are already checked; `cli::settings` reads flags, environment and file.
+//! The settings of a node. Values here are already checked; `bruit_settings` reads flags, environment and file.
 
 mod seed_source;
 mod version;

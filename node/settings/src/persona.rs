@@ -15,7 +15,7 @@ const LOOKUPD_HTTP_PORT: u16 = 4161;
 
 /// The program that a node runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Persona {
+pub enum Persona {
     /// bruit itself.
     Bruit,
     /// nsqd: data in the working directory, log in NSQ's format.
@@ -25,7 +25,7 @@ pub(crate) enum Persona {
 }
 
 impl Persona {
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Bruit => "bruit",
             Self::Nsqd => "nsqd",

@@ -13,7 +13,7 @@ use bruit_wire::decode_text;
 ///
 /// # Errors
 /// It cannot be read, has more than `max` bytes, or is not text.
-pub(crate) fn read(path: &Path, max: u64) -> io::Result<String> {
+pub fn read(path: &Path, max: u64) -> io::Result<String> {
     let mut content = Vec::new();
     let source: Box<dyn Read> =
         if path.as_os_str() == "-" { Box::new(io::stdin().lock()) } else { Box::new(File::open(path)?) };
@@ -26,7 +26,7 @@ pub(crate) fn read(path: &Path, max: u64) -> io::Result<String> {
 
 /// The value that is meant with one that no shell has read: files of variables from Windows leave a `\r` at its end, and
 /// Docker and YAML leave quotes around it.
-pub(crate) fn plain(value: &str) -> &str {
+pub fn plain(value: &str) -> &str {
     let value = value.strip_suffix('\r').unwrap_or(value);
     let inner =
         |quote: char| value.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote));

@@ -16,6 +16,7 @@ mod mesh;
 mod persona;
 mod policies;
 mod table;
+pub mod text;
 mod tls;
 
 use std::{
@@ -29,44 +30,43 @@ use bruit_access::auth::HttpGuard;
 use bruit_node::{Config, LogFormat};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
-pub(crate) use self::{
+pub use self::{
     args::Flags,
     form::{address, log_level},
     mesh::{parse_secret, read_secret},
     persona::Persona,
 };
-use super::text;
 
 /// Longest settings file, bytes.
 const FILE_MAX: u64 = 16 << 20;
 
 /// The node's settings, resolved and checked.
 #[derive(Debug)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// The node's configuration.
-    pub(crate) config: Config,
+    pub config: Config,
     /// Warnings for the user, one line each. The node starts anyway.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// Each setting that has an effect, with its origin.
-    pub(crate) rows: Vec<Row>,
+    pub rows: Vec<Row>,
 }
 
 /// One setting in effect.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub struct Row {
     /// The flag's name.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The flag's text in `--help`.
-    pub(crate) help: &'static str,
+    pub help: &'static str,
     /// The value, in the form that a flag takes.
-    pub(crate) value: String,
+    pub value: String,
     /// Where the value comes from.
-    pub(crate) origin: Origin,
+    pub origin: Origin,
 }
 
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     /// The command line.
     Flag,
     /// An environment variable.
@@ -84,7 +84,7 @@ pub(crate) enum Origin {
 
 /// Invalid settings: one sentence each, which says what to do.
 #[derive(Debug)]
-pub(crate) struct SettingsError(pub(crate) Vec<String>);
+pub struct SettingsError(pub Vec<String>);
 
 impl Display for SettingsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -109,7 +109,7 @@ impl Settings {
     ///
     /// # Errors
     /// All problems of the first step that finds any.
-    pub(crate) fn resolve(
+    pub fn resolve(
         flags: &Flags,
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Self, SettingsError> {
@@ -120,7 +120,7 @@ impl Settings {
     ///
     /// # Errors
     /// As [`resolve`](Self::resolve).
-    pub(crate) fn resolve_as(
+    pub fn resolve_as(
         persona: Persona,
         flags: &Flags,
         environment: impl Iterator<Item = (OsString, OsString)>,

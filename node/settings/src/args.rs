@@ -31,7 +31,7 @@ const EVERYDAY: [&str; 14] = [
 
 /// The given flags, not parsed yet.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Flags {
+pub struct Flags {
     texts: BTreeMap<&'static str, String>,
     file: Option<PathBuf>,
 }

@@ -193,7 +193,7 @@ pub(super) fn socket_path(text: &str) -> Option<PathBuf> {
 }
 
 /// Parse an address to listen on. The error completes a sentence that begins with the text.
-pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
+pub fn address(text: &str) -> Result<SocketAddr, String> {
     Address::parse(text)
 }
 
@@ -316,7 +316,7 @@ impl Form<Option<PathBuf>> for PathOrNone {
 }
 
 /// The level that corresponds to NSQ's log level `text`, or `None` if there is no such level.
-pub(crate) fn log_level(text: &str) -> Option<tracing::Level> {
+pub fn log_level(text: &str) -> Option<tracing::Level> {
     Some(match text {
         "debug" => tracing::Level::DEBUG,
         "info" => tracing::Level::INFO,

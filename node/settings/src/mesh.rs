@@ -64,7 +64,7 @@ pub(super) fn show_join(config: &Config) -> String {
 ///
 /// # Errors
 /// A sentence that names the file, if the file cannot be read or holds no secret.
-pub(crate) fn read_secret(path: &str) -> Result<Secret, String> {
+pub fn read_secret(path: &str) -> Result<Secret, String> {
     let text = text::read(Path::new(path), SECRET_FILE_MAX)
         .map_err(|error| format!("cannot read {path}: {error}"))?;
     text.parse().map_err(|error| format!("{path} holds no secret: {error}"))
@@ -74,7 +74,7 @@ pub(crate) fn read_secret(path: &str) -> Result<Secret, String> {
 ///
 /// # Errors
 /// A sentence that does not repeat the text.
-pub(crate) fn parse_secret(text: &str) -> Result<Secret, String> {
+pub fn parse_secret(text: &str) -> Result<Secret, String> {
     text.parse().map_err(|error| format!("this is not a secret: {error}"))
 }
 
