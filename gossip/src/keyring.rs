@@ -1,6 +1,6 @@
 //! The secrets that a node holds, and the keys derived from them.
 //!
-//! While a cluster changes its secret, nodes hold several: the used one seals, and each of them opens. No secret
+//! While a cluster changes its secret, nodes hold several: the one in use encrypts, and any of them decrypts. No secret
 //! encrypts anything itself. Instead HKDF (RFC 5869) derives a key for each purpose from the secret and the
 //! cluster's name, so clusters with different names stay separate even if they share a secret.
 
@@ -91,7 +91,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The secret is not held.
-    pub fn use_(&mut self, fingerprint: Fingerprint) -> Result<bool, KeyringError> {
+    pub fn activate(&mut self, fingerprint: Fingerprint) -> Result<bool, KeyringError> {
         if self.used.fingerprint() == fingerprint {
             return Ok(false);
         }
@@ -303,13 +303,13 @@ mod tests {
     fn a_rotation_goes_install_use_remove() {
         let (old, new) = (secret(1).fingerprint(), secret(2).fingerprint());
         let mut keyring = Keyring::new(secret(1));
-        assert_eq!(keyring.use_(new), Err(KeyringError::NotHeld { fingerprint: new }));
+        assert_eq!(keyring.activate(new), Err(KeyringError::NotHeld { fingerprint: new }));
         assert_eq!(keyring.install(secret(2)), Ok(true));
         assert_eq!(keyring.install(secret(2)), Ok(false), "twice is once");
         assert_eq!(keyring.used(), &secret(1), "installed is not used");
         assert_eq!(keyring.remove(old), Err(KeyringError::Used { fingerprint: old }));
-        assert_eq!(keyring.use_(new), Ok(true));
-        assert_eq!(keyring.use_(new), Ok(false));
+        assert_eq!(keyring.activate(new), Ok(true));
+        assert_eq!(keyring.activate(new), Ok(false));
         assert_eq!(keyring.held().collect::<Vec<_>>(), [(&secret(2), true), (&secret(1), false)]);
         assert_eq!(keyring.remove(old), Ok(true));
         assert_eq!(keyring.remove(old), Ok(false));
@@ -320,7 +320,7 @@ mod tests {
     fn a_full_keyring_takes_no_more_and_comes_back_from_its_text() {
         let mut keyring = full();
         assert_eq!(keyring.install(secret(99)), Err(KeyringError::Full));
-        keyring.use_(secret(3).fingerprint()).unwrap();
+        keyring.activate(secret(3).fingerprint()).unwrap();
         assert_eq!(Keyring::from_text(&keyring.to_text()), Ok(keyring.clone()));
         assert_eq!(keyring.remove(secret(4).fingerprint()), Ok(true));
         assert_eq!(keyring.install(secret(99)), Ok(true));

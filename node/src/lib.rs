@@ -6,7 +6,7 @@
 //! what this node holds; messages of other nodes come through the [`bruit_relay`].
 
 mod data;
-mod takeover;
+mod nsqd_import;
 
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ use bruit_env::{
 };
 use bruit_gossip::NodeId;
 use bruit_journal::{OpenError, RecoveryReport};
-use bruit_layers::{Doorkeeper, certificates::TlsError, keep_up};
+use bruit_layers::{TlsAcceptor, certificates::TlsError, reload_on_request};
 use bruit_lookupd::Registry;
 use bruit_relay::Relays;
 use bruit_replication::{
@@ -55,7 +55,7 @@ pub use bruit_config::{
 /// How long connections may take to close when the node stops.
 const CLOSING: Duration = Duration::from_millis(100);
 /// How long HTTP requests in progress may then take to finish.
-const FAREWELL: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// What a node reports once it serves.
 #[derive(Debug, Clone)]
@@ -166,8 +166,8 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let (exit, exiting) = exit::channel();
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
     let (tcp, tcp_address) = listen_to_clients(&config, &env).await?;
-    let doorkeeper = Doorkeeper::open(&config.tls, &env).await?;
-    let http = http::Listeners::bind(&config, &env, doorkeeper.as_ref()).await?;
+    let acceptor = TlsAcceptor::open(&config.tls, &env).await?;
+    let http = http::Listeners::bind(&config, &env, acceptor.as_ref()).await?;
     let (http_address, https_address) = (http.http_address(), http.https_address());
     let lookup_http_address = http.lookup_http_address();
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
@@ -186,7 +186,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     };
     let (commit_exit, commit_exiting) = exit::channel();
     let (broker, tasks, recovery) = Broker::open(opening, commit_exiting).await?;
-    takeover::run(&env, &config.data_path, &broker).await?;
+    nsqd_import::run(&env, &config.data_path, &broker).await?;
     let joining = bruit_cluster::Opening {
         config: &config,
         env: &env,
@@ -212,10 +212,10 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = serve_registry(registry, &config, &env, &mesh, lookup_port, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
-    if let Some(doorkeeper) = doorkeeper.clone() {
-        env.background.spawn(Box::pin(keep_up(doorkeeper, config.reload.clone(), exiting.clone())));
+    if let Some(acceptor) = acceptor.clone() {
+        env.background.spawn(Box::pin(reload_on_request(acceptor, config.reload.clone(), exiting.clone())));
     }
-    let facts = server_facts(&config, auth.clone(), doorkeeper);
+    let facts = server_facts(&config, auth.clone(), acceptor);
     let config = Arc::new(config);
     let figures = Sources {
         started: env.wall.now(),
@@ -265,9 +265,9 @@ impl Running {
         // loop still runs, so publishers get their answers first.
         let _ = timeout(CLOSING, broker.drained()).await;
         // Requests in progress get their answer, unless they take too long.
-        let farewell = Instant::now() + FAREWELL;
+        let grace = Instant::now() + GRACE_PERIOD;
         for served in served {
-            let _ = timeout_at(farewell, served).await;
+            let _ = timeout_at(grace, served).await;
         }
         if died {
             commit_exit.tell();
@@ -310,14 +310,14 @@ async fn follow_policies(
 fn server_facts(
     config: &Config,
     auth: Option<Arc<Auth>>,
-    doorkeeper: Option<Arc<Doorkeeper>>,
+    acceptor: Option<Arc<TlsAcceptor>>,
 ) -> Arc<ServerFacts> {
     Arc::new(ServerFacts {
         limits: config.limits.clone(),
         version: NSQ_VERSION,
         place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
         auth,
-        doorkeeper,
+        acceptor,
         tls_required: config.tls.required != TlsRequired::No,
     })
 }

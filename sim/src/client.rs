@@ -22,12 +22,12 @@ use crate::{
 /// Largest frame or HTTP answer that a client takes, bytes.
 const ANSWER_LEN_MAX: usize = 1 << 20;
 
-/// One connection. Its patience bounds every wait except [`Client::frame`]'s.
+/// One connection. Its time limit bounds every wait except [`Client::frame`]'s.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
     input: BytesMut,
-    patience: Duration,
+    time_limit: Duration,
     granted_msg_timeout: Duration,
 }
 
@@ -69,11 +69,11 @@ impl Client {
     /// Connect to `host` and send IDENTIFY.
     ///
     /// # Errors
-    /// When the node is not there, does not answer within `patience`, or refuses.
-    pub async fn connect(host: &str, patience: Duration, wishes: Wishes) -> io::Result<Self> {
-        let stream = bounded(patience, TcpStream::connect((host, TCP_PORT))).await?;
+    /// When the node is not there, does not answer within `time_limit`, or refuses.
+    pub async fn connect(host: &str, time_limit: Duration, wishes: Wishes) -> io::Result<Self> {
+        let stream = bounded(time_limit, TcpStream::connect((host, TCP_PORT))).await?;
         let mut client =
-            Self { stream, input: BytesMut::new(), patience, granted_msg_timeout: wishes.msg_timeout };
+            Self { stream, input: BytesMut::new(), time_limit, granted_msg_timeout: wishes.msg_timeout };
         let wishes = serde_json::json!({
             "client_id": "sim",
             "feature_negotiation": true,
@@ -99,16 +99,16 @@ impl Client {
 
     /// Return how long the client waits for an answer.
     #[must_use]
-    pub fn patience(&self) -> Duration {
-        self.patience
+    pub fn time_limit(&self) -> Duration {
+        self.time_limit
     }
 
     /// Send whole commands.
     ///
     /// # Errors
-    /// When the connection is lost, or the node takes nothing within the client's patience.
+    /// When the connection is lost, or the node takes nothing within the client's time limit.
     pub async fn send(&mut self, commands: &[u8]) -> io::Result<()> {
-        bounded(self.patience, self.stream.write_all(commands)).await
+        bounded(self.time_limit, self.stream.write_all(commands)).await
     }
 
     /// Subscribe, and wait for the answer.
@@ -136,9 +136,9 @@ impl Client {
     /// Wait for the next frame that is not a heartbeat. Heartbeats are answered.
     ///
     /// # Errors
-    /// When the connection is lost, or no other frame comes within the client's patience.
+    /// When the connection is lost, or no other frame comes within the client's time limit.
     pub async fn answer(&mut self) -> io::Result<(FrameType, Vec<u8>)> {
-        bounded(self.patience, async {
+        bounded(self.time_limit, async {
             loop {
                 let (kind, body) = self.frame().await?;
                 if kind != FrameType::Response || body != b"_heartbeat_" {
@@ -172,9 +172,9 @@ impl Client {
 /// Return the JSON that `host` answers to `GET path`.
 ///
 /// # Errors
-/// When the node is not there, does not answer within `patience`, or answers anything but JSON.
-pub async fn get_json(host: &str, path: &str, patience: Duration) -> io::Result<Value> {
-    match http("GET", host, path, patience).await? {
+/// When the node is not there, does not answer within `time_limit`, or answers anything but JSON.
+pub async fn get_json(host: &str, path: &str, time_limit: Duration) -> io::Result<Value> {
+    match http("GET", host, path, time_limit).await? {
         (200, body) => serde_json::from_slice(&body).map_err(io::Error::from),
         (_, body) => Err(refused(FrameType::Error, &body)),
     }
@@ -183,9 +183,9 @@ pub async fn get_json(host: &str, path: &str, patience: Duration) -> io::Result<
 /// Return the status and the body that `host` answers to a request without a body.
 ///
 /// # Errors
-/// When the node is not there, does not answer within `patience`, or answers anything but HTTP.
-pub async fn http(method: &str, host: &str, path: &str, patience: Duration) -> io::Result<(u16, Vec<u8>)> {
-    let answer = bounded(patience, async {
+/// When the node is not there, does not answer within `time_limit`, or answers anything but HTTP.
+pub async fn http(method: &str, host: &str, path: &str, time_limit: Duration) -> io::Result<(u16, Vec<u8>)> {
+    let answer = bounded(time_limit, async {
         let mut stream = TcpStream::connect((host, HTTP_PORT)).await?;
         let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
@@ -205,8 +205,8 @@ fn memchr_blank_line(answer: &[u8]) -> Option<usize> {
     answer.windows(4).position(|four| four == b"\r\n\r\n").map(|at| at + 4)
 }
 
-async fn bounded<T>(patience: Duration, wait: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(patience, wait).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+async fn bounded<T>(time_limit: Duration, wait: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(time_limit, wait).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 fn refused(kind: FrameType, body: &[u8]) -> io::Error {

@@ -30,7 +30,7 @@ pub enum Event {
     Published(Op),
     /// The command was answered with an error.
     Refused(Op, String),
-    /// The connection was lost, or the client ran out of patience, before an answer came.
+    /// The connection was lost, or the client timed out, before an answer came.
     Unanswered(Op),
     /// The publisher gave up after waiting this long for an answer, although the connection was still open.
     Silence(Op, Duration),
@@ -157,11 +157,11 @@ pub struct Recorder {
     node: usize,
     /// Precedes its events in the trace.
     label: Arc<str>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Events>>,
 }
 
 #[derive(Default)]
-struct State {
+struct Events {
     records: Vec<Record>,
     /// Number of each node's current process.
     incarnations: BTreeMap<usize, u32>,

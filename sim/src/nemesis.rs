@@ -26,7 +26,7 @@ pub struct Nemesis {
     plan: VecDeque<(Duration, Action)>,
     ends_at: Duration,
     healed: Gate,
-    state: State,
+    state: NodeStatus,
     at_freeze: Option<(Ending, Duration)>,
     in_recovery: Option<(Ending, VecDeque<u64>)>,
     /// Bits to flip as soon as no process is running.
@@ -40,7 +40,7 @@ pub struct Nemesis {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum NodeStatus {
     Up,
     /// The process was told to end. The next one does not start before this time.
     Ending(Duration),
@@ -64,7 +64,7 @@ impl Nemesis {
             plan: plan.into(),
             ends_at,
             healed: Gate::default(),
-            state: State::Up,
+            state: NodeStatus::Up,
             at_freeze: None,
             in_recovery: None,
             flips: 0,
@@ -95,7 +95,7 @@ impl Nemesis {
     pub fn act(&mut self, sim: &mut turmoil::Sim<'_>) {
         let now = self.node.recorder.now();
         self.notice(sim, now);
-        while self.state == State::Up && self.plan.front().is_some_and(|(at, _)| *at <= now) {
+        while self.state == NodeStatus::Up && self.plan.front().is_some_and(|(at, _)| *at <= now) {
             if let Some((_, action)) = self.plan.pop_front() {
                 self.node.recorder.record(Event::Fault(format!("{action:?}")));
                 self.perform(action, now);
@@ -116,25 +116,25 @@ impl Nemesis {
     fn notice(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
         let (ended, retired) = (self.node.status.shared.lock().ended, self.node.status.retired.is_open());
         match self.state {
-            State::Down(until) if now >= until && !retired => self.start(sim),
-            State::Down(_) => {}
-            State::Up | State::Ending(_) if ended => {
+            NodeStatus::Down(until) if now >= until && !retired => self.start(sim),
+            NodeStatus::Down(_) => {}
+            NodeStatus::Up | NodeStatus::Ending(_) if ended => {
                 let by_itself = now + self.dice.millis(20, 300);
-                let until = if let State::Ending(until) = self.state { until } else { by_itself };
+                let until = if let NodeStatus::Ending(until) = self.state { until } else { by_itself };
                 self.clear(sim, until.max(now + Duration::from_millis(10)));
             }
-            State::Up | State::Ending(_) if self.node.machine.disk().is_frozen() => {
+            NodeStatus::Up | NodeStatus::Ending(_) if self.node.machine.disk().is_frozen() => {
                 let pause = Duration::from_millis(50);
                 let (how, down) = self.at_freeze.take().unwrap_or((Ending::Crash, pause));
                 self.end(how, now + down);
             }
-            State::Ending(until) if now > until + STOP_PATIENCE => {
+            NodeStatus::Ending(until) if now > until + STOP_PATIENCE => {
                 let why = format!("{} did not stop when it was asked to", self.node.name());
                 self.node.recorder.record(Event::Stuck(why));
                 self.end(Ending::Crash, now);
             }
-            State::Up if retired => self.end(Ending::Power, now),
-            State::Up | State::Ending(_) => {}
+            NodeStatus::Up if retired => self.end(Ending::Power, now),
+            NodeStatus::Up | NodeStatus::Ending(_) => {}
         }
     }
 
@@ -179,7 +179,7 @@ impl Nemesis {
 
     /// Tell the process to end.
     fn end(&mut self, how: Ending, until: Duration) {
-        self.state = State::Ending(until);
+        self.state = NodeStatus::Ending(until);
         let shared = self.node.status.shared.lock();
         match how {
             Ending::Stop => shared.stop.open(),
@@ -197,7 +197,7 @@ impl Nemesis {
         if ether.host(self.node.address) != Host::Dark {
             ether.lighten(sim, self.node.address, Host::Idle);
         }
-        self.state = State::Down(until);
+        self.state = NodeStatus::Down(until);
         self.flip();
         if std::mem::take(&mut self.burns) {
             self.node.machine.disk().replace();
@@ -226,7 +226,7 @@ impl Nemesis {
         let machine = &self.node.machine;
         machine.ether().lighten(sim, self.node.address, Host::Up);
         sim.bounce(machine.host());
-        self.state = State::Up;
+        self.state = NodeStatus::Up;
         if let Some((how, operations)) = &mut self.in_recovery {
             match operations.pop_front() {
                 Some(operation) => {
@@ -240,7 +240,7 @@ impl Nemesis {
 
     /// End all faults, and open `healed` once the node serves.
     fn heal(&mut self) {
-        if matches!(self.state, State::Ending(_)) || self.node.machine.disk().is_frozen() {
+        if matches!(self.state, NodeStatus::Ending(_)) || self.node.machine.disk().is_frozen() {
             return;
         }
         if !std::mem::replace(&mut self.letting_go, true) {
@@ -253,7 +253,7 @@ impl Nemesis {
             self.node.recorder.record(Event::DiskSlow(false));
         }
         let serving = self.node.status.shared.lock().serving;
-        if self.state == State::Up && serving {
+        if self.state == NodeStatus::Up && serving {
             self.node.recorder.record(Event::Fault("none any more".to_owned()));
             self.healed.open();
         }

@@ -41,11 +41,11 @@ impl SimClock {
 #[derive(Debug, Clone)]
 pub struct Trace {
     clock: SimClock,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<TraceState>>,
 }
 
 #[derive(Debug)]
-struct State {
+struct TraceState {
     hash: u64,
     events: u64,
     print: bool,
@@ -55,7 +55,7 @@ impl Trace {
     /// Return an empty trace that takes its times from `clock`. `print` also writes each event to standard output.
     #[must_use]
     pub fn new(clock: SimClock, print: bool) -> Self {
-        Self { clock, state: Arc::new(Mutex::new(State { hash: 0, events: 0, print })) }
+        Self { clock, state: Arc::new(Mutex::new(TraceState { hash: 0, events: 0, print })) }
     }
 
     /// Return the clock that times the events.

@@ -11,7 +11,7 @@ use std::{
 
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::{certificates::Certified, wait::PATIENCE};
+use crate::{certificates::Certified, wait::TIMEOUT};
 
 /// What the server answers to a request.
 #[derive(Debug, Clone)]
@@ -133,7 +133,7 @@ pub fn allowing(ttl: u64, permissions: &str) -> String {
 }
 
 fn serve(stream: TcpStream, tls: Option<Arc<ServerConfig>>, shared: &Shared) {
-    let _ = stream.set_read_timeout(Some(PATIENCE));
+    let _ = stream.set_read_timeout(Some(TIMEOUT));
     match tls.map(|config| ServerConnection::new(config).expect("the configuration is sound")) {
         None => converse(stream, shared),
         Some(tls) => converse(StreamOwned::new(tls, stream), shared),

@@ -15,7 +15,7 @@ use rustls::ClientConfig;
 
 use crate::{
     layers::{Layers, Packing},
-    wait::{PATIENCE, QUIET, Stopwatch},
+    wait::{QUIET, Stopwatch, TIMEOUT},
 };
 
 /// The type of a frame.
@@ -86,7 +86,7 @@ impl Client {
     pub fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
         stream.set_nodelay(true).expect("a socket option");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a socket option");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a socket option");
         Self { stream, layers: Layers::default(), input: Vec::new() }
     }
 
@@ -145,7 +145,7 @@ impl Client {
     pub fn handshake(&mut self, config: &Arc<ClientConfig>) -> Result<(), String> {
         assert!(self.input.is_empty(), "bytes came before the handshake: {:?}", self.input);
         self.layers.encrypt(Arc::clone(config));
-        self.stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+        self.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
         let mut chunk = [0; 64 << 10];
         loop {
             let said = self.layers.seal(b"");
@@ -180,7 +180,7 @@ impl Client {
     /// # Panics
     /// When the node closes first.
     pub fn raw_bytes(&mut self, count: usize) -> Vec<u8> {
-        self.stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+        self.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
         let (mut bytes, mut chunk) = (std::mem::take(&mut self.input), [0; 64 << 10]);
         while bytes.len() < count {
             let read = self.stream.read(&mut chunk).expect("the node sends something");
@@ -192,7 +192,7 @@ impl Client {
 
     /// Return everything that comes until the node closes, as it comes over the socket.
     pub fn raw_rest(&mut self) -> Vec<u8> {
-        self.stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+        self.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
         let (mut bytes, mut chunk) = (std::mem::take(&mut self.input), [0; 64 << 10]);
         loop {
             match self.stream.read(&mut chunk) {
@@ -219,7 +219,7 @@ impl Client {
                 Err(_) => break,
             }
         }
-        self.stream.set_write_timeout(Some(PATIENCE)).expect("a socket option");
+        self.stream.set_write_timeout(Some(TIMEOUT)).expect("a socket option");
         sent
     }
 
@@ -228,9 +228,9 @@ impl Client {
     /// # Panics
     /// When none comes, or the connection ends first.
     pub fn raw_frame(&mut self) -> Frame {
-        match self.next(PATIENCE) {
+        match self.next(TIMEOUT) {
             Next::Frame(frame) => frame,
-            Next::Nothing => panic!("no frame within {PATIENCE:?}"),
+            Next::Nothing => panic!("no frame within {TIMEOUT:?}"),
             Next::Closed => panic!("the node closed the connection instead of sending a frame"),
         }
     }
@@ -243,7 +243,7 @@ impl Client {
             if !is_heartbeat(&frame) {
                 return frame;
             }
-            assert!(started.elapsed() < PATIENCE, "nothing but heartbeats for {PATIENCE:?}");
+            assert!(started.elapsed() < TIMEOUT, "nothing but heartbeats for {TIMEOUT:?}");
             self.send(b"NOP\n");
         }
     }
@@ -251,11 +251,11 @@ impl Client {
     /// Return the next frame that is not a heartbeat, or `None` when the node has closed the connection.
     pub fn frame_or_end(&mut self) -> Option<Frame> {
         loop {
-            match self.next(PATIENCE) {
+            match self.next(TIMEOUT) {
                 Next::Frame(frame) if is_heartbeat(&frame) => {}
                 Next::Frame(frame) => return Some(frame),
                 Next::Closed => return None,
-                Next::Nothing => panic!("neither a frame nor an end within {PATIENCE:?}"),
+                Next::Nothing => panic!("neither a frame nor an end within {TIMEOUT:?}"),
             }
         }
     }
@@ -298,10 +298,10 @@ impl Client {
 
     /// Expect the node to close without sending another frame.
     pub fn expect_end(&mut self) {
-        match self.next(PATIENCE) {
+        match self.next(TIMEOUT) {
             Next::Closed => {}
             Next::Frame(frame) => panic!("{frame:?} came instead of the end"),
-            Next::Nothing => panic!("the node did not close within {PATIENCE:?}"),
+            Next::Nothing => panic!("the node did not close within {TIMEOUT:?}"),
         }
     }
 

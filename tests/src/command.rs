@@ -110,7 +110,7 @@ fn finish(mut child: Child) -> Ended {
     let started = wait::Stopwatch::start();
     while status.is_none() {
         status = child.try_wait().expect("the child can be waited for");
-        if started.elapsed() > 4 * wait::PATIENCE {
+        if started.elapsed() > 4 * wait::TIMEOUT {
             let _ = child.kill();
             let _ = child.wait();
             let said = stderr.join().unwrap_or_default();

@@ -7,7 +7,7 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 
 /// Sends requests to one node, each on a new connection.
 #[derive(Debug, Clone, Copy)]
@@ -113,8 +113,8 @@ impl Http {
     #[must_use]
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).expect("the node listens for HTTP");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a socket option");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a socket option");
         stream
     }
 }

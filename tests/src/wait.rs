@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 /// Time limit for anything that should happen. Generous, because the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to watch for something that must not happen, where no later event proves its absence.
 pub const QUIET: Duration = Duration::from_millis(300);
@@ -13,11 +13,11 @@ pub const QUIET: Duration = Duration::from_millis(300);
 /// Wait until `condition` holds.
 ///
 /// # Panics
-/// When it does not hold within [`PATIENCE`]. The message names it by `what`.
+/// When it does not hold within [`TIMEOUT`]. The message names it by `what`.
 pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Stopwatch::start();
     while !condition() {
-        assert!(started.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain until {what}");
+        assert!(started.elapsed() < TIMEOUT, "waited {TIMEOUT:?} in vain until {what}");
         pause(Duration::from_millis(10));
     }
 }

@@ -72,7 +72,7 @@ fn systemd_hears_of_readiness_status_and_shutdown() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
-    systemd.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    systemd.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
     let hears = |start: &str| {
         wait::until(start, || {
             let mut message = [0; 512];

@@ -2,7 +2,7 @@
 
 use bruit_tests::{
     Node, Options, Reply,
-    wait::{PATIENCE, Stopwatch},
+    wait::{Stopwatch, TIMEOUT},
 };
 
 use crate::tools::http_server;
@@ -278,7 +278,7 @@ fn a_server_is_told_in_the_form_of_nsqadmin_what_was_changed() {
     ] {
         let post = format!("POST {target} HTTP/1.1\r\nHost: queues:4151\r\nConnection: close\r\n\r\n");
         assert_eq!(node.http().exchange(post.as_bytes()).status, 200);
-        let request = told.recv_timeout(PATIENCE).expect("the server is told");
+        let request = told.recv_timeout(TIMEOUT).expect("the server is told");
         assert!(request.contains(&format!(r#""url":"http://queues:4151{target}""#)), "{request}");
         assert!(request.starts_with("POST /changes HTTP/1."), "{request}");
         assert!(request.contains(action) && request.contains(r#""remote_ip":"127.0.0.1""#), "{request}");

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bruit_tests::{
-    AuthServer, Node, Packing, Reply, certificates::Authority, command::bruit, read_reply, wait::PATIENCE,
+    AuthServer, Node, Packing, Reply, certificates::Authority, command::bruit, read_reply, wait::TIMEOUT,
 };
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 
@@ -19,7 +19,7 @@ fn connect(node: &Node, config: &Arc<ClientConfig>) -> Secure {
     let name = ServerName::try_from("127.0.0.1").expect("an address is a name");
     let tls = ClientConnection::new(Arc::clone(config), name).expect("a sound configuration");
     let stream = TcpStream::connect(node.https_address()).expect("the node listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
     StreamOwned::new(tls, stream)
 }
 
@@ -53,7 +53,7 @@ fn what_is_no_handshake_is_cut_off() {
     let authority = Authority::new("authority");
     let node = authority.options().start();
     let mut plain = TcpStream::connect(node.https_address()).expect("the node listens");
-    plain.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+    plain.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
     plain.write_all(b"GET /ping HTTP/1.1\r\nHost: x\r\n\r\n").expect("the node reads");
     let mut answer = Vec::new();
     // The node may also end the connection with a reset.
@@ -61,7 +61,7 @@ fn what_is_no_handshake_is_cut_off() {
     assert!(!answer.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&answer));
     // A handshake that begins and then stalls.
     let mut stalled = TcpStream::connect(node.https_address()).expect("the node listens");
-    stalled.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+    stalled.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
     stalled.write_all(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc").expect("the node reads");
     if let Err(error) = stalled.read_to_end(&mut Vec::new()) {
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "the node has to give it up");

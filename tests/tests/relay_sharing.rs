@@ -22,7 +22,7 @@ fn numbered(name: &str, count: usize) -> Vec<String> {
 fn take_turns(consumers: &mut [Client], count: usize) -> Vec<Vec<String>> {
     let mut got = vec![Vec::new(); consumers.len()];
     let mut total = 0;
-    let patience = bruit_tests::wait::Stopwatch::start();
+    let time_limit = bruit_tests::wait::Stopwatch::start();
     while total < count {
         for (consumer, got) in consumers.iter_mut().zip(&mut got) {
             while let Some(message) = consumer.message_within(MOMENT) {
@@ -31,7 +31,7 @@ fn take_turns(consumers: &mut [Client], count: usize) -> Vec<Vec<String>> {
                 total += 1;
             }
         }
-        assert!(patience.elapsed() < 2 * bruit_tests::wait::PATIENCE, "{total} of {count} came");
+        assert!(time_limit.elapsed() < 2 * bruit_tests::wait::TIMEOUT, "{total} of {count} came");
     }
     got
 }

@@ -12,7 +12,7 @@ struct Statsd(UdpSocket);
 impl Statsd {
     fn start() -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-        socket.set_read_timeout(Some(wait::PATIENCE)).expect("a socket option");
+        socket.set_read_timeout(Some(wait::TIMEOUT)).expect("a socket option");
         Self(socket)
     }
 

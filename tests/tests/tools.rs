@@ -258,7 +258,7 @@ fn to_http_finishes_what_a_server_has_taken_and_delivers_the_rest_again() {
     ];
     let tool = started(&args, &more);
     for _ in 0..2 {
-        let request = requests.recv_timeout(wait::PATIENCE).unwrap();
+        let request = requests.recv_timeout(wait::TIMEOUT).unwrap();
         assert!(request.starts_with("POST /in?x=1 HTTP/1."), "{request}");
         assert!(
             request.contains("Content-Type: text/plain\r\n") && request.contains("X-Extra: yes\r\n"),
@@ -283,7 +283,7 @@ fn to_http_finishes_what_a_server_has_taken_and_delivers_the_rest_again() {
     ];
     let tool = started(&args, &more);
     for requests in [&of_one, &of_other, &of_one, &of_other] {
-        let request = requests.recv_timeout(wait::PATIENCE).unwrap();
+        let request = requests.recv_timeout(wait::TIMEOUT).unwrap();
         assert!(request.starts_with("GET /?m=a+b%26c HTTP/1."), "{request}");
     }
     wait_until_consumed(&node, "u", "nsq_to_http");

@@ -139,7 +139,7 @@ fn a_rotation_never_makes_a_node_deaf() {
     let mut held = old.clone();
     held.install(new.clone()).unwrap();
     let mut used = held.clone();
-    used.use_(new.fingerprint()).unwrap();
+    used.activate(new.fingerprint()).unwrap();
     let steps = [(&old, &held), (&held, &held), (&used, &held), (&held, &used), (&used, &used)];
     for (at_a, at_b) in steps {
         a.set_keyring(at_a);

@@ -276,10 +276,10 @@ impl HttpClient {
         let mut conn = conn.map_err(RequestError::Unreachable)?;
         if *secure {
             let config = Arc::clone(self.read_trust().await?);
-            let unmade = |reason: String| TlsError::Unmade { reason };
+            let setup_failed = |reason: String| TlsError::Setup { reason };
             let name = ServerName::try_from(endpoint.host().to_owned());
-            let name = name.map_err(|error| unmade(error.to_string()))?;
-            let tls = ClientConnection::new(config, name).map_err(|error| unmade(error.to_string()))?;
+            let name = name.map_err(|error| setup_failed(error.to_string()))?;
+            let tls = ClientConnection::new(config, name).map_err(|error| setup_failed(error.to_string()))?;
             conn = wrap(conn, Stack::tls(tls)).0;
         }
         let io = TokioIo::new(tokio::io::join(conn.reader, conn.writer));

@@ -1,4 +1,4 @@
-//! `bruit bench e2e`.
+//! `bruit bench e2e`: latency from publish to delivery, at a fixed rate.
 
 use std::time::{Duration, Instant};
 
@@ -51,7 +51,7 @@ pub(super) struct E2eArgs {
     /// Messages that may be in flight to the consumer
     #[arg(long, default_value_t = 2500, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     rdy: u64,
-    /// How long nothing may come before the rest counts as missing
+    /// Count the remaining messages as missing after this long without one
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = bruit_wire::parse_duration)]
     idle_timeout: Duration,
 }

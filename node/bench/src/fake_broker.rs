@@ -36,11 +36,11 @@ pub(super) struct FakeBroker {
 #[derive(Debug)]
 struct Shared {
     fault: Fault,
-    state: Mutex<State>,
+    state: Mutex<Queues>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Queues {
     published: u64,
     backlog: BytesMut,
     subscribers: Vec<TcpStream>,
@@ -130,7 +130,7 @@ impl Shared {
     }
 }
 
-impl State {
+impl Queues {
     fn publish<'a>(&mut self, bodies: impl Iterator<Item = &'a [u8]>, fault: Fault) {
         let mut frames = BytesMut::new();
         for body in bodies {

@@ -21,14 +21,14 @@ const READ_SIZE: usize = 512 * 1024;
 const INBOX_MAX: usize = 64 * 1024 * 1024;
 
 /// Longest wait of a read, so that a thread notices when it must stop.
-const READ_PATIENCE: Duration = Duration::from_millis(100);
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The result of one read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Received {
     /// More bytes have arrived.
     Bytes,
-    /// Nothing arrived within [`READ_PATIENCE`].
+    /// Nothing arrived within [`READ_TIMEOUT`].
     Nothing,
     /// The server has closed the connection.
     Closed,
@@ -59,7 +59,7 @@ impl Socket {
         let stream = TcpStream::connect(address)
             .with_context(|| format!("cannot reach a server at {address}: is one running?"))?;
         stream.set_nodelay(true).context("cannot turn off Nagle's algorithm")?;
-        stream.set_read_timeout(Some(READ_PATIENCE)).context("cannot set a read time-out")?;
+        stream.set_read_timeout(Some(READ_TIMEOUT)).context("cannot set a read time-out")?;
         Ok(Self { stream, tls: None, inbox: vec![0; READ_SIZE], start: 0, end: 0 })
     }
 

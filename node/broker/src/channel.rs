@@ -70,12 +70,12 @@ struct ChannelCore {
     /// When the timer calls this channel next, node time in ms.
     scheduled: u64,
     /// Whether the commit loop knows that there is something to write.
-    noted: bool,
-    /// Whether messages that have failed for the last time are being handed over.
+    dirty: bool,
+    /// Whether messages that are out of attempts are being dead-lettered.
     failing: bool,
     /// Whether a task has been told that messages are too old or too many.
-    excessive: bool,
-    /// A message that a consumer would have got although it is too old.
+    over_bounds: bool,
+    /// An expired message that blocks delivery until it is removed.
     too_old: Option<u64>,
     /// Whether publishes are refused because too many messages wait.
     full: bool,
@@ -114,9 +114,9 @@ impl Channel {
             waiters: WaitQueue::default(),
             loading: false,
             scheduled: u64::MAX,
-            noted: false,
+            dirty: false,
             failing: false,
-            excessive: false,
+            over_bounds: false,
             too_old: None,
             full: false,
             deleted: false,
@@ -138,14 +138,14 @@ impl Channel {
         &self.name
     }
 
-    /// Lock the state to change it. Whoever shows the topic looks at it again only after that.
+    /// Lock the state for a change, and mark the topic's figures as stale.
     fn change(&self) -> MutexGuard<'_, ChannelCore> {
         let state = self.state.lock();
         self.moved();
         state
     }
 
-    /// Have the figures of its consumers looked at again, to whom another node has sent messages.
+    /// Mark the topic's figures as stale. The relay calls this when it has served a consumer of this channel.
     pub fn moved(&self) {
         self.moves.fetch_add(1, Ordering::Relaxed);
     }
@@ -356,7 +356,7 @@ impl Channel {
         if !deferred.is_empty() {
             self.schedule(&mut state);
         }
-        if state.queue.storage.newest < u64::MAX {
+        if state.queue.storage.depth_max < u64::MAX {
             state.queue.keep_newest(&self.tail.lock());
         }
         if state.queue.bounds.max_depth.is_some() {
@@ -435,8 +435,8 @@ impl Channel {
     }
 
     fn dispatch_pending(self: &Arc<Self>, state: &mut ChannelCore) {
-        if !state.noted && !state.queue.pending.is_empty() {
-            state.noted = true;
+        if !state.dirty && !state.queue.pending.is_empty() {
+            state.dirty = true;
             self.shared.commits.note_channel(Arc::clone(self) as _, self.shared.clock.now());
         }
         if state.queue.take_wakeup() {
@@ -490,7 +490,7 @@ impl ChannelProgress for Channel {
 
     fn take_pending(&self) -> Pending {
         let mut state = self.change();
-        state.noted = false;
+        state.dirty = false;
         state.queue.take_pending()
     }
 

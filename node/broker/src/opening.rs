@@ -97,7 +97,7 @@ impl Broker {
             admission: Arc::new(Admission::default()),
             changes: Changes::default(),
             failing: Worklist::default(),
-            excessive: Worklist::default(),
+            over_bounds: Worklist::default(),
             full: Full::default(),
             policies: Mutex::default(),
             reserves_events: false.into(),

@@ -197,7 +197,7 @@ impl Queue {
         tail: &Tail,
     ) -> Result<(), RequeueError> {
         self.flight.window.owned(sequence, client)?;
-        if delay > 0 && self.deferred.len() - self.blocked_by_key() >= self.storage.deferred {
+        if delay > 0 && self.deferred.len() - self.blocked_by_key() >= self.storage.deferred_max {
             return Err(RequeueError::Full);
         }
         let slot = self.flight.window.take(sequence, client)?;
@@ -352,7 +352,7 @@ impl Queue {
 
     /// Drop the oldest messages that wait for their first delivery, beyond those that the channel keeps.
     pub(super) fn keep_newest(&mut self, tail: &Tail) {
-        let surplus = self.in_line(tail).saturating_sub(self.storage.newest);
+        let surplus = self.in_line(tail).saturating_sub(self.storage.depth_max);
         if surplus > 0 {
             self.cursor.next = tail.skip(self.cursor.next, surplus);
             self.cursor.passed += surplus;

@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     /// Channels with messages that have failed for the last time.
     pub(super) failing: Worklist,
     /// Channels with messages that are too old or too many.
-    pub(super) excessive: Worklist,
+    pub(super) over_bounds: Worklist,
     pub(super) full: Full,
     pub(super) policies: Mutex<Arc<Policies>>,
     /// Told once the policies are known.

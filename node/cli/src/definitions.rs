@@ -16,7 +16,7 @@ use super::{
     IN_PART, consent,
     http::{Http, encoded},
     node::NodeArgs,
-    policy::{self, Careful},
+    policy::{self, Confirmation},
     queues::{self, Queues},
     table, text,
 };
@@ -49,7 +49,7 @@ pub(super) struct ImportArgs {
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
-    careful: Careful,
+    careful: Confirmation,
     #[command(flatten)]
     node: NodeArgs,
 }

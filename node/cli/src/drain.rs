@@ -23,9 +23,9 @@ use super::{
 };
 
 /// How often `--wait` looks at what is left.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it says so where there is no terminal.
-const SAY: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Arguments of `bruit drain`.
 #[derive(Debug, Args)]
@@ -124,7 +124,7 @@ async fn wait(http: &Http, timeout: Option<Duration>) -> anyhow::Result<Option<H
         if is_terminal {
             eprint!("\r\x1b[K{left}");
             stderr().flush()?;
-        } else if !is_empty && said.is_none_or(|at: Instant| at.elapsed() >= SAY) {
+        } else if !is_empty && said.is_none_or(|at: Instant| at.elapsed() >= REPORT_INTERVAL) {
             eprintln!("{left}");
             said = Some(Instant::now());
         }
@@ -135,7 +135,7 @@ async fn wait(http: &Http, timeout: Option<Duration>) -> anyhow::Result<Option<H
         if is_empty || is_late {
             return Ok(is_empty.then_some(handover));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use super::client::Access;
 
 /// Limits of a request to a node.
-pub(super) const OF_A_NODE: Bounds =
+pub(super) const NODE_BOUNDS: Bounds =
     Bounds { connect: Duration::from_secs(5), answer: Duration::from_secs(30), body_max: 256 << 20 };
 
 /// The limits that the command line sets instead.
@@ -39,7 +39,7 @@ impl TimeoutArgs {
     /// Apply them to all requests of this command.
     pub(super) fn apply(&self) {
         let (connect, answer) = (self.http_client_connect_timeout, self.http_client_request_timeout);
-        CHOSEN_BOUNDS.get_or_init(|| Bounds { connect, answer, ..OF_A_NODE });
+        CHOSEN_BOUNDS.get_or_init(|| Bounds { connect, answer, ..NODE_BOUNDS });
     }
 }
 
@@ -115,7 +115,7 @@ impl Http {
 
     async fn request(&self, method: Method, target: &str, body: Bytes) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(target).body(body)?;
-        let answer = self.ask(request, CHOSEN_BOUNDS.get().copied().unwrap_or(OF_A_NODE)).await?;
+        let answer = self.ask(request, CHOSEN_BOUNDS.get().copied().unwrap_or(NODE_BOUNDS)).await?;
         Ok(Answer { status: answer.status().as_u16(), body: answer.into_body() })
     }
 

@@ -19,7 +19,7 @@ use super::{
 /// How long to wait for a peer to answer.
 const ANSWER: Duration = Duration::from_secs(5);
 /// How often to check for an answer.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `bruit join`.
 #[derive(Debug, Args)]
@@ -138,7 +138,7 @@ async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
             );
             return Ok(false);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -334,15 +334,15 @@ mod tests {
     #[test]
     fn it_is_said_how_many_nodes_are_as_asked() {
         let remove = Operation::Remove { fingerprint: fingerprint(1), force: true };
-        let use_ = Operation::Use { fingerprint: fingerprint(2), force: false };
+        let activate = Operation::Use { fingerprint: fingerprint(2), force: false };
         let install = Operation::Install { key: Secret::new([2; 32]) };
         let (one, two) = (fingerprint(1), fingerprint(2));
         for (nodes, operation, text, code) in [
             (&[&[2, 1][..], &[1, 2], &[1, 2]][..], &install, format!("3 of 3 nodes hold key {two}\n"), 0),
             (&[&[2, 1], &[1, 2], &[]], &install, format!("2 of 3 nodes hold key {two}\n"), IN_PART),
-            (&[&[2, 1], &[1, 2]], &use_, format!("1 of 2 nodes use key {two}\n"), IN_PART),
+            (&[&[2, 1], &[1, 2]], &activate, format!("1 of 2 nodes use key {two}\n"), IN_PART),
             (&[&[2], &[]], &remove, format!("1 of 2 nodes hold no key {one}\n"), IN_PART),
-            (&[&[1]], &use_, format!("0 of 1 node uses key {two}\n"), FAILED),
+            (&[&[1]], &activate, format!("0 of 1 node uses key {two}\n"), FAILED),
         ] {
             let report = report(nodes);
             assert_eq!(shown(&report, operation, Output::Table), text);

@@ -2,7 +2,6 @@
 //!
 //! A node is `bruit serve`, or plain `bruit`. The other commands are clients of a node.
 
-mod admin;
 mod argv;
 mod backup;
 mod change;
@@ -35,6 +34,7 @@ mod lookup;
 mod manual;
 mod members;
 mod node;
+mod nsqadmin;
 mod policy;
 mod pre_stop;
 mod publish;
@@ -103,7 +103,7 @@ enum Command {
     /// Answer lookups only, with nsqlookupd's command line, as a link named nsqlookupd does
     Nsqlookupd(serve::ServeArgs),
     /// Serve the web UI of a mesh elsewhere, with nsqadmin's command line, as a link named nsqadmin does
-    Nsqadmin(admin::AdminArgs),
+    Nsqadmin(nsqadmin::AdminArgs),
     /// Run a mesh of several nodes in one process, to try bruit
     Dev(dev::DevArgs),
     /// Publish messages, or the lines of a file or of standard input
@@ -271,7 +271,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Serve(args) => serve::run(&args),
         Command::Nsqd(args) => serve::run_as(Persona::Nsqd, &args),
-        Command::Nsqadmin(args) => admin::run(&args),
+        Command::Nsqadmin(args) => nsqadmin::run(&args),
         Command::Nsqlookupd(args) => serve::run_as(Persona::Nsqlookupd, &args),
         Command::Dev(args) => dev::run(&args),
         Command::Pub(args) => publish::run(&args),

@@ -45,7 +45,7 @@ enum Action {
         #[arg(required = true, value_name = "POLICY=VALUE")]
         policies: Vec<String>,
         #[command(flatten)]
-        careful: Careful,
+        careful: Confirmation,
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -57,7 +57,7 @@ enum Action {
         #[arg(required = true, value_name = "POLICY")]
         policies: Vec<String>,
         #[command(flatten)]
-        careful: Careful,
+        careful: Confirmation,
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -83,7 +83,7 @@ enum Action {
 
 /// How to go about a change that may cost messages.
 #[derive(Debug, Clone, Copy, Args)]
-pub(super) struct Careful {
+pub(super) struct Confirmation {
     /// Only show what the change would delete or make dead letters of
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -160,7 +160,7 @@ pub(super) fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
 pub(super) async fn refusal(
     http: &Http,
     (pattern, key, value): (&str, &str, Option<&str>),
-    careful: Careful,
+    careful: Confirmation,
 ) -> anyhow::Result<Option<ExitCode>> {
     let value = value.map(|value| format!("&value={}", encoded(value))).unwrap_or_default();
     let target = format!("/policies/losses?pattern={}&key={}{value}", encoded(pattern), encoded(key));
@@ -193,7 +193,12 @@ pub(super) async fn refusal(
     Ok(consent::refusal(&consequence, careful.yes)?)
 }
 
-async fn set(http: &Http, pattern: &str, policies: &[String], careful: Careful) -> anyhow::Result<ExitCode> {
+async fn set(
+    http: &Http,
+    pattern: &str,
+    policies: &[String],
+    careful: Confirmation,
+) -> anyhow::Result<ExitCode> {
     for policy in policies {
         let (key, value) = policy.split_once('=').ok_or_else(|| anyhow!("{policy:?}: write POLICY=VALUE"))?;
         match refusal(http, (pattern, key, Some(value)), careful).await? {
@@ -224,7 +229,7 @@ async fn unset(
     http: &Http,
     pattern: &str,
     policies: &[String],
-    careful: Careful,
+    careful: Confirmation,
 ) -> anyhow::Result<ExitCode> {
     for key in policies {
         match refusal(http, (pattern, key, None), careful).await? {

@@ -7,7 +7,7 @@ use std::{env, fs, path::PathBuf, process::ExitCode, time::Duration};
 use anyhow::{Context, ensure};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
 use bruit_env::real;
-use bruit_layers::certificates::{Named, Trust};
+use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_wire::{Endpoint, parse_duration};
 use bytes::Bytes;
 use clap::Args;
@@ -82,7 +82,7 @@ async fn is_scaled_away(args: &PreStopArgs, api: HttpServer) -> anyhow::Result<b
         Request::get(format!("/apis/apps/v1/namespaces/{}/statefulsets/{set}/scale", namespace.trim()))
             .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
             .body(Bytes::new())?;
-    let authorities = Some(Named { flag: "service-account", path: args.service_account.join("ca.crt") });
+    let authorities = Some(FlagFile { flag: "service-account", path: args.service_account.join("ca.crt") });
     let client = HttpClient::new(
         &real::env(Handle::current(), Handle::current()),
         Trust { authorities, ..Trust::default() },

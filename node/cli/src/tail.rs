@@ -17,7 +17,7 @@ use clap::Args;
 use tokio::runtime::Builder;
 
 use super::{
-    consumer::{Consumer, FromArgs, Habits, Message},
+    consumer::{Behaviour, Consumer, FromArgs, Message},
     http::Http,
     lookup,
 };
@@ -114,8 +114,8 @@ async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write
     if let [lookup] = &args.from.lookups()[..] {
         ask(lookup, &topics).await?;
     }
-    let habits = Habits { look: LOOKUP_INTERVAL, gives_up, turns: false };
-    let mut consumer = Consumer::start(&args.from, channel, "bruit-tail", habits).await?;
+    let behaviour = Behaviour { look: LOOKUP_INTERVAL, gives_up, turns: false };
+    let mut consumer = Consumer::start(&args.from, channel, "bruit-tail", behaviour).await?;
     let mut left = if args.count == 0 { u64::MAX } else { args.count };
     consumer.limit(left);
     topics.into_iter().for_each(|topic| consumer.subscribe(topic.clone()));

@@ -11,7 +11,7 @@ use clap::Args;
 use tokio::{runtime::Builder, time::Instant};
 
 use super::{
-    consumer::{Consumer, FromArgs, Habits, Message, forward},
+    consumer::{Behaviour, Consumer, FromArgs, Message, forward},
     http::{self, Http, encoded},
     upstreams::{Mode, Upstreams},
 };
@@ -79,7 +79,7 @@ pub(super) fn run(args: &ToHttpArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn consume(args: &ToHttpArgs, sender: &Arc<Sender>) -> anyhow::Result<()> {
-    let consumer = Consumer::start(&args.from, &args.channel, "nsq_to_http", Habits::SERVICE).await?;
+    let consumer = Consumer::start(&args.from, &args.channel, "nsq_to_http", Behaviour::SERVICE).await?;
     for topic in &args.topics {
         consumer.subscribe(topic.clone());
     }
@@ -139,7 +139,7 @@ impl Sender {
             bounds: Bounds {
                 connect: args.http_client_connect_timeout,
                 answer: args.http_client_request_timeout,
-                ..http::OF_A_NODE
+                ..http::NODE_BOUNDS
             },
         })
     }

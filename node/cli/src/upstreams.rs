@@ -29,11 +29,11 @@ pub(super) enum Mode {
 #[derive(Debug)]
 pub(super) struct Upstreams {
     mode: Mode,
-    state: Mutex<State>,
+    state: Mutex<Health>,
 }
 
 #[derive(Debug)]
-struct State {
+struct Health {
     next: u64,
     each: Vec<One>,
 }
@@ -47,7 +47,7 @@ struct One {
 
 impl Upstreams {
     pub(super) fn new(mode: Mode, count: usize) -> Self {
-        Self { mode, state: Mutex::new(State { next: 0, each: vec![One::default(); count] }) }
+        Self { mode, state: Mutex::new(Health { next: 0, each: vec![One::default(); count] }) }
     }
 
     /// Choose the destinations of the next message.
@@ -89,7 +89,7 @@ impl Upstreams {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Health> {
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

@@ -51,7 +51,7 @@ const OUTPUT_MAX: usize = 512 * 1024;
 /// nothing waits.
 const OUTPUT_TIGHT: usize = 16 * 1024;
 /// No commands are read while this many bytes wait for the socket: the client does not read its answers.
-const OUTPUT_STUFFED: usize = 2 * OUTPUT_MAX;
+const OUTPUT_BACKED_UP: usize = 2 * OUTPUT_MAX;
 /// No commands are read while this many answers are owed.
 const OWED_MAX: usize = 64 * 1024;
 /// After a fatal error: how long the client may go on sending, and how much of that is read. Closing at once could
@@ -203,7 +203,7 @@ impl Connection {
 
     /// Read once, and take the received commands. Return whether anything happened.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, ()> {
-        if self.is_stuffed() || self.upgrade.holds_reading() {
+        if self.is_backed_up() || self.upgrade.holds_reading() {
             return Ok(false);
         }
         if std::mem::take(&mut self.blocked) {
@@ -272,8 +272,8 @@ impl Connection {
         self.outbox.bytes() + self.layers.as_ref().map_or(0, Layered::waiting)
     }
 
-    fn is_stuffed(&self) -> bool {
-        self.output() >= OUTPUT_STUFFED || self.outbox.owed() >= OWED_MAX
+    fn is_backed_up(&self) -> bool {
+        self.output() >= OUTPUT_BACKED_UP || self.outbox.owed() >= OWED_MAX
     }
 
     /// Take the commands in [`Self::input`].

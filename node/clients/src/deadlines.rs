@@ -23,7 +23,7 @@ pub(super) struct Deadlines {
     /// When the wait for the current command began.
     waiting_since: Instant,
     /// How long that wait may take.
-    patience: Duration,
+    time_limit: Duration,
     /// Since when output has been waiting without progress.
     stuck_since: Option<Instant>,
     /// Since when a command has been incomplete.
@@ -39,7 +39,7 @@ impl Deadlines {
             interval: Some(interval),
             next_heartbeat: now + interval,
             waiting_since: now,
-            patience: limits.opening_timeout,
+            time_limit: limits.opening_timeout,
             stuck_since: None,
             begun_since: None,
             command_timeout: limits.command_timeout,
@@ -49,7 +49,7 @@ impl Deadlines {
     /// Start waiting for commands: the client has chosen its protocol.
     pub(super) fn opened(&mut self, now: Instant) {
         self.waiting_since = now;
-        self.patience = self.interval.unwrap_or_default() * 2;
+        self.time_limit = self.interval.unwrap_or_default() * 2;
     }
 
     /// Set the interval that the client has negotiated.
@@ -82,7 +82,7 @@ impl Deadlines {
     /// When to call [`Self::due`] next. `None` for a client without heartbeats, between commands.
     pub(super) fn next(&self) -> Option<Instant> {
         let Some(interval) = self.interval else { return self.command_due() };
-        let silent = self.waiting_since + self.patience;
+        let silent = self.waiting_since + self.time_limit;
         let stuck = self.stuck_since.map(|since| since + interval);
         stuck.into_iter().chain([silent, self.next_heartbeat]).min()
     }
@@ -96,7 +96,7 @@ impl Deadlines {
         let Some(interval) = self.interval else {
             return self.command_due().filter(|due| now >= *due).map(|_| Due::Silent);
         };
-        if now >= self.waiting_since + self.patience {
+        if now >= self.waiting_since + self.time_limit {
             return Some(Due::Silent);
         }
         if self.stuck_since.is_some_and(|since| now >= since + interval) {

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_broker::Broker;
-use bruit_env::{Conn, Env, Listener, Seldom, exit::Exiting};
+use bruit_env::{Conn, Env, Listener, LogThrottle, exit::Exiting};
 use bruit_relay::Relays;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -23,7 +23,7 @@ pub async fn serve(
 ) {
     // One permit for each open socket. Consumers of other nodes come through links and need none.
     let places = Arc::new(Semaphore::new(facts.limits.max_connections.min(Semaphore::MAX_PERMITS)));
-    let refusals = Seldom::default();
+    let refusals = LogThrottle::default();
     loop {
         let accepted = tokio::select! {
             biased;

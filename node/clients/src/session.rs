@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_access::auth::Auth;
 use bruit_broker::{Limits, Location, millis};
-use bruit_layers::Doorkeeper;
+use bruit_layers::TlsAcceptor;
 use bruit_wire::{
     compress::Compression,
     nsq::{ClientError, Identify, IdentifyLimits, IdentifyReply, Phase, Rules},
@@ -20,7 +20,7 @@ pub struct ServerFacts {
     /// Region and zone of the node.
     pub place: Location,
     /// Starts TLS handshakes, if TLS is offered.
-    pub doorkeeper: Option<Arc<Doorkeeper>>,
+    pub acceptor: Option<Arc<TlsAcceptor>>,
     /// Whether clients must use TLS.
     pub tls_required: bool,
     /// Decides what clients may do; `None` lets everybody do everything.
@@ -179,7 +179,7 @@ impl Session {
             (false, true) => Some(Compression::Deflate { level }),
             (false, false) => None,
         };
-        self.layers = Granted { tls: identify.tls_v1 && self.facts.doorkeeper.is_some(), compression };
+        self.layers = Granted { tls: identify.tls_v1 && self.facts.acceptor.is_some(), compression };
         self.layers
     }
 
@@ -245,7 +245,7 @@ mod tests {
             limits: Limits::default(),
             version: "1.3.0",
             place: Location::default(),
-            doorkeeper: None,
+            acceptor: None,
             tls_required: false,
             auth: None,
         }))

@@ -27,7 +27,7 @@ use super::quic::{PeerStream, Pool};
 /// Log the senders of refused packets at most this often.
 const NAMED_EVERY: Duration = Duration::from_secs(60);
 /// Longest wait for a save. A failing disk is reported elsewhere.
-pub(super) const SAVE_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A status and a body.
 pub(crate) type Answer = (u16, Bytes);
@@ -48,7 +48,7 @@ pub(super) struct Core {
     pub(super) pool: Option<Arc<Pool>>,
     pub(super) view: watch::Sender<Arc<View>>,
     pub(super) views_shown: Rising,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<Machine>,
     /// Wakes the gossip task after another task has put something into the machine.
     pub(super) woken: Notify,
     pub(super) saves: Saves,
@@ -73,7 +73,7 @@ pub(super) struct Core {
 }
 
 /// Locked only briefly, never across an await.
-pub(super) struct State {
+pub(super) struct Machine {
     pub(super) mesh: Mesh,
     pub(super) sealer: Sealer,
     pub(super) keyring: Keyring,
@@ -119,7 +119,7 @@ impl Saves {
         let target = self.asked.fetch_add(1, Relaxed) + 1;
         self.urgent.store(true, Relaxed);
         self.woken.notify_one();
-        timeout(SAVE_PATIENCE, self.saved.reaches(target)).await.is_ok()
+        timeout(SAVE_TIMEOUT, self.saved.reaches(target)).await.is_ok()
     }
 }
 
@@ -132,7 +132,7 @@ impl Core {
         me: Peer,
         broker: Arc<Broker>,
         pool: Option<Arc<Pool>>,
-        state: State,
+        state: Machine,
         start: Instant,
     ) -> Self {
         let view = watch::Sender::new(Arc::new(View::empty(me.id)));

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 /// Longest list, bytes.
 const LIST_MAX: usize = 256 * 1024;
 /// Time limit for reading a list.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The seeds that `source` lists now. `port` is for those that name none.
 pub(super) async fn list(env: &Env, source: &SeedSource, port: u16) -> io::Result<BTreeSet<Endpoint>> {
@@ -26,7 +26,7 @@ pub(super) async fn list(env: &Env, source: &SeedSource, port: u16) -> io::Resul
             SeedSource::Exec(argv) => parse(&env.net.ask_program(argv, LIST_MAX).await?, port),
         }
     };
-    timeout(PATIENCE, read).await?
+    timeout(TIMEOUT, read).await?
 }
 
 /// Parse addresses separated by white space or commas. `#` begins a comment.

@@ -137,7 +137,7 @@ async fn apply(core: &Core, operation: &Operation, asked_by: &str) -> Result<boo
     let changed = match operation {
         Operation::List => Ok(false),
         Operation::Install { key } => keyring.install(key.clone()),
-        Operation::Use { fingerprint, .. } => keyring.use_(*fingerprint),
+        Operation::Use { fingerprint, .. } => keyring.activate(*fingerprint),
         Operation::Remove { fingerprint, .. } => keyring.remove(*fingerprint),
     };
     if !changed.map_err(|error| error.to_string())? {

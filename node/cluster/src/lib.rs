@@ -1,7 +1,7 @@
 //! This node's part of the mesh: sockets, tasks and files around the pure state machine of `bruit-gossip`.
 //!
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
-//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`hide`] tells a node what
+//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] tells a node what
 //! cannot wait for gossip; [`local`] connects the machine to the broker; [`saved`] keeps names and peers on disk;
 //! [`tls`] and [`keys`] hold the cluster's secrets. The rest of the node uses a [`MeshHandle`].
 //!
@@ -13,7 +13,6 @@ mod core;
 mod discovery;
 mod exchange;
 mod gossip;
-mod hide;
 pub mod keys;
 mod local;
 pub mod policies;
@@ -24,6 +23,7 @@ mod saved;
 mod seeds;
 mod socket;
 mod tls;
+mod tombstone;
 
 use std::{
     io,
@@ -49,7 +49,7 @@ pub use self::keys::KeysError;
 pub use self::quic::{PeerStream, read_more};
 pub use self::seeds::GOSSIP_PORT;
 use self::{
-    core::{Core, Dropped, State},
+    core::{Core, Dropped, Machine},
     keys::Challenges,
     local::Local,
     quic::{Incoming, Pool},
@@ -208,7 +208,7 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         cluster: config.mesh.cluster_name.clone(),
         sealed: !keyring.is_open(),
     });
-    let state = State {
+    let state = Machine {
         mesh: Mesh::new(setup, core::now(env, began)),
         sealer: Sealer::new(&config.mesh.cluster_name, &keyring, me, identity.generation, salt),
         keyring,
@@ -280,7 +280,7 @@ async fn serve(core: Arc<Core>, incoming: Incoming) {
     let outcome = match purpose {
         Purpose::Exchange => exchange::follow(&core, from, stream).await,
         Purpose::Keys => keys::serve(&core, from, stream).await,
-        Purpose::Hide => hide::serve(&core, stream).await,
+        Purpose::Hide => tombstone::serve(&core, stream).await,
         Purpose::Ask => ask::serve(&core, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Relay | Purpose::Copy => {
@@ -553,7 +553,7 @@ impl MeshHandle {
         self.core.input(Input::Tombstone { topic: topic.clone(), node });
         self.core.show();
         if node != self.core.id() {
-            hide::tell(&self.core, node, &topic).await;
+            tombstone::tell(&self.core, node, &topic).await;
         }
     }
 

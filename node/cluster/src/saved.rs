@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    core::{Core, SAVE_PATIENCE},
+    core::{Core, SAVE_TIMEOUT},
     seeds::Seeds,
 };
 
@@ -33,16 +33,16 @@ pub(super) const PEERS_MAX: usize = 512 * 1024;
 /// Maximum number of addresses remembered, and of nodes to join.
 const REMEMBERED: usize = 1_024;
 /// Changes that no caller waits for are saved together, once the first of them is this old ...
-const TOGETHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// ... or, if longer, this many times the duration of the last save, so that a large catalogue is not written all
 /// the time.
-const REST: u32 = 20;
+const IDLE_FACTOR: u32 = 20;
 /// Pause before a failed write is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What is on disk, and what could not be written.
 #[derive(Default)]
-struct Kept {
+struct OnDisk {
     unsaved: Option<Vec<u8>>,
     /// The content of [`NOTES`], once it was written.
     notes: Option<Vec<u8>>,
@@ -61,7 +61,7 @@ pub(super) struct Peers {
 
 /// Save changes until `exit`, then once more. `peers` are on disk.
 pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: Exiting) {
-    let mut kept = Kept { peers, ..Kept::default() };
+    let mut kept = OnDisk { peers, ..OnDisk::default() };
     loop {
         let mut exiting = select! {
             biased;
@@ -69,7 +69,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: 
             () = core.saves.woken.notified() => false,
             () = sleep(RETRY), if kept.unsaved.is_some() => false,
         };
-        let together = Instant::now() + TOGETHER.max(kept.took * REST).min(SAVE_PATIENCE);
+        let together = Instant::now() + BATCH_DELAY.max(kept.took * IDLE_FACTOR).min(SAVE_TIMEOUT);
         while !exiting && !core.saves.urgent.swap(false, Relaxed) {
             select! {
                 biased;
@@ -87,8 +87,8 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: 
     }
 }
 
-/// Write what has changed. Names that could not be written stay in [`Kept::unsaved`].
-async fn save(core: &Core, seeds: &Seeds, kept: &mut Kept) {
+/// Write what has changed. Names that could not be written stay in [`OnDisk::unsaved`].
+async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     let asked = core.saves.asked.load(Relaxed);
     save_peers(core, seeds, &mut kept.peers).await;
     let changed = core.state.lock().mesh.names_to_save();
@@ -96,7 +96,7 @@ async fn save(core: &Core, seeds: &Seeds, kept: &mut Kept) {
     // An order is obeyed once, so what it has changed here has to be on disk before it counts as obeyed.
     if kept.unsaved.is_some() {
         let journal = core.broker.settled(core.broker.barrier());
-        if !matches!(timeout(SAVE_PATIENCE, journal).await, Ok(Ok(()))) {
+        if !matches!(timeout(SAVE_TIMEOUT, journal).await, Ok(Ok(()))) {
             return;
         }
     }

@@ -26,9 +26,9 @@ use super::{MeshHandle, core::Core, discovery};
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
 /// Pause between attempts while this node is alone.
-const ALONE: Duration = Duration::from_secs(1);
+const RETRY_ALONE: Duration = Duration::from_secs(1);
 /// Pause between attempts otherwise. A seed may belong to a part of the mesh that is unknown here.
-const TOGETHER: Duration = Duration::from_secs(15);
+const RETRY_JOINED: Duration = Duration::from_secs(15);
 /// Pause between two queries for a list of seeds while this node is alone.
 const LIST_ALONE: Duration = Duration::from_secs(3);
 /// Time limit for the resolver. The next attempt asks it again.
@@ -169,7 +169,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet
         };
         first = false;
         seeds.settled.fetch_or(!alone, Relaxed);
-        let pause = jittered(&core, if alone { ALONE } else { TOGETHER });
+        let pause = jittered(&core, if alone { RETRY_ALONE } else { RETRY_JOINED });
         select! {
             biased;
             () = exit.told() => return,
@@ -198,9 +198,9 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
             Err(_) => {}
         }
         let pause = match source {
-            SeedSource::File(_) => ALONE,
+            SeedSource::File(_) => RETRY_ALONE,
             _ if is_alone(&core) && !core.left.load(Relaxed) => LIST_ALONE,
-            _ => TOGETHER,
+            _ => RETRY_JOINED,
         };
         sleep(jittered(&core, pause)).await;
     }

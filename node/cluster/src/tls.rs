@@ -20,7 +20,7 @@ use bruit_env::Env;
 use bruit_gossip::{Keyring, NodeId, Secret};
 use bruit_layers::{
     Verifier,
-    certificates::{TlsError, Wall, certificates, private_key, unfit},
+    certificates::{TlsError, Wall, certificates, invalid_file, private_key},
 };
 use bruit_wire::peer::VERSIONS;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -59,7 +59,7 @@ struct Material {
 /// Build the certificates of the node `me`, and the rules for those of other nodes.
 ///
 /// # Errors
-/// The operator's files are missing or unfit.
+/// The operator's files are missing or invalid.
 pub(super) async fn build(
     config: &MeshConfig,
     keyring: &Keyring,
@@ -89,7 +89,7 @@ pub(super) fn derived(
     let mut seed = [0; 32];
     env.entropy.fill(&mut seed);
     let material = Material::derive(cluster_name, keyring, me, &seed);
-    let material = material.map_err(|error| TlsError::Unmade { reason: error.to_string() })?;
+    let material = material.map_err(|error| TlsError::Setup { reason: error.to_string() })?;
     material.configs(cluster_name, env)
 }
 
@@ -153,22 +153,22 @@ impl Material {
     /// later.
     fn check(&self, pki: &Pki, crypto: &Arc<CryptoProvider>) -> Result<(), TlsError> {
         let key = crypto.key_provider.load_private_key(self.key.clone_key());
-        let key = key.map_err(|error| unfit("mesh-key-file", &pki.key, plain(&error)))?;
+        let key = key.map_err(|error| invalid_file("mesh-key-file", &pki.key, plain(&error)))?;
         let fits = CertifiedKey::new(self.chain.clone(), key).keys_match();
         if fits == Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {
             let reason = "it is not the key of the certificate in --mesh-cert-file".to_owned();
-            return Err(unfit("mesh-key-file", &pki.key, reason));
+            return Err(invalid_file("mesh-key-file", &pki.key, reason));
         }
         let [certificate, intermediates @ ..] = self.chain.as_slice() else {
-            return Err(unfit("mesh-cert-file", &pki.cert, "no certificate is in it".to_owned()));
+            return Err(invalid_file("mesh-cert-file", &pki.cert, "no certificate is in it".to_owned()));
         };
         let now = self.time.current_time().unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO));
         let unaccepted = |error: &rustls::Error, as_what| {
             let reason = format!("other nodes would not accept it {as_what}: {}", plain(error));
-            unfit("mesh-cert-file", &pki.cert, reason)
+            invalid_file("mesh-cert-file", &pki.cert, reason)
         };
         let verifier =
-            self.verifier(crypto).map_err(|error| unfit("mesh-ca-file", &pki.ca, plain(&error)))?;
+            self.verifier(crypto).map_err(|error| invalid_file("mesh-ca-file", &pki.ca, plain(&error)))?;
         let any_name = ServerName::from(Ipv4Addr::UNSPECIFIED);
         let as_server = verifier.verify_server_cert(certificate, intermediates, &any_name, &[], now);
         as_server.map_err(|error| unaccepted(&error, "when they connect to this one"))?;
@@ -182,7 +182,7 @@ impl Material {
         env: &Env,
     ) -> Result<(quinn::ServerConfig, quinn::ClientConfig), TlsError> {
         let (server, client) = self.rustls(cluster_name, &env.crypto)?;
-        let none = |_| TlsError::Unmade { reason: "QUIC needs TLS13_AES_128_GCM_SHA256".to_owned() };
+        let none = |_| TlsError::Setup { reason: "QUIC needs TLS13_AES_128_GCM_SHA256".to_owned() };
         let server: QuicServerConfig = server.try_into().map_err(none)?;
         let client: QuicClientConfig = client.try_into().map_err(none)?;
         // Signs address tokens.
@@ -198,26 +198,26 @@ impl Material {
         cluster_name: &str,
         crypto: &Arc<CryptoProvider>,
     ) -> Result<(rustls::ServerConfig, rustls::ClientConfig), TlsError> {
-        let unmade = |error: rustls::Error| TlsError::Unmade { reason: plain(&error) };
-        let clients = self.verifier(crypto).map_err(unmade)?;
+        let setup_failed = |error: rustls::Error| TlsError::Setup { reason: plain(&error) };
+        let clients = self.verifier(crypto).map_err(setup_failed)?;
         let servers = Arc::clone(&clients);
         let (time, protocols) = (self.time, alpn(cluster_name));
         let mut server = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(&time))
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(unmade)?
+            .map_err(setup_failed)?
             .with_client_cert_verifier(clients)
             .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(unmade)?;
+            .map_err(setup_failed)?;
         server.alpn_protocols = protocols.clone();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let mut client = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), time)
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(unmade)?
+            .map_err(setup_failed)?
             .dangerous()
             .with_custom_certificate_verifier(servers)
             .with_client_auth_cert(self.chain, self.key)
-            .map_err(unmade)?;
+            .map_err(setup_failed)?;
         client.alpn_protocols = protocols;
         client.resumption = Resumption::disabled();
         Ok((server, client))

@@ -7,6 +7,7 @@
 //! **Invariant:** no module of this crate except [`real`] opens a socket or a file, reads a wall clock, draws
 //! randomness or starts a thread. The workspace's lints and a test enforce this.
 
+mod backoff;
 mod buffer;
 mod connect;
 pub mod exit;
@@ -16,7 +17,7 @@ mod quic;
 pub mod real;
 mod reload;
 mod rising;
-mod seldom;
+mod throttle;
 
 use std::{
     fmt::Debug,
@@ -33,7 +34,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::buffer::{ALIGNMENT, AlignedBuf};
-pub use self::{quic::QuicRuntime, reload::Reload, rising::Rising, seldom::Seldom};
+pub use self::{backoff::Backoff, quic::QuicRuntime, reload::Reload, rising::Rising, throttle::LogThrottle};
 
 /// A boxed future that may move between threads, as returned by object-safe async methods.
 pub type BoxFut<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

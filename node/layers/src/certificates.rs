@@ -45,7 +45,7 @@ pub enum TlsError {
     },
     /// A file does not contain what it should, or other nodes would not accept its content.
     #[error("--{flag} {path}: {reason}")]
-    Unfit {
+    Invalid {
         /// The flag that named the file.
         flag: &'static str,
         /// The file.
@@ -55,7 +55,7 @@ pub enum TlsError {
     },
     /// The environment's cryptography lacks a required feature, or no trusted authorities are known.
     #[error("TLS cannot be set up: {reason}")]
-    Unmade {
+    Setup {
         /// What went wrong.
         reason: String,
     },
@@ -74,7 +74,9 @@ pub async fn certificates(
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        _ => Err(unfit(flag, path, "no certificate in PEM form is in it, or one is damaged".to_owned())),
+        _ => {
+            Err(invalid_file(flag, path, "no certificate in PEM form is in it, or one is damaged".to_owned()))
+        }
     }
 }
 
@@ -96,12 +98,12 @@ pub async fn private_key(
         Ok(_) => "this kind of key is not supported: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519",
         Err(_) => "no private key in PEM form is in it",
     };
-    Err(unfit(flag, path, problem.to_owned()))
+    Err(invalid_file(flag, path, problem.to_owned()))
 }
 
 /// A file, and the flag that named it.
 #[derive(Debug, Clone)]
-pub struct Named {
+pub struct FlagFile {
     /// The flag, without the dashes.
     pub flag: &'static str,
     /// The file.
@@ -112,9 +114,9 @@ pub struct Named {
 #[derive(Debug, Clone, Default)]
 pub struct Trust {
     /// Authorities whose server certificates are accepted. `None` means those that the system trusts.
-    pub authorities: Option<Named>,
+    pub authorities: Option<FlagFile>,
     /// The client's own certificate, and its key.
-    pub shown: Option<(Named, Named)>,
+    pub shown: Option<(FlagFile, FlagFile)>,
     /// Whether any server certificate is accepted.
     pub anyone: bool,
 }
@@ -124,9 +126,9 @@ pub struct Trust {
 /// # Errors
 /// A file cannot be read, or contains something else.
 pub async fn client_config(trust: &Trust, env: &Env) -> Result<Arc<ClientConfig>, TlsError> {
-    let unmade = |error: rustls::Error| TlsError::Unmade { reason: error.to_string() };
+    let setup_failed = |error: rustls::Error| TlsError::Setup { reason: error.to_string() };
     let builder = ClientConfig::builder_with_details(Arc::clone(&env.crypto), Arc::new(Wall::of(env)));
-    let builder = builder.with_safe_default_protocol_versions().map_err(unmade)?;
+    let builder = builder.with_safe_default_protocol_versions().map_err(setup_failed)?;
     let verifier = match trust.anyone {
         true => Verifier::anyone(&env.crypto),
         false => verifier(trust.authorities.as_ref(), env).await?,
@@ -138,7 +140,7 @@ pub async fn client_config(trust: &Trust, env: &Env) -> Result<Arc<ClientConfig>
             let chain = certificates(env, cert.flag, &cert.path).await?;
             let secret = private_key(env, key.flag, &key.path).await?;
             let made = builder.with_client_auth_cert(chain, secret);
-            made.map_err(|error| unfit(key.flag, &key.path, error.to_string()))?
+            made.map_err(|error| invalid_file(key.flag, &key.path, error.to_string()))?
         }
     };
     Ok(Arc::new(config))
@@ -148,10 +150,10 @@ pub async fn client_config(trust: &Trust, env: &Env) -> Result<Arc<ClientConfig>
 ///
 /// # Errors
 /// The file cannot be read or contains something else, or the system has no list of trusted authorities.
-pub async fn verifier(named: Option<&Named>, env: &Env) -> Result<Verifier, TlsError> {
-    if let Some(Named { flag, path }) = named {
+pub async fn verifier(named: Option<&FlagFile>, env: &Env) -> Result<Verifier, TlsError> {
+    if let Some(FlagFile { flag, path }) = named {
         let verifier = Verifier::trusting(certificates(env, flag, path).await?, &env.crypto);
-        return verifier.map_err(|error| unfit(flag, path, error.to_string()));
+        return verifier.map_err(|error| invalid_file(flag, path, error.to_string()));
     }
     let mut trusted = Vec::new();
     for path in SYSTEM_AUTHORITIES {
@@ -166,7 +168,7 @@ pub async fn verifier(named: Option<&Named>, env: &Env) -> Result<Verifier, TlsE
     // Every system's list has a few that cannot be used.
     trusted.retain(|certificate| webpki::anchor_from_trusted_cert(certificate).is_ok());
     let reason = "this system names no authorities that it trusts: name a file with yours";
-    Verifier::trusting(trusted, &env.crypto).map_err(|_| TlsError::Unmade { reason: reason.to_owned() })
+    Verifier::trusting(trusted, &env.crypto).map_err(|_| TlsError::Setup { reason: reason.to_owned() })
 }
 
 async fn read(env: &Env, flag: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
@@ -181,8 +183,8 @@ async fn read(env: &Env, flag: &'static str, path: &Path) -> Result<Vec<u8>, Tls
 }
 
 /// The error for a file with unusable content.
-pub fn unfit(flag: &'static str, path: &Path, reason: String) -> TlsError {
-    TlsError::Unfit { flag, path: path.to_owned(), reason }
+pub fn invalid_file(flag: &'static str, path: &Path, reason: String) -> TlsError {
+    TlsError::Invalid { flag, path: path.to_owned(), reason }
 }
 
 /// The node's wall clock, which decides whether certificates have expired.

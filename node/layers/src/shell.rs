@@ -25,7 +25,7 @@ use super::stack::{Found, Stack};
 /// Bytes that one read from the socket may bring.
 const CHUNK: usize = 32 * 1024;
 /// Reads in a row without a plain byte; after these, other tasks get their turn.
-const VAIN_READS: usize = 16;
+const EMPTY_READS_MAX: usize = 16;
 /// How long a peer may take for its handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
@@ -45,8 +45,8 @@ pub enum Handshake {
 
 /// Put `stack` around `conn`. One task has to poll both halves of the result, as with any connection.
 pub fn wrap(conn: Conn, stack: Stack) -> (Conn, Layered) {
-    let patience = stack.is_handshaking().then(|| Box::pin(sleep(HANDSHAKE_MAX)));
-    let shared = Shared { stack, conn, patience, failed: None, closed: false };
+    let time_limit = stack.is_handshaking().then(|| Box::pin(sleep(HANDSHAKE_MAX)));
+    let shared = Shared { stack, conn, time_limit, failed: None, closed: false };
     let layered = Layered(Arc::new(Mutex::new(shared)));
     let (reader, writer) = (Box::new(Reader(layered.clone())), Box::new(Writer(layered.clone())));
     (Conn { reader, writer }, layered)
@@ -86,7 +86,7 @@ impl Layered {
     pub fn strip(&self) {
         let mut shared = self.0.lock();
         shared.stack.strip();
-        (shared.patience, shared.failed) = (None, None);
+        (shared.time_limit, shared.failed) = (None, None);
     }
 }
 
@@ -94,7 +94,7 @@ struct Shared {
     stack: Stack,
     conn: Conn,
     /// Set while a handshake runs.
-    patience: Option<Pin<Box<Sleep>>>,
+    time_limit: Option<Pin<Box<Sleep>>>,
     /// Why nothing more can be read.
     failed: Option<String>,
     /// Whether the end was announced to the peer.
@@ -112,7 +112,7 @@ impl Shared {
         if room.remaining() == 0 {
             return Poll::Ready(Ok(()));
         }
-        for _ in 0..VAIN_READS {
+        for _ in 0..EMPTY_READS_MAX {
             if let Some(why) = &self.failed {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why.clone())));
             }
@@ -159,8 +159,8 @@ impl Shared {
     /// End a handshake that takes too long.
     fn watch(&mut self, cx: &mut Context<'_>) {
         if !self.stack.is_handshaking() {
-            self.patience = None;
-        } else if self.patience.as_mut().is_some_and(|patience| patience.as_mut().poll(cx).is_ready()) {
+            self.time_limit = None;
+        } else if self.time_limit.as_mut().is_some_and(|time_limit| time_limit.as_mut().poll(cx).is_ready()) {
             self.failed = Some("the TLS handshake takes too long".to_owned());
         }
     }

@@ -27,16 +27,16 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::lookups::{Asked, Lookups, New};
+use super::lookups::{LookupdHttp, Lookups, New};
 
 /// How long nsqlookupds may take to be connected and to answer. nsqd allows 2 s and 5 s.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of that is for connecting. Those connected by then still have time to answer.
-const PATIENCE_TO_CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an answer, in bytes: 64-byte names for as many channels as a topic may have, twice over.
 const ANSWER_MAX: usize = 2 << 20;
 /// How long to wait for nsqlookupds when the caller only looks.
-const GLANCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Marks a question for channels as coming from a node, which asks all nsqlookupds itself. Otherwise two nodes
 /// that are each other's lookups would ask each other forever.
 pub const FOR_A_NODE: &str = "for_a_node";
@@ -73,9 +73,9 @@ async fn about(lookups: &Lookups, mesh: &MeshHandle, new: &New) {
     let New { topic, came } = new;
     let before = mesh.view();
     // At a start, the first messages may arrive before the first connection is made.
-    let _ = timeout_at(*came + PATIENCE_TO_CONNECT, lookups.tried()).await;
+    let _ = timeout_at(*came + CONNECT_TIMEOUT, lookups.tried()).await;
     let begin = |channels: Vec<ChannelName>| begin_with(topic, &channels, &before, &mesh.view());
-    let silent = ask_all(lookups, topic.name(), *came + PATIENCE, begin).await;
+    let silent = ask_all(lookups, topic.name(), *came + TIMEOUT, begin).await;
     for (address, why) in silent {
         tracing::warn!(
             "nsqlookupd at {address} does not say which channels topic {} has ({why}); channels that only it \
@@ -88,7 +88,7 @@ async fn about(lookups: &Lookups, mesh: &MeshHandle, new: &New) {
 /// Ask nsqlookupds which channels they know for a topic, when the caller only looks.
 pub async fn known_channels(lookups: &Lookups, topic: &TopicName) -> BTreeSet<ChannelName> {
     let found = Mutex::new(BTreeSet::new());
-    ask_all(lookups, topic, Instant::now() + GLANCE, |channels| found.lock().extend(channels)).await;
+    ask_all(lookups, topic, Instant::now() + QUERY_TIMEOUT, |channels| found.lock().extend(channels)).await;
     found.into_inner()
 }
 
@@ -101,7 +101,7 @@ async fn ask_all(
     hear: impl Fn(Vec<ChannelName>),
 ) -> Vec<(Endpoint, String)> {
     let hear = &hear;
-    let ask = |lookup: Arc<Asked>| async move {
+    let ask = |lookup: Arc<LookupdHttp>| async move {
         let answer = async {
             // The semaphore is never closed.
             let _place = lookup.places.acquire().await.map_err(|error| error.to_string())?;
@@ -147,7 +147,7 @@ fn begin_with(topic: &Arc<Topic>, channels: &[ChannelName], before: &View, now: 
 }
 
 /// Ask an nsqlookupd for the channels of a topic.
-async fn channels(lookup: &Asked, topic: &TopicName) -> Result<Vec<ChannelName>, String> {
+async fn channels(lookup: &LookupdHttp, topic: &TopicName) -> Result<Vec<ChannelName>, String> {
     #[derive(Deserialize)]
     struct Answer {
         channels: Vec<String>,
@@ -155,7 +155,7 @@ async fn channels(lookup: &Asked, topic: &TopicName) -> Result<Vec<ChannelName>,
     let target = format!("/channels?topic={}&{FOR_A_NODE}=true", topic.as_str().replace('#', "%23"));
     let request = Request::get(target).header(ACCEPT, NSQ_MEDIA_TYPE).body(Bytes::new());
     let request = request.map_err(|error| error.to_string())?;
-    let bounds = Bounds { connect: PATIENCE_TO_CONNECT, answer: PATIENCE, body_max: ANSWER_MAX };
+    let bounds = Bounds { connect: CONNECT_TIMEOUT, answer: TIMEOUT, body_max: ANSWER_MAX };
     let answer = lookup.client.fetch(&lookup.server, request, bounds).await;
     let answer = answer.map_err(|error| error.to_string())?;
     if answer.status() != StatusCode::OK {

@@ -53,7 +53,7 @@ pub fn start(
     let (asking, asked) = mpsc::unbounded_channel();
     // Set only once per `Lookups`, so this cannot fail.
     let _ = lookups.asking.set(asking);
-    broker.begin_topics_by(Box::new(Elsewhere { mesh: mesh.views(), lookups: Arc::clone(&lookups) }));
+    broker.begin_topics_by(Box::new(KnownChannels { mesh: mesh.views(), lookups: Arc::clone(&lookups) }));
     env.background.spawn(Box::pin(ask::run(
         env.clone(),
         Arc::clone(&lookups),
@@ -73,12 +73,12 @@ pub fn start(
 }
 
 /// Tells the broker which channels of a new topic are known elsewhere.
-struct Elsewhere {
+struct KnownChannels {
     mesh: watch::Receiver<Arc<View>>,
     lookups: Arc<Lookups>,
 }
 
-impl Beginnings for Elsewhere {
+impl Beginnings for KnownChannels {
     fn channels(&self, topic: &TopicName) -> Vec<ChannelName> {
         self.mesh.borrow().lasting_channels(topic.as_str())
     }

@@ -28,7 +28,7 @@ pub struct Lookups {
     /// Rises with each change of the wanted nsqlookupds.
     pub(super) changes: Rising,
     /// The HTTP of each connected nsqlookupd, by TCP address.
-    pub(super) http: Mutex<BTreeMap<Endpoint, Arc<Asked>>>,
+    pub(super) http: Mutex<BTreeMap<Endpoint, Arc<LookupdHttp>>>,
     /// The nsqlookupds to which a connection has been tried, successfully or not.
     pub(super) tried: Mutex<BTreeSet<Endpoint>>,
     pub(super) tries: Rising,
@@ -36,13 +36,13 @@ pub struct Lookups {
 }
 
 /// The HTTP of an nsqlookupd. Each has its own limit of questions, so one that hangs does not hold up the others.
-pub(super) struct Asked {
+pub(super) struct LookupdHttp {
     pub(super) server: HttpServer,
     pub(super) client: HttpClient,
     pub(super) places: Semaphore,
 }
 
-impl Asked {
+impl LookupdHttp {
     /// The nsqlookupd whose HTTP is at `endpoint`.
     pub(super) fn new(endpoint: Endpoint, env: &Env) -> Arc<Self> {
         let server = HttpServer::plain(endpoint);
@@ -80,7 +80,7 @@ impl Lookups {
     }
 
     /// The HTTP of all connected nsqlookupds.
-    pub(super) fn http(&self) -> Vec<Arc<Asked>> {
+    pub(super) fn http(&self) -> Vec<Arc<LookupdHttp>> {
         self.http.lock().values().cloned().collect()
     }
 

@@ -13,7 +13,7 @@ use std::{
 
 use bruit_broker::{Broker, is_dead_letter_channel};
 use bruit_cluster::MeshHandle;
-use bruit_env::{Conn, Env, exit, exit::Exit, exit::Exiting};
+use bruit_env::{Backoff, Conn, Env, exit, exit::Exit, exit::Exiting};
 use bruit_gossip::Name;
 use bruit_wire::{
     Endpoint,
@@ -26,14 +26,14 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::lookups::{Asked, Lookups};
+use super::lookups::{LookupdHttp, Lookups};
 
 /// How long a connection, and each answer, may take. nsqd allows one second, which loses a lookup under load.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to send PING.
 const PING: Duration = Duration::from_secs(15);
 /// Shortest and longest pause before connecting again.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const BACKOFF: Backoff = Backoff::millis(1_000, 15_000);
 /// Maximum number of commands sent before their answers are read.
 const AT_A_TIME: usize = 64;
 
@@ -81,7 +81,7 @@ impl Registrar {
 
     /// Keep this node registered at one lookup, forever.
     async fn keep(&self, address: &Endpoint) {
-        let mut pause = PAUSE.0;
+        let mut pause = BACKOFF.first;
         let mut said = String::new();
         loop {
             let began = Instant::now();
@@ -93,11 +93,11 @@ impl Registrar {
                 tracing::warn!("not registered at nsqlookupd {address}: {text}; trying again");
                 said = text;
             }
-            if began.elapsed() > PAUSE.1 {
-                (pause, said) = (PAUSE.0, String::new());
+            if began.elapsed() > BACKOFF.max {
+                (pause, said) = (BACKOFF.first, String::new());
             }
             sleep(pause.mul_f64(self.jitter())).await;
-            pause = (pause * 2).min(PAUSE.1);
+            pause = BACKOFF.after(pause);
         }
     }
 
@@ -111,25 +111,25 @@ impl Registrar {
     /// Register at a lookup, and follow changes until the connection is lost.
     async fn register(&self, address: &Endpoint) -> io::Result<std::convert::Infallible> {
         let connecting = self.env.connect(address.host(), address.port());
-        let conn = timeout(PATIENCE, connecting).await.map_err(|_| late())??;
-        let mut talk = Talk { conn, input: BytesMut::new() };
+        let conn = timeout(TIMEOUT, connecting).await.map_err(|_| late())??;
+        let mut session = Session { conn, input: BytesMut::new() };
         let mut out = MAGIC_V1.to_vec();
         registration::put_identify(&mut out, &self.description);
-        let answer = talk.ask(&out, 1).await?;
+        let answer = session.ask(&out, 1).await?;
         let lookup: LookupDescription = serde_json::from_slice(&answer).map_err(io::Error::other)?;
         let host = match lookup.broadcast_address.as_str() {
             "" => address.host(),
             host => host,
         };
         if let Some(http) = Endpoint::new(host, lookup.http_port) {
-            self.lookups.http.lock().insert(address.clone(), Asked::new(http, &self.env));
+            self.lookups.http.lock().insert(address.clone(), LookupdHttp::new(http, &self.env));
         }
         tracing::info!("registered at nsqlookupd {address} ({})", lookup.version);
         let mut registered = BTreeSet::new();
         let mut ping = Instant::now() + PING;
         loop {
             let seen = self.mesh.own_changes();
-            self.follow(&mut talk, &mut registered).await?;
+            self.follow(&mut session, &mut registered).await?;
             // Count the lookup as tried only after it has been told of the existing topics. New topics wait for
             // that.
             self.lookups.note_try(address);
@@ -139,16 +139,16 @@ impl Registrar {
                 () = sleep_until(ping) => {
                     let mut out = Vec::new();
                     registration::put_ping(&mut out);
-                    talk.ask(&out, 1).await?;
+                    session.ask(&out, 1).await?;
                     ping = Instant::now() + PING;
                 }
-                error = talk.hear() => return Err(error),
+                error = session.hear() => return Err(error),
             }
         }
     }
 
     /// Tell the lookup how the node's names differ from what is registered.
-    async fn follow(&self, talk: &mut Talk, registered: &mut BTreeSet<Name>) -> io::Result<()> {
+    async fn follow(&self, session: &mut Session, registered: &mut BTreeSet<Name>) -> io::Result<()> {
         let held = self.held();
         let (mut out, mut count) = (Vec::new(), 0);
         // Unregister channels before their topics, and register them after.
@@ -161,13 +161,13 @@ impl Registrar {
             }
             count += 1;
             if count == AT_A_TIME {
-                talk.ask(&out, count).await?;
+                session.ask(&out, count).await?;
                 out.clear();
                 count = 0;
             }
         }
         if count > 0 {
-            talk.ask(&out, count).await?;
+            session.ask(&out, count).await?;
         }
         *registered = held;
         Ok(())
@@ -188,15 +188,15 @@ impl Registrar {
 }
 
 /// A connection to a lookup.
-struct Talk {
+struct Session {
     conn: Conn,
     input: BytesMut,
 }
 
-impl Talk {
+impl Session {
     /// Send `count` commands and read as many answers. Return the last one.
     async fn ask(&mut self, commands: &[u8], count: usize) -> io::Result<Vec<u8>> {
-        timeout(PATIENCE, async {
+        timeout(TIMEOUT, async {
             self.conn.writer.write_all(commands).await?;
             self.conn.writer.flush().await?;
             let mut last = Vec::new();
@@ -239,5 +239,5 @@ impl Talk {
 }
 
 fn late() -> io::Error {
-    io::Error::other(format!("no answer within {} s", PATIENCE.as_secs()))
+    io::Error::other(format!("no answer within {} s", TIMEOUT.as_secs()))
 }

@@ -143,7 +143,7 @@ impl Registry {
             }
             match session.obey(&mut input, &mut replies) {
                 Ok(false) => {}
-                Ok(true) => deadline = Instant::now() + session.patience(),
+                Ok(true) => deadline = Instant::now() + session.time_limit(),
                 Err(refusal) => break refusal,
             }
             if !send(&mut conn, &mut replies).await {
@@ -213,7 +213,7 @@ struct Producer {
 
 impl Session {
     /// How long to wait for the next command.
-    fn patience(&self) -> Duration {
+    fn time_limit(&self) -> Duration {
         if self.producer.is_some() { self.registry.silence_max } else { INTRODUCTION }
     }
 

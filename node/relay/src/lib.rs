@@ -31,7 +31,7 @@ use std::{
 use bruit_broker::{Broker, Client, Limits, Location};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Relay};
-use bruit_env::{Env, exit::Exiting};
+use bruit_env::{Backoff, Env, exit::Exiting};
 use bruit_gossip::{NodeId, Peer, View, rank};
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
@@ -53,7 +53,7 @@ pub use self::{
 };
 
 /// Shortest and longest pause before a failed or lost link is tried again.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF: Backoff = Backoff::millis(50, 2_000);
 /// Compare the wanted links with the existing ones at least this often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -253,7 +253,7 @@ impl Relays {
                     None if count >= self.limits.max_links => missing += 1,
                     known => {
                         count += usize::from(known.is_none());
-                        let pause = fed.links.get(&owner).map_or(PAUSE.0, |attempt| attempt.pause);
+                        let pause = fed.links.get(&owner).map_or(BACKOFF.first, |attempt| attempt.pause);
                         let attempt =
                             Attempt { origin, stop: Arc::default(), state: LinkState::Opening, pause };
                         self.open(key.clone(), owner, Arc::clone(&fed.feed), &attempt);
@@ -282,7 +282,7 @@ impl Relays {
             let stood = || {
                 relays.with_attempt(&key, &stop, |attempt| {
                     attempt.state = LinkState::Open;
-                    attempt.pause = PAUSE.0;
+                    attempt.pause = BACKOFF.first;
                 })
             };
             let ended = link::run(&relays, &feed, (link, &origin), &stop, stood).await;
@@ -291,7 +291,7 @@ impl Relays {
             }
             relays.with_attempt(&key, &stop, |attempt| {
                 attempt.state = LinkState::Waiting(Instant::now() + attempt.pause);
-                attempt.pause = (attempt.pause * 2).min(PAUSE.1);
+                attempt.pause = BACKOFF.after(attempt.pause);
             });
             relays.woken.notify_one();
         }));

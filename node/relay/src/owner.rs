@@ -24,7 +24,7 @@ const BATCH: usize = 256 * 1024;
 const GRACE: u32 = 2_000;
 
 /// How long to wait for the last requests of a peer that has stopped reading.
-const FAREWELL: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The link's credit, and what the peer was last told.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, mut stream: PeerStream)
         };
         // The peer wants no more messages. Its last answers may still be on their way.
         match spoken {
-            Err(_) => timeout(FAREWELL, hearing).await.unwrap_or(Ok(())),
+            Err(_) => timeout(GRACE_PERIOD, hearing).await.unwrap_or(Ok(())),
             Ok(()) => Ok(()),
         }
     };

@@ -1,4 +1,4 @@
-//! The settings of TLS: settings that follow from others, and checks.
+//! Implied values and validation for the TLS settings.
 
 use bruit_layers::{ClientAuth, TlsConfig, TlsRequired};
 use bruit_node::Config;

@@ -61,9 +61,9 @@ struct Consumer<'e> {
 async fn connection(site: &Site, of: plan::Consumer, dice: &mut Dice, phase: Phase) -> io::Result<()> {
     let wishes = Wishes { msg_timeout: dice.millis(1_000, 3_000), heartbeat: dice.millis(1_000, 4_000) };
     let (topic, channel) = (&site.plan.topic(of.place.topic).name, &site.plan.channel(of.place).name);
-    let patience = dice.millis(500, 3_000);
+    let time_limit = dice.millis(500, 3_000);
     site.look_up(topic, dice).await?;
-    let mut client = Client::connect(site.host(), patience, wishes).await?;
+    let mut client = Client::connect(site.host(), time_limit, wishes).await?;
     client.subscribe(topic, channel).await?;
     let recorder = &site.node.recorder;
     let (conn, msg_timeout) = (recorder.new_conn(), client.granted_msg_timeout());

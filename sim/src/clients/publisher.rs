@@ -22,8 +22,8 @@ pub(super) async fn run(site: Site, publisher: Publisher, mut dice: Dice) {
     sleep(publisher.comes_at).await;
     while site.phase() == Phase::Busy {
         let active = site.enter();
-        let patience = dice.millis(300, 4_000);
-        if let Ok(client) = Client::connect(site.host(), patience, WISHES).await {
+        let time_limit = dice.millis(300, 4_000);
+        if let Ok(client) = Client::connect(site.host(), time_limit, WISHES).await {
             match publisher.backlog {
                 None => connection(&site, &publisher.topics, &mut dice, client).await,
                 Some(count) if backlog(&site, publisher.topics[0], count, &mut dice, client).await => return,
@@ -91,7 +91,7 @@ async fn settle(site: &Site, client: &mut Client, op: Op) -> bool {
         Ok((_, body)) => (Event::Refused(op, String::from_utf8_lossy(&body).into_owned()), false),
         Err(error) => {
             if error.kind() == io::ErrorKind::TimedOut {
-                site.record(Event::Silence(op, client.patience()));
+                site.record(Event::Silence(op, client.time_limit()));
             }
             (Event::Unanswered(op), false)
         }

@@ -32,7 +32,7 @@ use crate::{dice::Dice, trace::Trace};
 /// One machine's disk. Cheap to clone; all clones are the same disk.
 #[derive(Debug, Clone)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
     trace: Trace,
 }
 
@@ -83,7 +83,7 @@ pub struct Flip {
 }
 
 #[derive(Debug)]
-struct State {
+struct DiskState {
     dice: Dice,
     names: Names,
     inodes: BTreeMap<InodeId, Inode>,
@@ -112,7 +112,7 @@ impl SimDisk {
     pub fn new(dice: Dice, trace: Trace, data_path: &Path) -> Self {
         let mut names = Names::default();
         names.prepare_dir(data_path);
-        let state = State {
+        let state = DiskState {
             dice,
             names,
             inodes: BTreeMap::new(),
@@ -180,7 +180,7 @@ impl SimDisk {
     pub fn lose_power(&self) {
         let mut state = self.state.lock();
         state.end_process();
-        let State { dice, names, inodes, wear, .. } = &mut *state;
+        let DiskState { dice, names, inodes, wear, .. } = &mut *state;
         names.lose_power(dice);
         let reachable = names.reachable();
         inodes.retain(|id, _| reachable.contains(id));
@@ -199,7 +199,7 @@ impl SimDisk {
     /// a running one may have the sector in its cache.
     pub fn flip(&self) -> Option<Flip> {
         let mut state = self.state.lock();
-        let State { dice, names, inodes, .. } = &mut *state;
+        let DiskState { dice, names, inodes, .. } = &mut *state;
         let files: Vec<(&Path, InodeId)> =
             names.files().filter(|(path, _)| path.extension().is_some()).collect();
         for _ in 0..64 {
@@ -249,7 +249,7 @@ impl SimDisk {
     }
 }
 
-impl State {
+impl DiskState {
     fn used_bytes(&self) -> u64 {
         let len = |id| self.inodes.get(&id).map_or(0, |inode| inode.len() as u64);
         self.names.files().map(|(_, id)| len(id)).sum()

@@ -12,7 +12,7 @@ use bruit_env::{ALIGNMENT, AlignedBuf, BoxFut, DirEntry, DirLock, Disk, DiskFile
 use bytes::Bytes;
 
 use super::{
-    SimDisk, State, Writing,
+    DiskState, SimDisk, Writing,
     fault::{input_output_error, stale_handle, storage_full},
     names::InodeId,
 };
@@ -93,13 +93,17 @@ impl Mount {
     }
 
     /// Return the state, or an error once the process of this handle has ended.
-    fn state(&self) -> io::Result<parking_lot::MutexGuard<'_, State>> {
+    fn state(&self) -> io::Result<parking_lot::MutexGuard<'_, DiskState>> {
         let state = self.disk.state.lock();
         if state.epoch == self.epoch { Ok(state) } else { Err(stale_handle()) }
     }
 
     /// Do an operation that takes no time of its own, such as one on names or lengths.
-    async fn quick<T>(&self, op: Op<'_>, effect: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+    async fn quick<T>(
+        &self,
+        op: Op<'_>,
+        effect: impl FnOnce(&mut DiskState) -> io::Result<T>,
+    ) -> io::Result<T> {
         let freeze = self.begin(op).await?;
         self.take(Duration::ZERO, freeze).await;
         let result = effect(&mut *self.state()?);
@@ -148,7 +152,7 @@ impl Disk for Mount {
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> BoxFut<'a, io::Result<()>> {
         boxed(async move {
-            let effect = |state: &mut State| {
+            let effect = |state: &mut DiskState| {
                 state.wear.files_made += 1;
                 found(state.names.rename(from, to))
             };
@@ -158,7 +162,7 @@ impl Disk for Mount {
 
     fn remove<'a>(&'a self, path: &'a Path) -> BoxFut<'a, io::Result<()>> {
         boxed(async move {
-            let effect = |state: &mut State| {
+            let effect = |state: &mut DiskState| {
                 state.wear.files_removed += 1;
                 found(state.names.unlink(path))
             };
@@ -190,7 +194,7 @@ impl Disk for Mount {
 
     fn lock(&self, path: PathBuf) -> BoxFut<'_, io::Result<Box<dyn DirLock>>> {
         boxed(async move {
-            let effect = |state: &mut State| {
+            let effect = |state: &mut DiskState| {
                 if state.locks.contains_key(&path) {
                     return Err(io::ErrorKind::WouldBlock.into());
                 }
@@ -230,7 +234,7 @@ struct File {
 }
 
 impl File {
-    fn effect<T>(&self, effect: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+    fn effect<T>(&self, effect: impl FnOnce(&mut DiskState) -> io::Result<T>) -> io::Result<T> {
         effect(&mut *self.mount.state()?)
     }
 
@@ -272,7 +276,7 @@ impl File {
         self.mount.take(delay, freeze).await;
         self.effect(|state| {
             let failed = state.roll(|faults| &mut faults.sync);
-            let State { dice, inodes, wear, .. } = state;
+            let DiskState { dice, inodes, wear, .. } = state;
             let (Some(inode), Some(snapshot)) = (inodes.get_mut(&self.inode), snapshot) else {
                 return Ok(());
             };
@@ -333,7 +337,7 @@ impl DiskFile for File {
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>> {
         boxed(async move {
             let effect =
-                |state: &mut State| state.set_len(self.inode, usize::try_from(len).unwrap_or(usize::MAX));
+                |state: &mut DiskState| state.set_len(self.inode, usize::try_from(len).unwrap_or(usize::MAX));
             self.mount.quick(Op::SetLen { file: self.inode, len }, effect).await
         })
     }
@@ -346,7 +350,7 @@ impl DiskFile for File {
     }
 }
 
-impl State {
+impl DiskState {
     fn roll(&mut self, which: impl FnOnce(&mut super::Faults) -> &mut super::Failing) -> bool {
         which(&mut self.faults).roll(&mut self.dice)
     }

@@ -7,7 +7,7 @@ use bruit_gossip::{MemberState, Name, NodeId, View};
 use super::{net::HostId, software::Software, world::World};
 use crate::check::Finding;
 
-/// What was seen so far.
+/// The violations and false alarms seen so far.
 #[derive(Debug, Default)]
 pub struct Guard {
     /// What was wrong.
@@ -56,7 +56,7 @@ impl<S: Software> World<S> {
     /// Check a node's view after it has changed.
     pub(super) fn watch(&mut self, id: HostId) {
         self.watch_deaths(id);
-        self.watch_graves(id);
+        self.watch_deleted_names(id);
     }
 
     fn watch_deaths(&mut self, id: HostId) {
@@ -79,7 +79,7 @@ impl<S: Software> World<S> {
     }
 
     /// I11: check that a node never again shows a name that it knew to be deleted.
-    fn watch_graves(&mut self, id: HostId) {
+    fn watch_deleted_names(&mut self, id: HostId) {
         let Some(process) = &mut self.hosts[id].process else { return };
         let mut risen = Vec::new();
         for (name, _) in self.guard.deletions() {

@@ -20,11 +20,11 @@ use crate::trace::Trace;
 #[derive(Clone)]
 pub struct Ether {
     trace: Trace,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Links>>,
 }
 
 #[derive(Default)]
-struct State {
+struct Links {
     names: BTreeMap<String, Vec<IpAddr>>,
     cut: BTreeSet<(IpAddr, IpAddr)>,
     /// Senders and destinations between which datagrams are lost.

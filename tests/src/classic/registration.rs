@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 
 /// A send/expect script over one connection.
 #[derive(Debug)]
@@ -25,8 +25,8 @@ impl Registration {
     #[must_use]
     pub fn silent(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a socket option");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a socket option");
         Self { stream, http: None }
     }
 

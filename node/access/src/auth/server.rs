@@ -6,7 +6,7 @@
 use std::{path::Path, time::Duration};
 
 use bruit_env::Env;
-use bruit_layers::certificates::{Named, TlsError, Trust};
+use bruit_layers::certificates::{FlagFile, TlsError, Trust};
 use bruit_wire::auth::{Grant, REPLY_MAX};
 use bytes::Bytes;
 use http::{
@@ -25,7 +25,7 @@ use crate::http_client::{Bounds, HttpClient, NSQ_MEDIA_TYPE, RequestError, escap
 /// Maximum number of open questions, over all connections. Others wait for as long as an answer may take.
 const QUESTIONS_MAX: usize = 256;
 /// Log at most one failure in this time: clients can cause failures at will.
-const QUIET: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Servers {
     env: Env,
@@ -48,7 +48,8 @@ impl Servers {
         authorities: Option<&Path>,
         env: &Env,
     ) -> Result<Self, TlsError> {
-        let authorities = authorities.map(|path| Named { flag: "tls-root-ca-file", path: path.to_owned() });
+        let authorities =
+            authorities.map(|path| FlagFile { flag: "tls-root-ca-file", path: path.to_owned() });
         let servers = Self {
             env: env.clone(),
             servers: config.servers.clone(),
@@ -105,7 +106,7 @@ impl Servers {
     fn log(&self, warning: &str) {
         let now = Instant::now();
         let mut logged = self.logged.lock();
-        if logged.is_none_or(|last| now >= last + QUIET) {
+        if logged.is_none_or(|last| now >= last + LOG_INTERVAL) {
             *logged = Some(now);
             tracing::warn!("{warning}");
         }

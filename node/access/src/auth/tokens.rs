@@ -35,7 +35,7 @@ const FILE_MAX: u64 = 4 * 1024 * 1024;
 /// Longest token, in bytes.
 const TOKEN_MAX: usize = 4096;
 /// How often to read the file.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The current tokens.
 pub(super) struct Tokens {
@@ -85,7 +85,7 @@ impl Tokens {
             tokio::select! {
                 biased;
                 () = exit.told() => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             let problem = match read(&*env.disk, &self.path).await {
                 Ok(content) if content == known => None,

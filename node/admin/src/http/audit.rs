@@ -8,7 +8,7 @@ use bruit_config::{Config, Webhook};
 use bruit_env::Env;
 use bruit_layers::{
     Layered,
-    certificates::{Named, Trust},
+    certificates::{FlagFile, Trust},
 };
 use bruit_wire::auth::Grant;
 use bytes::Bytes;
@@ -68,7 +68,7 @@ impl AuditLog {
     pub(super) fn new(env: &Env, config: &Config, watch: &Arc<Watch>) -> Self {
         let authorities = config.tls.root_ca.clone();
         let trust = Trust {
-            authorities: authorities.map(|path| Named { flag: "tls-root-ca-file", path }),
+            authorities: authorities.map(|path| FlagFile { flag: "tls-root-ca-file", path }),
             ..Trust::default()
         };
         let client = || Arc::new(HttpClient::new(env, trust));

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use bruit_config::Config;
 use bruit_env::{Env, Listener, exit::Exiting};
-use bruit_layers::{Doorkeeper, TlsRequired};
+use bruit_layers::{TlsAcceptor, TlsRequired};
 use tokio::sync::oneshot;
 
 use super::{
@@ -16,26 +16,26 @@ use crate::listen::{Address, ListenError, listen_in_background};
 /// Listeners that are bound but not served yet.
 pub struct Listeners {
     http: Option<Box<dyn Listener>>,
-    https: Option<(Box<dyn Listener>, Arc<Doorkeeper>)>,
+    https: Option<(Box<dyn Listener>, Arc<TlsAcceptor>)>,
     lookup_http: Option<Box<dyn Listener>>,
 }
 
 impl Listeners {
-    /// Bind the addresses in `config`. HTTPS needs a `doorkeeper` to start handshakes.
+    /// Bind the addresses in `config`. HTTPS needs an `acceptor` to start handshakes.
     ///
     /// # Errors
     /// An address cannot be listened on.
     pub async fn bind(
         config: &Config,
         env: &Env,
-        doorkeeper: Option<&Arc<Doorkeeper>>,
+        acceptor: Option<&Arc<TlsAcceptor>>,
     ) -> Result<Self, ListenError> {
         let http = config.http_address.map(|address| Address::either(config.sockets.http.clone(), address));
         let http = listen_in_background(env, http, "http").await?;
-        let https_address = config.https_address.filter(|_| doorkeeper.is_some());
+        let https_address = config.https_address.filter(|_| acceptor.is_some());
         let https = listen_in_background(env, https_address, "https").await?;
         let lookup_http = listen_in_background(env, config.mesh.lookupd_http_address, "lookupd-http").await?;
-        Ok(Self { http, https: https.zip(doorkeeper.cloned()), lookup_http })
+        Ok(Self { http, https: https.zip(acceptor.cloned()), lookup_http })
     }
 
     /// Address of plain HTTP, if bound.
@@ -62,7 +62,7 @@ impl Listeners {
             TlsRequired::No | TlsRequired::TcpOnly => ListenerKind::Node,
         };
         let http = self.http.map(|listener| (listener, plain));
-        let https = self.https.map(|(listener, doorkeeper)| (listener, ListenerKind::Secure(doorkeeper)));
+        let https = self.https.map(|(listener, acceptor)| (listener, ListenerKind::Secure(acceptor)));
         let lookup_http = self.lookup_http.map(|listener| (listener, ListenerKind::Lookup));
         let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, kind)| {
             let (done, ended) = oneshot::channel();

@@ -58,7 +58,7 @@ use axum::response::{IntoResponse, Response};
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Ports};
-use bruit_env::{Env, Seldom};
+use bruit_env::{Env, LogThrottle};
 use bruit_lookupd::Lookups;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -92,7 +92,7 @@ pub struct HttpState {
     bodies: Bodies,
     options: Arc<LiveOptions>,
     lookups: Arc<Lookups>,
-    refusals: Arc<Seldom>,
+    refusals: Arc<LogThrottle>,
     guard: Option<Arc<Guard>>,
     watch: Arc<Watch>,
     recent_changes: RecentChanges,

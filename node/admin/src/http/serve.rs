@@ -4,7 +4,7 @@ use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Durat
 
 use axum::{body::Body, response::Response};
 use bruit_env::{Conn, Listener, Spawn, exit::Exiting};
-use bruit_layers::{Doorkeeper, Handshake, Layered, Stack, wrap};
+use bruit_layers::{Handshake, Layered, Stack, TlsAcceptor, wrap};
 use hyper::{
     Request,
     body::Incoming,
@@ -43,7 +43,7 @@ pub(crate) enum ListenerKind {
         https_port: u16,
     },
     /// All of it, over TLS.
-    Secure(Arc<Doorkeeper>),
+    Secure(Arc<TlsAcceptor>),
     /// Only nsqlookupd's.
     Lookup,
 }
@@ -64,8 +64,8 @@ pub(crate) async fn serve(
     shutdown: Exiting,
 ) {
     let background = Arc::clone(&state.env.background);
-    let doorkeeper = match &kind {
-        ListenerKind::Secure(doorkeeper) => Some(Arc::clone(doorkeeper)),
+    let acceptor = match &kind {
+        ListenerKind::Secure(acceptor) => Some(Arc::clone(acceptor)),
         ListenerKind::Node | ListenerKind::Refusing { .. } | ListenerKind::Lookup => None,
     };
     let max = state.config.limits.max_http_connections;
@@ -78,14 +78,14 @@ pub(crate) async fn serve(
         let app = Arc::clone(&app);
         async move { Ok(app.answer(request.map(Body::new)).await) }
     });
-    serve_with(listener, doorkeeper, service, &*background, shutdown, max).await;
+    serve_with(listener, acceptor, service, &*background, shutdown, max).await;
 }
 
 /// Serve up to `max` connections at once. Further ones are closed on arrival, so that their clients notice at once
 /// instead of waiting.
 pub async fn serve_with<S, F>(
     mut listener: Box<dyn Listener>,
-    doorkeeper: Option<Arc<Doorkeeper>>,
+    acceptor: Option<Arc<TlsAcceptor>>,
     service: S,
     background: &dyn Spawn,
     shutdown: Exiting,
@@ -114,14 +114,14 @@ pub async fn serve_with<S, F>(
             tracing::debug!(%peer, limit = max, "too many HTTP connections, this one is closed");
             continue;
         };
-        let Some((conn, layered)) = secured(conn, doorkeeper.as_deref()) else { continue };
-        let (service, shutdown, doorkeeper) = (service.clone(), shutdown.clone(), doorkeeper.clone());
+        let Some((conn, layered)) = secured(conn, acceptor.as_deref()) else { continue };
+        let (service, shutdown, acceptor) = (service.clone(), shutdown.clone(), acceptor.clone());
         background.spawn(Box::pin(async move {
             converse(conn, layered.clone(), peer, service, shutdown).await;
-            if let (Some(doorkeeper), Some(Handshake::Failed(why))) =
-                (doorkeeper, layered.map(|layered| layered.handshake()))
+            if let (Some(acceptor), Some(Handshake::Failed(why))) =
+                (acceptor, layered.map(|layered| layered.handshake()))
             {
-                doorkeeper.failed(peer, &why);
+                acceptor.failed(peer, &why);
             }
             drop(slot);
         }));
@@ -133,11 +133,11 @@ pub async fn serve_with<S, F>(
     }
 }
 
-/// The connection that carries the requests: over TLS if there is a doorkeeper. The handshake happens when the
+/// The connection that carries the requests: over TLS if there is an acceptor. The handshake happens when the
 /// first request is read, and has its own time limit.
-fn secured(conn: Conn, doorkeeper: Option<&Doorkeeper>) -> Option<(Conn, Option<Layered>)> {
-    let Some(doorkeeper) = doorkeeper else { return Some((conn, None)) };
-    match doorkeeper.handshake() {
+fn secured(conn: Conn, acceptor: Option<&TlsAcceptor>) -> Option<(Conn, Option<Layered>)> {
+    let Some(acceptor) = acceptor else { return Some((conn, None)) };
+    match acceptor.handshake() {
         Ok(tls) => {
             let (conn, layered) = wrap(conn, Stack::tls(tls));
             Some((conn, Some(layered)))

@@ -28,7 +28,7 @@ use std::{
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_config::Config;
-use bruit_env::{Env, Seldom, exit::Exiting};
+use bruit_env::{Env, LogThrottle, exit::Exiting};
 use bruit_gossip::NodeId;
 use bruit_replication::Replication;
 use parking_lot::Mutex;
@@ -60,7 +60,7 @@ pub struct Watch {
     /// Channels that were unread or had new dead letters before the restart, by number.
     inherited: Mutex<BTreeSet<u64>>,
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
-    skews: Seldom,
+    skews: LogThrottle,
 }
 
 impl std::fmt::Debug for Watch {
@@ -92,7 +92,7 @@ impl Watch {
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
             inherited: Mutex::default(),
             neighbours: Mutex::default(),
-            skews: Seldom::default(),
+            skews: LogThrottle::default(),
         });
         env.background.spawn(Box::pin(Arc::clone(&watch).run(exit)));
         watch

@@ -95,8 +95,8 @@ impl Channel {
 
     /// Have messages taken out that are too old or too many.
     pub(super) fn note_excess(&self, state: &mut ChannelCore) {
-        if !std::mem::replace(&mut state.excessive, true) {
-            self.shared.excessive.note(&self.topic, &self.name);
+        if !std::mem::replace(&mut state.over_bounds, true) {
+            self.shared.over_bounds.note(&self.topic, &self.name);
         }
     }
 
@@ -109,7 +109,7 @@ impl Channel {
     pub(crate) fn enforce_bounds(self: &Arc<Self>, age: Age) -> bool {
         let mut state = self.change();
         let found = state.too_old.take().map_or(0..0, |found| found..found + 1);
-        let excessive = std::mem::take(&mut state.excessive);
+        let over_bounds = std::mem::take(&mut state.over_bounds);
         let ChannelCore { queue, .. } = &mut *state;
         queue.lowest_stamp = age.lowest_stamp;
         let tail = self.tail.lock();
@@ -118,7 +118,7 @@ impl Channel {
         drop(tail);
         self.dispatch_pending(&mut state);
         self.watch_depth(&mut state);
-        if excessive || expired + dropped > 0 {
+        if over_bounds || expired + dropped > 0 {
             state.waiters.wake_all();
         }
         expired + dropped > 0

@@ -1,17 +1,15 @@
 //! Reads messages of a channel back from the journal.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
+use bruit_env::Backoff;
 use bruit_journal::Run;
 
 use super::{Channel, ChannelCore};
 use crate::queue::Reader;
 
 /// Shortest and longest pause before a failed read from the journal is tried again.
-const READ_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::millis(100, 5_000);
 
 impl Channel {
     /// Read a run back from the journal in the background, one run at a time.
@@ -24,7 +22,7 @@ impl Channel {
     }
 
     async fn read_back(self: Arc<Self>, run: Run, reader: Reader) {
-        let mut pause = READ_PAUSE.0;
+        let mut pause = BACKOFF.first;
         // A failed read does not prove that messages are damaged. The channel waits, and drops none.
         let records = loop {
             match self.shared.store.read(&self.topic, &run).await {
@@ -37,7 +35,7 @@ impl Channel {
                         self.topic
                     );
                     tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(READ_PAUSE.1);
+                    pause = BACKOFF.after(pause);
                 }
             }
             if self.state.lock().deleted {

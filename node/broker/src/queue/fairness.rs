@@ -79,8 +79,8 @@ impl World {
             journalled: !in_memory,
             follows: true,
             in_memory,
-            newest: u64::MAX,
-            deferred: usize::MAX,
+            depth_max: u64::MAX,
+            deferred_max: usize::MAX,
         };
         let mut queue = Queue::new(&tail, storage);
         let policy = Policy { pattern: "t/*".into(), key: "order".into(), value: "by upto:|".into() };

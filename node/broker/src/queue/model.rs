@@ -95,9 +95,9 @@ struct World {
 impl World {
     fn new(in_memory: bool, is_ordered: bool) -> Self {
         let tail = Tail::new(RunList::default(), 1, 1);
-        let newest = if in_memory { NEWEST } else { u64::MAX };
+        let depth_max = if in_memory { NEWEST } else { u64::MAX };
         let storage =
-            Storage { journalled: !in_memory, follows: true, in_memory, newest, deferred: usize::MAX };
+            Storage { journalled: !in_memory, follows: true, in_memory, depth_max, deferred_max: usize::MAX };
         let mut world = Self {
             is_ordered,
             queue: Queue::new(&tail, storage),
@@ -148,7 +148,7 @@ impl World {
         // What waits behind another of its key has left the line.
         let line: Vec<u64> = self.line.range(before..).copied().collect();
         let surplus =
-            line.len().saturating_sub(usize::try_from(self.queue.storage.newest).unwrap_or(usize::MAX));
+            line.len().saturating_sub(usize::try_from(self.queue.storage.depth_max).unwrap_or(usize::MAX));
         for oldest in &line[..surplus] {
             self.line.remove(oldest);
             self.places.remove(oldest);

@@ -13,9 +13,9 @@ pub(crate) struct Storage {
     /// Whether the topic's messages are in memory only.
     pub(crate) in_memory: bool,
     /// How many messages may wait for their first delivery.
-    pub(crate) newest: u64,
+    pub(crate) depth_max: u64,
     /// A REQ with a delay is refused once this many messages are deferred.
-    pub(crate) deferred: usize,
+    pub(crate) deferred_max: usize,
 }
 
 impl Storage {
@@ -25,8 +25,8 @@ impl Storage {
             journalled: !ephemeral,
             follows: !is_dead_letter_channel(channel),
             in_memory: topic.is_ephemeral(),
-            newest: if ephemeral { limits.mem_queue_size as u64 } else { u64::MAX },
-            deferred: limits.max_deferred,
+            depth_max: if ephemeral { limits.mem_queue_size as u64 } else { u64::MAX },
+            deferred_max: limits.max_deferred,
         }
     }
 }

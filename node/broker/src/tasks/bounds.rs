@@ -38,7 +38,7 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
     let mut round = Instant::now() + INTERVAL;
     let mut ahead = BTreeMap::new();
     loop {
-        let excessive = &broker.shared().excessive;
+        let over_bounds = &broker.shared().over_bounds;
         tokio::select! {
             biased;
             () = exit.told() => return,
@@ -46,7 +46,7 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
                 look_at_all(&broker, &mut ahead).await;
                 round = Instant::now() + INTERVAL;
             }
-            channels = excessive.next() => {
+            channels = over_bounds.next() => {
                 for (topic, name) in channels {
                     let Some(topic) = broker.topic_here(topic.as_str()) else { continue };
                     let Some(channel) = topic.channel(name.as_str()) else { continue };

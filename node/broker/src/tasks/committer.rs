@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_env::{ALIGNMENT, exit::Exiting};
+use bruit_env::{ALIGNMENT, Backoff, exit::Exiting};
 use bruit_journal::{
     Durability, NewRecord, Run, Span, Writer,
     admission::Refused,
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Shortest and longest pause before a failed disk is tried again.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const RETRY: Backoff = Backoff::millis(100, 5_000);
 /// How long records of finished messages may stay written but not synced. After a power cut, a few more messages
 /// are delivered again, but a slow consumer does not cost one sync per message.
 const FINISHED_SYNC: Duration = Duration::from_secs(1);
@@ -453,11 +453,11 @@ impl Committer {
         if is_full {
             // Small writes may still fit, so try again soon. Upkeep reports when there is more room.
             admission.set_disk_full(Some(Arc::clone(&why)));
-            self.retry = Some((Instant::now() + RETRY.0, RETRY.0));
+            self.retry = Some((Instant::now() + RETRY.first, RETRY.first));
             return Refused::DiskFull(why);
         }
         tracing::error!("cannot write to the journal: {error}");
-        let pause = self.retry.map_or(RETRY.0, |(_, pause)| (pause * 2).min(RETRY.1));
+        let pause = self.retry.map_or(RETRY.first, |(_, pause)| RETRY.after(pause));
         self.retry = Some((Instant::now() + pause, pause));
         // If sealing the last segment failed, the next one is already open. Publishes must not be refused then,
         // because no write would follow that accepts them again.

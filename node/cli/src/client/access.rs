@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, bail};
 use bruit_env::{Conn, real};
 use bruit_layers::{
-    Layered, Stack, certificates::Named, certificates::Trust, certificates::client_config, wrap,
+    Layered, Stack, certificates::FlagFile, certificates::Trust, certificates::client_config, wrap,
 };
 use bruit_wire::{Endpoint, compress::Compression};
 use clap::{Args, ValueEnum};
@@ -72,7 +72,7 @@ impl AccessArgs {
     /// # Errors
     /// A sentence that says what to do, if a token is named but unusable.
     pub(crate) fn choose(self) -> anyhow::Result<()> {
-        let named = |flag, path: Option<PathBuf>| path.map(|path| Named { flag, path });
+        let named = |flag, path: Option<PathBuf>| path.map(|path| FlagFile { flag, path });
         let cert = named("tls-cert-file", self.tls_cert_file);
         let access = Access {
             token: token::find(self.token_file.as_deref())?,

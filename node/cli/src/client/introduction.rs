@@ -17,7 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Access, Client, PATIENCE, access::LEVEL, options::Options};
+use super::{Access, Client, TIMEOUT, access::LEVEL, options::Options};
 
 /// Bytes of a frame's type, which the frame's size includes.
 const KIND: usize = 4;
@@ -26,7 +26,7 @@ const ANSWER_MAX: usize = 64 << 10;
 const RESPONSE: u32 = FrameType::Response as u32;
 const ERROR: u32 = FrameType::Error as u32;
 /// How long a node may take to have its authorisation servers check a token.
-const JUDGEMENT: Duration = Duration::from_secs(30);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a client says about itself, and what it asks for.
 #[derive(Debug, Clone)]
@@ -105,7 +105,7 @@ impl Client {
     /// Introduce the client, up to the point where commands can be sent.
     pub(super) async fn introduce(&mut self, introduction: &Introduction) -> anyhow::Result<()> {
         nsq::put_identify(self.out(), &introduction.identify());
-        let granted = match timeout(PATIENCE, self.identify()).await {
+        let granted = match timeout(TIMEOUT, self.identify()).await {
             Ok(Ok((ERROR, text))) => {
                 bail!("the node at {} refuses us: {}", self.address, String::from_utf8_lossy(&text))
             }
@@ -115,7 +115,7 @@ impl Client {
             }
             Ok(Err(error)) => return Err(self.lost(&error.to_string())),
             Err(_) => {
-                let seconds = PATIENCE.as_secs();
+                let seconds = TIMEOUT.as_secs();
                 return Err(self.not_nsq(&format!("no answer to IDENTIFY within {seconds} s")));
             }
         };
@@ -171,7 +171,7 @@ impl Client {
     /// Wait for the node to confirm that a layer works.
     async fn expect_ok(&mut self, layer: &str) -> anyhow::Result<()> {
         let address = self.address.clone();
-        let Ok(outcome) = timeout(PATIENCE, self.read_frame()).await else {
+        let Ok(outcome) = timeout(TIMEOUT, self.read_frame()).await else {
             bail!("the node at {address} does not say whether {layer} works")
         };
         match outcome {
@@ -224,7 +224,7 @@ impl Client {
             );
         };
         nsq::put_auth(self.out(), token.as_bytes());
-        match self.answer(JUDGEMENT).await? {
+        match self.answer(AUTH_TIMEOUT).await? {
             Some((FrameType::Response, _)) => Ok(()),
             Some((_, text)) => {
                 bail!("the node at {address} does not take the token: {}", String::from_utf8_lossy(&text))
@@ -234,8 +234,8 @@ impl Client {
     }
 
     /// Return the next frame that is not a heartbeat, or `None` if none arrives in time.
-    async fn answer(&mut self, patience: Duration) -> anyhow::Result<Option<(FrameType, Bytes)>> {
-        let answer = timeout(patience, async {
+    async fn answer(&mut self, time_limit: Duration) -> anyhow::Result<Option<(FrameType, Bytes)>> {
+        let answer = timeout(time_limit, async {
             loop {
                 match self.take_frame()? {
                     Some((FrameType::Response, body)) if &body[..] == b"_heartbeat_" => {

@@ -37,11 +37,11 @@ pub(super) use self::{
 };
 
 /// How long to wait for a connection, and then for the answer to IDENTIFY.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest silence to accept from a node: twice the longest heartbeat interval that nodes grant by default.
 const SILENCE: Duration = Duration::from_secs(120);
 /// How long to listen once nothing can be written any more.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(1);
 /// Largest frame to accept, bytes: somewhat above the largest message that a node can be configured to take.
 const FRAME_MAX: usize = 64 << 20;
 /// Space to reserve for a read, bytes.
@@ -102,10 +102,10 @@ impl Client {
     /// # Errors
     /// A sentence for the user, if nothing answers there, the answer is not NSQ's protocol, or the node refuses.
     pub(super) async fn connect(address: &Endpoint, introduction: &Introduction) -> anyhow::Result<Self> {
-        let connected = match timeout(PATIENCE, connect(address)).await {
+        let connected = match timeout(TIMEOUT, connect(address)).await {
             Ok(Ok(conn)) => conn,
             Ok(Err(error)) => return Err(unreachable(address, &error)),
-            Err(_) => bail!("cannot reach a node at {address} (no answer within {} s)", PATIENCE.as_secs()),
+            Err(_) => bail!("cannot reach a node at {address} (no answer within {} s)", TIMEOUT.as_secs()),
         };
         let mut client = Self {
             conn: connected,
@@ -164,7 +164,7 @@ impl Client {
         match self.poll_send(cx) {
             Poll::Ready(Err(error)) => {
                 self.broken = Some(error);
-                self.silence.as_mut().reset(Instant::now() + LAST_WORDS);
+                self.silence.as_mut().reset(Instant::now() + LINGER);
                 Poll::Pending
             }
             sent => sent,

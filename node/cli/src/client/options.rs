@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{anyhow, bail};
-use bruit_layers::{certificates::Named, certificates::Trust};
+use bruit_layers::{certificates::FlagFile, certificates::Trust};
 use bruit_wire::{compress::Compression, parse_duration};
 use serde_json::Value;
 
@@ -126,7 +126,7 @@ impl Options {
 
     /// Apply the options to `access`, which the command line asks for.
     pub(super) fn access(&self, access: Access) -> anyhow::Result<Access> {
-        let named = |name: &str, flag| self.text(name).map(|path| Named { flag, path: path.into() });
+        let named = |name: &str, flag| self.text(name).map(|path| FlagFile { flag, path: path.into() });
         let cert = named("tls_cert", "consumer-opt tls_cert");
         let shown = cert.zip(named("tls_key", "consumer-opt tls_key"));
         let authorities = named("tls_root_ca_file", "consumer-opt tls_root_ca_file");

@@ -18,13 +18,13 @@ use super::{
 
 /// Factor by which unanswered messages may exceed the requested number. A message that times out no longer counts
 /// at the node, but counts here until it is answered.
-const BEYOND: u64 = 4;
+const OVERRUN_FACTOR: u64 = 4;
 /// How long to wait for the node to confirm the end of the subscription.
-const FAREWELL: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// What all connections of a consumer share.
 #[derive(Debug, Clone)]
-pub(super) struct Supply {
+pub(super) struct Shared {
     pub(super) channel: ChannelName,
     pub(super) introduction: Introduction,
     pub(super) messages: mpsc::UnboundedSender<Message>,
@@ -32,12 +32,12 @@ pub(super) struct Supply {
 }
 
 /// A connection's entry in [`Pace`], removed on drop.
-struct Place<'a> {
+struct PaceEntry<'a> {
     pace: &'a Pace,
     number: u64,
 }
 
-impl Drop for Place<'_> {
+impl Drop for PaceEntry<'_> {
     fn drop(&mut self) {
         self.pace.leave(self.number);
     }
@@ -47,17 +47,17 @@ impl Drop for Place<'_> {
 ///
 /// # Errors
 /// Why the connection ended.
-pub(super) async fn run(address: &Endpoint, topic: &TopicName, supply: &Supply) -> anyhow::Result<()> {
-    let mut client = Client::connect(address, &supply.introduction).await?;
-    nsq::put_subscribe(client.out(), topic.as_str(), supply.channel.as_str());
+pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) -> anyhow::Result<()> {
+    let mut client = Client::connect(address, &shared.introduction).await?;
+    nsq::put_subscribe(client.out(), topic.as_str(), shared.channel.as_str());
     match client.next().await? {
         Reply::Ok => {}
         Reply::Error(text) => bail!("the node refuses the subscription: {text}"),
         other => bail!("the node answers the subscription with {other:?}"),
     }
     let (answers, mut answered) = mpsc::unbounded_channel();
-    let pace = &supply.pace;
-    let place = Place { pace, number: pace.join() };
+    let pace = &shared.pace;
+    let place = PaceEntry { pace, number: pace.join() };
     let (mut ready, mut under_way, mut most) = (0, 0_u64, 0);
     let mut follow = |client: &mut Client, most: &mut u64| {
         let share = pace.share(place.number).min(READY_MAX);
@@ -76,12 +76,12 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, supply: &Supply) 
             match reply {
                 Reply::Message(Delivery { id, body }) => {
                     under_way += 1;
-                    if under_way > BEYOND * most {
+                    if under_way > OVERRUN_FACTOR * most {
                         bail!("the node delivers more than was asked for");
                     }
                     let (topic, answers, pace) = (topic.clone(), answers.clone(), Arc::clone(pace));
-                    if supply.messages.send(Message { topic, body, answer_by, id, answers, pace }).is_err() {
-                        return take_leave(client, answered).await;
+                    if shared.messages.send(Message { topic, body, answer_by, id, answers, pace }).is_err() {
+                        return close(client, answered).await;
                     }
                 }
                 // The message timed out, and another consumer has it.
@@ -101,23 +101,23 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, supply: &Supply) 
                 }
             }
             () = pace.changed_after(seen) => {}
-            () = supply.messages.closed() => return take_leave(client, answered).await,
+            () = shared.messages.closed() => return close(client, answered).await,
             moved = client.progress() => moved?,
         }
     }
 }
 
 /// Send the pending answers, and wait until the node has seen them. Unanswered messages go back.
-async fn take_leave(mut client: Client, mut answered: mpsc::UnboundedReceiver<Answer>) -> anyhow::Result<()> {
+async fn close(mut client: Client, mut answered: mpsc::UnboundedReceiver<Answer>) -> anyhow::Result<()> {
     while let Ok(answer) = answered.try_recv() {
         put(&mut client, answer, &mut 0);
     }
     nsq::put_close(client.out());
-    let farewell = timeout(FAREWELL, async {
+    let grace = timeout(GRACE_PERIOD, async {
         while client.next().await? != Reply::CloseWait {}
         anyhow::Ok(())
     });
-    farewell.await.map_err(|_| anyhow!("the node does not confirm that the messages are finished"))?
+    grace.await.map_err(|_| anyhow!("the node does not confirm that the messages are finished"))?
 }
 
 fn put(client: &mut Client, answer: Answer, under_way: &mut u64) {

@@ -9,9 +9,9 @@
 //! and so does every node if the messages are published again ([`Targets`]).
 
 mod connection;
+mod discovery;
 mod forward;
 mod pace;
-mod places;
 mod targets;
 
 use std::{sync::Arc, time::Duration};
@@ -27,8 +27,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use self::{discovery::Discovery, pace::Pace};
 pub(super) use self::{forward::forward, targets::Targets};
-use self::{pace::Pace, places::Places};
 use super::{
     client::{self, Introduction, Options},
     http::{self, Http},
@@ -36,7 +36,7 @@ use super::{
 };
 
 /// How long to wait before asking again for a node that does not answer.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a failed message waits until it is delivered again.
 const REQUEUED_FOR: Duration = Duration::from_secs(90);
 
@@ -147,25 +147,25 @@ impl FromArgs {
         }
     }
 
-    async fn places(&self, habits: &Habits) -> anyhow::Result<Places> {
-        let interval = self.options()?.duration("lookupd_poll_interval")?.unwrap_or(habits.look);
+    async fn places(&self, behaviour: &Behaviour) -> anyhow::Result<Discovery> {
+        let interval = self.options()?.duration("lookupd_poll_interval")?.unwrap_or(behaviour.look);
         let interval = interval.max(Duration::from_millis(10));
         let fixed = loop {
             match self.nodes().await {
                 Ok(nodes) => break nodes,
-                Err(error) if habits.gives_up => return Err(error),
-                Err(error) => eprintln!("bruit: {error:#}; asking again in {AGAIN:?}"),
+                Err(error) if behaviour.gives_up => return Err(error),
+                Err(error) => eprintln!("bruit: {error:#}; asking again in {RETRY_DELAY:?}"),
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         };
         let (lookups, targets) = (self.lookups(), Arc::clone(&self.targets));
-        Ok(Places { fixed, lookups, interval, gives_up: habits.gives_up, targets })
+        Ok(Discovery { fixed, lookups, interval, gives_up: behaviour.gives_up, targets })
     }
 }
 
 /// Behaviour that differs between consumers.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Habits {
+pub(super) struct Behaviour {
     /// How often to ask lookups for nodes, unless an option says so.
     pub(super) look: Duration,
     /// Whether the first lost connection ends the consumer.
@@ -174,8 +174,8 @@ pub(super) struct Habits {
     pub(super) turns: bool,
 }
 
-impl Habits {
-    /// The habits of a service that never gives up, as NSQ's tools do.
+impl Behaviour {
+    /// The behaviour of a service that never gives up, as NSQ's tools do.
     pub(super) const SERVICE: Self = Self { look: Duration::from_secs(60), gives_up: false, turns: true };
 }
 
@@ -214,7 +214,7 @@ impl Consumer {
         from: &FromArgs,
         channel: &ChannelName,
         tool: &str,
-        habits: Habits,
+        behaviour: Behaviour,
     ) -> anyhow::Result<Self> {
         let introduction = Introduction::new(&format!("{tool}/{} bruit", env!("CARGO_PKG_VERSION")));
         let mut introduction = introduction.with(&from.options()?)?;
@@ -223,10 +223,10 @@ impl Consumer {
         }
         let (messages, incoming) = mpsc::unbounded_channel();
         let (topics, wanted) = mpsc::unbounded_channel();
-        let pace = Arc::new(Pace::new(from.max_in_flight()?, habits.turns));
-        let supply =
-            connection::Supply { channel: channel.clone(), introduction, messages, pace: Arc::clone(&pace) };
-        let running = Handle::current().spawn(places::run(from.places(&habits).await?, supply, wanted));
+        let pace = Arc::new(Pace::new(from.max_in_flight()?, behaviour.turns));
+        let shared =
+            connection::Shared { channel: channel.clone(), introduction, messages, pace: Arc::clone(&pace) };
+        let running = Handle::current().spawn(discovery::run(from.places(&behaviour).await?, shared, wanted));
         Ok(Self { incoming, topics, running, pace })
     }
 

@@ -6,14 +6,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bruit_env::Rising;
+use bruit_env::{Backoff, Rising};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The greatest RDY that every node accepts.
 pub(super) const READY_MAX: u64 = 2500;
 /// The first pause, and the longest.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+const BACKOFF: Backoff = Backoff::millis(1_000, 120_000);
 
 /// See the module.
 #[derive(Debug)]
@@ -21,13 +21,13 @@ pub(super) struct Pace {
     /// Whether connections take turns if there are more of them than messages allowed in flight. Otherwise each
     /// may have one message, and surplus messages go back.
     turns: bool,
-    state: Mutex<State>,
+    state: Mutex<Shares>,
     /// Rises whenever a share may have changed.
     changes: Rising,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Shares {
     max_in_flight: u64,
     connections: BTreeSet<u64>,
     next: u64,
@@ -41,7 +41,7 @@ struct State {
 
 impl Pace {
     pub(super) fn new(max_in_flight: u64, turns: bool) -> Self {
-        let state = Mutex::new(State { max_in_flight, ..State::default() });
+        let state = Mutex::new(Shares { max_in_flight, ..Shares::default() });
         Self { turns, state, changes: Rising::default() }
     }
 
@@ -165,7 +165,7 @@ impl Pace {
 }
 
 fn pause(level: u32) -> Duration {
-    PAUSE.0.saturating_mul(1 << (level - 1).min(16)).min(PAUSE.1)
+    BACKOFF.first.saturating_mul(1 << (level - 1).min(16)).min(BACKOFF.max)
 }
 
 fn now() -> Instant {

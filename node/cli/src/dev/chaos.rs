@@ -29,7 +29,7 @@ use tokio::{
 
 use super::{
     DevArgs,
-    nodes::{self, Place},
+    nodes::{self, DataRoot},
 };
 use crate::{
     UNHEALTHY, definitions,
@@ -80,18 +80,18 @@ pub(super) struct ChaosArgs {
 pub(super) async fn run(
     args: &DevArgs,
     path: &Path,
-    place: &Place,
+    root: &DataRoot,
     signal: oneshot::Receiver<()>,
 ) -> Result<ExitCode> {
     let (plan, text) = read_plan(args, path)?;
     let seed = args.chaos.seed.unwrap_or_else(|| RandomState::new().hash_one(0) % 1_000_000);
     let base = resolve(&plan.settings)?.config;
     let configs = plan.nodes.iter().zip(1..).map(|((name, zone), number)| {
-        let config = nodes::on_loopback(base.clone(), place.of_node(number), None);
+        let config = nodes::on_loopback(base.clone(), root.of_node(number), None);
         Config { hostname: name.clone(), topology_zone: zone.clone(), ..config }
     });
     let nemesis = Nemesis::start(&plan, seed, configs.collect(), args.chaos.port).await?;
-    say(&format!("{} in one process, {place}", counted(plan.nodes.len() as u64, "node")));
+    say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
     let (length, msg_timeout) = (show_duration(plan.length), show_duration(base.limits.msg_timeout));
     say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
     let outcome = async {

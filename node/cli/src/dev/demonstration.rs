@@ -21,9 +21,9 @@ pub(super) const TOPIC: &str = "greetings";
 /// The channel to read from. It disappears with its consumer.
 const CHANNEL: &str = "demonstration#ephemeral";
 /// How long each step may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check whether a step is complete.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Run the demonstration on `nodes`, and print a line for each step.
 ///
@@ -56,8 +56,8 @@ pub(super) async fn run(nodes: &[Ready]) -> anyhow::Result<()> {
 /// Run one step, and print what it did and how long it took.
 async fn step<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let began = Instant::now();
-    let done = timeout(PATIENCE, work).await;
-    let done = done.map_err(|_| anyhow!("waited {} s, but not yet: {what}", PATIENCE.as_secs()))??;
+    let done = timeout(TIMEOUT, work).await;
+    let done = done.map_err(|_| anyhow!("waited {} s, but not yet: {what}", TIMEOUT.as_secs()))??;
     println!("{:>9.1} ms  {what}", began.elapsed().as_secs_f64() * 1000.0);
     Ok(done)
 }
@@ -75,7 +75,7 @@ async fn all_see_all(nodes: &[Http]) -> anyhow::Result<()> {
             if members.filter(|member| member["state"] == "alive").count() == nodes.len() {
                 break;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
@@ -98,7 +98,7 @@ async fn until_found(node: &Http, topic: &TopicName, wanted: Endpoint) -> anyhow
         {
             return Ok(address);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -12,7 +12,7 @@ use bruit_node::{LogControl, Ready};
 use clap::Args;
 use tokio::{runtime::Builder, select};
 
-use self::nodes::{Nodes, Place};
+use self::nodes::{DataRoot, Nodes};
 use super::{FAILED, log, serve, table::Table};
 
 /// Arguments of `bruit dev`.
@@ -56,21 +56,21 @@ pub(super) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
     let background = serve::background()?;
     let stopping = serve::watch_signals(&background).context("cannot listen to signals")?;
 
-    let place = Place::new(args.data_path.as_deref())?;
+    let root = DataRoot::new(args.data_path.as_deref())?;
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
     let outcome = runtime.block_on(async {
         if let Some(plan) = &args.chaos.plan {
-            return chaos::run(args, plan, &place, stopping).await;
+            return chaos::run(args, plan, &root, stopping).await;
         }
         let mut nodes =
-            Nodes::start(args.nodes, &place, limits, &set_level, background.handle().clone()).await?;
+            Nodes::start(args.nodes, &root, limits, &set_level, background.handle().clone()).await?;
         let ready = nodes.ready().to_vec();
         let outcome = select! {
             biased;
             // Stop as well if the sender is gone: no signal could stop the nodes any more.
             _ = stopping => Ok(ExitCode::SUCCESS),
             died = nodes.died() => Err(died),
-            shown = show(args, &ready, &place) => shown,
+            shown = show(args, &ready, &root) => shown,
         };
         nodes.stop().await;
         outcome
@@ -80,9 +80,9 @@ pub(super) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Show the nodes and what they can do, then wait for a signal unless `--once` was given.
-async fn show(args: &DevArgs, nodes: &[Ready], place: &Place) -> anyhow::Result<ExitCode> {
+async fn show(args: &DevArgs, nodes: &[Ready], root: &DataRoot) -> anyhow::Result<ExitCode> {
     let count = args.nodes;
-    println!("{count} nodes in one process, {place}\n\n{}", addresses(nodes)?);
+    println!("{count} nodes in one process, {root}\n\n{}", addresses(nodes)?);
     let outcome = demonstration::run(nodes).await;
     if args.once {
         return outcome.map(|()| ExitCode::SUCCESS);

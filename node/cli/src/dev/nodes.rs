@@ -28,13 +28,13 @@ const SEGMENT_SIZE: u64 = 4 << 20;
 const FREE_DISK: u64 = 16 << 20;
 
 /// Where the nodes keep their data.
-pub(super) struct Place {
+pub(super) struct DataRoot {
     path: PathBuf,
     /// Deletes the directory and its contents when dropped.
     temporary: Option<tempfile::TempDir>,
 }
 
-impl Place {
+impl DataRoot {
     /// Use the directory `kept`, or a temporary one.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for DataRoot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let until = if self.temporary.is_some() { ", deleted when they stop" } else { "" };
         write!(f, "data in {}{until}", self.path.display())
@@ -79,7 +79,7 @@ impl Nodes {
     /// Why a node could not start. The others have stopped by then.
     pub(super) async fn start(
         count: u16,
-        place: &Place,
+        root: &DataRoot,
         limits: Limits,
         set_level: &Arc<dyn Fn(&str) -> bool + Send + Sync>,
         background: Handle,
@@ -89,14 +89,14 @@ impl Nodes {
         let mut nodes = Self { ready: Vec::new(), threads: Vec::new(), stop, ended };
         for number in 1..=count {
             let seed = nodes.ready.first().and_then(|first| first.mesh.as_ref()).map(|mesh| mesh.gossip);
-            let mut config = on_loopback(Config::default(), place.of_node(number), seed);
+            let mut config = on_loopback(Config::default(), root.of_node(number), seed);
             config.limits = limits.clone();
             let (level, set) = ("warn".to_owned(), Arc::clone(set_level));
             config.log = LogControl { level, set, ..LogControl::default() };
             let (greet, greeted) = oneshot::channel();
             let (sender, background, stopping) = (sender.clone(), background.clone(), stopping.clone());
             let thread = thread::Builder::new().name(format!("bruit-node-{number}")).spawn(move || {
-                let outcome = live(config, background, stopping, greet);
+                let outcome = run_node(config, background, stopping, greet);
                 // The receiver is gone if the process is about to end.
                 let _ = sender.send((number, outcome));
             });
@@ -142,7 +142,7 @@ impl Nodes {
 }
 
 /// Run a node on this thread until it ends.
-fn live(
+fn run_node(
     config: Config,
     background: Handle,
     stopping: Exiting,
@@ -215,10 +215,10 @@ mod tests {
         let background = serve::background().unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let place = Place::new(None).unwrap();
+            let root = DataRoot::new(None).unwrap();
             let limits = Limits { max_links: 1, ..Limits::default() };
             let log: Arc<dyn Fn(&str) -> bool + Send + Sync> = Arc::new(|_| true);
-            let nodes = Nodes::start(3, &place, limits, &log, background.handle().clone()).await.unwrap();
+            let nodes = Nodes::start(3, &root, limits, &log, background.handle().clone()).await.unwrap();
             let mut producer = connect(&nodes.ready()[0]).await;
             for topic in ["a", "b", "c"] {
                 nsq::put_publish(producer.out(), topic, b"x");

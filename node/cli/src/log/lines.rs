@@ -21,7 +21,7 @@ const WAITING_MAX: usize = 4096;
 const LATEST: usize = 200;
 const LINE_MAX: usize = 1000;
 /// How long a process that ends waits for its last lines to be written.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queue of this process, once logging has started.
 static LINES: OnceLock<Lines> = OnceLock::new();
@@ -66,10 +66,10 @@ pub(super) fn print(text: &str) {
     }
 }
 
-/// Wait until everything logged is written, but no longer than [`PATIENCE`].
+/// Wait until everything logged is written, but no longer than [`TIMEOUT`].
 pub(crate) fn flush() {
     if let Some(lines) = LINES.get() {
-        lines.flush(PATIENCE);
+        lines.flush(TIMEOUT);
     }
 }
 
@@ -117,10 +117,10 @@ impl Lines {
     }
 
     /// Wait until everything is written, and return whether that happened in time.
-    fn flush(&self, patience: Duration) -> bool {
+    fn flush(&self, time_limit: Duration) -> bool {
         let (written, flushed) = mpsc::sync_channel(1);
         let _ = self.queue.send(Entry::Flush(written));
-        flushed.recv_timeout(patience).is_ok()
+        flushed.recv_timeout(time_limit).is_ok()
     }
 }
 

@@ -4,11 +4,11 @@ use std::{
     collections::BTreeSet,
     io::{self, Write},
     process::ExitCode,
-    time::Duration,
 };
 
 use anyhow::{Context, anyhow, bail};
 use bruit_admin::http::Message;
+use bruit_env::Backoff;
 use bruit_wire::TopicName;
 use serde::Deserialize;
 use tokio::time::sleep;
@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Time between two questions, at first and after a while without messages.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+const POLL_INTERVAL: Backoff = Backoff::millis(250, 1_000);
 /// Most older messages that a node shows.
 const LAST_MAX: u64 = 1000;
 
@@ -64,7 +64,7 @@ pub(super) async fn follow(
     let ends = args.count > 0 && !args.follow;
     let mut views: Vec<View<'_>> =
         args.topics().map(|topic| View { topic, after: None, last: args.count, shown: 0 }).collect();
-    let (mut missing, mut pause) = (BTreeSet::new(), POLL_INTERVAL.0);
+    let (mut missing, mut pause) = (BTreeSet::new(), POLL_INTERVAL.first);
     loop {
         let mut page = Vec::new();
         for view in views.iter_mut().filter(|view| !ends || view.shown < args.count) {
@@ -93,9 +93,9 @@ pub(super) async fn follow(
         }
         // Large messages take several answers, which need no pause.
         if !ends || args.wait {
-            pause = if page.is_empty() { pause } else { POLL_INTERVAL.0 };
+            pause = if page.is_empty() { pause } else { POLL_INTERVAL.first };
             sleep(pause).await;
-            pause = (pause * 2).min(POLL_INTERVAL.1);
+            pause = POLL_INTERVAL.after(pause);
         }
     }
 }

@@ -23,7 +23,7 @@ use tokio::{
 
 use self::{file::TopicFile, names::Names};
 use super::{
-    consumer::{Consumer, FromArgs, Habits, Message},
+    consumer::{Behaviour, Consumer, FromArgs, Message},
     http::{Http, TimeoutArgs},
 };
 
@@ -113,7 +113,7 @@ pub(super) fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
 
 async fn write(args: &ToFileArgs) -> anyhow::Result<()> {
     let mut files = Files::new(args)?;
-    let mut consumer = Consumer::start(&args.from, &args.channel, "nsq_to_file", Habits::SERVICE).await?;
+    let mut consumer = Consumer::start(&args.from, &args.channel, "nsq_to_file", Behaviour::SERVICE).await?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen to signals")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen to signals")?;
     let mut hang_up = signal(SignalKind::hangup()).context("cannot listen to signals")?;

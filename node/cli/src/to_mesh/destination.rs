@@ -1,7 +1,8 @@
 //! A node to publish to. A lost connection is made again.
 
-use std::{collections::VecDeque, time::Duration};
+use std::collections::VecDeque;
 
+use bruit_env::Backoff;
 use bruit_wire::{Endpoint, TopicName, nsq};
 use bytes::Bytes;
 use tokio::{
@@ -14,7 +15,7 @@ use tokio::{
 use super::super::client::{Client, Introduction, Reply};
 
 /// How long to wait before reconnecting, at first and at most.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const BACKOFF: Backoff = Backoff::millis(100, 10_000);
 /// Once this many bytes are unsent, no more messages are taken.
 const UNSENT_MAX: usize = 4 << 20;
 
@@ -51,11 +52,11 @@ impl Destination {
 
 /// Keep a connection until the [`Destination`] is dropped. While there is no connection, messages are refused.
 async fn keep(address: Endpoint, introduction: Introduction, mut wishes: mpsc::UnboundedReceiver<Wanted>) {
-    let mut pause = PAUSE.0;
+    let mut pause = BACKOFF.first;
     loop {
         let why = match Client::connect(&address, &introduction).await {
             Ok(client) => {
-                pause = PAUSE.0;
+                pause = BACKOFF.first;
                 match publish(client, &mut wishes).await {
                     Ok(()) => return,
                     Err(error) => error.to_string(),
@@ -64,7 +65,7 @@ async fn keep(address: Endpoint, introduction: Introduction, mut wishes: mpsc::U
             Err(error) => error.to_string(),
         };
         let over = sleep(pause);
-        pause = (pause * 2).min(PAUSE.1);
+        pause = BACKOFF.after(pause);
         tokio::pin!(over);
         loop {
             select! {

@@ -17,7 +17,7 @@ use self::{
 };
 use super::{
     client::{self, Introduction, Options},
-    consumer::{Consumer, FromArgs, Habits, Message, Targets, forward},
+    consumer::{Behaviour, Consumer, FromArgs, Message, Targets, forward},
     upstreams::{Mode, Upstreams},
 };
 
@@ -98,7 +98,7 @@ async fn consume(args: &ToMeshArgs) -> anyhow::Result<()> {
     });
     let targets = Targets::new(&args.destination_nsqd_tcp_address, args.destination_topic.as_ref());
     let from = args.from.clone().towards(targets);
-    let consumer = Consumer::start(&from, &args.channel, "nsq_to_nsq", Habits::SERVICE).await?;
+    let consumer = Consumer::start(&from, &args.channel, "nsq_to_nsq", Behaviour::SERVICE).await?;
     for topic in &args.topics {
         consumer.subscribe(topic.clone());
     }

@@ -29,7 +29,7 @@ impl Connection {
         let start = at;
         self.need = None;
         while !self.ending && !self.upgrade.holds_reading() {
-            let waits = self.is_stuffed() || self.authorization.is_asking();
+            let waits = self.is_backed_up() || self.authorization.is_asking();
             if waits || self.broker.commits().throttle(&self.client.signal) {
                 self.blocked = at < bytes.len();
                 break;

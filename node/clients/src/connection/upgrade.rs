@@ -93,8 +93,8 @@ impl Connection {
 
     fn begin(&mut self, Granted { tls, compression }: Granted) {
         self.upgrade = Upgrade::None;
-        let doorkeeper = self.facts.doorkeeper.as_ref().filter(|_| tls);
-        let tls = match doorkeeper.map(|doorkeeper| doorkeeper.handshake()).transpose() {
+        let acceptor = self.facts.acceptor.as_ref().filter(|_| tls);
+        let tls = match acceptor.map(|acceptor| acceptor.handshake()).transpose() {
             Ok(tls) => tls,
             Err(why) => return self.fail(&ClientError::identify_failed(&why)),
         };
@@ -117,8 +117,8 @@ impl Connection {
     pub(super) fn broken(&mut self) -> Result<bool, ()> {
         let Upgrade::Handshake(layered) = &self.upgrade else { return Err(()) };
         let Handshake::Failed(why) = layered.handshake() else { return Err(()) };
-        if let Some(doorkeeper) = &self.facts.doorkeeper {
-            doorkeeper.failed(self.client.stats().remote_address, &why);
+        if let Some(acceptor) = &self.facts.acceptor {
+            acceptor.failed(self.client.stats().remote_address, &why);
         }
         layered.strip();
         self.upgrade = Upgrade::None;

@@ -160,14 +160,14 @@ mod tests {
     #[test]
     fn each_operation_knows_when_a_node_is_as_it_should_be() {
         let (fingerprint, force) = (key(1).fingerprint(), false);
-        let (install, use_, remove) = (
+        let (install, activate, remove) = (
             Operation::Install { key: key(1) },
             Operation::Use { fingerprint, force },
             Operation::Remove { fingerprint, force },
         );
         let other = HeldKey { fingerprint: key(2).fingerprint(), used: true };
         let with = |used| [other.clone(), HeldKey { fingerprint, used }];
-        let outcome = |keys: &[HeldKey]| (install.holds(keys), use_.holds(keys), remove.holds(keys));
+        let outcome = |keys: &[HeldKey]| (install.holds(keys), activate.holds(keys), remove.holds(keys));
         assert_eq!(outcome(std::slice::from_ref(&other)), (false, false, true));
         assert_eq!(outcome(&with(false)), (true, false, false));
         assert_eq!(outcome(&with(true)), (true, true, false));

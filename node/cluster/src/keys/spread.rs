@@ -20,7 +20,7 @@ use super::{
 /// Maximum number of nodes asked at the same time.
 const AT_ONCE: usize = 64;
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 impl MeshHandle {
     /// What a tool needs to know before it sends a request.
@@ -145,14 +145,14 @@ async fn ask_all(core: &Arc<Core>, others: &[Peer], operation: &Operation) -> Ve
 
 async fn ask_one(core: &Core, peer: &Peer, operation: &Operation) -> NodeKeys {
     let outcome = match &core.pool {
-        Some(pool) => timeout(PATIENCE, request(pool, peer, operation)).await,
+        Some(pool) => timeout(TIMEOUT, request(pool, peer, operation)).await,
         None => Ok(Err(io::Error::other("the mesh is off"))),
     };
     let answer = match outcome {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => Answer { keys: Vec::new(), error: Some(error.to_string()) },
         Err(_) => {
-            let error = format!("no answer within {} s", PATIENCE.as_secs());
+            let error = format!("no answer within {} s", TIMEOUT.as_secs());
             Answer { keys: Vec::new(), error: Some(error) }
         }
     };

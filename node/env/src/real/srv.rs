@@ -17,7 +17,7 @@ use super::SystemEntropy;
 use crate::Entropy;
 
 /// Time limit for one query.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const DNS_PORT: u16 = 53;
 
 /// Look up `name` as it is, then below each search domain. A `server` of the caller's has no search domains.
@@ -37,7 +37,7 @@ pub(super) async fn resolve(name: &str, server: Option<SocketAddr>) -> io::Resul
     let mut problem = "it has no SRV records".to_owned();
     for server in servers {
         for name in &names {
-            match timeout(PATIENCE, ask(server, name)).await.unwrap_or_else(|late| Err(late.into())) {
+            match timeout(TIMEOUT, ask(server, name)).await.unwrap_or_else(|late| Err(late.into())) {
                 Ok(targets) if targets.is_empty() => {}
                 Ok(targets) => return Ok(targets),
                 Err(error) => {

@@ -94,8 +94,8 @@ async fn of_what_a_socket_does_not_take_no_more_than_a_bound_is_held() {
         let (reader, writer) = split(far);
         let conn = Conn { reader: Box::new(reader), writer: Box::new(writer) };
         let (mut conn, layered) = wrap(conn, Stack::negotiated(None, compression, GREETING));
-        let patience = Duration::from_millis(50);
-        let written = tokio::time::timeout(patience, conn.writer.write_all(&noise)).await;
+        let time_limit = Duration::from_millis(50);
+        let written = tokio::time::timeout(time_limit, conn.writer.write_all(&noise)).await;
         assert!(written.is_err(), "{compression:?}: {written:?}");
         let waiting = layered.waiting();
         assert!((200_000..400_000).contains(&waiting), "{compression:?}: {waiting}");

@@ -4,9 +4,10 @@
 //! new, was short of space, heard of the policy late, or runs an earlier release. So the sender never assumes that a
 //! replica has history. It audits it, and sends what is missing.
 
-use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use bruit_broker::{CatchUp, Inventory};
+use bruit_env::Backoff;
 use bruit_wire::{TopicKey, replication::Frame};
 use tokio::{sync::mpsc::Receiver, time::timeout};
 
@@ -14,7 +15,7 @@ use super::Sender;
 use crate::frames::put;
 
 /// Shortest and longest time between two audits. The interval doubles after each one, except during a drain.
-const INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const INTERVAL: Backoff = Backoff::millis(1_000, 60_000);
 
 /// The outcome of an audit.
 #[derive(Default)]
@@ -32,11 +33,11 @@ impl Sender<'_> {
         mut answers: Option<Receiver<(Inventory, u64)>>,
     ) -> io::Result<()> {
         // Each topic is sent once per epoch. A replica with a shorter `keep` of its own would drop it again and again.
-        let (mut sent, mut last_epoch, mut interval) = (BTreeSet::new(), 0, INTERVAL.0);
+        let (mut sent, mut last_epoch, mut interval) = (BTreeSet::new(), 0, INTERVAL.first);
         loop {
             let (epoch, is_draining) = self.replication.audit_epoch();
             if std::mem::replace(&mut last_epoch, epoch) != epoch {
-                (sent, interval) = (BTreeSet::new(), INTERVAL.0);
+                (sent, interval) = (BTreeSet::new(), INTERVAL.first);
             }
             let Audit { missing, to_send } = self.audit(answers.as_mut(), &sent).await?;
             if !to_send.is_empty() {
@@ -49,7 +50,7 @@ impl Sender<'_> {
             self.replication.woken.notify_one();
             let _ = timeout(interval, self.replication.epoch.reaches(epoch + 1)).await;
             if !is_draining {
-                interval = (interval * 2).min(INTERVAL.1);
+                interval = INTERVAL.after(interval);
             }
         }
     }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::bail;
+use bruit_env::Backoff;
 use bruit_wire::{Endpoint, TopicName};
 use tokio::{
     select,
@@ -18,18 +19,18 @@ use tokio::{
 
 use super::{
     super::{http::Http, lookup},
-    connection::{self, Supply},
+    connection::{self, Shared},
     targets::Targets,
 };
 
 /// How long to wait before replacing a lost connection, at first and at most.
-const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::millis(1_000, 30_000);
 /// How often turns change if not all connections can be served at once.
 const TURN: Duration = Duration::from_secs(5);
 
 /// Where to find nodes.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct Discovery {
     pub(super) fixed: Vec<Endpoint>,
     pub(super) lookups: Vec<Http>,
     /// How often to ask lookups, shortened at random by up to 30%.
@@ -41,90 +42,90 @@ pub(super) struct Places {
 }
 
 /// A topic at a node.
-type Spot = (TopicName, Endpoint);
+type Source = (TopicName, Endpoint);
 
 /// Keep a connection for each wanted topic to each node that is known to hold it, until the consumer is closed.
 ///
 /// # Errors
-/// A connection was lost, and [`Places::gives_up`] is set, or a given node is also a target.
+/// A connection was lost, and [`Discovery::gives_up`] is set, or a given node is also a target.
 pub(super) async fn run(
-    places: Places,
-    supply: Supply,
+    discovery: Discovery,
+    shared: Shared,
     mut wanted: mpsc::UnboundedReceiver<TopicName>,
 ) -> anyhow::Result<()> {
-    let places = Arc::new(places);
+    let discovery = Arc::new(discovery);
     let (mut topics, mut open, mut connections) = (BTreeSet::new(), BTreeSet::new(), JoinSet::new());
-    let mut lost: BTreeMap<Spot, Duration> = BTreeMap::new();
+    let mut lost: BTreeMap<Source, Duration> = BTreeMap::new();
     let (mut look, mut turn) = (Instant::now(), Instant::now() + TURN);
     // One lookup at a time; a lookup that hangs delays nothing else.
     let mut looking = JoinSet::new();
     loop {
-        let pause = supply.pace.tick(false);
-        let seen = supply.pace.changes();
+        let pause = shared.pace.tick(false);
+        let seen = shared.pace.changes();
         select! {
             biased;
-            () = supply.messages.closed() => break,
+            () = shared.messages.closed() => break,
             topic = wanted.recv() => {
                 let Some(topic) = topic else { break };
                 topics.insert(topic);
                 look = Instant::now();
             }
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
-                let Ok((spot, began, outcome)) = ended else { continue };
-                let (spot, began, outcome): (Spot, Instant, anyhow::Result<()>) = (spot, began, outcome);
-                open.remove(&spot);
-                let before = lost.get(&spot).copied().filter(|_| began.elapsed() < AGAIN.1);
-                let next = before.map_or(AGAIN.0, |before| (before * 2).min(AGAIN.1));
+                let Ok((source, began, outcome)) = ended else { continue };
+                let (source, began, outcome): (Source, Instant, anyhow::Result<()>) = (source, began, outcome);
+                open.remove(&source);
+                let before = lost.get(&source).copied().filter(|_| began.elapsed() < BACKOFF.max);
+                let next = before.map_or(BACKOFF.first, |before| BACKOFF.after(before));
                 if let Err(error) = outcome {
-                    if places.gives_up {
+                    if discovery.gives_up {
                         return Err(error);
                     }
-                    eprintln!("bruit: {} at {}: {error:#}; looking again in {next:?}", spot.0, spot.1);
+                    eprintln!("bruit: {} at {}: {error:#}; looking again in {next:?}", source.0, source.1);
                 }
-                lost.insert(spot, next);
+                lost.insert(source, next);
                 look = look.min(Instant::now() + next);
             }
             Some(found) = looking.join_next(), if !looking.is_empty() => {
                 let Ok(found) = found else { continue };
-                for spot in found? {
-                    if open.insert(Spot::clone(&spot)) {
-                        let supply = supply.clone();
+                for source in found? {
+                    if open.insert(Source::clone(&source)) {
+                        let shared = shared.clone();
                         connections.spawn(async move {
                             let began = Instant::now();
-                            let outcome = connection::run(&spot.1, &spot.0, &supply).await;
-                            (spot, began, outcome)
+                            let outcome = connection::run(&source.1, &source.0, &shared).await;
+                            (source, began, outcome)
                         });
                     }
                 }
             }
             () = sleep_until(look), if looking.is_empty() => {
-                let (places, topics) = (Arc::clone(&places), topics.clone());
-                look = Instant::now() + places.interval.mul_f64(jitter());
-                looking.spawn(async move { places.find(&topics).await });
+                let (discovery, topics) = (Arc::clone(&discovery), topics.clone());
+                look = Instant::now() + discovery.interval.mul_f64(jitter());
+                looking.spawn(async move { discovery.find(&topics).await });
             }
             () = sleep_until(pause.unwrap_or(turn)), if pause.is_some() => {}
-            () = supply.pace.changed_after(seen) => {}
+            () = shared.pace.changed_after(seen) => {}
             () = sleep_until(turn) => {
-                supply.pace.tick(true);
+                shared.pace.tick(true);
                 turn = Instant::now() + TURN;
             }
         }
     }
     // Wait for all connections to end, including those still being opened.
     while let Some(ended) = connections.join_next().await {
-        if let Ok((spot, _, Err(error))) = ended {
-            if places.gives_up {
+        if let Ok((source, _, Err(error))) = ended {
+            if discovery.gives_up {
                 return Err(error);
             }
-            eprintln!("bruit: {} at {}: {error:#}", spot.0, spot.1);
+            eprintln!("bruit: {} at {}: {error:#}", source.0, source.1);
         }
     }
     Ok(())
 }
 
-impl Places {
-    async fn find(&self, topics: &BTreeSet<TopicName>) -> anyhow::Result<BTreeSet<Spot>> {
-        let mut spots = BTreeSet::new();
+impl Discovery {
+    async fn find(&self, topics: &BTreeSet<TopicName>) -> anyhow::Result<BTreeSet<Source>> {
+        let mut sources = BTreeSet::new();
         for topic in topics {
             for address in &self.fixed {
                 if self.targets.include(topic, address).await {
@@ -133,7 +134,7 @@ impl Places {
                          name another destination, or another topic with --destination-topic"
                     );
                 }
-                spots.insert((topic.clone(), address.clone()));
+                sources.insert((topic.clone(), address.clone()));
             }
             for http in &self.lookups {
                 match lookup::lookup(http, topic).await {
@@ -141,7 +142,7 @@ impl Places {
                         let found: Vec<Endpoint> = found.iter().flat_map(lookup::producers).collect();
                         for address in found {
                             if !self.targets.leave_out(topic, &address).await {
-                                spots.insert((topic.clone(), address));
+                                sources.insert((topic.clone(), address));
                             }
                         }
                     }
@@ -149,7 +150,7 @@ impl Places {
                 }
             }
         }
-        Ok(spots)
+        Ok(sources)
     }
 }
 

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 use anyhow::{Context, bail};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
 use bruit_env::{exit, real};
-use bruit_layers::certificates::{Named, Trust};
+use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_nsqadmin::{Nsqadmin, Upstreams};
 use bruit_wire::parse_duration;
 use clap::Args;
@@ -153,7 +153,7 @@ pub(super) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
             lookupds,
             nsqds,
             client,
-            bounds: Bounds { connect, answer, ..http::OF_A_NODE },
+            bounds: Bounds { connect, answer, ..http::NODE_BOUNDS },
         },
         base_path: format!("/{}", args.base_path.trim_matches('/')).trim_end_matches('/').to_owned(),
         hosts: own.into_iter().chain(args.ui_host.iter().cloned()).collect(),
@@ -194,7 +194,7 @@ impl ClientTls {
     fn trust(&self, file: &Self) -> anyhow::Result<Trust> {
         let named = |flag, field: fn(&Self) -> &Option<String>| {
             let path = field(self).as_ref().or(field(file).as_ref()).filter(|path| !path.is_empty())?;
-            Some(Named { flag, path: path.into() })
+            Some(FlagFile { flag, path: path.into() })
         };
         let cert = named("http-client-tls-cert", |tls| &tls.http_client_tls_cert);
         let key = named("http-client-tls-key", |tls| &tls.http_client_tls_key);

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::{core::Core, quic::PeerStream};
 
 /// How long to wait for the other node before leaving it to gossip. nsqadmin waits for 5 s.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest topic name, in bytes.
 const REQUEST_MAX: usize = 64;
 
@@ -22,7 +22,7 @@ pub(super) async fn tell(core: &Core, node: NodeId, topic: &TopicName) {
     let view = core.view();
     let (Some(pool), Some(member)) = (&core.pool, view.member(node)) else { return };
     let told = pool.request(&member.peer, Purpose::Hide, topic.as_str().as_bytes(), 0);
-    match timeout(PATIENCE, told).await {
+    match timeout(TIMEOUT, told).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::debug!("node {node} was not told at once that it is hidden: {error}"),
         Err(_) => tracing::debug!("node {node} was not told in time that it is hidden"),

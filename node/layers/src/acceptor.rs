@@ -3,7 +3,7 @@
 
 use std::{path::Path, sync::Arc, time::UNIX_EPOCH};
 
-use bruit_env::{Env, Reload, Seldom, exit::Exiting};
+use bruit_env::{Env, LogThrottle, Reload, exit::Exiting};
 use parking_lot::Mutex;
 use rustls::{
     ServerConfig, ServerConnection,
@@ -13,26 +13,26 @@ use rustls::{
 };
 
 use crate::{
-    certificates::{Named, TlsError, Wall, certificates, private_key, unfit, verifier},
+    certificates::{FlagFile, TlsError, Wall, certificates, invalid_file, private_key, verifier},
     config::{ClientAuth, TlsConfig, TlsVersion},
     verifier::Verifier,
 };
 
 /// Begins handshakes with clients, using the certificates that were last read.
-pub struct Doorkeeper {
+pub struct TlsAcceptor {
     config: TlsConfig,
     env: Env,
     current: Mutex<Arc<ServerConfig>>,
-    failures: Seldom,
+    failures: LogThrottle,
 }
 
-impl std::fmt::Debug for Doorkeeper {
+impl std::fmt::Debug for TlsAcceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Doorkeeper").field("config", &self.config).finish_non_exhaustive()
+        f.debug_struct("TlsAcceptor").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
-impl Doorkeeper {
+impl TlsAcceptor {
     /// Read the files that `config` names. Return `None` if it names no certificate.
     ///
     /// # Errors
@@ -43,7 +43,7 @@ impl Doorkeeper {
         }
         let current = Mutex::new(load(config, env).await?);
         let (config, env) = (config.clone(), env.clone());
-        Ok(Some(Arc::new(Self { config, env, current, failures: Seldom::default() })))
+        Ok(Some(Arc::new(Self { config, env, current, failures: LogThrottle::default() })))
     }
 
     /// Read the files again. Open connections are not affected.
@@ -74,7 +74,7 @@ impl Doorkeeper {
 }
 
 /// Read the files again on each request, until the node exits.
-pub async fn keep_up(doorkeeper: Arc<Doorkeeper>, asked: Reload, exit: Exiting) {
+pub async fn reload_on_request(acceptor: Arc<TlsAcceptor>, asked: Reload, exit: Exiting) {
     let mut seen = 0;
     loop {
         tokio::select! {
@@ -83,7 +83,7 @@ pub async fn keep_up(doorkeeper: Arc<Doorkeeper>, asked: Reload, exit: Exiting) 
             () = asked.asked_beyond(seen) => {}
         }
         seen = asked.asked();
-        match doorkeeper.reload().await {
+        match acceptor.reload().await {
             Ok(()) => tracing::info!("read the certificate again: new connections get the new one"),
             Err(error) => {
                 tracing::error!("the certificate was not changed, the one before stays in use: {error}");
@@ -102,14 +102,18 @@ async fn load(config: &TlsConfig, env: &Env) -> Result<Arc<ServerConfig>, TlsErr
         TlsVersion::Tls12 => &[&rustls::version::TLS13, &rustls::version::TLS12],
         TlsVersion::Tls13 => &[&rustls::version::TLS13],
     };
-    let unmade = |error: rustls::Error| TlsError::Unmade { reason: error.to_string() };
+    let setup_failed = |error: rustls::Error| TlsError::Setup { reason: error.to_string() };
     let builder = ServerConfig::builder_with_details(Arc::clone(&env.crypto), Arc::new(Wall::of(env)));
-    let builder = builder.with_protocol_versions(versions).map_err(unmade)?;
+    let builder = builder.with_protocol_versions(versions).map_err(setup_failed)?;
     let builder = builder.with_client_cert_verifier(clients(config, env).await?);
     let secret = env.crypto.key_provider.load_private_key(secret);
-    let secret = secret.map_err(|error| unfit("tls-key", key, error.to_string()))?;
+    let secret = secret.map_err(|error| invalid_file("tls-key", key, error.to_string()))?;
     if !is_key_of(&*secret, &chain) {
-        return Err(unfit("tls-key", key, "it is not the key of the certificate in --tls-cert".to_owned()));
+        return Err(invalid_file(
+            "tls-key",
+            key,
+            "it is not the key of the certificate in --tls-cert".to_owned(),
+        ));
     }
     let certified = SingleCertAndKey::from(CertifiedKey::new(chain, secret));
     let mut server = builder.with_cert_resolver(Arc::new(certified));
@@ -132,7 +136,7 @@ async fn clients(config: &TlsConfig, env: &Env) -> Result<Arc<dyn ClientCertVeri
         ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
         ClientAuth::Require => Ok(Arc::new(Verifier::anyone(&env.crypto))),
         ClientAuth::RequireVerify => {
-            let named = config.root_ca.clone().map(|path| Named { flag: "tls-root-ca-file", path });
+            let named = config.root_ca.clone().map(|path| FlagFile { flag: "tls-root-ca-file", path });
             Ok(Arc::new(verifier(named.as_ref(), env).await?))
         }
     }
