@@ -5,12 +5,12 @@ import { browser } from './chromium.mjs'
 const chromium = await browser()
 const page = await chromium.newPage()
 page.setDefaultTimeout(80_000)
-page.on('dialog', (dialog) => dialog.accept())
 await page.goto(process.argv[2])
 await page.getByRole('link', { name: 'mail' }).click()
 await page.getByRole('heading', { name: 'orders / mail' }).waitFor()
 console.log(await page.locator('main').innerText())
-const answered = page.waitForResponse((response) => response.request().method() === 'POST')
+// One of the nsqds is broken, so the page warns.
+const warned = page.waitForEvent('dialog').then((dialog) => dialog.accept())
 await page.getByRole('button', { name: 'Pause' }).click()
-await answered
+await warned
 await chromium.close()

@@ -222,8 +222,8 @@ mod tests {
         let mut transfer = Transfer::default();
         let mut at = |seconds, bytes| transfer.progress(Duration::from_secs(seconds), bytes);
         assert_eq!(at(0, 0), "");
-        assert_eq!(at(1, 500 << 20), "; 500 MiB to send");
-        assert_eq!(at(3, 400 << 20), "; 400 MiB to send, about 8 s left");
-        assert_eq!(at(4, 900 << 20), "; 900 MiB to send");
+        assert_eq!(at(1, 500_000_000), "; 500 MB to send");
+        assert_eq!(at(3, 400_000_000), "; 400 MB to send, about 8 s left");
+        assert_eq!(at(4, 900_000_000), "; 900 MB to send");
     }
 }

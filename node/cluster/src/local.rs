@@ -189,6 +189,6 @@ mod tests {
     fn a_topic_made_anew_is_another_one_with_all_its_channels() {
         let changes = told(Some(held(1, &[("a", 2)])), Some(held(7, &[("a", 8)])));
         assert_eq!(changes, ["Gone t/a 2", "Gone t 1", "Created t 7", "Created t/a 8"]);
-        assert_eq!(told(None, Some(held(8, &[("a", 9)]))), ["Brought t 8", "Created t/a 9"]);
+        assert_eq!(told(None, Some(held(8, &[("a", 9)]))), ["Restored t 8", "Created t/a 9"]);
     }
 }
