@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [seeds, model, fuzz, upgrades, audit]
+        part: [seeds, model, fuzz, upgrades, packages, audit]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     container:
@@ -23,5 +23,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/nightly ${{ matrix.part }}

@@ -101,10 +101,18 @@ fn alerts_and_dashboard_use_only_metrics_that_a_node_exports() {
     }
 }
 
+/// Debian does not package helm, so a contributor may not have it. In CI, its installation fails instead.
+fn lacks_helm() -> bool {
+    shell("command -v helm", "unused", "").code != Some(0)
+}
+
 const RENDER: &str = "helm template queue node/deploy/chart --values $1";
 
 #[test]
 fn the_chart_fits_the_schema_of_kubernetes_and_the_flags_of_a_node() {
+    if lacks_helm() {
+        return;
+    }
     let mut all = String::new();
     for (mode, kind) in
         [("statefulset", "StatefulSet"), ("daemonset", "DaemonSet"), ("sidecar", "Deployment")]
@@ -136,6 +144,9 @@ fn the_chart_fits_the_schema_of_kubernetes_and_the_flags_of_a_node() {
 
 #[test]
 fn the_chart_explains_wrong_values() {
+    if lacks_helm() {
+        return;
+    }
     for (values, advice) in [("mode: cluster", "mode must be"), ("mode: sidecar", "app.podSpec.containers")] {
         let ended = shell(RENDER, "values.yaml", values);
         assert!(ended.code == Some(1) && ended.stderr.contains(advice), "{ended:?}");
