@@ -43,7 +43,7 @@ pub enum Purpose {
     /// Have a node answer an HTTP request for itself alone. The caller sends the method, a space, and path and query;
     /// it gets the status (u16 LE) and the body.
     Ask,
-    /// Keep copies of the caller's messages; see [`replication`](crate::copy).
+    /// Keep copies of the caller's messages; see [`replication`](crate::replication).
     Copy,
 }
 
