@@ -23,6 +23,8 @@ use crate::{
 /// What another node knows of a topic that it is a replica of.
 #[derive(Debug, Default)]
 pub struct Description {
+    /// Messages that are fetched only as history: every channel of this node has finished them.
+    pub(super) finished_here: RangeSet,
     /// The messages that it has.
     pub present: RangeSet,
     /// The number of the latest change that it knows.

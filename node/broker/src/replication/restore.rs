@@ -62,6 +62,7 @@ impl Broker {
         for channel in theirs.channels.values_mut() {
             channel.finished.extend(gaps.iter());
         }
+        theirs.finished_here = gaps;
         missing
     }
 
@@ -87,7 +88,12 @@ impl Broker {
     /// Take messages back that another node had. Channels get those that are unfinished there.
     pub fn restore(&self, topic: &Arc<Topic>, chunk: &Chunk, theirs: &Description) -> Ticket {
         let finished = theirs.channels.iter().map(|(name, channel)| (name.clone(), channel.finished.clone()));
-        let restored = Arc::new(Restored { topic: Arc::clone(topic), finished: finished.collect() });
+        let mut finished: Finished = finished.collect();
+        // The replica knows neither ephemeral channels nor the newest ones.
+        for channel in topic.channels() {
+            finished.entry(channel.name().clone()).or_insert_with(|| theirs.finished_here.clone());
+        }
+        let restored = Arc::new(Restored { topic: Arc::clone(topic), finished });
         let records = Walk::new(&chunk.records, chunk.stamp, 0);
         let moves = records.filter_map(|found| match found {
             Found::Record { record: Record::Messages { span, due, frames, .. }, .. } => {

@@ -202,3 +202,30 @@ async fn filters_order_and_expiry_apply_during_a_failover() {
     assert_eq!(ordered.take(1), []);
     wait_for_depth(&served, "expire.dead", 2).await;
 }
+
+/// Found by the simulation: scenario `relay-all`, seed 758.
+#[tokio::test]
+async fn finished_messages_that_are_fetched_back_do_not_reach_a_channel_that_the_replica_lacks() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let consumers = ["c", "live#ephemeral"].map(|name| owner.consumer(&topic, name));
+    owner.publish(&topic, &["1", "2"]).await;
+    for consumer in &consumers {
+        consumer.consume(2).await;
+    }
+    follow(&replica, &[("t", "keep", "7d")]);
+    replicate(&owner, &topic, &replica, (1, 3)).await;
+    replica.broker.take_over(OWNER, |_| false, |_| Vec::new());
+    let served = replica.broker.served_for(OWNER).next().unwrap();
+    served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
+    replica.broker.settled(replica.broker.barrier()).await.unwrap();
+    // As reclaim does once the segment is sealed.
+    topic.with_tail(|tail| tail.retain_runs(0, |_| false));
+
+    let key = served.key();
+    let mut theirs = Description::parse(&replica.broker.describe_replica(key).unwrap()).remove(key).unwrap();
+    let missing = owner.broker.missing_from_topic(&topic, &mut theirs).await;
+    let chunk = replica.broker.read_replica(key, &missing).unwrap().read(1).await.unwrap().unwrap();
+    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs)).await.unwrap();
+    assert_eq!(consumers[1].channel.unfinished(), 0);
+}
