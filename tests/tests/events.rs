@@ -7,6 +7,8 @@ use bruit_tests::{
 };
 use serde_json::Value;
 
+use crate::copies::{copies, copying, wait_until_safe};
+
 fn run(node: &Node, args: &[&str]) -> Ended {
     bruit(&[args, &["--node", &node.http_address().to_string()]].concat())
 }
@@ -53,6 +55,7 @@ fn an_outage_and_a_retirement_are_recorded_and_reach_a_pager() {
     page("mara set the policy orders/*: max-attempts=5");
     mesh[2].wait_until_done("bruit.events", "pager");
     mesh[2].client().publish_all("orders", &["a", "b", "c"]);
+    wait_until_safe(&mesh[2]);
     let id = mesh[2].id();
     mesh[2].kill();
     page(r#""event":"node_down","level":"error""#);
@@ -176,4 +179,15 @@ fn events_that_are_not_written_are_capped() {
     assert_eq!(events(&node, "change&n=2000").len(), 1000);
     assert_eq!(node.http().get("/events").json()["more"], true);
     assert!(node.topic_names().is_empty());
+}
+
+#[test]
+fn events_do_not_count_as_copied_or_journalled_messages() {
+    let mesh = copying(2, &Options::new());
+    wait::until("each node has the other one's events", || {
+        mesh[0].http().get("/usage?topic=bruit.events").json()["replicas"].as_array().map(Vec::len) == Some(2)
+    });
+    assert_eq!(copies(&mesh[1])["owners"], serde_json::json!([]));
+    let verified = bruit(&["journal", "verify", &mesh[1].data_path().display().to_string()]);
+    assert!(verified.stdout.contains(" 0 messages"), "{verified:?}");
 }

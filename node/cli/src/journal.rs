@@ -133,7 +133,7 @@ fn verify(files: &[JournalFile], output: &mut impl Write) -> anyhow::Result<u8> 
             Content::Record { record, .. } => {
                 records += 1;
                 match record {
-                    Record::Messages { span, .. } => messages += u64::from(span.count),
+                    Record::Messages { span, .. } if !is_event(record) => messages += u64::from(span.count),
                     Record::Unknown { .. } => unknown += 1,
                     _ => {}
                 }
@@ -156,6 +156,11 @@ fn verify(files: &[JournalFile], output: &mut impl Write) -> anyhow::Result<u8> 
     Ok(if damages == 0 { 0 } else { UNHEALTHY })
 }
 
+/// Whether a record belongs to the events of this node or of another one.
+fn is_event(record: &Record<'_>) -> bool {
+    record.topic().rsplit('/').next() == Some(EVENTS)
+}
+
 fn dump(
     files: &[JournalFile],
     bodies: bool,
@@ -170,8 +175,7 @@ fn dump(
                 eprintln!("bruit: {name}{what}");
             }
             Content::Record { record, .. } if only.is_some_and(|only| record.topic() != only.as_str()) => {}
-            Content::Record { record, .. }
-                if bodies && only.is_none() && record.topic().rsplit('/').next() == Some(EVENTS) => {}
+            Content::Record { record, .. } if bodies && only.is_none() && is_event(record) => {}
             Content::Record { record: Record::Messages { frames, .. }, .. } if bodies => {
                 for frame in each_frame(frames) {
                     if let Some(message) = MessageView::parse_frame(frame) {

@@ -70,7 +70,9 @@ impl Replication {
         };
         let complete = holders.iter().filter(|holder| holder.complete).count();
         let is_whole = complete >= config.others();
-        let owners = self.broker.replica_owners().into_iter().map(|owner| {
+        let is_shown =
+            |owner: &u64| self.broker.replicas_of(*owner).any(|key| !self.broker.is_replica_hidden(&key));
+        let owners = self.broker.replica_owners().into_iter().filter(is_shown).map(|owner| {
             let node = NodeId::new(owner);
             Owner {
                 node,

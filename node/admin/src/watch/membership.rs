@@ -97,12 +97,16 @@ impl Membership {
                 continue;
             }
             let host = before.remove(&owner).unwrap_or_else(|| {
-                let owners = watch.copies.report_with(|| 0).owners;
-                let found = owners.into_iter().find(|one| one.node == owner && one.messages > 0)?;
+                let keys = watch.broker.replicas_of(owner.bits());
+                let keys = keys.filter(|key| !watch.broker.is_reserved(key.name().as_str()));
+                let unread = keys.map(|key| watch.broker.replica_unfinished(&key)).sum();
+                if unread == 0 {
+                    return None;
+                }
                 let host =
                     self.retired.get(&owner).cloned().unwrap_or_else(|| watch.events.name(Some(owner)));
-                let what = format!("took over {} from {host}", counted(found.messages, "unread message"));
-                record("failover_began", owner, Some(found.messages), what);
+                let what = format!("took over {} from {host}", counted(unread, "unread message"));
+                record("failover_began", owner, Some(unread), what);
                 Some(host)
             });
             self.serving.insert(owner, host);

@@ -106,8 +106,18 @@ impl Broker {
         self.replicas.lock().runs(key)
     }
 
+    /// Whether figures leave a replica out: see [`Topic::is_hidden`].
+    pub fn is_replica_hidden(&self, key: &TopicKey) -> bool {
+        self.is_reserved(key.name().as_str())
+            && self.replica_state(key).is_none_or(|state| state.channels.is_empty())
+    }
+
     /// Messages of a replica that some channel has not finished.
     pub fn replica_unfinished(&self, key: &TopicKey) -> u64 {
+        // An event arrives one commit before the record that turns it into history.
+        if self.is_replica_hidden(key) {
+            return 0;
+        }
         let replicas = self.replicas.lock();
         replicas.present(key).intersection(&replicas.unfinished(key, 0, u64::MAX)).count()
     }

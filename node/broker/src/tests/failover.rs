@@ -229,3 +229,17 @@ async fn finished_messages_that_are_fetched_back_do_not_reach_a_channel_that_the
     owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs)).await.unwrap();
     assert_eq!(consumers[1].channel.unfinished(), 0);
 }
+
+#[tokio::test]
+async fn a_replica_counts_events_as_unfinished_only_once_they_have_a_channel() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    replica.broker.reserve_events(true);
+    let topic = owner.topic(crate::EVENTS);
+    let key = TopicKey::replica(OWNER, topic.name()).unwrap();
+    owner.publish(&topic, &["not history yet"]).await;
+    replicate(&owner, &topic, &replica, (1, 2)).await;
+    assert_eq!((replica.broker.replica_messages(&key), replica.broker.replica_unfinished(&key)), (1, 0));
+    let _pager = owner.consumer(&topic, "pager");
+    replicate(&owner, &topic, &replica, (1, 2)).await;
+    assert_eq!(replica.broker.replica_unfinished(&key), 1);
+}
