@@ -24,6 +24,12 @@ impl Mesh {
         Self::start_with(count, &Options::new())
     }
 
+    /// Like [`start`](Self::start), for tests of a node's absence: no replica takes its place, however long it is away.
+    #[must_use]
+    pub fn without_failover(count: usize) -> Self {
+        Self::start_with(count, &Options::new().arg("--copies=1"))
+    }
+
     /// Like [`start`](Self::start), with `options` for every node.
     #[must_use]
     pub fn start_with(count: usize, options: &Options) -> Self {

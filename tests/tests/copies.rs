@@ -101,6 +101,7 @@ fn an_adopted_backlog_is_shown_once_with_who_hands_it_out() {
     let members = table(&["members"]);
     let line = members.stdout.lines().find(|line| line.starts_with(&id)).unwrap_or_default();
     assert!(line.contains(": 7 messages"), "{members:?}");
+    wait::until("gossip has announced the failover", || table(&["channels"]).code == Some(0));
     let channels = table(&["channels"]);
     let row: Vec<&str> = channels.stdout.lines().nth(1).unwrap_or_default().split_whitespace().collect();
     assert_eq!((channels.code, row.get(..2)), (Some(0), Some(&["t/c", "7"][..])), "{channels:?}");
@@ -124,6 +125,7 @@ fn with_one_copy_and_for_topics_that_stay_at_home_nothing_is_copied() {
     let mut mesh = copying(2, &options);
     fill(&mesh[0], "metrics.cpu", 3);
     fill(&mesh[0], "orders", 4);
+    wait_until_safe(&mesh[0]);
     assert_eq!(copies(&mesh[1])["owners"][0]["messages"], 4);
     mesh.push(options.arg("--copies=1").join(&mesh[0]).start());
     mesh.wait_until_whole();

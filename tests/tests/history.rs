@@ -7,9 +7,8 @@ use serde_json::Value;
 
 use crate::cli_mesh::asked;
 
-/// Two nodes with a channel of which each holds three messages: `a1` to `a3` and `b1` to `b3`.
-fn filled() -> Mesh {
-    let mesh = Mesh::start(2);
+/// Give two nodes a channel of which each holds three messages: `a1` to `a3` and `b1` to `b3`.
+fn filled(mesh: Mesh) -> Mesh {
     for (node, name) in mesh.iter().zip(["a", "b"]) {
         node.http().post_ok("/topic/create?topic=t", "");
         node.http().post_ok("/channel/create?topic=t&channel=c", "");
@@ -42,7 +41,7 @@ pub(crate) fn said(node: &Node, words: &[&str]) -> String {
 
 #[test]
 fn messages_of_all_nodes_are_seen_skipped_and_replayed_from_any_node() {
-    let mesh = filled();
+    let mesh = filled(Mesh::start(2));
     let seen = peeked(&mesh[1], &["t/c"]);
     assert_eq!(bodies(&seen), ["a1", "a2", "a3", "b1", "b2", "b3"].into());
     assert!(seen.iter().all(|message| message["state"] == "waiting" && message["attempts"] == 0));
@@ -111,7 +110,7 @@ fn a_replayed_message_is_delivered_as_if_for_the_first_time_and_survives_a_crash
 
 #[test]
 fn a_node_that_is_down_is_named_and_wrong_requests_are_explained() {
-    let mut mesh = filled();
+    let mut mesh = filled(Mesh::without_failover(2));
     let ended = asked(&mesh[0], &["skip", "t/c"]);
     assert!(ended.code == Some(1) && ended.stderr.contains("--to now"), "{ended:?}");
     let ended = asked(&mesh[0], &["replay", "t/d"]);

@@ -95,7 +95,7 @@ fn a_killed_node_is_gone_from_every_answer_and_comes_back_as_itself() {
 
 #[test]
 fn a_node_that_comes_back_elsewhere_is_still_the_same_node() {
-    let mut mesh = Mesh::start(3);
+    let mut mesh = Mesh::without_failover(3);
     mesh[1].client().publish("t", "x");
     mesh.wait_for_producers("t", &[1]);
     let id = mesh[1].id();
@@ -137,7 +137,7 @@ fn a_node_belongs_to_the_mesh_however_often_it_starts() {
 
 #[test]
 fn a_node_that_stops_says_so() {
-    let mut mesh = Mesh::start(3);
+    let mut mesh = Mesh::without_failover(3);
     mesh[2].client().publish("t", "x");
     mesh.wait_for_producers("t", &[2]);
     let id = mesh[2].id();
@@ -153,7 +153,7 @@ fn a_node_that_stops_says_so() {
 
 #[test]
 fn a_node_can_leave_serve_on_and_join_again() {
-    let mesh = Mesh::start(3);
+    let mesh = Mesh::without_failover(3);
     mesh[2].client().publish("t", "x");
     mesh.wait_for_producers("t", &[2]);
     let id = mesh[2].id();
@@ -230,7 +230,7 @@ fn a_node_that_is_to_join_an_absent_one_does_so_although_it_is_killed_meanwhile(
 
 #[test]
 fn a_mesh_of_seven_agrees_on_everything() {
-    let mut mesh = Mesh::start(7);
+    let mut mesh = Mesh::without_failover(7);
     for (i, node) in mesh.iter().enumerate() {
         for topic in 0..3 {
             node.client().publish(&format!("t{topic}-{}", i % 3), "x");

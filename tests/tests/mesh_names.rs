@@ -76,9 +76,9 @@ fn a_delete_reaches_a_node_that_was_down() {
         publish_with_channel(node, "stays", "goes");
     }
     mesh.wait_for_producers("t", &[1, 2]);
+    let id = mesh[2].id();
     mesh[2].kill();
-    let left = BTreeSet::from([mesh[1].tcp_address().port()]);
-    mesh[0].wait_for_producers("t", &left);
+    mesh[0].wait_for_state(&id, "down");
     mesh[0].http().post_ok("/topic/delete?topic=t", "");
     mesh[0].http().post_ok("/channel/delete?topic=stays&channel=goes", "");
     wait_until_given_up(&mesh[1], "t");
@@ -104,7 +104,7 @@ fn a_delete_reaches_a_node_that_was_down() {
 
 #[test]
 fn a_delete_is_remembered_by_whoever_made_it() {
-    let mut mesh = Mesh::start(2);
+    let mut mesh = Mesh::without_failover(2);
     publish_with_channel(&mesh[1], "t", "c");
     mesh.wait_for_producers("t", &[1]);
     mesh[1].kill();
@@ -185,7 +185,7 @@ fn a_channel_made_for_a_topic_of_others_waits_for_its_first_message() {
 
 #[test]
 fn names_stay_after_their_producer_is_gone_until_they_are_deleted() {
-    let mut mesh = Mesh::start(3);
+    let mut mesh = Mesh::without_failover(3);
     publish_with_channel(&mesh[2], "t", "c");
     publish_with_channel(&mesh[2], "kept", "c");
     for node in mesh.iter() {

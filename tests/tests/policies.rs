@@ -17,7 +17,7 @@ fn count(node: &Node, channel: &str, key: &str) -> u64 {
 
 #[test]
 fn what_is_too_old_is_a_dead_letter_that_says_so_and_never_comes_also_after_a_crash() {
-    let mut mesh = Mesh::start(2);
+    let mut mesh = Mesh::without_failover(2);
     mesh[0].http().post_ok("/topic/create?topic=t", "");
     mesh[0].http().post_ok("/channel/create?topic=t&channel=c", "");
     mesh[0].client().publish_all("t", &["1", "2", "3"]);

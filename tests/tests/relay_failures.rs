@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use bruit_tests::{Client, Mesh, Node, texts, wait};
 
-/// Start nodes that all hold the topic and its channel, and a consumer on the first, linked to all others.
-fn linked(count: usize, ready: u64) -> (Mesh, Client) {
-    let mesh = Mesh::start(count);
+/// Give all nodes the topic and its channel, and start a consumer on the first, linked to all others.
+fn linked(mesh: Mesh, ready: u64) -> (Mesh, Client) {
     for node in mesh.iter() {
         node.http().post_ok("/topic/create?topic=t", "");
         node.http().post_ok("/channel/create?topic=t&channel=c", "");
     }
     let consumer = mesh[0].consumer("t", "c", ready);
-    mesh[0].wait_for_links("t", "c", count - 1);
+    mesh[0].wait_for_links("t", "c", mesh.iter().count() - 1);
     (mesh, consumer)
 }
 
@@ -22,7 +21,7 @@ fn wait_until_unlinked(node: &Node) {
 
 #[test]
 fn an_owner_that_was_killed_sends_again_what_was_not_finished() {
-    let (mut mesh, mut consumer) = linked(2, 3);
+    let (mut mesh, mut consumer) = linked(Mesh::without_failover(2), 3);
     let bodies = ["one", "three", "two"];
     mesh[1].client().publish_all("t", &bodies);
     let held: Vec<_> = (0..3).map(|_| consumer.message()).collect();
@@ -45,7 +44,7 @@ fn an_owner_that_was_killed_sends_again_what_was_not_finished() {
 
 #[test]
 fn what_was_finished_stays_finished_when_the_owner_is_killed() {
-    let (mut mesh, mut consumer) = linked(2, 10);
+    let (mut mesh, mut consumer) = linked(Mesh::start(2), 10);
     let bodies: Vec<String> = (0..10).map(|number| format!("m{number}")).collect();
     mesh[1].client().publish_all("t", &bodies);
     consumer.collect(&bodies);
@@ -62,7 +61,7 @@ fn what_was_finished_stays_finished_when_the_owner_is_killed() {
 
 #[test]
 fn what_a_killed_node_had_on_loan_goes_to_others() {
-    let (mut mesh, mut consumer) = linked(3, 5);
+    let (mut mesh, mut consumer) = linked(Mesh::start(3), 5);
     let bodies: Vec<String> = (0..5).map(|number| format!("m{number}")).collect();
     mesh[2].client().publish_all("t", &bodies);
     (0..5).for_each(|_| drop(consumer.message()));
@@ -80,7 +79,7 @@ fn what_a_killed_node_had_on_loan_goes_to_others() {
 
 #[test]
 fn a_node_that_stops_gives_back_what_it_had_on_loan() {
-    let (mut mesh, mut consumer) = linked(3, 5);
+    let (mut mesh, mut consumer) = linked(Mesh::start(3), 5);
     mesh[2].client().publish_all("t", &["a", "b", "c"]);
     let held: Vec<_> = (0..3).map(|_| consumer.message()).collect();
     consumer.finish(&held[0].id);
@@ -96,7 +95,7 @@ fn a_node_that_stops_gives_back_what_it_had_on_loan() {
 
 #[test]
 fn an_owner_that_is_started_anew_is_found_again() {
-    let (mut mesh, mut consumer) = linked(2, 1);
+    let (mut mesh, mut consumer) = linked(Mesh::start(2), 1);
     for round in 0..3 {
         mesh[1].restart();
         mesh[1].client().publish("t", format!("after {round}"));
