@@ -565,11 +565,11 @@ impl MeshHandle {
         self.seeds.join(&self.core, peer).await
     }
 
-    /// Tell the others whether this node is being drained.
+    /// Tell the others whether this node is being drained. The view shows it when this returns.
     pub fn set_draining(&self, draining: bool) {
-        let view = self.core.view();
-        if let Some(about) = view.member(self.core.id()).and_then(|me| me.about.as_deref()) {
+        if let Some(about) = self.view().member(self.core.id()).and_then(|me| me.about.as_deref()) {
             self.core.input(Input::About(About { draining, ..about.clone() }));
+            self.core.show();
         }
     }
 
