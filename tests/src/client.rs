@@ -318,6 +318,16 @@ impl Client {
         parse_message(&frame)
     }
 
+    /// Like [`message`](Self::message), but skip `E_FIN_FAILED`.
+    pub fn message_despite_late_fins(&mut self) -> Message {
+        loop {
+            let frame = self.frame();
+            if frame.kind != FrameKind::Error || !frame.body.starts_with(b"E_FIN_FAILED") {
+                return parse_message(&frame);
+            }
+        }
+    }
+
     /// Return the next `count` messages, finishing each at once.
     pub fn finish_messages(&mut self, count: usize) -> Vec<Message> {
         let mut messages = Vec::with_capacity(count);

@@ -17,6 +17,9 @@ pub(crate) fn copying(count: usize, options: &Options) -> Mesh {
     let mesh = Mesh::start_with(count, options);
     for node in mesh.iter() {
         wait::until("another node keeps copies", || copies(node)["holders"][0]["complete"] == true);
+        wait::until("it could choose any node", || {
+            node.member_rows().iter().all(|row| row["tcp_port"].as_u64() > Some(0))
+        });
     }
     mesh
 }
@@ -35,12 +38,12 @@ pub(crate) fn wait_until_safe(node: &Node) {
     wait::until("nothing is at risk", || copies(node)["at_risk"] == 0);
 }
 
-/// Finish messages until all of `bodies` have come. Some may come twice.
+/// Finish messages until all of `bodies` have come. When the node that serves them changes, some come twice and FINs fail.
 pub(crate) fn finish_all(consumer: &mut Client, mut bodies: BTreeSet<String>) {
     while !bodies.is_empty() {
-        for text in texts(&consumer.finish_messages(1)) {
-            bodies.remove(&text);
-        }
+        let message = consumer.message_despite_late_fins();
+        consumer.finish(&message.id);
+        bodies.remove(&message.text());
     }
 }
 

@@ -44,7 +44,7 @@ fn an_owner_that_was_killed_sends_again_what_was_not_finished() {
 
 #[test]
 fn what_was_finished_stays_finished_when_the_owner_is_killed() {
-    let (mut mesh, mut consumer) = linked(Mesh::start(2), 10);
+    let (mut mesh, mut consumer) = linked(Mesh::without_failover(2), 10);
     let bodies: Vec<String> = (0..10).map(|number| format!("m{number}")).collect();
     mesh[1].client().publish_all("t", &bodies);
     consumer.collect(&bodies);
@@ -55,7 +55,7 @@ fn what_was_finished_stays_finished_when_the_owner_is_killed() {
     consumer.collect(["next"]);
     mesh[1].crash();
     mesh[1].client().publish("t", "last");
-    while consumer.finish_messages(1)[0].text() != "last" {}
+    crate::copies::finish_all(&mut consumer, ["last".to_owned()].into());
     mesh[1].wait_until_done("t", "c");
 }
 
