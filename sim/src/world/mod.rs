@@ -1,12 +1,10 @@
 //! The environment that the simulation gives to a node: turmoil's network, a simulated disk, a clock that can
 //! jump, and randomness from the seed.
 
-mod crypto;
 mod datagram;
 mod ether;
 mod net;
 mod stream;
-mod tasks;
 
 use std::{
     sync::{
@@ -17,13 +15,14 @@ use std::{
 };
 
 use bruit_env::{Entropy, Env, WallClock};
+use bruit_machine::{
+    crypto,
+    tasks::{SimSpawn, Tasks},
+};
 use parking_lot::Mutex;
 
 pub use self::ether::{Ether, Host, Weather};
-use self::{
-    net::SimNet,
-    tasks::{SimSpawn, Tasks},
-};
+use self::net::SimNet;
 use crate::{dice::Dice, disk::SimDisk, trace::SimClock};
 
 /// Return the time at which every simulation begins: 2026-01-01T00:00:00Z.

@@ -17,11 +17,11 @@ type Slot = Mutex<Option<BoxFut<'static, ()>>>;
 /// The tasks of a process, oldest first. The runtime owns them: each knows this list through its `Env`, so a list that
 /// owned them would keep itself, and the whole node, after the end of a run.
 #[derive(Clone, Default)]
-pub(super) struct Tasks(Arc<Mutex<BTreeMap<u64, Weak<Slot>>>>);
+pub struct Tasks(Arc<Mutex<BTreeMap<u64, Weak<Slot>>>>);
 
 impl Tasks {
     /// End all tasks, oldest first.
-    pub(super) fn end(&self) {
+    pub fn end(&self) {
         let tasks = std::mem::take(&mut *self.0.lock());
         for task in tasks.into_values().filter_map(|task| task.upgrade()) {
             drop(task.lock().take());
@@ -35,8 +35,9 @@ impl fmt::Debug for Tasks {
     }
 }
 
+/// Starts tasks on the current runtime, and adds them to a list.
 #[derive(Debug)]
-pub(super) struct SimSpawn(pub(super) Tasks);
+pub struct SimSpawn(pub Tasks);
 
 impl Spawn for SimSpawn {
     fn spawn(&self, task: BoxFut<'static, ()>) {

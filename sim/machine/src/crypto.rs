@@ -21,7 +21,7 @@ use crate::dice::Dice;
 /// Return the cryptography of one process, which draws from `dice`.
 ///
 /// rustls wants `'static` sources of randomness, so each process leaks a few hundred bytes.
-pub(super) fn provider(dice: Dice) -> Arc<CryptoProvider> {
+pub fn provider(dice: Dice) -> Arc<CryptoProvider> {
     let chance: &'static Chance = Box::leak(Box::new(Chance(Mutex::new(dice))));
     let group: &'static X25519 = Box::leak(Box::new(X25519(chance)));
     Arc::new(CryptoProvider { kx_groups: vec![group], secure_random: chance, ..ring::default_provider() })

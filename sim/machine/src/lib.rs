@@ -1,0 +1,11 @@
+//! The parts of a simulated machine that do not depend on a network: a [`disk`] that forgets and fails, [`tasks`] that end
+//! with their process, and [`dice`] that also drive its [`crypto`]. A [`trace`] and a watch for [`panics`] observe it.
+//!
+//! **Invariant:** the seed makes every decision here.
+
+pub mod crypto;
+pub mod dice;
+pub mod disk;
+pub mod panics;
+pub mod tasks;
+pub mod trace;
