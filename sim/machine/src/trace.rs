@@ -41,6 +41,7 @@ impl SimClock {
 #[derive(Debug, Clone)]
 pub struct Trace {
     clock: SimClock,
+    is_on: bool,
     state: Arc<Mutex<TraceState>>,
 }
 
@@ -55,7 +56,13 @@ impl Trace {
     /// Return an empty trace that takes its times from `clock`. `print` also writes each event to standard output.
     #[must_use]
     pub fn new(clock: SimClock, print: bool) -> Self {
-        Self { clock, state: Arc::new(Mutex::new(TraceState { hash: 0, events: 0, print })) }
+        Self { clock, is_on: true, state: Arc::new(Mutex::new(TraceState { hash: 0, events: 0, print })) }
+    }
+
+    /// Return a trace that ignores all events.
+    #[must_use]
+    pub fn off() -> Self {
+        Self { is_on: false, ..Self::new(SimClock::default(), false) }
     }
 
     /// Return the clock that times the events.
@@ -66,6 +73,9 @@ impl Trace {
 
     /// Add one event.
     pub fn event(&self, what: fmt::Arguments<'_>) {
+        if !self.is_on {
+            return;
+        }
         let now = self.clock.now();
         let mut state = self.state.lock();
         state.events += 1;

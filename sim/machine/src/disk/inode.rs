@@ -1,6 +1,6 @@
 //! One simulated file: what the page cache shows and what the platter holds.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::dice::Dice;
 
@@ -20,6 +20,8 @@ pub struct Inode {
     /// longer part of the file.
     low_len: usize,
     stamp: u64,
+    /// Each open handle has a clone.
+    pub(super) opened: Arc<()>,
 }
 
 /// What a sync makes durable. A sync takes time, and writes during it are not part of it.

@@ -125,7 +125,8 @@ impl Disk for Mount {
         boxed(async move {
             let found = self.quick(Op::Open(path, how), |state| state.open(path, how));
             let inode = found.await?;
-            let file = File { mount: self.clone(), inode, how };
+            let _opened = self.state()?.inodes.get(&inode).map(|inode| Arc::clone(&inode.opened));
+            let file = File { mount: self.clone(), inode, how, _opened };
             Ok(Arc::new(file) as Arc<dyn DiskFile>)
         })
     }
@@ -186,6 +187,10 @@ impl Disk for Mount {
                     return Err(input_output_error());
                 }
                 state.names.sync_dir(dir);
+                let reachable = state.names.reachable();
+                state
+                    .inodes
+                    .retain(|id, inode| reachable.contains(id) || Arc::strong_count(&inode.opened) > 1);
             }
             freeze.hold().await;
             Ok(())
@@ -231,6 +236,8 @@ struct File {
     mount: Mount,
     inode: InodeId,
     how: Open,
+    /// Keeps the content of a file that is removed meanwhile.
+    _opened: Option<Arc<()>>,
 }
 
 impl File {
