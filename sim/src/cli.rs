@@ -10,6 +10,8 @@ use std::{
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
+    explain::{shrink, story},
+    process::bruit,
     run::{Verdict, run},
     scenario::{SCENARIOS, Scenario, regressions::REGRESSIONS},
     swarm::{
@@ -48,6 +50,9 @@ struct RunArgs {
     /// Print the node's log, from this level on.
     #[arg(long, value_name = "LEVEL", conflicts_with = "seeds")]
     log: Option<tracing::Level>,
+    /// Print what happened to the message with this number, as findings name it.
+    #[arg(long, value_name = "MESSAGE", conflicts_with = "seeds")]
+    explain: Option<u64>,
 }
 
 /// Run the command line of this process.
@@ -94,7 +99,16 @@ fn run_command(args: &RunArgs) -> io::Result<ExitCode> {
     if let Some(level) = args.log {
         tracing_subscriber::fmt().with_max_level(level).without_time().init();
     }
-    args.seeds.run(&scenarios, run)
+    args.seeds.run(&scenarios, |seed, scenario, print| {
+        let mut verdict = run(seed, scenario, print);
+        if let Some(message) = args.explain {
+            verdict.explanation = story(&verdict.history, message)
+                .unwrap_or_else(|| format!("  message {message} was never published\n"));
+        } else if args.seeds.count().is_none() && !print && args.log.is_none() {
+            verdict.explanation = shrink(&verdict, scenario, bruit);
+        }
+        verdict
+    })
 }
 
 /// Totals over runs of nodes.

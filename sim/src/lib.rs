@@ -14,6 +14,7 @@ pub mod check;
 pub mod cli;
 pub mod client;
 pub mod clients;
+pub mod explain;
 pub mod gate;
 pub mod history;
 pub mod nemesis;

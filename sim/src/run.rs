@@ -42,7 +42,12 @@ pub fn run(seed: u64, scenario: &Scenario, print: bool) -> Verdict {
 /// As [`run`], with other software in place of the node. The simulator's own tests use a faulty one.
 #[must_use]
 pub fn run_software(seed: u64, scenario: &Scenario, print: bool, software: fn(Process) -> Life) -> Verdict {
-    run_plan(seed, scenario.name, scenario.plan(&mut Dice::new(seed).fork(1)), print, software)
+    run_plan(seed, scenario.name, plan_of(seed, scenario), print, software)
+}
+
+/// Return the plan that `seed` draws from `scenario`.
+pub(crate) fn plan_of(seed: u64, scenario: &Scenario) -> Plan {
+    scenario.plan(&mut Dice::new(seed).fork(1))
 }
 
 /// Run `plan`. `seed` decides what the plan leaves open.
@@ -83,6 +88,8 @@ pub fn run_plan(
         took: clock.now(),
         tally: tally(&records),
         wear,
+        history: records,
+        explanation: String::new(),
     }
 }
 

@@ -32,6 +32,10 @@ pub struct Verdict {
     pub tally: Tally,
     /// What was done to the disks.
     pub wear: Wear,
+    /// Everything that clients and nemeses saw.
+    pub history: Vec<Record>,
+    /// Lines to show after the findings.
+    pub explanation: String,
 }
 
 /// Counts of what happened in a run, to show that it was not idle.
@@ -99,7 +103,8 @@ impl fmt::Display for Verdict {
             wear.files_made,
             wear.files_removed,
         )?;
-        write_findings(f, &self.findings, &self.replay())
+        write_findings(f, &self.findings, &self.replay())?;
+        f.write_str(&self.explanation)
     }
 }
 

@@ -13,6 +13,7 @@ use std::{
 
 use bruit_env::{Conn, Env};
 use bruit_sim::{
+    explain::{shrink, story},
     process::{Life, Process},
     run::{Verdict, run_software},
     scenario::Scenario,
@@ -46,6 +47,15 @@ fn a_node_that_forgets_is_caught_when_its_process_is_killed() {
     let verdicts: Vec<Verdict> = (1..=10).map(|seed| judge(seed, "crash")).collect();
     let caught = verdicts.iter().flat_map(|verdict| &verdict.findings);
     assert!(caught.filter(|finding| finding.invariant == "I1").count() > 0);
+
+    let is_loss = |verdict: &&Verdict| verdict.findings.first().is_some_and(|it| it.invariant == "I1");
+    let failed = verdicts.iter().find(is_loss).unwrap();
+    let smallest = shrink(failed, &Scenario::find("crash").unwrap(), forgetful);
+    assert!(smallest.contains("I1 still breaks with 1 of") && smallest.contains("Crash"), "{smallest}");
+    let lost = failed.findings[0].text.split(' ').find_map(|word| word.parse().ok()).unwrap();
+    let told = story(&failed.history, lost).unwrap();
+    assert!(told.contains("Published(") && told.contains("Down(Crash)"), "{told}");
+    assert_eq!(story(&failed.history, u64::MAX), None);
 }
 
 #[test]
