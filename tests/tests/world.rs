@@ -50,3 +50,8 @@ fn chaos_passes_correct_consumers() {
 fn chaos_catches_broken_consumers_and_plans() {
     python(&["chaos.py", "Broken"]);
 }
+
+#[test]
+fn plans_are_exported_simulated_and_shrunk() {
+    python(&["simulate.py"]);
+}

@@ -1,4 +1,4 @@
-//! What all parts of a run share: the faults in force, where the nodes are, and who is connected.
+//! What all parts of a run share: the plan, the faults in force, where the nodes are, and who is connected.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,16 +6,20 @@ use std::{
     time::Duration,
 };
 
+use bruit_env::Env;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
     fault::{Fault, Kind, Target},
     ledger::Ledger,
+    plan::Plan,
 };
 
-#[derive(Default)]
 pub(crate) struct Board {
+    pub(crate) plan: Plan,
+    /// The world outside the nodes. No fault applies to it.
+    pub(crate) env: Env,
     pub(crate) now: Mutex<Conditions>,
     pub(crate) ledger: Mutex<Ledger>,
     changed: Notify,
@@ -29,6 +33,10 @@ pub(crate) struct Conditions {
     pub(crate) running: BTreeMap<usize, Addresses>,
     /// The node that has each UDP port.
     pub(crate) udp_ports: BTreeMap<u16, usize>,
+    /// The node that announces each TCP port.
+    pub(crate) tcp_ports: BTreeMap<u16, usize>,
+    /// Where each node really accepts NSQ connections.
+    pub(crate) listening: BTreeMap<usize, SocketAddr>,
     /// Open connections, by number.
     pub(crate) clients: BTreeMap<u64, Client>,
     /// How many connections there have been.
@@ -39,7 +47,6 @@ pub(crate) struct Conditions {
 
 #[derive(Clone, Copy)]
 pub(crate) struct Addresses {
-    pub(crate) tcp: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) gossip: SocketAddr,
 }
@@ -56,6 +63,26 @@ pub(crate) struct Client {
 }
 
 impl Board {
+    pub(crate) fn new(plan: Plan, env: Env) -> Self {
+        Self { plan, env, now: Mutex::default(), ledger: Mutex::default(), changed: Notify::new() }
+    }
+
+    /// Start a task that outlives the nodes' processes.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.env.spawn.spawn(Box::pin(task));
+    }
+
+    /// Milliseconds since the plan began.
+    pub(crate) fn clock(&self) -> u64 {
+        self.ledger.lock().clock(self.env.wall_ms())
+    }
+
+    /// How long a packet between two nodes takes now.
+    pub(crate) fn transit(&self, from: usize, to: usize) -> Duration {
+        let delay = self.now.lock().on_node(from, Kind::Delay).map(|fault| fault.by);
+        self.plan.latency(from, to) + delay.unwrap_or_default()
+    }
+
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Conditions) -> T) -> T {
         let result = change(&mut self.now.lock());
         self.changed.notify_waiters();
@@ -84,12 +111,11 @@ impl Conditions {
         self.on_node(node, Kind::PowerOff).or(self.on_node(node, Kind::Destroy)).is_some()
     }
 
-    /// How long a datagram between two nodes takes. `None` if it is lost.
-    pub(crate) fn transit(&self, from: usize, to: usize) -> Option<Duration> {
+    /// Whether packets pass between two nodes.
+    pub(crate) fn connects(&self, one: usize, other: usize) -> bool {
         let is_cut =
-            self.faults.values().any(|fault| fault.kind == Kind::Partition && fault.separates(from, to));
-        (!is_cut && !self.is_dark(from))
-            .then(|| self.on_node(from, Kind::Delay).map_or(Duration::ZERO, |fault| fault.by))
+            self.faults.values().any(|fault| fault.kind == Kind::Partition && fault.separates(one, other));
+        !is_cut && !self.is_dark(one) && !self.is_dark(other)
     }
 
     /// Whether nothing passes on a connection. Clients stay on the side of their node when nodes are partitioned.
@@ -114,9 +140,9 @@ impl Conditions {
 impl Client {
     pub(crate) fn is_hit_by(&self, fault: &Fault) -> bool {
         match &fault.target {
-            Target::Consumers(name) => self.consumes.as_ref().is_some_and(|queue| {
-                name.as_ref().is_none_or(|name| queue == name || queue.rsplit('/').next() == Some(name))
-            }),
+            Target::Consumers(_) => {
+                self.consumes.as_ref().is_some_and(|queue| fault.hits_consumers_of(queue))
+            }
             Target::Producers(topic) => {
                 self.publishes.iter().any(|it| topic.as_ref().is_none_or(|topic| it == topic))
             }

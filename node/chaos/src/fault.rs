@@ -44,9 +44,11 @@ pub(crate) enum Target {
     Program,
 }
 
+/// One line of a plan's `faults`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) at: Duration,
+pub struct Fault {
+    /// When it begins.
+    pub at: Duration,
     pub(crate) kind: Kind,
     /// The target as it was written.
     pub(crate) name: String,
@@ -54,7 +56,8 @@ pub(crate) struct Fault {
     /// The other side of a partition. `None` means all other nodes.
     pub(crate) from: Option<(String, Vec<usize>)>,
     pub(crate) by: Duration,
-    pub(crate) lasts: Duration,
+    /// How long it lasts.
+    pub lasts: Duration,
 }
 
 impl Kind {
@@ -67,10 +70,16 @@ impl Kind {
         matches!(self, Self::Delay | Self::SlowDisk)
     }
 
+    /// Whether the fault is over at once, unless it says otherwise.
+    const fn is_brief(self) -> bool {
+        matches!(self, Self::Restart | Self::Kill | Self::Disconnect)
+    }
+
     const fn applies_to(self, target: &Target) -> bool {
         match target {
             Target::Nodes(_) | Target::AnyNode => true,
             Target::Program => matches!(self, Self::Restart | Self::Kill),
+            Target::Consumers(_) if self.is_brief() => true,
             Target::Consumers(_) | Target::Producers(_) => {
                 matches!(self, Self::Partition | Self::Disconnect | Self::Delay)
             }
@@ -100,8 +109,7 @@ impl Fault {
         };
         let left = length.checked_sub(at).filter(|left| !left.is_zero());
         let left = left.ok_or_else(|| format!("the plan ends after {}", show_duration(length)))?;
-        let is_brief = matches!(kind, Kind::Restart | Kind::Kill | Kind::Disconnect);
-        let (target, lasts) = (find(name)?.clone(), if is_brief { Duration::ZERO } else { left });
+        let (target, lasts) = (find(name)?.clone(), if kind.is_brief() { Duration::ZERO } else { left });
         if !kind.applies_to(&target) {
             return Err(format!("{verb} does not apply to {name}"));
         }
@@ -129,6 +137,38 @@ impl Fault {
         if let Target::Nodes(nodes) = &self.target { nodes } else { &[] }
     }
 
+    /// The fault with its time, as a plan has it.
+    pub fn line(&self) -> String {
+        format!("{} {self}", show_duration(self.at))
+    }
+
+    /// Whether the fault is aimed at the consumers of a `topic/channel`.
+    pub(crate) fn hits_consumers_of(&self, queue: &str) -> bool {
+        let Target::Consumers(name) = &self.target else { return false };
+        name.as_ref().is_none_or(|name| queue == name || queue.rsplit('/').next() == Some(name))
+    }
+
+    /// The fault as the end of a sentence: "b loses power".
+    pub(crate) fn clause(&self) -> String {
+        let what = match self.kind {
+            Kind::Restart => "restarts",
+            Kind::Kill => "is killed",
+            Kind::PowerOff => "loses power",
+            Kind::Destroy => "is destroyed",
+            Kind::Partition => "is cut off",
+            Kind::Disconnect => "is disconnected",
+            Kind::Delay => "answers late",
+            Kind::SlowDisk => "has a slow disk",
+            Kind::FillDisk => "has a full disk",
+        };
+        match self.name.as_str() {
+            "all" => format!("every node {what}"),
+            "consumers" | "producers" => format!("every {} {what}", self.name.trim_end_matches('s')),
+            zone if self.nodes().len() > 1 => format!("zone {zone} {what}"),
+            name => format!("{name} {what}"),
+        }
+    }
+
     /// Whether both faults stop the same process at the same time.
     pub(crate) fn clashes_with(&self, other: &Self) -> bool {
         let is_same = self.nodes().iter().any(|node| other.nodes().contains(node))
@@ -152,7 +192,9 @@ impl Fault {
     /// What a client should do about it.
     pub(crate) const fn advice(&self) -> &'static str {
         match (self.kind, &self.target) {
-            (_, Target::Program) => "Finish a message only after its work is done.",
+            (Kind::Restart | Kind::Kill, Target::Program | Target::Consumers(_)) => {
+                "Finish a message only after its work is done."
+            }
             (Kind::Restart, _) => "Reconnect within a second.",
             (Kind::Kill, _) => "Reconnect, and publish again whatever had no OK. Expect duplicates.",
             (Kind::PowerOff | Kind::Destroy, _) => {
@@ -180,9 +222,13 @@ impl fmt::Display for Fault {
         if let Some((other, _)) = &self.from {
             write!(f, " from {other}")?;
         }
-        let mut times =
-            [("by", self.by), ("for", self.lasts)].into_iter().filter(|(_, time)| !time.is_zero());
-        times.try_for_each(|(word, time)| write!(f, " {word} {}", show_duration(time)))
+        if !self.by.is_zero() {
+            write!(f, " by {}", show_duration(self.by))?;
+        }
+        if !(self.lasts.is_zero() && self.kind.is_brief()) {
+            write!(f, " for {}", show_duration(self.lasts))?;
+        }
+        Ok(())
     }
 }
 

@@ -1,6 +1,7 @@
-//! A node's real disk and datagram sockets, with the faults that the board names.
+//! A node's disk and sockets, with the faults that the board names.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr},
@@ -8,84 +9,160 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use bruit_env::{AlignedBuf, BoxFut, Conn, DirEntry, DirLock, Disk, DiskFile, Env, Listener, Net, Open};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit},
 };
-use tokio::{runtime::Handle, time::sleep};
+use tokio::{sync::mpsc, time::Instant};
 
-use crate::{board::Board, fault::Kind};
+use crate::{
+    board::Board,
+    fault::Kind,
+    link::{self, arrival},
+};
+
+/// Most datagrams on their way from a socket to one port. More are lost.
+const TRAVELLING_MAX: usize = 16_384;
 
 /// Wrap the environment of the node at position `node`.
-pub(crate) fn env(real: Env, node: usize, board: Arc<Board>) -> Env {
-    let net = Arc::new(Faulty { real: real.net, node, board });
-    Env { disk: net.wrap(real.disk), net, ..real }
+pub(crate) fn env(inner: Env, node: usize, board: Arc<Board>) -> Env {
+    let net = Arc::new(Faulty { inner: inner.net, node, board });
+    Env { disk: net.wrap(inner.disk), net, ..inner }
 }
 
 struct Faulty<T: ?Sized> {
-    real: Arc<T>,
+    inner: Arc<T>,
     node: usize,
     board: Arc<Board>,
 }
 
 impl<T: ?Sized> Faulty<T> {
-    fn wrap<U: ?Sized>(&self, real: Arc<U>) -> Arc<Faulty<U>> {
-        Arc::new(Faulty { real, node: self.node, board: Arc::clone(&self.board) })
+    fn wrap<U: ?Sized>(&self, inner: Arc<U>) -> Arc<Faulty<U>> {
+        Arc::new(Faulty { inner, node: self.node, board: Arc::clone(&self.board) })
     }
 }
 
 impl Net for Faulty<dyn Net> {
     fn bind_udp(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Arc<dyn AsyncUdpSocket>>> {
         Box::pin(async move {
-            let socket = self.real.bind_udp(address).await?;
+            let socket = self.inner.bind_udp(address).await?;
             self.board.now.lock().udp_ports.insert(socket.local_addr()?.port(), self.node);
-            Ok(self.wrap(socket) as _)
+            Ok(Arc::new(Socket {
+                inner: socket,
+                node: self.node,
+                board: Arc::clone(&self.board),
+                paths: Mutex::default(),
+            }) as _)
         })
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Box<dyn Listener>>> {
-        self.real.listen(address)
+        if !self.board.now.lock().tcp_ports.contains_key(&address.port()) {
+            return self.inner.listen(address);
+        }
+        Box::pin(async move {
+            let port = if self.board.plan.is_simulated() { address.port() } else { 0 };
+            let inner = self.inner.listen(SocketAddr::new(address.ip(), port)).await?;
+            self.board.now.lock().listening.insert(self.node, inner.local_addr()?);
+            Ok(Box::new(BehindValve { inner, address, node: self.node, board: Arc::clone(&self.board) }) as _)
+        })
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Conn>> {
-        self.real.connect(address)
+        Box::pin(link::connect(&self.board, self.node, address.port()))
     }
 
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFut<'a, io::Result<Vec<SocketAddr>>> {
-        self.real.resolve(host, port)
+        self.inner.resolve(host, port)
     }
 
     fn route(&self, to: SocketAddr) -> io::Result<IpAddr> {
-        self.real.route(to)
+        self.inner.route(to)
     }
 }
 
-impl AsyncUdpSocket for Faulty<dyn AsyncUdpSocket> {
+/// The NSQ port of a node, which believes that it listens at the `address` of its valve. If it knew better, other nodes
+/// would not use that port to see that it was killed, and failover would be slower than in production.
+struct BehindValve {
+    inner: Box<dyn Listener>,
+    address: SocketAddr,
+    node: usize,
+    board: Arc<Board>,
+}
+
+impl Listener for BehindValve {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+        self.inner.accept()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.address)
+    }
+}
+
+impl Drop for BehindValve {
+    fn drop(&mut self) {
+        self.board.now.lock().listening.remove(&self.node);
+    }
+}
+
+struct Socket {
+    inner: Arc<dyn AsyncUdpSocket>,
+    node: usize,
+    board: Arc<Board>,
+    /// The datagrams on their way to each address, in order.
+    paths: Mutex<BTreeMap<SocketAddr, mpsc::Sender<Datagram>>>,
+}
+
+/// When it arrives, and its bytes.
+type Datagram = (Instant, Vec<u8>);
+
+impl Socket {
+    fn path_to(&self, destination: SocketAddr) -> mpsc::Sender<Datagram> {
+        let ((path, mut travelling), socket) =
+            (mpsc::channel::<Datagram>(TRAVELLING_MAX), Arc::clone(&self.inner));
+        self.board.spawn(async move {
+            while let Some((due, ref contents)) = travelling.recv().await {
+                arrival(due).await;
+                // Datagrams may be lost.
+                let _ = socket.try_send(&Transmit {
+                    destination,
+                    ecn: None,
+                    contents,
+                    segment_size: None,
+                    src_ip: None,
+                });
+            }
+        });
+        path
+    }
+}
+
+impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let now = self.board.now.lock();
         // Another program may have taken the port of a node that has stopped, so unknown ports get nothing.
-        let transit =
-            now.udp_ports.get(&transmit.destination.port()).and_then(|to| now.transit(self.node, *to));
+        let to = now.udp_ports.get(&transmit.destination.port()).copied();
+        let Some(to) = to.filter(|to| now.connects(self.node, *to)) else { return Ok(()) };
         drop(now);
-        let Some(delay) = transit else { return Ok(()) };
-        if delay.is_zero() {
-            return self.real.try_send(transmit);
+        let transit = self.board.transit(self.node, to);
+        if transit.is_zero() {
+            return self.inner.try_send(transmit);
         }
-        let (socket, contents) = (Arc::clone(&self.real), transmit.contents.to_vec());
-        let Transmit { destination, ecn, segment_size, src_ip, .. } = *transmit;
-        Handle::current().spawn(async move {
-            sleep(delay).await;
-            socket.try_send(&Transmit { destination, ecn, contents: &contents, segment_size, src_ip })
-        });
+        let mut paths = self.paths.lock();
+        let path = paths.entry(transmit.destination).or_insert_with(|| self.path_to(transmit.destination));
+        let _ = path.try_send((Instant::now() + transit, transmit.contents.to_vec()));
         Ok(())
     }
 
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Arc::clone(&self.real).create_io_poller()
+        Arc::clone(&self.inner).create_io_poller()
     }
 
     fn poll_recv(
@@ -94,56 +171,56 @@ impl AsyncUdpSocket for Faulty<dyn AsyncUdpSocket> {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.real.poll_recv(cx, buffers, meta)
+        self.inner.poll_recv(cx, buffers, meta)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.real.local_addr()
+        self.inner.local_addr()
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.real.max_receive_segments()
+        self.inner.max_receive_segments()
     }
 }
 
-impl fmt::Debug for Faulty<dyn AsyncUdpSocket> {
+impl fmt::Debug for Socket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.real.fmt(f)
+        self.inner.fmt(f)
     }
 }
 
 impl Disk for Faulty<dyn Disk> {
     fn open<'a>(&'a self, path: &'a Path, how: Open) -> BoxFut<'a, io::Result<Arc<dyn DiskFile>>> {
-        Box::pin(async move { Ok(self.wrap(self.real.open(path, how).await?) as _) })
+        Box::pin(async move { Ok(self.wrap(self.inner.open(path, how).await?) as _) })
     }
 
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
         let is_full = self.board.now.lock().on_node(self.node, Kind::FillDisk).is_some();
-        if is_full { Box::pin(async { Ok(0) }) } else { self.real.free_bytes(dir) }
+        if is_full { Box::pin(async { Ok(0) }) } else { self.inner.free_bytes(dir) }
     }
 
     fn list<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<Vec<DirEntry>>> {
-        self.real.list(dir)
+        self.inner.list(dir)
     }
 
     fn create_dir_all<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        self.real.create_dir_all(dir)
+        self.inner.create_dir_all(dir)
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        self.real.rename(from, to)
+        self.inner.rename(from, to)
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        self.real.remove(path)
+        self.inner.remove(path)
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        self.real.sync_dir(dir)
+        self.inner.sync_dir(dir)
     }
 
     fn lock(&self, path: PathBuf) -> BoxFut<'_, io::Result<Box<dyn DirLock>>> {
-        self.real.lock(path)
+        self.inner.lock(path)
     }
 }
 
@@ -155,27 +232,29 @@ impl DiskFile for Faulty<dyn DiskFile> {
         sync: bool,
     ) -> BoxFut<'_, (AlignedBuf, io::Result<()>)> {
         let delay = self.board.now.lock().on_node(self.node, Kind::SlowDisk).map(|fault| fault.by);
+        let delay = delay.unwrap_or_default() + if sync { self.board.plan.sync } else { Duration::ZERO };
         Box::pin(async move {
-            if let Some(delay) = delay {
-                sleep(delay).await;
-            }
-            self.real.write_at(offset, data, sync).await
+            arrival(Instant::now() + delay).await;
+            self.inner.write_at(offset, data, sync).await
         })
     }
 
     fn read_at(&self, offset: u64, len: usize) -> BoxFut<'_, io::Result<Bytes>> {
-        self.real.read_at(offset, len)
+        self.inner.read_at(offset, len)
     }
 
     fn sync(&self) -> BoxFut<'_, io::Result<()>> {
-        self.real.sync()
+        Box::pin(async move {
+            arrival(Instant::now() + self.board.plan.sync).await;
+            self.inner.sync().await
+        })
     }
 
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>> {
-        self.real.set_len(len)
+        self.inner.set_len(len)
     }
 
     fn size(&self) -> BoxFut<'_, io::Result<u64>> {
-        self.real.size()
+        self.inner.size()
     }
 }

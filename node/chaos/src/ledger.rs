@@ -1,82 +1,229 @@
-//! What the clients of a run have published, received and finished. Pure.
+//! The record of a run: what clients published, received and finished, and what happened to the nodes. Times are
+//! milliseconds since the plan began. Pure.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hasher},
-    time::Duration,
+    sync::Arc,
 };
 
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
+use crate::{
+    fault::Fault,
+    plan::{Plan, topic_of},
+};
+
 /// Most repeated messages that are listed, and the bytes of each body that are kept. The rest are only counted.
 const LISTED_MAX: usize = 100_000;
 const BODY_MAX: usize = 4096;
+/// Most deliveries and FINs of one message that are remembered.
+const STEPS_MAX: usize = 32;
+
+pub(crate) type Id = [u8; 16];
+pub(crate) type Messages = BTreeMap<Id, Delivered>;
 
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// The fingerprints of the bodies that got `OK`, by topic.
-    pub(crate) acknowledged: BTreeMap<String, Vec<u64>>,
+    /// When the plan began, in milliseconds since 1970.
+    pub(crate) began: Option<u64>,
+    /// When its faults and producers ended.
+    pub(crate) ended: Option<u64>,
+    /// The publishes that got `OK`, by topic.
+    pub(crate) acknowledged: BTreeMap<String, Vec<Publish>>,
     /// Publish commands that got an error.
     pub(crate) refused: u64,
-    /// The messages of each `topic/channel` that has had a consumer, by id.
-    pub(crate) channels: BTreeMap<String, BTreeMap<[u8; 16], Delivered>>,
+    /// The nodes whose last answer to a publish was an error.
+    refusing: BTreeSet<String>,
+    /// The longest time that one of the plan's producers needed to get a message accepted, with all retries.
+    pub(crate) slowest_publish: u64,
+    /// The messages of each `topic/channel` that has had a consumer.
+    pub(crate) channels: BTreeMap<String, Messages>,
     pub(crate) repeats: Vec<Repeat>,
-    /// The longest time from a publish to its first delivery.
-    pub(crate) longest_wait: Duration,
+    /// The last time that two consumers were known to work on one message: its channel, its id and who they were.
+    pub(crate) overlap: Option<(String, Id, Event)>,
+    /// The faults that have begun, by position, each with its end.
+    pub(crate) faults: BTreeMap<usize, (Fault, u64)>,
+    pub(crate) outages: Vec<Outage>,
+    pub(crate) events: Vec<Event>,
+    /// Times, and how many unfinished messages were on one disk only.
+    pub(crate) on_one_disk: Vec<(u64, u64)>,
+    /// What the nodes said of each `topic/channel` at the end.
+    pub(crate) backlogs: Option<BTreeMap<String, Backlog>>,
 }
 
+/// The two ends of a connection, by name.
+pub(crate) struct Party {
+    pub(crate) client: String,
+    pub(crate) node: String,
+}
+
+pub(crate) struct Publish {
+    pub(crate) party: Arc<Party>,
+    pub(crate) sent: u64,
+    pub(crate) answered: u64,
+    /// Their fingerprints.
+    pub(crate) bodies: Vec<u64>,
+}
+
+#[derive(Default)]
 pub(crate) struct Delivered {
     pub(crate) body: u64,
-    pub(crate) attempts: u16,
+    pub(crate) published: u64,
+    /// When it was first delivered.
+    pub(crate) first: u64,
+    attempts: u16,
     pub(crate) repeated: bool,
-    /// The attempt at which a consumer first sent FIN, whether or not that reached the node.
-    pub(crate) finished_at: Option<u16>,
+    /// The time and the attempt at which a consumer first sent FIN, whether or not that reached the node.
+    pub(crate) finished: Option<(u64, u16)>,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// A delivery, or without an attempt, a FIN.
+pub(crate) struct Step {
+    pub(crate) at: u64,
+    pub(crate) party: Arc<Party>,
+    pub(crate) attempt: Option<u16>,
 }
 
 /// A message that was delivered more than once.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Repeat {
-    channel: String,
-    id: String,
-    body: String,
+    pub(crate) channel: String,
+    pub(crate) id: String,
+    pub(crate) body: String,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Event {
+    pub(crate) at_ms: u64,
+    pub(crate) text: String,
+}
+
+/// A time during which a node was down.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Outage {
+    pub(crate) node: String,
+    pub(crate) from_ms: u64,
+    /// When another node took over its messages.
+    pub(crate) failover_ms: Option<u64>,
+    pub(crate) until_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Backlog {
+    /// Messages that are not finished.
+    pub(crate) left: u64,
+    /// Whether some of those were published before the faults ended.
+    pub(crate) is_behind: bool,
+    pub(crate) is_paused: bool,
+    pub(crate) dead: u64,
+    pub(crate) consumers: u64,
 }
 
 impl Ledger {
-    pub(crate) fn channel(&mut self, queue: &str) -> &mut BTreeMap<[u8; 16], Delivered> {
+    /// Convert from milliseconds since 1970.
+    pub(crate) fn clock(&self, wall_ms: u64) -> u64 {
+        self.began.map_or(0, |began| wall_ms.saturating_sub(began))
+    }
+
+    pub(crate) fn note(&mut self, at_ms: u64, text: String) {
+        self.events.push(Event { at_ms, text });
+    }
+
+    /// The outage that a node is in.
+    pub(crate) fn outage(&mut self, node: &str) -> Option<&mut Outage> {
+        self.outages.iter_mut().rfind(|outage| outage.node == node && outage.until_ms.is_none())
+    }
+
+    pub(crate) fn channel(&mut self, queue: &str) -> &mut Messages {
         self.channels.entry(queue.to_owned()).or_default()
     }
 
-    /// `now` is the time since 1970.
-    pub(crate) fn delivered(&mut self, queue: &str, message: &MessageView<'_>, now: Duration) {
-        let MessageView { timestamp, attempts, id, body } = *message;
-        match self.channel(queue).entry(*id) {
-            Entry::Vacant(new) => {
-                new.insert(Delivered {
-                    body: fingerprint(body),
-                    attempts,
-                    repeated: false,
-                    finished_at: None,
-                });
-                let wait = now.saturating_sub(Duration::from_nanos(timestamp.unsigned_abs()));
-                self.longest_wait = self.longest_wait.max(wait);
-            }
-            Entry::Occupied(known) => {
-                let known = known.into_mut();
-                known.attempts = attempts;
-                if !std::mem::replace(&mut known.repeated, true) && self.repeats.len() < LISTED_MAX {
-                    let text = |bytes: &[u8]| {
-                        String::from_utf8_lossy(&bytes[..bytes.len().min(BODY_MAX)]).into_owned()
-                    };
-                    self.repeats.push(Repeat { channel: queue.to_owned(), id: text(id), body: text(body) });
-                }
-            }
+    pub(crate) fn acknowledge(&mut self, topic: String, publish: Publish) {
+        if self.refusing.remove(&publish.party.node) {
+            self.note(publish.answered, format!("{} takes publishes again", publish.party.node));
+        }
+        self.acknowledged.entry(topic).or_default().push(publish);
+    }
+
+    pub(crate) fn refuse(&mut self, node: &str, error: &str, now: u64) {
+        self.refused += 1;
+        if self.refusing.insert(node.to_owned()) {
+            let why = error.split_once(" failed ").map_or(error, |(_, why)| why);
+            self.note(now, format!("{node} refuses publishes: {why}"));
         }
     }
 
-    pub(crate) fn finished(&mut self, queue: &str, id: &[u8; 16]) {
+    pub(crate) fn delivered(&mut self, queue: &str, message: &MessageView<'_>, party: &Arc<Party>, now: u64) {
+        let MessageView { timestamp, attempts, id, body } = *message;
+        let published = self.clock(timestamp.unsigned_abs() / 1_000_000).min(now);
+        let new = || Delivered { body: fingerprint(body), published, first: now, ..Delivered::default() };
+        let known = self.channel(queue).entry(*id).or_insert_with(new);
+        let is_first_repeat = !known.steps.is_empty() && !std::mem::replace(&mut known.repeated, true);
+        known.attempts = attempts;
+        known.step(now, party, Some(attempts));
+        if is_first_repeat && self.repeats.len() < LISTED_MAX {
+            let text =
+                |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(BODY_MAX)]).into_owned();
+            self.repeats.push(Repeat { channel: queue.to_owned(), id: text(id), body: text(body) });
+        }
+    }
+
+    pub(crate) fn finished(&mut self, queue: &str, id: &Id, party: &Arc<Party>, now: u64) {
         if let Some(message) = self.channel(queue).get_mut(id) {
-            message.finished_at.get_or_insert(message.attempts);
+            message.finished.get_or_insert((now, message.attempts));
+            message.step(now, party, None);
+        }
+    }
+
+    /// The messages that a channel has delivered.
+    pub(crate) fn messages(&self, queue: &str) -> impl Iterator<Item = &Delivered> {
+        self.channels.get(queue).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// The publishes to the topic of a `topic/channel`.
+    pub(crate) fn publishes(&self, queue: &str) -> &[Publish] {
+        self.acknowledged.get(topic_of(queue)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The publishes of a channel's undelivered messages: those that are lost, and those that are left.
+    pub(crate) fn lost_and_left(&self, plan: &Plan, queue: &String) -> [Vec<&Publish>; 2] {
+        let mut lost = self.undelivered(queue);
+        let backlog = self.backlogs.as_ref().map(|all| all.get(queue).copied().unwrap_or_default());
+        // Until the nodes have been asked, all of them may still be there.
+        let left = lost.split_off(backlog.map_or(0, |it| lost.len().saturating_sub(it.left as usize)));
+        lost.truncate(lost.len().saturating_sub(backlog.unwrap_or_default().dead as usize));
+        // A channel that the plan does not have came later, and has missed some.
+        if plan.drops_messages() || !plan.channels.contains(queue) || queue.contains("#ephemeral") {
+            lost.clear();
+        }
+        [lost, left]
+    }
+
+    /// The publish of each message that was acknowledged during the plan, and that a channel has not delivered.
+    fn undelivered(&self, queue: &str) -> Vec<&Publish> {
+        let mut seen = BTreeMap::<u64, i64>::new();
+        self.messages(queue).for_each(|message| *seen.entry(message.body).or_default() += 1);
+        let mut missing = Vec::new();
+        for publish in
+            self.publishes(queue).iter().filter(|it| self.ended.is_none_or(|end| it.answered <= end))
+        {
+            for body in &publish.bodies {
+                let unmatched = seen.entry(*body).or_default();
+                *unmatched -= 1;
+                missing.extend((*unmatched < 0).then_some(publish));
+            }
+        }
+        missing
+    }
+}
+
+impl Delivered {
+    fn step(&mut self, at: u64, party: &Arc<Party>, attempt: Option<u16>) {
+        if self.steps.len() < STEPS_MAX {
+            self.steps.push(Step { at, party: Arc::clone(party), attempt });
         }
     }
 }

@@ -1,63 +1,125 @@
-//! The plan's own producers and consumers. They use the valves like any client, and move to the next node on an error.
+//! The producers and consumers of a plan or a Rust test. They use the valves like any client, and move to another node
+//! on an error.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use bruit_wire::nsq::{self, FrameType, MessageView};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
-    time::{Instant, sleep, timeout},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    select,
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 
 use crate::{
+    board::Board,
+    fault::{Fault, Kind},
+    ledger::Id,
+    link::arrival,
     plan::{Consumer, Producer},
     tap::SIZE_MAX,
+    valve::Valve,
 };
 
 /// A node that is silent for this long is given up.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a consumer and its node show each other that they are alive.
+const HEARTBEAT: Duration = Duration::from_secs(4);
 /// How often a producer publishes what has become due.
 const TICK: Duration = Duration::from_millis(20);
+/// How late a timer may fire without costing a consumer any of its speed.
+const SLACK: Duration = Duration::from_millis(10);
 /// A batch ends once it has this many bytes.
 const BATCH_MAX: usize = 1 << 20;
 
-/// Publish at the producer's rate. Each batch goes to the next node, and is retried until it is acknowledged.
-pub(crate) async fn produce(producer: Producer, nodes: Vec<SocketAddr>) {
-    let mut connections: Vec<Option<Connection>> = nodes.iter().map(|_| None).collect();
-    let (began, mut sent) = (Instant::now(), 0);
-    let mut avoided_until = vec![began; nodes.len()];
-    for turn in (0..nodes.len()).cycle() {
-        sleep(TICK).await;
-        let (due, mut bytes) = ((began.elapsed().as_secs_f64() * producer.per_second as f64) as usize, 0);
-        let fits = |body: &String| {
-            let has_room = bytes < BATCH_MAX;
+/// A message as a consumer receives it.
+#[derive(Debug, Clone)]
+pub struct Message {
+    pub(crate) id: Id,
+    attempts: u16,
+    body: Vec<u8>,
+}
+
+impl Message {
+    /// Its id, which stays the same when it is delivered again. A publish that was retried may arrive under two ids.
+    pub fn id(&self) -> &str {
+        str::from_utf8(&self.id).unwrap_or_default()
+    }
+
+    /// How often it has been delivered, from 1.
+    pub const fn attempts(&self) -> u16 {
+        self.attempts
+    }
+
+    /// Its body.
+    pub fn body(&self) -> &[u8] {
+        &self.body
+    }
+
+    /// Its body, up to the first byte that is not UTF-8.
+    pub fn text(&self) -> &str {
+        self.body.utf8_chunks().next().map_or("", |chunk| chunk.valid())
+    }
+}
+
+/// The numbers of a producer's messages that no node has accepted yet.
+#[derive(Default)]
+struct Outbox {
+    failed: BTreeSet<usize>,
+    next: usize,
+}
+
+impl Outbox {
+    /// Take a batch from the first `due` messages: their numbers and their bodies.
+    fn take(&mut self, producer: &Producer, due: usize) -> (Vec<usize>, Vec<Vec<u8>>) {
+        let (mut numbers, mut bodies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < BATCH_MAX && (self.next < due || !self.failed.is_empty()) {
+            let number = self.failed.pop_first().unwrap_or(self.next);
+            self.next = self.next.max(number + 1);
+            let body = body(producer, number);
             bytes += body.len() + 4;
-            has_room
-        };
-        let batch: Vec<String> = (sent..due).map(|number| body(&producer, number)).take_while(fits).collect();
-        if batch.is_empty() || Instant::now() < avoided_until[turn] {
-            continue;
+            numbers.push(number);
+            bodies.push(body.into_bytes());
         }
-        let publish = async {
-            let mut connection = match connections[turn].take() {
-                Some(connection) => connection,
-                None => Connection::open(nodes[turn]).await?,
-            };
-            nsq::put_multi_publish(&mut connection.out, &producer.topic, batch.iter().map(String::as_bytes));
-            ensure!(connection.next().await?.1 == b"OK");
-            Ok(connection)
-        };
-        let attempted = Instant::now();
-        connections[turn] = publish.await.ok();
-        match connections[turn] {
-            Some(_) => sent += batch.len(),
-            // A node that hangs must not stall every round.
-            None => {
-                avoided_until[turn] = Instant::now() + (attempted.elapsed() * 4).max(Duration::from_secs(1))
+        (numbers, bodies)
+    }
+}
+
+/// Publish at the producer's rate. The nodes take turns, and one that hangs holds up only its own batch.
+pub(crate) async fn produce(board: Arc<Board>, producer: Producer) {
+    let (began, outbox, nodes) = (Instant::now(), Mutex::new(Outbox::default()), board.plan.nodes.len());
+    let per_ms = producer.per_second as f64 / board.plan.bundle() as f64 / 1000.0;
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    // This lock is fair, so the nodes that are ready get equal shares.
+    let turn = &tokio::sync::Mutex::new(ticks);
+    let (board, producer, outbox) = (&board, &producer, &outbox);
+    let publish_at = |node: usize| async move {
+        let mut publisher = Publisher::new(board, &producer.name, node);
+        loop {
+            let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
+            while numbers.is_empty() {
+                ticks.tick().await;
+                (numbers, bodies) =
+                    outbox.lock().take(producer, (began.elapsed().as_millis() as f64 * per_ms) as usize);
+            }
+            drop(ticks);
+            let attempted = began.elapsed();
+            let outcome = publisher.publish(&producer.topic, &bodies).await;
+            let took = (began.elapsed().as_millis() as f64 - (numbers[0] + 1) as f64 / per_ms) as u64;
+            {
+                let mut ledger = board.ledger.lock();
+                ledger.slowest_publish = ledger.slowest_publish.max(took);
+            }
+            if outcome.is_err() {
+                outbox.lock().failed.extend(numbers);
+                sleep((began.elapsed() - attempted).max(Duration::from_secs(1))).await;
             }
         }
-    }
+    };
+    join_all((0..nodes).map(publish_at)).await;
 }
 
 fn body(producer: &Producer, number: usize) -> String {
@@ -69,45 +131,134 @@ fn body(producer: &Producer, number: usize) -> String {
     body + &padding
 }
 
-/// Consume one message at a time, starting at the node `first`.
-pub(crate) async fn consume(consumer: Consumer, nodes: Vec<SocketAddr>, first: usize) {
-    for node in nodes.iter().cycle().skip(first) {
-        // Every error means the same: try the next node.
-        let _ = consume_at(&consumer, *node).await;
-        sleep(consumer.reconnect.max(TICK)).await;
+/// Publishes at one node, and keeps the connection for as long as that works.
+pub(crate) struct Publisher {
+    board: Arc<Board>,
+    name: String,
+    node: usize,
+    connection: Option<Connection>,
+}
+
+impl Publisher {
+    pub(crate) fn new(board: &Arc<Board>, name: &str, node: usize) -> Self {
+        Self { board: Arc::clone(board), name: name.to_owned(), node, connection: None }
+    }
+
+    async fn publish(&mut self, topic: &str, bodies: &[Vec<u8>]) -> Result<()> {
+        let open = || Connection::open(&self.board, self.node, &self.name);
+        let mut connection = self.connection.take().map_or_else(open, Ok)?;
+        nsq::put_multi_publish(&mut connection.out, topic, bodies.iter().map(Vec::as_slice));
+        let (_, answer) = connection.next().await?;
+        ensure!(answer == b"OK", "{}", String::from_utf8_lossy(&answer));
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    /// Try one node after the other until the message is accepted, or is refused as invalid.
+    pub(crate) async fn insist(&mut self, topic: &str, body: Vec<u8>) -> Result<()> {
+        let bodies = [body];
+        while let Err(error) = self.publish(topic, &bodies).await {
+            ensure!(!error.to_string().starts_with("E_BAD_"), error);
+            self.node = (self.node + 1) % self.board.plan.nodes.len();
+            sleep(TICK * 5).await;
+        }
+        Ok(())
     }
 }
 
-async fn consume_at(consumer: &Consumer, node: SocketAddr) -> Result<()> {
-    let mut connection = Connection::open(node).await?;
+/// Run a consumer of the plan, which only spends time on its messages.
+pub(crate) async fn consume_steadily(board: Arc<Board>, mut consumer: Consumer, number: usize) {
+    let bundle = board.plan.bundle();
+    // With RDY 1 it would idle for a round trip after each bundle.
+    consumer.ready = consumer.ready.div_ceil(bundle).max(consumer.ready.min(2));
+    let (takes, mut done) = (consumer.takes.mul_f64(bundle as f64), Instant::now());
+    let work = |_| {
+        done = if done.elapsed() < SLACK { done } else { Instant::now() } + takes;
+        arrival(done)
+    };
+    consume(&board, &consumer, number, work).await;
+}
+
+/// Do the `work` of one message at a time, and then finish it. `number` decides where the consumer runs.
+pub(crate) async fn consume<F: Future<Output = ()>>(
+    board: &Arc<Board>,
+    consumer: &Consumer,
+    number: usize,
+    mut work: impl FnMut(Message) -> F,
+) {
+    let nearest = board.plan.nearest(number);
+    let zone = &board.plan.nodes[nearest[0]].1;
+    let stops = |fault: &Fault| match fault.kind {
+        Kind::PowerOff | Kind::Destroy => fault.name == *zone || fault.name == "all",
+        kind => kind.stops() && fault.hits_consumers_of(&consumer.queue),
+    };
+    loop {
+        let life = async {
+            for node in nearest.iter().cycle() {
+                // Every error means the same: try the next node.
+                let _ = consume_at(board, consumer, *node, &mut work).await;
+                sleep(consumer.reconnect.max(TICK)).await;
+            }
+        };
+        live(board, stops, life).await;
+    }
+}
+
+/// Run a client until a fault `stops` it, and then wait until the fault is over. Return false if it ended by itself.
+pub(crate) async fn live(board: &Board, stops: impl Fn(&Fault) -> bool, life: impl Future) -> bool {
+    select! {
+        biased;
+        () = board.until(|now| now.faults.values().any(&stops)) => {}
+        _ = life => return false,
+    }
+    board.until(|now| !now.faults.values().any(&stops)).await;
+    // Programs take a moment to start, and so does the node beside them.
+    sleep(TICK * 10).await;
+    true
+}
+
+async fn consume_at<F: Future<Output = ()>>(
+    board: &Arc<Board>,
+    consumer: &Consumer,
+    node: usize,
+    work: &mut impl FnMut(Message) -> F,
+) -> Result<()> {
+    let mut connection = Connection::open(board, node, &consumer.name)?;
     let (topic, channel) = consumer.queue.split_once('/').unwrap_or_default();
-    nsq::put_identify(&mut connection.out, br#"{"heartbeat_interval":4000}"#);
+    let limits = &board.plan.config.limits;
+    let heartbeat = HEARTBEAT.min(limits.max_heartbeat_interval);
+    nsq::put_identify(
+        &mut connection.out,
+        format!(r#"{{"heartbeat_interval":{}}}"#, heartbeat.as_millis()).as_bytes(),
+    );
     nsq::put_subscribe(&mut connection.out, topic, channel);
-    nsq::put_ready(&mut connection.out, consumer.ready);
+    nsq::put_ready(&mut connection.out, consumer.ready.min(limits.max_rdy_count));
     loop {
         let (kind, payload) = connection.next().await?;
-        if kind == FrameType::Message as u32 {
-            if !consumer.takes.is_zero() {
-                sleep(consumer.takes).await;
-            }
-            nsq::put_finish(
-                &mut connection.out,
-                MessageView::parse_payload(&payload).context("a short message")?.id,
-            );
+        if kind != FrameType::Message as u32 {
+            continue;
         }
+        let MessageView { id, attempts, body, .. } =
+            MessageView::parse_payload(&payload).context("a short message")?;
+        let mut working = pin!(work(Message { id: *id, attempts, body: body.to_vec() }));
+        while timeout(heartbeat, &mut working).await.is_err() {
+            // The work goes on without a connection, as it does with real libraries.
+            let _ = connection.writer.write_all(b"NOP\n").await;
+        }
+        nsq::put_finish(&mut connection.out, id);
     }
 }
 
 struct Connection {
-    stream: BufReader<TcpStream>,
+    reader: BufReader<Box<dyn AsyncRead + Send + Sync + Unpin>>,
+    writer: Box<dyn AsyncWrite + Send + Sync + Unpin>,
     out: Vec<u8>,
 }
 
 impl Connection {
-    async fn open(node: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect(node).await?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream: BufReader::new(stream), out: nsq::MAGIC_V2.to_vec() })
+    fn open(board: &Arc<Board>, node: usize, name: &str) -> Result<Self> {
+        let conn = Valve::connect(board, node, name)?;
+        Ok(Self { reader: BufReader::new(conn.reader), writer: conn.writer, out: nsq::MAGIC_V2.to_vec() })
     }
 
     /// Send `out`, and return the type and payload of the next frame that is not a heartbeat.
@@ -122,11 +273,12 @@ impl Connection {
     }
 
     async fn exchange(&mut self) -> Result<(u32, Vec<u8>)> {
-        self.stream.write_all(&std::mem::take(&mut self.out)).await?;
-        let (size, kind) = (self.stream.read_u32().await? as usize, self.stream.read_u32().await?);
+        self.writer.write_all(&self.out).await?;
+        self.out.clear();
+        let (size, kind) = (self.reader.read_u32().await? as usize, self.reader.read_u32().await?);
         ensure!((4..SIZE_MAX).contains(&size));
         let mut payload = vec![0; size - 4];
-        self.stream.read_exact(&mut payload).await?;
+        self.reader.read_exact(&mut payload).await?;
         Ok((kind, payload))
     }
 }

@@ -1,14 +1,13 @@
-//! Starts the nodes of a plan, and carries out its faults.
+//! Starts the nodes and the clients of a plan, and carries out its faults.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result};
-use bruit_env::exit::Exiting;
+use anyhow::Result;
+use bruit_env::{Conn, Env, exit::Exiting};
 use bruit_node::Config;
-use bruit_wire::{human::counted, show_duration};
+use bruit_wire::human::counted;
 use futures_util::future::try_join_all;
 use tokio::{
-    runtime::Handle,
     sync::Mutex,
     task::JoinSet,
     time::{Instant, timeout, timeout_at},
@@ -17,62 +16,59 @@ use tokio::{
 use crate::{
     board::Board,
     fault::{Fault, Kind, Target},
-    host::Host,
-    load,
-    plan::Plan,
+    host::{Host, Node},
+    judge,
+    ledger::{Event, Outage},
+    load::{self, Message, Publisher},
+    observer::Observer,
+    plan::{Consumer, Plan},
     program::Program,
-    report::{Backlog, Report},
-    schedule,
+    report::{Report, clock},
+    story,
     valve::Valve,
 };
 
 /// The pause between two nodes of a rolling restart.
 const ROLLING_PAUSE: Duration = Duration::from_secs(1);
+/// Every fault stays on the board for this long, so that those whom it hits see it.
+const MOMENT: Duration = Duration::from_millis(2);
 
 /// A mesh under a plan.
-pub struct Nemesis<'a> {
-    plan: &'a Plan,
+pub struct Nemesis {
+    pub(crate) board: Arc<Board>,
     seed: u64,
-    board: Arc<Board>,
     /// Each is locked for as long as a fault keeps it down.
-    hosts: Vec<Mutex<Host>>,
+    nodes: Vec<Mutex<Node>>,
     /// Nodes start one at a time, so that each finds those before it.
     starting: Mutex<()>,
-    happened: parking_lot::Mutex<Vec<String>>,
-    /// Where clients reach each node.
-    pub tcp: Vec<SocketAddr>,
-    /// The same for HTTP.
-    pub http: Vec<SocketAddr>,
+    /// The idle publishers of a test.
+    publishers: parking_lot::Mutex<Vec<Publisher>>,
 }
 
-impl<'a> Nemesis<'a> {
-    /// Start a node for each of `configs`. They take two ports each from `port` on, or free ones.
-    ///
-    /// # Errors
-    /// A port is taken, or a node does not start.
-    pub async fn start(plan: &'a Plan, seed: u64, configs: Vec<Config>, port: Option<u16>) -> Result<Self> {
-        let (board, hosts, starting, happened, tcp, http) = Default::default();
-        let mut mesh = Self { plan, seed, board, hosts, starting, happened, tcp, http };
-        for (node, mut config) in configs.into_iter().enumerate() {
-            let open = |is_http| {
-                let port = port.map_or(0, |first| first + 2 * node as u16 + u16::from(is_http));
-                let valve = Valve { board: Arc::clone(&mesh.board), node, is_http };
-                valve.open(port).with_context(|| format!("cannot listen on port {port}"))
-            };
-            let (tcp, http) = (open(false)?, open(true)?);
-            (config.broadcast_tcp_port, config.broadcast_http_port) = (Some(tcp.port()), Some(http.port()));
-            let mut host = Host::new(node, config, Arc::clone(&mesh.board));
-            host.start().await?;
-            mesh.hosts.push(Mutex::new(host));
-            mesh.tcp.push(tcp);
-            mesh.http.push(http);
-        }
-        Ok(mesh)
+impl Nemesis {
+    /// A mesh without nodes. `env` is the world around them.
+    pub fn new(plan: Plan, seed: u64, env: Env) -> Self {
+        let (nodes, starting, publishers) = Default::default();
+        Self { board: Arc::new(Board::new(plan, env)), seed, nodes, starting, publishers }
     }
 
-    /// The HTTP addresses of the running nodes, past their valves.
-    pub fn direct(&self) -> Vec<SocketAddr> {
-        self.board.now.lock().running.values().map(|node| node.http).collect()
+    /// Start the plan's next node on `host`.
+    ///
+    /// # Errors
+    /// It does not start.
+    pub async fn add(&mut self, config: Config, host: Box<dyn Host>) -> Result<()> {
+        let mut node = Node::new(self.nodes.len(), config, host, Arc::clone(&self.board));
+        node.start().await?;
+        self.nodes.push(Mutex::new(node));
+        Ok(())
+    }
+
+    /// Wait until all nodes know each other, and have the plan's topics, its policies and their replicas.
+    ///
+    /// # Errors
+    /// That does not happen within a minute.
+    pub async fn prepare(&self) -> Result<()> {
+        Observer::new(&self.board).prepare().await
     }
 
     /// Wait for the first client.
@@ -86,31 +82,37 @@ impl<'a> Nemesis<'a> {
     /// # Errors
     /// A node or the program does not start again.
     pub async fn run(&self, program: Option<&Program>, cut_short: &Exiting, tell: fn(&str)) -> Result<()> {
-        let consumers =
-            self.plan.consumers.iter().flat_map(|consumer| (0..consumer.count).map(move |_| consumer));
-        for (first, consumer) in consumers.enumerate() {
-            Handle::current().spawn(load::consume(consumer.clone(), self.tcp.clone(), first));
+        let (board, plan, began) = (&self.board, &self.board.plan, Instant::now());
+        board.ledger.lock().began = Some(board.env.wall_ms());
+        board.spawn(Observer::new(board).watch());
+        let consumers = plan.consumers.iter().flat_map(|group| {
+            (1..=group.count)
+                .map(|number| Consumer { name: format!("{} {number}", group.name), ..group.clone() })
+        });
+        for (number, consumer) in consumers.enumerate() {
+            board.spawn(load::consume_steadily(Arc::clone(board), consumer, number));
         }
-        let _producers = JoinSet::from_iter(
-            self.plan.producers.iter().map(|it| load::produce(it.clone(), self.tcp.clone())),
-        );
-        let began = Instant::now();
+        let _producers =
+            JoinSet::from_iter(plan.producers.iter().map(|it| load::produce(Arc::clone(board), it.clone())));
         let carry_out = async |(position, fault): (usize, Fault)| {
-            if timeout_at(began + fault.at, cut_short.told()).await.is_ok() {
-                return Ok(());
+            if timeout_at(began + fault.at, cut_short.told()).await.is_err() {
+                tell(&self.post(position, &fault));
+                self.inflict(position, &fault, program, cut_short).await?;
+                let now = board.clock();
+                board.ledger.lock().faults.insert(position, (fault, now));
             }
-            tell(&self.post(position, &fault));
-            self.inflict(position, &fault, program, cut_short).await
+            anyhow::Ok(())
         };
-        try_join_all(schedule::faults(self.plan, self.seed).into_iter().enumerate().map(|it| carry_out(it)))
-            .await?;
-        let _ = timeout_at(began + self.plan.length, cut_short.told()).await;
+        try_join_all(plan.schedule(self.seed).into_iter().enumerate().map(|it| carry_out(it))).await?;
+        let _ = timeout_at(began + plan.length, cut_short.told()).await;
         Ok(())
     }
 
     /// Put a fault on the board, and describe it.
     fn post(&self, position: usize, fault: &Fault) -> String {
-        self.happened.lock().push(format!("{} {fault}", show_duration(fault.at)));
+        let [at, end] = [fault.at, fault.at + fault.lasts].map(|time| time.as_millis() as u64);
+        self.board.ledger.lock().faults.insert(position, (fault.clone(), end));
+        self.board.ledger.lock().note(at, fault.to_string());
         let met = self.board.change(|now| {
             now.faults.insert(position, fault.clone());
             let mut hit = 0;
@@ -126,7 +128,7 @@ impl<'a> Nemesis<'a> {
             now.met.insert(position);
             format!("{whom}\n      {}", fault.advice())
         });
-        format!("{}:{:02}  {fault}{met}", fault.at.as_secs() / 60, fault.at.as_secs() % 60)
+        format!("{}  {fault}{met}", clock(at))
     }
 
     async fn inflict(
@@ -137,7 +139,7 @@ impl<'a> Nemesis<'a> {
         cut_short: &Exiting,
     ) -> Result<()> {
         let endure = async || {
-            let _ = timeout(fault.lasts, cut_short.told()).await;
+            let _ = timeout(fault.lasts.max(MOMENT), cut_short.told()).await;
             self.board.change(|now| now.faults.remove(&position));
         };
         match (fault.kind, program.filter(|_| fault.target == Target::Program)) {
@@ -149,50 +151,82 @@ impl<'a> Nemesis<'a> {
                 endure().await;
                 program.start()?;
             }
+            (kind, _) if !kind.stops() || fault.nodes().is_empty() => endure().await,
             (Kind::Restart, _) => {
-                for node in fault.nodes() {
+                for (turn, node) in fault.nodes().iter().enumerate() {
+                    if turn > 0 {
+                        let _ = timeout(ROLLING_PAUSE, cut_short.told()).await;
+                    }
                     self.outage(&[*node], fault.kind, endure()).await?;
-                    let _ = timeout(ROLLING_PAUSE, cut_short.told()).await;
                 }
             }
-            (kind, _) if kind.stops() => self.outage(fault.nodes(), kind, endure()).await?,
-            _ => endure().await,
+            (kind, _) => self.outage(fault.nodes(), kind, endure()).await?,
         }
         Ok(())
     }
 
-    /// Keep `nodes` down until `over`.
-    async fn outage(&self, nodes: &[usize], kind: Kind, over: impl Future) -> Result<()> {
-        let mut hosts = Vec::new();
-        for node in nodes {
-            hosts.push(self.hosts[*node].lock().await);
+    /// Keep the nodes at `positions` down until `over`.
+    async fn outage(&self, positions: &[usize], kind: Kind, over: impl Future) -> Result<()> {
+        let names = Vec::from_iter(positions.iter().map(|at| self.board.plan.nodes[*at].0.clone()));
+        let mut nodes = Vec::new();
+        for position in positions {
+            nodes.push(self.nodes[*position].lock().await);
         }
-        try_join_all(hosts.iter_mut().map(|host| host.stop(kind == Kind::Restart))).await?;
+        let from_ms = self.board.clock();
+        let outages =
+            names.iter().cloned().map(|node| Outage { node, from_ms, failover_ms: None, until_ms: None });
+        self.board.ledger.lock().outages.extend(outages);
+        try_join_all(nodes.iter_mut().map(|node| node.stop(kind))).await?;
         over.await;
         let _one_at_a_time = self.starting.lock().await;
-        for host in &mut hosts {
-            if kind == Kind::Destroy {
-                std::fs::remove_dir_all(&host.config.data_path)?;
-            }
-            host.start().await?;
+        for node in &mut nodes {
+            node.start().await?;
         }
+        let (now, mut ledger) = (self.board.clock(), self.board.ledger.lock());
+        for name in &names {
+            ledger.outage(name).into_iter().for_each(|outage| outage.until_ms = Some(now));
+        }
+        ledger.note(
+            now,
+            match names.as_slice() {
+                [others @ .., last] if !others.is_empty() => {
+                    format!("{} and {last} are back", others.join(", "))
+                }
+                _ => format!("{} is back", names.concat()),
+            },
+        );
         Ok(())
     }
 
-    /// Judge the run. `backlogs` is what the nodes say of each `topic/channel`, and `done` the program's log of its work.
-    pub fn report(&self, backlogs: &BTreeMap<String, Backlog>, done: &str, ended_early: bool) -> Report {
-        let mut report =
-            Report { seed: self.seed, faults: self.happened.lock().clone(), ..Report::default() };
-        if ended_early && !self.plan.producers.is_empty() {
-            report.findings.push(
-                "the program exited while the plan was still publishing. Does it reconnect?".to_owned(),
+    /// Give consumers the plan's time to catch up, unless that is `cut_short`.
+    ///
+    /// # Errors
+    /// The nodes do not find each other again.
+    pub async fn settle(&self, cut_short: &Exiting) -> Result<()> {
+        let now = self.board.clock();
+        self.board.ledger.lock().ended = Some(now);
+        Observer::new(&self.board).settle(cut_short).await
+    }
+
+    /// Judge the run. `done` is the program's log of its work.
+    pub fn report(&self, done: &str, ended_early: bool) -> Report {
+        let (plan, now) = (&self.board.plan, self.board.clock());
+        let mut report = judge::report(plan, self.seed, &self.board.ledger.lock(), now, done);
+        if ended_early && !plan.producers.is_empty() {
+            report.fail(
+                "program",
+                "the program exited while the plan was still publishing. Does it reconnect?",
             );
         }
-        report.judge(self.plan, &self.board.ledger.lock(), backlogs, done);
-        if self.board.now.lock().met.is_empty() {
-            report.findings.push("no fault met a client, so nothing was tested".to_owned());
+        if !plan.is_simulated() && self.board.now.lock().met.is_empty() {
+            report.fail("tested", "no fault met a client, so nothing was tested");
         }
         report
+    }
+
+    /// Tell the story of the message with an id, or of one behind `longest_wait`, `repeated` or `lost`.
+    pub fn explain(&self, subject: &str) -> Option<String> {
+        story::tell(&self.board.plan, &self.board.ledger.lock(), subject)
     }
 
     /// Stop all nodes.
@@ -200,6 +234,53 @@ impl<'a> Nemesis<'a> {
     /// # Errors
     /// A node had failed.
     pub async fn stop(mut self) -> Result<()> {
-        try_join_all(self.hosts.iter_mut().map(|host| host.get_mut().stop(true))).await.map(drop)
+        try_join_all(self.nodes.iter_mut().map(|node| node.get_mut().stop(Kind::Restart))).await.map(drop)
+    }
+}
+
+/// The clients of a Rust test.
+impl Nemesis {
+    /// Publish a message, at one node after the other until it is accepted.
+    ///
+    /// # Errors
+    /// The topic or the body is invalid.
+    pub async fn publish(&self, topic: &str, body: Vec<u8>) -> Result<()> {
+        let idle = self.publishers.lock().pop();
+        let mut publisher = idle.unwrap_or_else(|| Publisher::new(&self.board, "the test", 0));
+        publisher.insist(topic, body).await?;
+        self.publishers.lock().push(publisher);
+        Ok(())
+    }
+
+    /// Consume a `topic/channel` until the run ends. `number` decides where the consumer runs.
+    pub async fn consume<F: Future<Output = ()>>(
+        &self,
+        name: &str,
+        queue: &str,
+        number: usize,
+        work: impl FnMut(Message) -> F,
+    ) {
+        load::consume(&self.board, &Consumer::new(name, queue), number, work).await;
+    }
+
+    /// Note that two consumers work on a message at once. It becomes the one that explains `repeated`.
+    pub fn overlap(&self, queue: &str, message: &Message, text: String) {
+        let event = Event { at_ms: self.board.clock(), text };
+        self.board.ledger.lock().overlap = Some((queue.to_owned(), message.id, event));
+    }
+
+    /// Run a program until it ends, and start it again whenever a fault has stopped it.
+    pub async fn supervise<F: Future>(&self, mut start: impl FnMut() -> F) {
+        while load::live(&self.board, |fault| fault.target == Target::Program, start()).await {}
+    }
+
+    /// Connect a `client` to a `node`, both by name.
+    ///
+    /// # Errors
+    /// The plan has no such node, or it is not running.
+    pub fn connect(&self, client: &str, node: &str) -> io::Result<Conn> {
+        let position = self.board.plan.nodes.iter().position(|(name, _)| name == node);
+        let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("the plan has no node {node}"));
+        Valve::connect(&self.board, position.ok_or_else(unknown)?, client)
     }
 }

@@ -1,163 +1,195 @@
-//! The figures of a run, and whether it passed. Pure.
+//! The outcome of a run. Programs read it as JSON, so fields may be added but not changed. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use bruit_wire::human::{count, counted, span};
 use serde::Serialize;
 
 use crate::{
-    ledger::{Delivered, Ledger, Repeat},
-    plan::Plan,
+    figure::Figure,
+    ledger::{Event, Outage, Repeat},
 };
 
-/// What the nodes say of a channel at the end.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Backlog {
-    /// Messages that are not finished.
-    pub left: u64,
-    /// Whether some of those were published before the faults ended.
-    pub is_behind: bool,
-    /// Its dead letters.
-    pub dead: u64,
-    /// Connected consumers.
-    pub consumers: u64,
-}
-
-/// The outcome of a run.
+/// The outcome of a run. Times are milliseconds since the plan began.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
-    pub(crate) seed: u64,
+    pub(crate) plan: String,
+    pub(crate) simulated: bool,
+    /// The seed of this run.
+    pub seed: u64,
+    pub(crate) length_ms: u64,
+    pub(crate) nodes: Vec<String>,
+    /// How many messages one simulated message stands for. The counts are multiplied already.
+    pub(crate) bundle: u64,
     /// The faults that happened, as lines for a plan.
-    pub(crate) faults: Vec<String>,
-    /// By `topic/channel`.
-    pub channels: BTreeMap<String, ChannelReport>,
+    pub faults: Vec<String>,
+    /// Messages that got `OK`.
+    pub published: u64,
+    /// Acknowledged messages that never reached a channel, summed over the channels.
+    pub lost: u64,
+    /// The most unfinished messages that were on one disk only at one time.
+    pub on_one_disk: u64,
+    /// For how long there were any.
+    pub(crate) on_one_disk_ms: u64,
     /// Publish commands that got an error.
     pub refused: u64,
+    pub(crate) slowest_publish_ms: u64,
+    /// Messages that were delivered more than once.
+    pub repeated: u64,
     /// The longest time from a publish to its first delivery.
     pub longest_wait_ms: u64,
+    /// The longest time for which a channel was still behind after a fault had ended.
+    pub caught_up_ms: u64,
+    pub(crate) fullest_disk: Option<Disk>,
+    /// By `topic/channel`.
+    pub channels: BTreeMap<String, ChannelReport>,
+    /// The worst figures that pass.
+    pub(crate) expected: BTreeMap<Figure, u64>,
     /// Why the run failed. It passed if this is empty.
     pub findings: Vec<String>,
+    /// The check behind each finding: the key of a figure, `left`, `work`, `tested`, `program` or `run`.
+    pub failed: Vec<&'static str>,
     /// What deserves a look, but fails nothing.
     pub notes: Vec<String>,
+    /// What happened, in a sentence, if the run passed.
+    #[serde(skip)]
+    pub(crate) verdict: String,
+    pub(crate) events: Vec<Event>,
+    pub(crate) timeline: Timeline,
+    /// How the figures vary, if several seeds ran.
+    pub(crate) seeds: Option<Spread>,
+    /// The run of another plan with the same seed.
+    pub compared: Option<Box<Self>>,
     pub(crate) repeated_messages: Vec<Repeat>,
 }
 
 /// The figures of one channel, in messages.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct ChannelReport {
     pub published: u64,
     pub finished: u64,
     pub repeated: u64,
     pub dead: u64,
     pub left: u64,
+    pub longest_wait_ms: u64,
+    pub caught_up_ms: u64,
 }
 
-type Messages = BTreeMap<[u8; 16], Delivered>;
+#[derive(Debug, Serialize)]
+pub(crate) struct Disk {
+    pub(crate) node: String,
+    pub(crate) used: u64,
+    pub(crate) size: Option<u64>,
+}
+
+/// What the page draws. Each series has a value for each step.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Timeline {
+    pub(crate) step_ms: u64,
+    /// The beginning, the end and the text of each fault.
+    pub(crate) faults: Vec<(u64, u64, String)>,
+    pub(crate) outages: Vec<Outage>,
+    pub(crate) on_one_disk: Vec<u64>,
+    pub(crate) channels: BTreeMap<String, Series>,
+}
+
+/// Rates per second, and the messages that wait for their first delivery.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Series {
+    pub(crate) published: Vec<u64>,
+    pub(crate) finished: Vec<u64>,
+    pub(crate) waiting: Vec<u64>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Spread {
+    pub(crate) runs: usize,
+    /// The seeds that failed.
+    pub(crate) failed: Vec<u64>,
+    pub(crate) figures: BTreeMap<Figure, Range>,
+    /// The 5th and the 95th percentile of what waits in each channel, step by step.
+    waiting: BTreeMap<String, [Vec<u64>; 2]>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Range {
+    pub(crate) best: u64,
+    pub(crate) median: u64,
+    pub(crate) worst: u64,
+    pub(crate) worst_seed: u64,
+}
+
+/// What is kept of each run when there are many.
+#[derive(Debug)]
+pub struct Summary {
+    seed: u64,
+    has_failed: bool,
+    figures: [u64; 6],
+    waiting: BTreeMap<String, Vec<u64>>,
+}
 
 impl Report {
-    /// Fill in figures and findings. `done` is the file in which the program has logged its work.
-    pub(crate) fn judge(
-        &mut self,
-        plan: &Plan,
-        ledger: &Ledger,
-        backlogs: &BTreeMap<String, Backlog>,
-        done: &str,
-    ) {
-        (self.refused, self.longest_wait_ms) = (ledger.refused, ledger.longest_wait.as_millis() as u64);
-        self.repeated_messages.clone_from(&ledger.repeats);
-        for queue in BTreeSet::from_iter(backlogs.keys().chain(ledger.channels.keys())) {
-            self.judge_channel(queue, plan, ledger, backlogs.get(queue).copied().unwrap_or_default());
-        }
-        let mut logged: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for line in done.lines().filter(|line| !line.trim().is_empty()) {
-            let (queue, id) = line.split_once(' ').unwrap_or(("", line));
-            logged.entry(queue).or_default().push(id.trim());
-        }
-        for (queue, ids) in logged {
-            self.judge_work(queue, &ids, ledger.channels.get(queue).unwrap_or(&Messages::new()));
-        }
-        if ledger.acknowledged.is_empty() && self.channels.values().all(|channel| channel.published == 0) {
-            self.findings.push("nothing was published, so nothing was tested: have the program publish, or add [producers] to a plan".to_owned());
-        }
-        let repeated = self.channels.values().map(|channel| channel.repeated).sum();
-        self.expect("refused", self.refused, plan.expect.refused, count);
-        self.expect("repeated", repeated, plan.expect.repeated, count);
-        self.expect(
-            "longest_wait",
-            self.longest_wait_ms,
-            plan.expect.longest_wait.map(|wait| wait.as_millis() as u64),
-            span,
-        );
+    pub(crate) const fn figure(&self, figure: Figure) -> u64 {
+        [self.lost, self.on_one_disk, self.refused, self.repeated, self.longest_wait_ms, self.caught_up_ms]
+            [figure as usize]
     }
 
-    fn expect(&mut self, name: &str, found: u64, worst: Option<u64>, show: fn(u64) -> String) {
-        if let Some(worst) = worst.filter(|worst| found > *worst) {
-            self.findings.push(format!("{name}: {}, expected at most {}", show(found), show(worst)));
+    /// Add a finding of a `check`.
+    pub fn fail(&mut self, check: &'static str, finding: &str) {
+        self.failed.push(check);
+        self.findings.push(finding.to_owned());
+    }
+
+    /// Record the most bytes that any node has `used`.
+    pub fn set_fullest_disk(&mut self, node: &str, used: u64, size: Option<u64>) {
+        self.fullest_disk = Some(Disk { node: node.to_owned(), used, size });
+    }
+
+    /// The little that [`Self::set_spread`] needs.
+    pub fn summary(&self) -> Summary {
+        let waiting =
+            self.timeline.channels.iter().map(|(queue, series)| (queue.clone(), series.waiting.clone()));
+        let figures = Figure::ALL.map(|figure| self.figure(figure));
+        Summary {
+            seed: self.seed,
+            has_failed: !self.findings.is_empty(),
+            figures,
+            waiting: waiting.collect(),
         }
     }
 
-    fn judge_channel(&mut self, queue: &String, plan: &Plan, ledger: &Ledger, backlog: Backlog) {
-        let Backlog { left, is_behind, dead, consumers } = backlog;
-        let topic = queue.split('/').next().unwrap_or_default();
-        let acknowledged = ledger.acknowledged.get(topic).map_or(&[][..], Vec::as_slice);
-        let delivered = || ledger.channels.get(queue).into_iter().flat_map(BTreeMap::values);
-        let those =
-            |holds: fn(&Delivered) -> bool| delivered().filter(|message| holds(message)).count() as u64;
-        let (finished, repeated) = (those(|it| it.finished_at.is_some()), those(|it| it.repeated));
-        let published = those(|_| true).max(acknowledged.len() as u64).max(left);
-        self.channels.insert(queue.clone(), ChannelReport { published, finished, repeated, dead, left });
-
-        if is_behind {
-            let why = match (ledger.channels.contains_key(queue), consumers) {
-                (false, _) => "It never had a consumer",
-                (true, 0) => {
-                    "Its consumers have not reconnected; some libraries wait a minute (bruit help consuming)"
-                }
-                (true, _) => "Its consumers are too slow, back off, or have deferred them",
-            };
-            // A test of a producer alone needs no consumer.
-            let matters = ledger.channels.contains_key(queue) || !plan.producers.is_empty();
-            let list = if matters { &mut self.findings } else { &mut self.notes };
-            list.push(format!("{queue}: {} left. {why}", counted(left, "message")));
+    /// Record how the figures vary over `runs`, if there are several.
+    pub fn set_spread(&mut self, runs: &[Summary]) {
+        if runs.len() < 2 {
+            return;
         }
-        let late = those(|it| it.finished_at > Some(5));
-        if late > 0 {
-            self.notes.push(format!(
-                "{queue}: {} finished after five attempts. By default, pynsq and go-nsq drop those unhandled",
-                counted(late, "message")
-            ));
+        let sorted = |value: &dyn Fn(&Summary) -> u64| {
+            let mut values = Vec::from_iter(runs.iter().map(|run| (value(run), run.seed)));
+            values.sort_unstable();
+            values
+        };
+        let last = runs.len() - 1;
+        let figures = Figure::ALL.map(|figure| {
+            let values = sorted(&|run| run.figures[figure as usize]);
+            let (worst, worst_seed) = values[last];
+            (figure, Range { best: values[0].0, median: values[last / 2].0, worst, worst_seed })
+        });
+        let mut waiting = BTreeMap::new();
+        for (queue, series) in &self.timeline.channels {
+            let band = (0..series.waiting.len()).map(|step| {
+                let values =
+                    sorted(&|run| run.waiting.get(queue).and_then(|it| it.get(step)).copied().unwrap_or(0));
+                (values[runs.len() / 20].0, values[last - runs.len() / 20].0)
+            });
+            waiting.insert(queue.clone(), band.unzip::<_, _, Vec<_>, Vec<_>>().into());
         }
-        // Policies drop messages on purpose, and a channel that came later has missed some.
-        if left == 0 && !plan.has_policies && plan.channels.contains(queue) {
-            let seen = BTreeSet::from_iter(delivered().map(|message| message.body));
-            let lost = acknowledged.iter().filter(|body| !seen.contains(body)).count() as u64;
-            if lost > 0 {
-                self.findings
-                    .push(format!("{queue}: {} acknowledged and never delivered", counted(lost, "message")));
-            }
-        }
+        let failed =
+            sorted(&|run| run.has_failed.into()).into_iter().filter(|run| run.0 > 0).map(|run| run.1);
+        self.seeds =
+            Some(Spread { runs: runs.len(), failed: failed.collect(), figures: figures.into(), waiting });
     }
+}
 
-    /// Compare the work that the program has logged with the messages that it has finished.
-    fn judge_work(&mut self, queue: &str, ids: &[&str], messages: &Messages) {
-        if let Some(id) = ids.iter().find(|id| !messages.contains_key(id.as_bytes())) {
-            let finding = format!(
-                "CHAOS_DONE_FILE has the line \"{queue} {id}\", which is not \"topic/channel ID\" of a delivered message"
-            );
-            return self.findings.push(finding);
-        }
-        let mut once = BTreeSet::new();
-        let twice = BTreeSet::from_iter(ids.iter().map(|id| id.as_bytes()).filter(|id| !once.insert(*id)));
-        // A retried publish has a new id, and a consumer may rightly skip it.
-        let worked = BTreeSet::from_iter(once.iter().map(|id| messages[*id].body));
-        let skipped =
-            messages.iter().filter(|(_, it)| it.finished_at.is_some() && !worked.contains(&it.body));
-        let skipped = BTreeSet::from_iter(skipped.map(|(id, _)| &id[..]));
-        for (ids, what) in [(twice, "worked on twice"), (skipped, "finished without the work being done")] {
-            if let Some(first) = ids.first() {
-                let (many, first) = (counted(ids.len() as u64, "message"), String::from_utf8_lossy(first));
-                self.findings.push(format!("{queue}: {many} {what}, such as {first}"));
-            }
-        }
-    }
+/// A time in a plan: `2:07`.
+pub(crate) fn clock(ms: u64) -> String {
+    format!("{}:{:02}", ms / 60_000, ms / 1000 % 60)
 }

@@ -22,8 +22,14 @@ const DECK: [(Kind, bool); 9] = [
     (Kind::FillDisk, false),
 ];
 
-/// All faults in the order of their times. The same plan and seed give the same ones.
-pub(crate) fn faults(plan: &Plan, seed: u64) -> Vec<Fault> {
+impl Plan {
+    /// All faults in the order of their times. The same plan and seed give the same ones.
+    pub fn schedule(&self, seed: u64) -> Vec<Fault> {
+        faults(self, seed)
+    }
+}
+
+fn faults(plan: &Plan, seed: u64) -> Vec<Fault> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut faults = plan.faults.clone();
     faults.extend(plan.random.into_iter().flat_map(|intensity| draw(intensity, plan.length, &mut rng)));
@@ -39,9 +45,13 @@ pub(crate) fn faults(plan: &Plan, seed: u64) -> Vec<Fault> {
             choices.shuffle(&mut rng);
             let free =
                 choices.iter().position(|choice| !faults.iter().any(|other| choice.clashes_with(other)));
-            faults[index] = choices.swap_remove(free.unwrap_or_default());
+            if let Some(free) = free {
+                faults[index] = choices.swap_remove(free);
+            }
         }
     }
+    // These found every node down already.
+    faults.retain(|fault| fault.target != Target::AnyNode);
     faults
 }
 
@@ -81,16 +91,11 @@ fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Surroundings;
+    use crate::plan::Mode;
 
     fn plan(faults: &str) -> Plan {
-        let around = Surroundings {
-            nodes: 3,
-            has_program: false,
-            read: &|_| Ok(String::new()),
-            check: &|_| Vec::new(),
-        };
-        Plan::parse(&format!("faults = {faults}"), &around).unwrap()
+        let mode = Mode::Real { nodes: 3, has_program: false };
+        Plan::parse(&format!("faults = {faults}"), "plan.toml".as_ref(), mode).unwrap()
     }
 
     #[test]
@@ -100,8 +105,7 @@ mod tests {
                 let drawn = faults(&plan(name), seed);
                 assert!(drawn.len() >= 2);
                 assert_eq!(drawn, faults(&plan(name), seed));
-                let written =
-                    Vec::from_iter(drawn.iter().map(|fault| format!("{}s {fault}", fault.at.as_secs())));
+                let written = Vec::from_iter(drawn.iter().map(Fault::line));
                 assert_eq!(plan(&format!("{written:?}")).faults, drawn);
                 let active = |at| {
                     drawn.iter().filter(|fault| (fault.at..=fault.at + fault.lasts).contains(&at)).count()

@@ -1,11 +1,6 @@
 //! Reads NSQ's protocol as it passes a valve, so that clients need no library of ours.
 
-use std::{
-    collections::VecDeque,
-    mem,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{collections::VecDeque, mem, sync::Arc};
 
 use bruit_wire::nsq::{
     Command, Decoded, Decoder, Frame, FrameDecoder, FrameType, MAGIC_V2, MessageView, Phase, Rules,
@@ -13,7 +8,7 @@ use bruit_wire::nsq::{
 
 use crate::{
     board::{Board, Client},
-    ledger::fingerprint,
+    ledger::{Party, Publish, fingerprint},
 };
 
 /// Longest command or frame that is followed. The node enforces its own limits.
@@ -23,6 +18,7 @@ pub(crate) const SIZE_MAX: usize = 256 << 20;
 pub(crate) struct Tap {
     board: Arc<Board>,
     connection: u64,
+    party: Arc<Party>,
     /// False for HTTP, and after bytes that the node will refuse too.
     understands: bool,
     /// Bytes of the protocol's greeting that have yet to come.
@@ -32,14 +28,14 @@ pub(crate) struct Tap {
     /// Incomplete input in each direction.
     from_client: Vec<u8>,
     from_node: Vec<u8>,
-    /// The commands that await a response. Publishes have a topic and the fingerprints of their bodies.
-    awaited: VecDeque<Option<(String, Vec<u64>)>>,
+    /// The commands that await a response. Publishes come with their topics.
+    awaited: VecDeque<Option<(String, Publish)>>,
     /// The subscribed `topic/channel`.
     queue: String,
 }
 
 impl Tap {
-    pub(crate) fn new(board: Arc<Board>, connection: u64, understands: bool) -> Self {
+    pub(crate) fn new(board: Arc<Board>, connection: u64, party: Party, understands: bool) -> Self {
         let rules = Rules {
             phase: Phase::Init,
             heartbeats: true,
@@ -53,6 +49,7 @@ impl Tap {
         Self {
             board,
             connection,
+            party: Arc::new(party),
             understands,
             magic: MAGIC_V2.len(),
             decoder: Decoder::new(),
@@ -103,14 +100,19 @@ impl Tap {
                 self.awaited.push_back(None);
             }
             Command::Identify { .. } | Command::Auth { .. } | Command::Close => self.awaited.push_back(None),
-            Command::Finish { id } => self.board.ledger.lock().finished(&self.queue, id),
+            Command::Finish { id } => {
+                let now = self.board.clock();
+                self.board.ledger.lock().finished(&self.queue, id, &self.party, now);
+            }
             Command::Ready { .. } | Command::Requeue { .. } | Command::Touch { .. } | Command::Nop => {}
         }
     }
 
     fn publish(&mut self, topic: &str, bodies: Vec<u64>) {
         self.describe(|client| client.publishes.extend([topic.to_owned()]));
-        self.awaited.push_back(Some((topic.to_owned(), bodies)));
+        let publish =
+            Publish { party: Arc::clone(&self.party), sent: self.board.clock(), answered: 0, bodies };
+        self.awaited.push_back(Some((topic.to_owned(), publish)));
     }
 
     fn describe(&self, change: impl FnOnce(&mut Client)) {
@@ -124,7 +126,7 @@ impl Tap {
         }
         let (mut input, mut taken) = (mem::take(&mut self.from_node), 0);
         input.extend_from_slice(bytes);
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = self.board.clock();
         while let Ok(Some((frame, length))) = FrameDecoder::new(SIZE_MAX).decode(&input[taken..]) {
             self.frame(&frame, now);
             taken += length;
@@ -132,22 +134,26 @@ impl Tap {
         self.from_node = input.split_off(taken);
     }
 
-    fn frame(&mut self, frame: &Frame<'_>, now: Duration) {
+    fn frame(&mut self, frame: &Frame<'_>, now: u64) {
         let mut ledger = self.board.ledger.lock();
         match frame.kind {
             FrameType::Message => {
                 if let Some(message) = MessageView::parse_payload(frame.body) {
-                    ledger.delivered(&self.queue, &message, now);
+                    ledger.delivered(&self.queue, &message, &self.party, now);
                 }
             }
             FrameType::Response if frame.body == b"_heartbeat_" => {}
             FrameType::Response => {
-                if let Some(Some((topic, bodies))) = self.awaited.pop_front() {
-                    ledger.acknowledged.entry(topic).or_default().extend(bodies);
+                if let Some(Some((topic, publish))) = self.awaited.pop_front() {
+                    ledger.acknowledge(topic, Publish { answered: now, ..publish });
                 }
             }
             FrameType::Error => {
-                ledger.refused += u64::from(String::from_utf8_lossy(frame.body).contains("PUB"))
+                let error = String::from_utf8_lossy(frame.body);
+                if error.contains("PUB") {
+                    self.awaited.pop_front();
+                    ledger.refuse(&self.party.node, &error, now);
+                }
             }
         }
     }

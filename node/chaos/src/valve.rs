@@ -1,34 +1,24 @@
-//! The port through which clients reach a node. It stays the same over restarts, and it holds back, delays or ends
-//! connections as the board says. Nodes announce it as their own, so lookups lead here too.
+//! Every connection of a client passes a valve, which holds it back, delays it or ends it as the board says.
 
-use std::{
-    io,
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use bruit_env::Conn;
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{
-        TcpSocket, TcpStream,
-        tcp::{ReadHalf, WriteHalf},
-    },
-    runtime::Handle,
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     select,
     time::sleep,
 };
 
 use crate::{
     board::{Board, Client, Conditions},
+    ledger::Party,
+    link::{CHUNK, pipe},
     tap::Tap,
 };
 
 /// How long a `disconnect` waits for a FIN that it can swallow.
 const FIN_WAIT: Duration = Duration::from_secs(1);
-const RETRY: Duration = Duration::from_millis(50);
-const CHUNK: usize = 64 * 1024;
 
 #[derive(Clone)]
 pub(crate) struct Valve {
@@ -38,41 +28,31 @@ pub(crate) struct Valve {
 }
 
 impl Valve {
-    /// Serve at `port`, or at a free one if it is 0, and return the address.
-    pub(crate) fn open(self, port: u16) -> io::Result<SocketAddr> {
-        // A socket that is bound and does not listen keeps the port, while connections are refused.
-        let reservation = bind((Ipv4Addr::LOCALHOST, port).into())?;
-        let address = reservation.local_addr()?;
-        Handle::current().spawn(async move {
-            let _reservation = reservation;
-            loop {
-                self.board.until(|now| self.accepts(now)).await;
-                select! {
-                    biased;
-                    () = self.board.until(|now| !self.accepts(now)) => {}
-                    _ = self.accept(address) => sleep(RETRY).await,
-                }
-            }
-        });
-        Ok(address)
+    /// Connect a client in this process to a node. Stories call it `name`.
+    pub(crate) fn connect(board: &Arc<Board>, node: usize, name: &str) -> io::Result<Conn> {
+        let valve = Self { board: Arc::clone(board), node, is_http: false };
+        if !valve.accepts(&board.now.lock()) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        let (theirs, ours) = pipe();
+        valve.attach(ours, name);
+        Ok(theirs)
     }
 
     /// A host without power refuses nothing: connections to it hang.
-    fn accepts(&self, now: &Conditions) -> bool {
+    pub(crate) fn accepts(&self, now: &Conditions) -> bool {
         now.running.contains_key(&self.node) || now.is_dark(self.node)
     }
 
-    async fn accept(&self, address: SocketAddr) -> io::Result<()> {
-        let listener = bind(address)?.listen(1024)?;
-        loop {
-            let (stream, _) = listener.accept().await?;
-            let (valve, number) = (self.clone(), self.board.change(|now| self.admit(now)));
-            Handle::current().spawn(async move {
-                // However it ends, the client sees its connection close.
-                let _ = valve.pass(stream, number).await;
-                valve.board.change(|now| now.clients.remove(&number));
-            });
-        }
+    pub(crate) fn attach(&self, client: Conn, name: &str) {
+        let (valve, number) = (self.clone(), self.board.change(|now| self.admit(now)));
+        let party = Party { client: name.to_owned(), node: self.board.plan.nodes[self.node].0.clone() };
+        let tap = Mutex::new(Tap::new(Arc::clone(&self.board), number, party, !self.is_http));
+        self.board.spawn(async move {
+            // However it ends, the client sees its connection close.
+            let _ = valve.pass(client, number, &tap).await;
+            valve.board.now.lock().clients.remove(&number);
+        });
     }
 
     fn admit(&self, now: &mut Conditions) -> u64 {
@@ -85,13 +65,20 @@ impl Valve {
         now.connections
     }
 
-    async fn pass(&self, mut client: TcpStream, number: u64) -> io::Result<()> {
+    /// Where the node listens, if it does.
+    fn inside(&self) -> Option<SocketAddr> {
+        let now = self.board.now.lock();
+        if self.is_http {
+            Some(now.running.get(&self.node)?.http)
+        } else {
+            now.listening.get(&self.node).copied()
+        }
+    }
+
+    async fn pass(&self, client: Conn, number: u64, tap: &Mutex<Tap>) -> io::Result<()> {
         self.unblocked(number).await;
-        let Some(at) = self.board.now.lock().running.get(&self.node).copied() else { return Ok(()) };
-        let mut node = TcpStream::connect(if self.is_http { at.http } else { at.tcp }).await?;
-        client.set_nodelay(true).and(node.set_nodelay(true))?;
-        let tap = Mutex::new(Tap::new(Arc::clone(&self.board), number, !self.is_http));
-        let ((from_client, to_client), (from_node, to_node)) = (client.split(), node.split());
+        let Some(address) = self.inside() else { return Ok(()) };
+        let node = self.board.env.net.connect(address).await?;
         let doom = async {
             self.board.until(|now| now.clients[&number].doomed).await;
             sleep(FIN_WAIT).await;
@@ -99,15 +86,15 @@ impl Valve {
         select! {
             biased;
             () = doom => Ok(()),
-            ended = self.answers(from_node, to_client, number, &tap) => ended,
-            ended = self.commands(from_client, to_node, number, &tap) => ended,
+            ended = self.answers(node.reader, client.writer, number, tap) => ended,
+            ended = self.commands(client.reader, node.writer, number, tap) => ended,
         }
     }
 
     async fn commands(
         &self,
-        mut from: ReadHalf<'_>,
-        mut to: WriteHalf<'_>,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
         number: u64,
         tap: &Mutex<Tap>,
     ) -> io::Result<()> {
@@ -130,8 +117,8 @@ impl Valve {
 
     async fn answers(
         &self,
-        mut from: ReadHalf<'_>,
-        mut to: WriteHalf<'_>,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
         number: u64,
         tap: &Mutex<Tap>,
     ) -> io::Result<()> {
@@ -155,11 +142,4 @@ impl Valve {
     async fn unblocked(&self, number: u64) {
         self.board.until(|now| !now.is_blocked(number)).await;
     }
-}
-
-fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = TcpSocket::new_v4()?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
 }

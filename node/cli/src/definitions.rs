@@ -18,7 +18,7 @@ use super::{
     node::NodeArgs,
     policy::{self, Confirmation},
     queues::{self, Queues},
-    table, text,
+    survey, table, text,
 };
 
 /// Longest file to import, bytes.
@@ -35,6 +35,9 @@ const NAMED_MAX: usize = 20;
     after_help = "Messages are not part of it, nor are #ephemeral queues and dead letters. `bruit import` reads it."
 )]
 pub(super) struct ExportArgs {
+    /// Add the nodes, their settings and their load, as a plan for `bruit simulate`
+    #[arg(long)]
+    plan: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -43,7 +46,7 @@ pub(super) struct ExportArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "What is there already stays as it is, so a file can be imported again and again.")]
 pub(super) struct ImportArgs {
-    /// A file as `bruit export` writes it; - for standard input
+    /// A file as `bruit export` writes it, or a plan; - for standard input
     file: PathBuf,
     /// Also delete topics, channels and policies that the file does not have
     #[arg(long)]
@@ -104,7 +107,12 @@ enum Step {
 pub(super) fn export(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (definitions, queues) = runtime.block_on(current(&args.node.http()))?;
-    table::print(&format!("{HEAD}\n{}{END}\n", toml::to_string(&definitions)?))?;
+    let mut text = toml::to_string(&definitions)?;
+    if args.plan {
+        let channels = definitions.topics.iter().map(|(name, topic)| (name.as_str(), &topic.channels));
+        text = runtime.block_on(survey::plan(&args.node.http(), &channels.collect(), &text))?;
+    }
+    table::print(&format!("{HEAD}\n{text}{END}\n"))?;
     for missing in &queues.missing {
         eprintln!("bruit: {missing}");
     }
@@ -121,7 +129,7 @@ pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     if text.lines().any(|line| line.trim() == HEAD) && !text.lines().any(|line| line.trim() == END) {
         bail!("{name} was cut: its last line is not there, which is \"{END}\". Export it again");
     }
-    let wanted: Definitions = toml::from_str(&text).with_context(|| format!("{name} cannot be imported"))?;
+    let wanted = Definitions::parse(&text).with_context(|| format!("{name} cannot be imported"))?;
     wanted.check().with_context(|| format!("{name} cannot be imported"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(change(&args.node.http(), &wanted, args))
@@ -167,19 +175,6 @@ async fn change(http: &Http, wanted: &Definitions, args: &ImportArgs) -> anyhow:
         table::print(&format!("{}\n", step.says()))?;
     }
     Ok(if queues.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) })
-}
-
-/// Give a new node the topics and policies of a chaos plan.
-///
-/// # Errors
-/// They are invalid, or the node refuses.
-pub(super) async fn create(http: &Http, plan: &str) -> anyhow::Result<()> {
-    let mut plan: toml::Table = plan.parse()?;
-    plan.retain(|key, _| ["topics", "policies"].contains(&key));
-    for step in steps(&Definitions::default(), &plan.try_into()?, false) {
-        step.take(http).await?;
-    }
-    Ok(())
 }
 
 /// Say what will be deleted, if anything is.
@@ -292,6 +287,16 @@ impl Text {
 }
 
 impl Definitions {
+    /// Read an export, or the topics and policies of a plan.
+    fn parse(text: &str) -> Result<Self, toml::de::Error> {
+        let mut root = toml::de::DeTable::parse(text)?;
+        bruit_chaos::KEYS.split(' ').for_each(|key| drop(root.get_mut().remove(key)));
+        Self::deserialize(toml::de::Deserializer::from(root)).map_err(|mut error| {
+            error.set_input(Some(text));
+            error
+        })
+    }
+
     fn check(&self) -> anyhow::Result<()> {
         for (name, topic) in &self.topics {
             TopicName::new(name).map_err(|error| anyhow!("topic {name:?}: {error}"))?;

@@ -40,7 +40,9 @@ mod pre_stop;
 mod publish;
 mod queues;
 mod serve;
+mod simulate;
 mod stat;
+mod survey;
 mod systemd;
 mod table;
 mod tail;
@@ -106,6 +108,8 @@ enum Command {
     Nsqadmin(nsqadmin::AdminArgs),
     /// Run a mesh of several nodes in one process, to try bruit
     Dev(dev::DevArgs),
+    /// Predict what faults do to a mesh, on simulated hosts
+    Simulate(simulate::SimulateArgs),
     /// Publish messages, or the lines of a file or of standard input
     Pub(publish::PublishArgs),
     /// Show the messages of a topic, or consume a channel
@@ -274,6 +278,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Nsqadmin(args) => nsqadmin::run(&args),
         Command::Nsqlookupd(args) => serve::run_as(Persona::Nsqlookupd, &args),
         Command::Dev(args) => dev::run(&args),
+        Command::Simulate(args) => simulate::run(&args),
         Command::Pub(args) => publish::run(&args),
         Command::Tail(args) => tail::run(&args),
         Command::ToFile(args) => to_file::run(&args),

@@ -241,8 +241,8 @@ fn unlink(markdown: &str) -> String {
     let mut text = String::new();
     let mut rest = markdown;
     while let Some((before, label, target, after)) = next_link(rest) {
-        text.push_str(before);
-        text.push_str(label);
+        // A terminal shows no pictures.
+        text.extend(before.strip_suffix('!').map_or([before, label], |before| [before, ""]));
         let page = target.split('#').next().and_then(|file| file.strip_suffix(".md"));
         match page {
             Some(page) if !page.contains('/') => text.push_str(&format!(" (`bruit help {page}`)")),
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn links_say_where_they_lead_without_a_browser() {
-        let markdown = "See [Mesh](mesh.md#ports), [NSQ](https://nsq.io) and [the code](../src).";
+        let markdown = "See [Mesh](mesh.md#ports), [NSQ](https://nsq.io) and [the code](../src).![A](a.png)";
         let text = "  See Mesh (bruit help mesh), NSQ (https://nsq.io) and the code.\n";
         assert_eq!(lay_out(markdown, 100, false), text);
     }

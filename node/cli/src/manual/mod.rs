@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 24] = [
+const PAGES: [Page; 25] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("installing", "Packages, tarball, container image, and from source"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
@@ -58,6 +58,7 @@ const PAGES: [Page; 24] = [
     page!("metrics", "Prometheus, statsd, and what to alert on"),
     page!("tools", "Publish, read, archive and forward from the command line"),
     page!("testing", "Test your clients against crashes, partitions and full disks"),
+    page!("simulating", "Predict what a lost zone does to your mesh, and test Rust code against it"),
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("troubleshooting", "Symptoms, causes, and damaged files"),
 ];

@@ -1,0 +1,272 @@
+//! Turns the ledger into figures and findings. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bruit_wire::human::{counted, grouped};
+
+use crate::{
+    figure::Figure,
+    ledger::{Backlog, Delivered, Event, Ledger, Messages},
+    observer::SAMPLE_MS,
+    plan::{Plan, topic_of},
+    report::{ChannelReport, Report, Series},
+    waits::{Axis, Waits, recovery},
+};
+
+/// A channel is behind while a message has been waiting for longer than this.
+const LATE_MS: u64 = 1000;
+/// About how many points a chart has.
+const STEPS: u64 = 300;
+
+/// A run at the moment when it is judged.
+struct Run<'a> {
+    plan: &'a Plan,
+    ledger: &'a Ledger,
+    now: u64,
+    axis: Axis,
+}
+
+/// Judge a run. `done` is the file in which the program has logged its work.
+pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &str) -> Report {
+    let (length_ms, bundle) = (plan.length.as_millis() as u64, plan.bundle());
+    let step_ms = length_ms.div_ceil(STEPS * 1000).max(1) * 1000;
+    let axis = Axis { step_ms, steps: (now / step_ms).clamp(1, 10 * STEPS) as usize };
+    let run = Run { plan, ledger, now, axis };
+    let mut report = Report {
+        plan: plan.name.clone(),
+        simulated: plan.is_simulated(),
+        seed,
+        length_ms,
+        nodes: plan.nodes.iter().map(|(name, _)| name.clone()).collect(),
+        bundle,
+        faults: ledger.faults.values().map(|(fault, _)| fault.line()).collect(),
+        published: ledger.acknowledged.values().flatten().map(|it| it.bodies.len() as u64 * bundle).sum(),
+        refused: ledger.refused,
+        slowest_publish_ms: ledger.slowest_publish,
+        verdict: verdict(plan, ledger),
+        events: ledger.events.clone(),
+        repeated_messages: ledger.repeats.clone(),
+        ..Report::default()
+    };
+    report.timeline.step_ms = step_ms;
+    report.timeline.outages.clone_from(&ledger.outages);
+    let faults = ledger.faults.values().map(|(it, end)| (it.at.as_millis() as u64, *end, it.to_string()));
+    report.timeline.faults = faults.collect();
+    let known = ledger.backlogs.iter().flat_map(BTreeMap::keys);
+    for queue in BTreeSet::from_iter(known.chain(ledger.channels.keys()).chain(&plan.channels)) {
+        report.judge_channel(&run, queue);
+    }
+    report.judge_copies(&run);
+    report.events.sort_by_key(|event| event.at_ms);
+    let mut logged: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for line in done.lines().filter(|line| !line.trim().is_empty()) {
+        let (queue, id) = line.split_once(' ').unwrap_or(("", line));
+        logged.entry(queue).or_default().push(id.trim());
+    }
+    for (queue, ids) in logged {
+        report.judge_work(queue, &ids, ledger.channels.get(queue).unwrap_or(&Messages::new()));
+    }
+    report.judge_figures(plan);
+    report
+}
+
+fn verdict(plan: &Plan, ledger: &Ledger) -> String {
+    let outcome = if plan.drops_messages() { "All goes as expected" } else { "Nothing is lost" };
+    match ledger.faults.values().map(|(fault, _)| fault).max_by_key(|fault| fault.lasts) {
+        Some(longest) if ledger.faults.len() <= 3 => format!("{outcome} when {}.", longest.clause()),
+        Some(_) => format!("{outcome} through {} faults.", ledger.faults.len()),
+        None => format!("{outcome} while nothing fails."),
+    }
+}
+
+impl Report {
+    fn judge_figures(&mut self, plan: &Plan) {
+        if self.published == 0 && self.channels.values().all(|channel| channel.published == 0) {
+            let hint = if plan.is_simulated() {
+                ""
+            } else {
+                ": have the program publish, or add [producers] to a plan"
+            };
+            self.fail("tested", &format!("nothing was published, so nothing was tested{hint}"));
+        }
+        if plan.drops_messages() {
+            self.notes
+                .push("Losses are not counted, because a policy of the plan drops messages.".to_owned());
+        }
+        for (&figure, &(worst, _)) in &plan.expect {
+            self.expected.insert(figure, worst);
+            if self.figure(figure) > worst && figure != Figure::Lost {
+                let (found, worst) = (figure.show(self.figure(figure)), figure.show(worst));
+                self.fail(figure.key(), &format!("{}: {found}, expected at most {worst}", figure.key()));
+            }
+        }
+    }
+
+    fn judge_channel(&mut self, run: &Run<'_>, queue: &String) {
+        let (Run { plan, ledger, .. }, bundle) = (run, self.bundle);
+        let backlog = ledger.backlogs.as_ref().and_then(|all| all.get(queue)).copied().unwrap_or_default();
+        let those = |holds: fn(&Delivered) -> bool| {
+            ledger.messages(queue).filter(|it| holds(it)).count() as u64 * bundle
+        };
+        let acknowledged: u64 = ledger.publishes(queue).iter().map(|it| it.bodies.len() as u64).sum();
+        let mut channel = ChannelReport {
+            published: those(|_| true).max(acknowledged.max(backlog.left) * bundle),
+            finished: those(|it| it.finished.is_some()),
+            repeated: those(|it| it.repeated),
+            dead: backlog.dead * bundle,
+            left: backlog.left * bundle,
+            ..ChannelReport::default()
+        };
+        let [lost, left] = ledger.lost_and_left(plan, queue);
+        let lost = lost.len() as u64 * bundle;
+        if lost > 0 {
+            self.fail(
+                "lost",
+                &format!("{queue}: {} acknowledged and never delivered", counted(lost, "message")),
+            );
+        }
+        if backlog.is_behind || (backlog.is_paused && backlog.left > 0) {
+            self.judge_backlog(run, queue, backlog);
+        }
+        let late = those(|it| it.finished.is_some_and(|(_, attempt)| attempt > 5));
+        if late > 0 {
+            self.notes.push(format!(
+                "{queue}: {} finished after five attempts. By default, pynsq and go-nsq drop those unhandled",
+                counted(late, "message")
+            ));
+        }
+        let waits = ledger.messages(queue).map(|it| (it.published, it.first));
+        let waits = Waits::new(waits.chain(left.iter().map(|it| (it.sent, run.now))).collect());
+        let series = series(run, queue, &waits);
+        if ledger.channels.contains_key(queue) && !backlog.is_paused {
+            channel.longest_wait_ms = waits.longest();
+            channel.caught_up_ms = self.judge_recovery(run, queue, &waits, &series);
+        }
+        self.lost += lost;
+        self.repeated += channel.repeated;
+        self.longest_wait_ms = self.longest_wait_ms.max(channel.longest_wait_ms);
+        self.caught_up_ms = self.caught_up_ms.max(channel.caught_up_ms);
+        self.channels.insert(queue.clone(), channel);
+        self.timeline.channels.insert(queue.clone(), series);
+    }
+
+    fn judge_backlog(&mut self, Run { plan, ledger, .. }: &Run<'_>, queue: &str, backlog: Backlog) {
+        let (why, matters) = match (ledger.channels.contains_key(queue), backlog.consumers) {
+            _ if backlog.is_paused => ("It is paused", false),
+            // A test of a producer needs no consumer, and a simulation has only those that it was given.
+            (false, _) => ("It never had a consumer", !plan.producers.is_empty() && !plan.is_simulated()),
+            (true, 0) => (
+                "Its consumers have not reconnected; some libraries wait a minute (bruit help consuming)",
+                true,
+            ),
+            _ if plan.is_simulated() => {
+                ("Its consumers are too few or too slow to catch up within the plan", true)
+            }
+            _ => ("Its consumers are too slow, back off, or have deferred them", true),
+        };
+        let text = format!("{queue}: {} left. {why}", counted(backlog.left * self.bundle, "message"));
+        if matters { self.fail("left", &text) } else { self.notes.push(text) }
+    }
+
+    /// Say when a channel was behind, and why. Return the longest time that it took to catch up.
+    fn judge_recovery(&mut self, run: &Run<'_>, queue: &str, waits: &Waits, series: &Series) -> u64 {
+        let takes = run.plan.consumers.iter().filter(|it| it.queue == queue).map(|it| it.takes).max();
+        let periods = waits
+            .behind(LATE_MS.max(takes.unwrap_or_default().mul_f64(self.bundle as f64).as_millis() as u64));
+        let over =
+            periods.iter().filter(|period| (period.start + 2 * LATE_MS..run.now).contains(&period.end));
+        self.events.extend(over.map(|it| Event { at_ms: it.end, text: format!("{queue} has caught up") }));
+        let Some(worst) = periods.iter().max_by_key(|it| recovery(it, &self.timeline.faults)) else {
+            return 0;
+        };
+        let took = recovery(worst, &self.timeline.faults);
+        let [first, last] =
+            [worst.start, worst.end].map(|at| ((at / run.axis.step_ms) as usize).min(run.axis.steps));
+        let peak =
+            (first..last).max_by_key(|step| series.waiting[*step]).filter(|peak| *peak > first && took > 0);
+        if let Some(peak) = peak {
+            let mean = |rates: &[u64]| {
+                grouped(rates[first..=peak].iter().sum::<u64>() as f64 / (peak + 1 - first) as f64)
+            };
+            let end = match worst.end {
+                end if end >= run.now => "It does not catch up".to_owned(),
+                end if end > self.length_ms => "It catches up only after the plan has ended".to_owned(),
+                _ => format!("It catches up {} after the fault", Figure::CaughtUp.show(took)),
+            };
+            self.notes.push(format!(
+                "{queue} falls behind by {}: its consumers finish {} a second, and {} arrive. {end}.",
+                counted(series.waiting[peak], "message"),
+                mean(&series.finished),
+                mean(&series.published),
+            ));
+        }
+        took
+    }
+
+    fn judge_copies(&mut self, Run { plan, ledger, axis, .. }: &Run<'_>) {
+        let mut series = vec![0; axis.steps];
+        if plan.config.copies.others() == 0 {
+            // Nodes that want no replica miss none, so count the longest backlog of each topic.
+            let channels = Vec::from_iter(&self.timeline.channels);
+            for topic in channels.chunk_by(|one, next| topic_of(one.0) == topic_of(next.0)) {
+                for (step, sum) in series.iter_mut().enumerate() {
+                    *sum += topic.iter().map(|(_, it)| it.waiting[step]).max().unwrap_or(0);
+                }
+            }
+            self.on_one_disk_ms = self.length_ms;
+        } else {
+            let mut before = 0;
+            for &(at_ms, messages) in &ledger.on_one_disk {
+                let most = &mut series[((at_ms / axis.step_ms) as usize).min(axis.steps - 1)];
+                *most = (messages * self.bundle).max(*most);
+                self.on_one_disk_ms += if messages > 0 { SAMPLE_MS } else { 0 };
+                let down = ledger
+                    .outages
+                    .iter()
+                    .filter(|it| (it.from_ms..it.until_ms.unwrap_or(u64::MAX)).contains(&at_ms));
+                if plan.nodes.len() > down.count() + 1
+                    && std::mem::replace(&mut before, messages) > 0
+                    && messages == 0
+                {
+                    self.events.push(Event { at_ms, text: "every message is on two disks again".to_owned() });
+                }
+            }
+        }
+        self.on_one_disk = series.iter().copied().max().unwrap_or(0);
+        self.timeline.on_one_disk = series;
+    }
+
+    /// Compare the work that the program has logged with the messages that it has finished.
+    fn judge_work(&mut self, queue: &str, ids: &[&str], messages: &Messages) {
+        if let Some(id) = ids.iter().find(|id| !messages.contains_key(id.as_bytes())) {
+            let finding = format!(
+                "CHAOS_DONE_FILE has the line \"{queue} {id}\", which is not \"topic/channel ID\" of a delivered message"
+            );
+            return self.fail("work", &finding);
+        }
+        let mut once = BTreeSet::new();
+        let twice = BTreeSet::from_iter(ids.iter().map(|id| id.as_bytes()).filter(|id| !once.insert(*id)));
+        // A retried publish has a new id, and a consumer may rightly skip it.
+        let worked = BTreeSet::from_iter(once.iter().map(|id| messages[*id].body));
+        let skipped = messages.iter().filter(|(_, it)| it.finished.is_some() && !worked.contains(&it.body));
+        let skipped = BTreeSet::from_iter(skipped.map(|(id, _)| &id[..]));
+        for (ids, what) in [(twice, "worked on twice"), (skipped, "finished without the work being done")] {
+            if let Some(first) = ids.first() {
+                let (many, first) = (counted(ids.len() as u64, "message"), String::from_utf8_lossy(first));
+                self.fail("work", &format!("{queue}: {many} {what}, such as {first}"));
+            }
+        }
+    }
+}
+
+fn series(Run { plan, ledger, axis, .. }: &Run<'_>, queue: &str, waits: &Waits) -> Series {
+    let bundle = plan.bundle();
+    let per_second =
+        |counts: Vec<u64>| counts.iter().map(|count| count * bundle * 1000 / axis.step_ms).collect();
+    let published = ledger.publishes(queue).iter().flat_map(|it| it.bodies.iter().map(|_| it.answered));
+    Series {
+        published: per_second(axis.tally(published)),
+        finished: per_second(axis.tally(ledger.messages(queue).filter_map(|it| Some(it.finished?.0)))),
+        waiting: waits.waiting(*axis).iter().map(|count| count * bundle).collect(),
+    }
+}

@@ -1,0 +1,119 @@
+//! Streams between nodes. They pass no valve, so they are never taken for clients. As with TCP, a partition holds
+//! their bytes back and loses none.
+
+use std::{io, sync::Arc};
+
+use bruit_env::Conn;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex},
+    join,
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep_until},
+};
+
+use crate::board::Board;
+
+/// The bytes that a pipe buffers, and that are moved at once.
+pub(crate) const CHUNK: usize = 64 * 1024;
+/// Most chunks on their way in one direction.
+const WINDOW: usize = 256;
+
+/// The two ends of a connection in memory.
+pub fn pipe() -> (Conn, Conn) {
+    let (there, back) = (duplex(CHUNK), duplex(CHUNK));
+    (
+        Conn { reader: Box::new(back.0), writer: Box::new(there.0) },
+        Conn { reader: Box::new(there.1), writer: Box::new(back.1) },
+    )
+}
+
+/// Connect the node `from` to the one that announces `port`. No other port can be reached.
+pub(crate) async fn connect(board: &Arc<Board>, from: usize, port: u16) -> io::Result<Conn> {
+    let refused = io::ErrorKind::ConnectionRefused;
+    let to = *board.now.lock().tcp_ports.get(&port).ok_or(refused)?;
+    arrival(Instant::now() + board.transit(from, to) + board.transit(to, from)).await;
+    board.until(|now| now.connects(from, to)).await;
+    let address = *board.now.lock().listening.get(&to).ok_or(refused)?;
+    let ((accept, accepted), shared) = (oneshot::channel(), Arc::clone(board));
+    // The link outlives both processes, since a host that loses power closes nothing.
+    board.spawn(async move {
+        let Ok(far) = shared.env.net.connect(address).await else { return };
+        let (theirs, near) = pipe();
+        if accept.send(theirs).is_ok() {
+            join!(
+                carry(&shared, [from, to], near.reader, far.writer),
+                carry(&shared, [to, from], far.reader, near.writer),
+            );
+        }
+    });
+    accepted.await.map_err(|_| refused.into())
+}
+
+/// Move the bytes of one direction. An empty chunk is the end of the stream.
+async fn carry(
+    board: &Board,
+    [from, to]: [usize; 2],
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+) {
+    let (sender, mut travelling) = mpsc::channel(WINDOW);
+    let send = async move {
+        let mut chunk = Vec::with_capacity(CHUNK);
+        loop {
+            chunk.clear();
+            let read = reader.read_buf(&mut chunk).await.unwrap_or(0);
+            if sender.send((Instant::now() + board.transit(from, to), chunk.clone())).await.is_err()
+                || read == 0
+            {
+                return;
+            }
+        }
+    };
+    let receive = async move {
+        while let Some((due, chunk)) = travelling.recv().await {
+            arrival(due).await;
+            board.until(|now| now.connects(from, to)).await;
+            if writer.write_all(&chunk).await.is_err() {
+                return;
+            }
+        }
+        // It fails if the other node has closed its end already.
+        let _ = writer.shutdown().await;
+    };
+    join!(send, receive);
+}
+
+/// Wait until `due`. A timer would take up to a millisecond even if that has passed.
+pub(crate) async fn arrival(due: Instant) {
+    if due > Instant::now() {
+        sleep_until(due).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::{runtime::Handle, time::timeout};
+
+    use super::*;
+    use crate::plan::{Mode, Plan};
+
+    #[tokio::test(start_paused = true)]
+    async fn faults_hold_back_the_bytes_and_the_end_of_a_stream() {
+        for fault in ["partition n1 from n2", "power-off n1", "power-off n2", "delay n1 by 2s"] {
+            let plan = Plan::parse(&format!("faults = {fault:?}"), "plan".as_ref(), Mode::Test).unwrap();
+            let board = Board::new(plan, bruit_env::real::env(Handle::current(), Handle::current()));
+            for sent in ["bytes", ""] {
+                board.change(|now| now.faults.insert(0, board.plan.faults[0].clone()));
+                let ((near, mut far), mut received) = (pipe(), String::new());
+                join!(carry(&board, [0, 1], sent.as_bytes(), near.writer), async {
+                    assert!(timeout(Duration::from_secs(1), far.reader.read_u8()).await.is_err(), "{fault}");
+                    board.change(|now| now.faults.clear());
+                    far.reader.read_to_string(&mut received).await.unwrap();
+                });
+                assert_eq!(received, sent);
+            }
+        }
+    }
+}

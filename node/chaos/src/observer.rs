@@ -1,0 +1,203 @@
+//! Talks to the nodes over HTTP, past their valves: it sets them up, follows their replicas, and sees what is left.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
+use bruit_env::exit::Exiting;
+use bruit_wire::human::counted;
+use bytes::Bytes;
+use http::{Method, Request};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    board::Board,
+    json::{list, number, text},
+    ledger::Backlog,
+};
+
+/// How long the nodes may take to find each other.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long after the faults a message that no node shows may still turn up.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the nodes are asked about their replicas.
+pub(crate) const SAMPLE_MS: u64 = 500;
+const COPIES: &str = "/mesh/copies?nodes=here";
+const BOUNDS: Bounds = Bounds { connect: JOIN_TIMEOUT, answer: JOIN_TIMEOUT, body_max: 256 << 20 };
+
+pub(crate) struct Observer {
+    board: Arc<Board>,
+    http: HttpClient,
+}
+
+impl Observer {
+    pub(crate) fn new(board: &Arc<Board>) -> Self {
+        Self { board: Arc::clone(board), http: HttpClient::new(&board.env, Default::default()) }
+    }
+
+    /// Wait until the nodes know each other, give each the plan's topics and policies, and wait for their replicas.
+    pub(crate) async fn prepare(&self) -> Result<()> {
+        let plan = &self.board.plan;
+        let copies = &plan.config.copies;
+        let replicas = if copies.hold { copies.others().min(plan.nodes.len() - 1) } else { 0 };
+        for (_, node) in self.running() {
+            self.until(node, "/nodes", |nodes| self.is_whole(nodes))
+                .await
+                .context("the nodes do not find each other")?;
+            for target in &plan.setup {
+                self.ask(Method::POST, node, target).await?;
+            }
+        }
+        for (name, node) in self.running() {
+            let replicated = self.until(node, COPIES, |copies| complete_replicas(copies) >= replicas);
+            replicated.await.with_context(|| format!("{name} finds no replica: are the disks too small?"))?;
+        }
+        Ok(())
+    }
+
+    /// Record failovers, and how many messages are on one disk only.
+    pub(crate) async fn watch(self) {
+        let (mut failovers, bundle) = (BTreeSet::new(), self.board.plan.bundle());
+        loop {
+            sleep(Duration::from_millis(SAMPLE_MS)).await;
+            let mut reports = BTreeMap::new();
+            for (name, node) in self.running() {
+                // A fault may stop the node at any moment.
+                reports.extend(self.ask(Method::GET, node, COPIES).await.map(|copies| (name, copies)));
+            }
+            let (now, before) = (self.board.clock(), std::mem::take(&mut failovers));
+            let mut ledger = self.board.ledger.lock();
+            ledger.on_one_disk.push((now, on_one_disk(&reports)));
+            for (server, copies) in &reports {
+                for owner in list(&copies["owners"]).iter().filter(|owner| owner["handed_out"] == true) {
+                    let (failover, host) = ((*server, owner["node"].to_string()), text(&owner["host"]));
+                    if !before.contains(&failover) {
+                        let left = number(&owner["messages"]) * bundle;
+                        let left = if left == 0 {
+                            String::new()
+                        } else {
+                            format!(", which left {}", counted(left, "message"))
+                        };
+                        // A node that started during a partition knows the others by their ids only.
+                        let host = if host.is_empty() { "another node" } else { host };
+                        ledger.note(now, format!("{server} takes over for {host}{left}"));
+                    }
+                    if let Some(outage) = ledger.outage(host) {
+                        outage.failover_ms.get_or_insert(now);
+                    }
+                    failovers.insert(failover);
+                }
+            }
+        }
+    }
+
+    /// Give consumers time to catch up, and record what is left then.
+    pub(crate) async fn settle(&self, cut_short: &Exiting) -> Result<()> {
+        let (node, began) = (self.running().first().context("no node is running")?.1, Instant::now());
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let whole = self.until(node, "/nodes", |nodes| self.is_whole(nodes));
+            whole.await.context("the nodes have not found each other again")?;
+            let since_ms = began.elapsed().as_millis() as u64;
+            let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
+            let backlogs = backlogs(&queues, since_ms);
+            let is_done = list(&queues["missing"]).is_empty() && backlogs.values().all(|it| !it.is_behind);
+            self.board.ledger.lock().backlogs = Some(backlogs);
+            if is_done || cut_short.is_told() || began.elapsed() >= self.board.plan.settle {
+                // The messages of a node that was just destroyed are in no queue until its replica takes over.
+                if began.elapsed() >= FAILOVER_TIMEOUT || !self.misses_messages() {
+                    return Ok(());
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+    }
+
+    fn misses_messages(&self) -> bool {
+        let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
+        plan.channels.iter().any(|queue| !ledger.lost_and_left(plan, queue)[0].is_empty())
+    }
+
+    fn is_whole(&self, nodes: &Value) -> bool {
+        list(&nodes["producers"]).len() == self.board.plan.nodes.len()
+    }
+
+    /// The name and the HTTP address of each running node.
+    fn running(&self) -> Vec<(&str, SocketAddr)> {
+        let now = self.board.now.lock();
+        now.running.iter().map(|(node, at)| (self.board.plan.nodes[*node].0.as_str(), at.http)).collect()
+    }
+
+    async fn until(&self, node: SocketAddr, target: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+        let poll = async {
+            while !holds(&self.ask(Method::GET, node, target).await?) {
+                sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        timeout(JOIN_TIMEOUT, poll).await.ok().context("gave up after a minute")?
+    }
+
+    async fn ask(&self, method: Method, node: SocketAddr, target: &str) -> Result<Value> {
+        let request = Request::builder().method(method).uri(target).body(Bytes::new())?;
+        let answer = self.http.ask(&HttpServer::plain(node.into()), request, BOUNDS).await?;
+        ensure!(
+            answer.status() == 200,
+            "a node refuses {target}: {}",
+            String::from_utf8_lossy(answer.body())
+        );
+        Ok(serde_json::from_slice(answer.body()).unwrap_or_default())
+    }
+}
+
+/// Count the messages that have lost all copies but one, from what each running node says.
+fn on_one_disk(reports: &BTreeMap<&str, Value>) -> u64 {
+    let is_alone = |copies: &&Value| number(&copies["wanted"]) <= 2 || complete_replicas(copies) == 0;
+    let known: u64 = reports.values().filter(is_alone).map(|copies| number(&copies["at_risk"])).sum();
+    // A replica counts an owner's messages only once it has noticed that the owner is down.
+    let mut orphans: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    for owner in reports.values().flat_map(|copies| list(&copies["owners"])) {
+        if !reports.contains_key(text(&owner["host"]))
+            && (owner["messages"] != 0 || owner["handed_out"] == true)
+        {
+            orphans.entry(text(&owner["node"])).or_default().push(owner);
+        }
+    }
+    let unnoticed = orphans.values().filter(|copies| copies.len() == 1 && copies[0]["handed_out"] == false);
+    known + unnoticed.map(|copies| number(&copies[0]["messages"])).sum::<u64>()
+}
+
+/// Read `/mesh/queues`, `since_ms` after the faults ended.
+fn backlogs(queues: &Value, since_ms: u64) -> BTreeMap<String, Backlog> {
+    let mut backlogs: BTreeMap<String, Backlog> = BTreeMap::new();
+    for topic in list(&queues["topics"]) {
+        for channel in list(&topic["channels"]) {
+            let left: u64 = ["depth", "in_flight", "deferred"].iter().map(|key| number(&channel[key])).sum();
+            let name = text(&channel["channel"]);
+            let living = name.strip_suffix(".dead");
+            let backlog =
+                backlogs.entry(format!("{}/{}", text(&topic["topic"]), living.unwrap_or(name))).or_default();
+            if living.is_some() {
+                backlog.dead = left;
+                continue;
+            }
+            backlog.left = left + number(&topic["depth"]);
+            backlog.is_behind =
+                left > 0 && channel["oldest_ms"].as_u64().is_none_or(|age| age + 100 >= since_ms);
+            backlog.is_paused = topic["paused"] == true || channel["paused"] == true;
+            backlog.consumers = number(&channel["consumers"]);
+        }
+    }
+    backlogs
+}
+
+fn complete_replicas(copies: &Value) -> usize {
+    list(&copies["holders"]).iter().filter(|holder| holder["complete"] == true).count()
+}

@@ -1,0 +1,208 @@
+//! The plan: a mesh, its load, what fails when, and what the user expects.
+
+mod reader;
+mod settings;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bruit_node::Config;
+use bruit_wire::show_duration;
+
+use crate::{
+    fault::{Fault, Kind},
+    figure::Figure,
+};
+
+/// The keys that a plan has besides `topics` and `policies`, separated by spaces.
+pub const KEYS: &str = "length settle seed faults expect nodes hosts settings producers consumers";
+
+/// A simulation bundles messages once there are more of them, or more bytes, than this.
+const UNBUNDLED_MESSAGES: u64 = 30_000;
+const UNBUNDLED_BYTES: u64 = 64 << 20;
+
+/// A checked plan.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    /// The path of its file.
+    pub name: String,
+    /// How long faults and the plan's producers go on.
+    pub length: Duration,
+    /// How long consumers then have to finish what is left.
+    pub settle: Duration,
+    /// The seed to use if the user names none.
+    pub seed: Option<u64>,
+    /// The name and the zone of each node.
+    pub nodes: Vec<(String, String)>,
+    /// The settings that all nodes share.
+    pub config: Config,
+    /// The size of each simulated disk.
+    pub disk: Option<u64>,
+    /// How long a sync takes, and a packet from one zone to another.
+    pub(crate) sync: Duration,
+    pub(crate) distance: Duration,
+    pub(crate) mode: Mode,
+    /// The channels that exist from the start, as `topic/channel`.
+    pub(crate) channels: Vec<String>,
+    /// The requests that create its policies, topics and channels.
+    pub(crate) setup: Vec<String>,
+    /// The key and the value of each policy.
+    policies: Vec<(String, String)>,
+    pub(crate) faults: Vec<Fault>,
+    pub(crate) random: Option<Intensity>,
+    pub(crate) producers: Vec<Producer>,
+    pub(crate) consumers: Vec<Consumer>,
+    /// The worst figures that still pass, and the lines that say so.
+    pub(crate) expect: BTreeMap<Figure, (u64, usize)>,
+    /// Its text without `length`, `seed` and `faults`.
+    rest: String,
+}
+
+/// How a plan is run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// By `bruit dev --chaos`, with this many `nodes` unless the plan names them.
+    Real { nodes: usize, has_program: bool },
+    /// By `bruit simulate`.
+    #[default]
+    Simulation,
+    /// Simulated in a Rust test, which brings its own clients.
+    Test,
+}
+
+/// Which faults the seed draws, and how often.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Intensity {
+    Mild,
+    Rough,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Producer {
+    pub(crate) name: String,
+    pub(crate) topic: String,
+    pub(crate) per_second: u64,
+    pub(crate) size: usize,
+    /// Bodies to publish in turn. If there are none, bodies are numbered.
+    pub(crate) bodies: Arc<[String]>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Consumer {
+    pub(crate) name: String,
+    /// `topic/channel`.
+    pub(crate) queue: String,
+    pub(crate) count: u64,
+    pub(crate) takes: Duration,
+    pub(crate) ready: u64,
+    pub(crate) reconnect: Duration,
+}
+
+impl Consumer {
+    /// One consumer with the default settings.
+    pub(crate) fn new(name: &str, queue: &str) -> Self {
+        let (name, queue) = (name.to_owned(), queue.to_owned());
+        Self { name, queue, count: 1, takes: Duration::ZERO, ready: 25, reconnect: Duration::from_secs(1) }
+    }
+}
+
+impl Plan {
+    /// The settings of each node, without addresses and paths.
+    pub fn configs(&self) -> impl Iterator<Item = Config> {
+        let nodes = self.nodes.iter().cloned();
+        nodes.map(|(hostname, topology_zone)| Config { hostname, topology_zone, ..self.config.clone() })
+    }
+
+    /// Whether the plan destroys a data directory.
+    pub fn destroys_data(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind == Kind::Destroy)
+    }
+
+    /// Whether the plan brings consumers of its own.
+    pub fn has_consumers(&self) -> bool {
+        !self.consumers.is_empty()
+    }
+
+    /// How many messages its producers publish.
+    pub fn messages(&self) -> u64 {
+        self.producers.iter().map(|producer| self.messages_of(producer)).sum()
+    }
+
+    fn messages_of(&self, producer: &Producer) -> u64 {
+        producer.per_second * self.length.as_millis() as u64 / 1000
+    }
+
+    /// How many deliveries a run makes, if each message is delivered once to each channel of its topic.
+    pub fn deliveries(&self) -> u64 {
+        let channels = |topic: &str| self.channels.iter().filter(|queue| topic_of(queue) == topic).count();
+        let each = self.producers.iter().map(|it| self.messages_of(it) * channels(&it.topic).max(1) as u64);
+        each.fold(0, u64::saturating_add) / self.bundle()
+    }
+
+    /// How many messages one simulated message stands for. A consumer takes that many times as long over it.
+    pub fn bundle(&self) -> u64 {
+        // Such a policy would count bundles.
+        if self.mode != Mode::Simulation || self.policies.iter().any(|(key, _)| key == "max-depth") {
+            return 1;
+        }
+        let bytes = self.producers.iter().map(|it| self.messages_of(it).saturating_mul(it.size as u64));
+        let bytes = bytes.fold(0, u64::saturating_add);
+        let wanted = self.messages().div_ceil(UNBUNDLED_MESSAGES).max(bytes.div_ceil(UNBUNDLED_BYTES));
+        // A bundle must not come near its timeout, and each producer has to publish several.
+        let time = self.config.limits.msg_timeout.as_nanos() as u64 / 10;
+        let in_time = self.consumers.iter().filter_map(|it| time.checked_div(it.takes.as_nanos() as u64));
+        let several = self.producers.iter().map(|it| self.messages_of(it) / 10);
+        in_time.chain(several).fold(wanted, u64::min).max(1)
+    }
+
+    /// The same plan with exactly these faults.
+    #[must_use]
+    pub fn with_faults(&self, faults: Vec<Fault>) -> Self {
+        Self { faults, random: None, ..self.clone() }
+    }
+
+    /// The text of a plan that repeats the run of `seed`.
+    pub fn to_toml(&self, seed: u64) -> String {
+        let faults: String = self.schedule(seed).iter().map(|it| format!("    {:?},\n", it.line())).collect();
+        format!(
+            "seed = {seed}\nlength = {:?}\nfaults = [\n{faults}]\n{}",
+            show_duration(self.length),
+            self.rest
+        )
+    }
+
+    pub(crate) const fn is_simulated(&self) -> bool {
+        !matches!(self.mode, Mode::Real { .. })
+    }
+
+    /// Whether a policy may keep messages from a channel on purpose.
+    pub(crate) fn drops_messages(&self) -> bool {
+        self.policies.iter().any(|(key, value)| match key.as_str() {
+            "copies" | "durability" | "keep" | "order" | "start" => false,
+            "max-attempts" => value.contains("drop"),
+            _ => true,
+        })
+    }
+
+    /// How long a packet takes between two nodes. Simulated time passes in milliseconds.
+    pub(crate) fn latency(&self, from: usize, to: usize) -> Duration {
+        let least = Duration::from_millis(self.is_simulated().into());
+        if self.nodes[from].1 == self.nodes[to].1 { least } else { self.distance.max(least) }
+    }
+
+    /// The nodes in the order in which the client with this `number` tries them. Clients are dealt to the zones in
+    /// turn, and prefer their own.
+    pub(crate) fn nearest(&self, number: usize) -> Vec<usize> {
+        let all = Vec::from_iter(0..self.nodes.len());
+        let zones = Vec::from_iter(all.chunk_by(|one, next| self.nodes[*one].1 == self.nodes[*next].1));
+        let turns = zones.iter().cycle().skip(number % zones.len()).take(zones.len());
+        turns
+            .flat_map(|zone| zone.iter().cycle().skip(number / zones.len()).take(zone.len()))
+            .copied()
+            .collect()
+    }
+}
+
+/// The topic of a `topic/channel`.
+pub(crate) fn topic_of(queue: &str) -> &str {
+    queue.split('/').next().unwrap_or_default()
+}

@@ -1,0 +1,398 @@
+//! Reads a plan's file, and finds all that is wrong with it.
+
+use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration};
+
+use bruit_access::http_client::escaped;
+use bruit_node::Policy;
+use bruit_settings::{SettingsError, text};
+use bruit_wire::{human::count, is_valid_name, parse_size};
+use toml::{
+    Spanned,
+    de::{DeTable, DeValue},
+};
+
+use super::{Consumer, Intensity, KEYS, Mode, Plan, Producer, settings};
+use crate::{
+    fault::{Fault, Target, time, unknown},
+    figure::Figure,
+};
+
+const PLAN_MAX: u64 = 1 << 20;
+/// Largest file of message bodies.
+const BODIES_MAX: u64 = 1 << 30;
+const REAL_NODES_MAX: usize = 32;
+const SIMULATED_NODES_MAX: usize = 100;
+const FAULTS_MAX: usize = 1000;
+/// A simulation keeps all its consumers, and a record of each delivery, in memory.
+const SIMULATED_CONSUMERS_MAX: u64 = 10_000;
+const DELIVERIES_MAX: u64 = 5_000_000;
+
+type Value<'a> = Spanned<DeValue<'a>>;
+type Table<'a> = BTreeMap<&'a str, &'a Value<'a>>;
+
+/// Builds a plan, and collects its problems instead of stopping at the first.
+struct Reader<'a> {
+    text: &'a str,
+    path: &'a Path,
+    plan: Plan,
+    names: BTreeMap<String, Target>,
+    /// Each with its offset in the text.
+    problems: Vec<(usize, String)>,
+}
+
+impl Plan {
+    /// Read the plan at `path`. `mild` and `rough` are built in.
+    ///
+    /// # Errors
+    /// All its problems, each with its line.
+    pub fn load(path: &Path, mode: Mode) -> Result<Self, SettingsError> {
+        let text = match path.to_str() {
+            Some(built_in @ ("mild" | "rough")) => Ok(format!("faults = {built_in:?}")),
+            _ => text::read(path, PLAN_MAX),
+        };
+        let hint = if mode == Mode::Simulation { "" } else { "; name a plan file, mild or rough" };
+        let unreadable =
+            |error| SettingsError(vec![format!("cannot read {}: {error}{hint}", path.display())]);
+        Self::parse(&text.map_err(unreadable)?, path, mode)
+    }
+
+    pub(crate) fn parse(text: &str, path: &Path, mode: Mode) -> Result<Self, SettingsError> {
+        let name = path.display().to_string();
+        let locate = |(at, problem)| format!("{name}:{}: {problem}", line(text, at));
+        let root = DeTable::parse(text).map_err(|error| {
+            let problem = format!("this is not TOML: {}", error.message());
+            SettingsError(vec![locate((error.span().unwrap_or_default().start, problem))])
+        })?;
+        let plan = Self { name: name.clone(), mode, rest: rest(text, root.get_ref()), ..Self::default() };
+        let root = Spanned::new(0..0, DeValue::Table(root.into_inner()));
+        let names = [
+            ("any", Target::AnyNode),
+            ("consumers", Target::Consumers(None)),
+            ("producers", Target::Producers(None)),
+        ];
+        let has_program = matches!(mode, Mode::Real { has_program: true, .. } | Mode::Test);
+        let names = names.into_iter().chain(has_program.then_some(("program", Target::Program)));
+        let names = names.map(|(name, target)| (name.to_owned(), target)).collect();
+        let mut reader = Reader { text, path, plan, names, problems: Vec::new() };
+        reader.read(&root);
+        reader.problems.sort();
+        let problems = Vec::from_iter(reader.problems.into_iter().take(100).map(locate));
+        if problems.is_empty() { Ok(reader.plan) } else { Err(SettingsError(problems)) }
+    }
+}
+
+impl<'a> Reader<'a> {
+    fn read(&mut self, root: &'a Value<'a>) {
+        let top = self.table(Some(root), &format!("{KEYS} topics policies"));
+        let part = |key| top.get(key).copied();
+        self.plan.length = self.field(&top, "length", time).unwrap_or(Duration::from_secs(60));
+        self.plan.settle = self.field(&top, "settle", time).unwrap_or(Duration::from_secs(30));
+        self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
+        self.nodes(part("nodes"));
+        self.hosts(part("hosts"));
+        self.settings(part("settings"));
+        // Some policies are about the beginning of a channel, so they come first.
+        self.policies(part("policies"));
+        let topics = self.table(part("topics"), "");
+        topics.iter().for_each(|(name, topic)| self.topic(name, topic));
+        for (name, producer) in self.table(part("producers"), "") {
+            self.producer(name, producer, &topics);
+        }
+        for (name, consumer) in self.table(part("consumers"), "") {
+            self.consumer(name, consumer);
+        }
+        part("faults").into_iter().flat_map(items).for_each(|fault| self.fault(fault));
+        self.expectations(part("expect"));
+        if self.plan.is_simulated() {
+            self.check_load(part("producers").unwrap_or(root), part("consumers").unwrap_or(root));
+        }
+    }
+
+    fn check_load(&mut self, producers: &Value<'_>, consumers: &Value<'_>) {
+        if self.plan.mode == Mode::Simulation && self.plan.producers.is_empty() {
+            self.complain(
+                producers,
+                "nothing is published: add [producers] (bruit help simulating)".to_owned(),
+            );
+        }
+        if self.plan.deliveries() > DELIVERIES_MAX {
+            let (needed, limit) = (count(self.plan.deliveries()), count(DELIVERIES_MAX));
+            let problem = format!(
+                "this takes {needed} simulated deliveries, and the limit is {limit}: shorten the plan"
+            );
+            self.complain(producers, problem);
+        }
+        if self.plan.consumers.iter().map(|it| it.count).sum::<u64>() > SIMULATED_CONSUMERS_MAX {
+            self.complain(consumers, format!("a simulation has at most {SIMULATED_CONSUMERS_MAX} consumers"));
+        }
+    }
+
+    fn expectations(&mut self, table: Option<&'a Value<'a>>) {
+        let table = self.table(table, &Figure::ALL.map(Figure::key).join(" "));
+        for figure in Figure::ALL {
+            let worst = self.field(&table, figure.key(), |text| match figure {
+                Figure::Lost => number(0..=0)(text).map_err(|_| "it is always 0".to_owned()),
+                _ if figure.is_time() => time(text).map(|time| time.as_millis() as u64),
+                _ => number(0..=u32::MAX.into())(text),
+            });
+            if let Some(worst) = worst {
+                self.plan.expect.insert(figure, (worst, line(self.text, table[figure.key()].span().start)));
+            }
+        }
+    }
+
+    fn hosts(&mut self, table: Option<&'a Value<'a>>) {
+        let table = self.table(table, "disk sync distance");
+        let size = |text: &str| parse_size(text).map_err(|_| "write a size, such as 20GiB".to_owned());
+        let brief = |text: &str| {
+            let time = time(text).ok().filter(|time| *time <= Duration::from_secs(1));
+            time.ok_or_else(|| "write a time of up to 1s, such as 2ms".to_owned())
+        };
+        let usual = Duration::from_millis(self.plan.is_simulated().into());
+        self.plan.disk = self.field(&table, "disk", size);
+        self.plan.sync = self.field(&table, "sync", brief).unwrap_or(usual);
+        self.plan.distance = self.field(&table, "distance", brief).unwrap_or(usual);
+    }
+
+    fn policies(&mut self, table: Option<&'a Value<'a>>) {
+        for (pattern, keys) in self.table(table, "") {
+            for (key, written) in self.table(Some(keys), "") {
+                let value = self.text_of(written);
+                let policy = Policy { pattern: pattern.into(), key: key.into(), value: value.into() };
+                if let Err(problem) = policy.check() {
+                    self.complain(written, problem);
+                }
+                let [pattern, key, value] = [pattern, key, value].map(escaped);
+                self.plan.setup.push(format!("/policies/set?pattern={pattern}&key={key}&value={value}"));
+                self.plan.policies.push((policy.key, policy.value));
+            }
+        }
+    }
+
+    fn nodes(&mut self, zones: Option<&'a Value<'a>>) {
+        let (by_default, limit) = match self.plan.mode {
+            Mode::Real { nodes, .. } => (nodes, REAL_NODES_MAX),
+            _ => (3, SIMULATED_NODES_MAX),
+        };
+        for (zone, nodes) in self.table(zones, "") {
+            let first = self.plan.nodes.len();
+            for node in items(nodes) {
+                let (name, position) = (self.text_of(node), self.plan.nodes.len());
+                if position == limit {
+                    self.complain(node, format!("a plan has at most {limit} nodes"));
+                }
+                self.name(node, name, Target::Nodes(vec![position]));
+                self.plan.nodes.push((name.to_owned(), zone.to_owned()));
+            }
+            self.name(nodes, zone, Target::Nodes((first..self.plan.nodes.len()).collect()));
+        }
+        if self.plan.nodes.is_empty() {
+            self.plan.nodes = (1..=by_default).map(|n| (format!("n{n}"), String::new())).collect();
+            self.names.extend((0..by_default).map(|at| (format!("n{}", at + 1), Target::Nodes(vec![at]))));
+        }
+        self.names.insert("all".to_owned(), Target::Nodes((0..self.plan.nodes.len()).collect()));
+    }
+
+    fn settings(&mut self, table: Option<&'a Value<'a>>) {
+        let settings = self.table(table, "");
+        let texts = settings.iter().map(|(name, value)| (name.replace('-', "_"), self.text_of(value)));
+        let problems = match settings::resolve(&texts.collect(), self.plan.is_simulated()) {
+            Ok(config) => {
+                self.plan
+                    .policies
+                    .extend(config.policies.iter().map(|it| (it.key.clone(), it.value.clone())));
+                return self.plan.config = config;
+            }
+            Err(problems) => problems,
+        };
+        for problem in problems {
+            let plain = |text: &str| text.to_lowercase().replace('-', "_");
+            let named = settings.iter().find(|(name, _)| plain(&problem).contains(&plain(name)));
+            let at = named.map(|(_, value)| *value).or(table).map_or(0, |value| value.span().start);
+            self.problems.push((at, problem));
+        }
+    }
+
+    fn topic(&mut self, topic: &str, value: &'a Value<'a>) {
+        if !is_valid_name(topic.as_bytes()) {
+            self.complain(value, format!("{topic:?} is not a valid name"));
+        }
+        let table = self.table(Some(value), "channels paused paused_channels");
+        let query = format!("topic={}", escaped(topic));
+        self.plan.setup.push(format!("/topic/create?{query}"));
+        let switch = |text: &str| text.parse().map_err(|_| "write true or false".to_owned());
+        if self.field(&table, "paused", switch) == Some(true) {
+            self.plan.setup.push(format!("/topic/pause?{query}"));
+        }
+        for (key, verbs) in [("channels", &["create"][..]), ("paused_channels", &["create", "pause"])] {
+            for channel in table.get(key).copied().into_iter().flat_map(items) {
+                let name = self.text_of(channel);
+                let queue = format!("{topic}/{name}");
+                // Faults reach a channel with such a name as `topic/channel`.
+                if !["all", "any", "consumers", "producers", "program"].contains(&name) {
+                    self.name(channel, name, Target::Consumers(Some(name.to_owned())));
+                }
+                let request = |verb| format!("/channel/{verb}?{query}&channel={}", escaped(name));
+                self.plan.setup.extend(verbs.iter().map(request));
+                if self.names.insert(queue.clone(), Target::Consumers(Some(queue.clone()))).is_none() {
+                    self.plan.channels.push(queue);
+                }
+            }
+        }
+    }
+
+    fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
+        let table = self.table(Some(value), "topic rate size file");
+        let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
+        if !topics.contains_key(topic.as_str()) {
+            self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
+        }
+        self.name(value, name, Target::Producers(Some(topic.clone())));
+        let fastest = if self.plan.is_simulated() { 10_000_000 } else { 100_000 };
+        let rate = |text: &str| number(1..=fastest)(text.trim_end_matches("/s"));
+        let size = |text: &str| {
+            parse_size(text)
+                .ok()
+                .filter(|size| *size <= 1 << 20)
+                .ok_or_else(|| "write a size of up to 1MiB".to_owned())
+        };
+        let plan = self.path;
+        let lines = |path: &str| {
+            let text = text::read(&plan.with_file_name(path), BODIES_MAX)
+                .map_err(|error| format!("cannot read {path}: {error}"))?;
+            let lines = Vec::from_iter(text.lines().filter(|line| !line.is_empty()).map(str::to_owned));
+            if lines.is_empty() { Err(format!("{path} is empty")) } else { Ok(lines) }
+        };
+        let per_second = self.field(&table, "rate", rate).unwrap_or(100);
+        let size = self.field(&table, "size", size).unwrap_or_default() as usize;
+        let bodies = self.field(&table, "file", lines).unwrap_or_default();
+        let size = bodies.iter().map(String::len).sum::<usize>().checked_div(bodies.len()).unwrap_or(size);
+        self.plan.producers.push(Producer {
+            name: name.to_owned(),
+            topic,
+            per_second,
+            size,
+            bodies: bodies.into(),
+        });
+    }
+
+    fn consumer(&mut self, name: &str, value: &'a Value<'a>) {
+        let table = self.table(Some(value), "channel count takes ready reconnect");
+        let queue = table.get("channel").map_or("", |channel| self.text_of(channel)).to_owned();
+        if !self.plan.channels.contains(&queue) {
+            self.complain(
+                value,
+                format!("{name} needs a channel that the plan has under [topics], as \"topic/channel\""),
+            );
+        } else if !queue.ends_with(&format!("/{name}")) {
+            self.name(value, name, Target::Consumers(Some(queue.clone())));
+        }
+        let usual = Consumer::new(name, &queue);
+        let consumer = Consumer {
+            count: self.field(&table, "count", number(1..=1000)).unwrap_or(usual.count),
+            takes: self.field(&table, "takes", time).unwrap_or_default(),
+            ready: self.field(&table, "ready", number(1..=2500)).unwrap_or(usual.ready),
+            reconnect: self.field(&table, "reconnect", time).unwrap_or(usual.reconnect),
+            ..usual
+        };
+        self.plan.consumers.push(consumer);
+    }
+
+    fn fault(&mut self, value: &'a Value<'a>) {
+        let (text, plan) = (self.text_of(value), &mut self.plan);
+        let parsed = match text {
+            "mild" => return plan.random = Some(Intensity::Mild),
+            "rough" => return plan.random = Some(Intensity::Rough),
+            _ if plan.faults.len() == FAULTS_MAX => Err(format!("a plan has at most {FAULTS_MAX} faults")),
+            _ => Fault::parse(text, &self.names, plan.length),
+        };
+        let can_stop_consumers = plan.mode == Mode::Test || plan.has_consumers();
+        let checked =
+            parsed.and_then(|fault| match plan.faults.iter().find(|other| fault.clashes_with(other)) {
+                Some(other) => Err(format!("it overlaps with \"{other}\"")),
+                None if fault.kind.stops()
+                    && matches!(fault.target, Target::Consumers(_))
+                    && !can_stop_consumers =>
+                {
+                    Err("only the plan's own [consumers] can be stopped, and your program as `program`"
+                        .to_owned())
+                }
+                None => Ok(fault),
+            });
+        match checked {
+            Ok(fault) => plan.faults.push(fault),
+            Err(problem) => self.complain(value, format!("{text:?}: {problem}")),
+        }
+    }
+
+    /// Make `name` stand for `target` in faults.
+    fn name(&mut self, value: &Value<'_>, name: &str, target: Target) {
+        if !is_valid_name(name.as_bytes()) {
+            self.complain(value, format!("{name:?} is not a valid name"));
+        } else if *self.names.entry(name.to_owned()).or_insert_with(|| target.clone()) != target {
+            self.complain(value, format!("the name {name} already means something else"));
+        }
+    }
+
+    /// The entries of a table. Unless `known` is empty, it lists the keys that are allowed.
+    fn table(&mut self, value: Option<&'a Value<'a>>, known: &str) -> Table<'a> {
+        let Some(value) = value else { return Table::new() };
+        let Some(table) = value.get_ref().as_table() else {
+            self.complain(value, format!("{} should be a table", self.text_of(value)));
+            return Table::new();
+        };
+        for key in
+            table.keys().filter(|key| !known.is_empty() && !known.split(' ').any(|it| it == key.get_ref()))
+        {
+            self.problems.push((key.span().start, unknown("key", key.get_ref(), known.split(' '))));
+        }
+        table.iter().map(|(key, value)| (key.get_ref().as_ref(), value)).collect()
+    }
+
+    fn field<T>(
+        &mut self,
+        table: &Table<'a>,
+        key: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        let value = table.get(key)?;
+        parse(self.text_of(value)).map_err(|problem| self.complain(value, format!("{key}: {problem}"))).ok()
+    }
+
+    /// The content of a string, or any other value as it was written.
+    fn text_of(&self, value: &'a Value<'a>) -> &'a str {
+        value.get_ref().as_str().or_else(|| self.text.get(value.span())).unwrap_or_default()
+    }
+
+    fn complain(&mut self, value: &Value<'_>, problem: String) {
+        self.problems.push((value.span().start, problem));
+    }
+}
+
+fn line(text: &str, offset: usize) -> usize {
+    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
+}
+
+/// A plan's text without its opening comment, and without the lines that shrinking rewrites.
+fn rest(text: &str, root: &DeTable<'_>) -> String {
+    let rewritten =
+        root.iter().filter(|(key, _)| ["length", "seed", "faults"].contains(&key.get_ref().as_ref()));
+    let rewritten = Vec::from_iter(
+        rewritten.map(|(key, value)| line(text, key.span().start)..=line(text, value.span().end)),
+    );
+    let kept =
+        text.split_inclusive('\n').zip(1..).filter(|(_, at)| !rewritten.iter().any(|it| it.contains(at)));
+    kept.map(|(line, _)| line).skip_while(|line| line.starts_with('#') || line.trim().is_empty()).collect()
+}
+
+/// The items of an array. Any other value is one item.
+fn items<'a>(value: &'a Value<'a>) -> &'a [Value<'a>] {
+    value.get_ref().as_array().map_or(std::slice::from_ref(value), |array| array)
+}
+
+fn number(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> {
+    move |text| {
+        let number = text.replace('_', "").parse().ok().filter(|number| range.contains(number));
+        number.ok_or_else(|| format!("write a whole number from {} to {}", range.start(), range.end()))
+    }
+}

@@ -1,0 +1,40 @@
+//! The `[settings]` of a plan.
+
+use std::collections::BTreeMap;
+
+use bruit_node::Config;
+use bruit_settings::{Flags, Settings};
+
+/// Words in the names of settings that would tie a plan to a machine, or hide the traffic from the report.
+const FORBIDDEN: [&str; 13] = [
+    "address", "port", "endpoint", "join", "path", "file", "config", "secret", "tls", "auth", "snappy",
+    "deflate", "drain",
+];
+
+/// Read the settings as a node reads its environment. Return them, or all their problems.
+pub(super) fn resolve(settings: &BTreeMap<String, &str>, is_simulated: bool) -> Result<Config, Vec<String>> {
+    let mut all = BTreeMap::from([("snappy", "false"), ("deflate", "false")]);
+    if is_simulated {
+        // Events would be counted with the plan's messages.
+        all.insert("events", "false");
+    } else {
+        // Timeouts have to run out within a short test.
+        all.extend([("msg_timeout", "5s"), ("gossip_profile", "local")]);
+    }
+    let mut problems = Vec::new();
+    for (name, value) in settings {
+        if name.to_lowercase().split('_').any(|word| FORBIDDEN.iter().any(|it| word.starts_with(it))) {
+            problems.push(format!("{name} cannot be set in a plan"));
+        } else {
+            all.insert(name, value);
+        }
+    }
+    let variable =
+        |(name, value): (&str, &str)| (format!("BRUIT_{}", name.to_uppercase()).into(), value.into());
+    match Settings::resolve(&Flags::default(), all.into_iter().map(variable)) {
+        Ok(resolved) if problems.is_empty() && resolved.warnings.is_empty() => return Ok(resolved.config),
+        Ok(resolved) => problems.extend(resolved.warnings),
+        Err(error) => problems.extend(error.0),
+    }
+    Err(problems)
+}

@@ -1,0 +1,153 @@
+//! Real nodes, each on threads of its own, and the ports at which clients reach their valves. A port stays the same over
+//! restarts. Nodes announce it as their own, so lookups lead there too.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use bruit_env::{
+    BoxFut, Conn,
+    exit::{self, Exit, Exiting},
+};
+use bruit_node::Config;
+use tokio::{
+    net::TcpSocket,
+    runtime::{Builder, Handle},
+    select,
+    time::sleep,
+};
+
+use crate::{
+    host::{Host, Software},
+    nemesis::Nemesis,
+    plan::Plan,
+    valve::Valve,
+};
+
+const RETRY: Duration = Duration::from_millis(50);
+
+/// Where clients reach a node.
+#[derive(Debug, Clone, Copy)]
+pub struct Ports {
+    pub tcp: SocketAddr,
+    pub http: SocketAddr,
+}
+
+/// Start a real node for each of `configs`. They take two ports each from `port` on, or free ones.
+///
+/// # Errors
+/// A port is taken, or a node does not start.
+pub async fn start(
+    plan: &Plan,
+    seed: u64,
+    configs: Vec<Config>,
+    port: Option<u16>,
+) -> Result<(Nemesis, Vec<Ports>)> {
+    let mut nemesis =
+        Nemesis::new(plan.clone(), seed, bruit_env::real::env(Handle::current(), Handle::current()));
+    let mut ports = Vec::new();
+    for (node, mut config) in configs.into_iter().enumerate() {
+        let open = |is_http| {
+            let port = port.map_or(0, |first| first + 2 * node as u16 + u16::from(is_http));
+            let valve = Valve { board: Arc::clone(&nemesis.board), node, is_http };
+            serve(valve, port).with_context(|| format!("cannot listen on port {port}"))
+        };
+        let (tcp, http) = (open(false)?, open(true)?);
+        (config.tcp_address, config.broadcast_http_port) = (tcp, Some(http.port()));
+        let host = Threads { name: config.hostname.clone(), data: config.data_path.clone(), running: None };
+        nemesis.add(config, Box::new(host)).await?;
+        ports.push(Ports { tcp, http });
+    }
+    Ok((nemesis, ports))
+}
+
+struct Threads {
+    name: String,
+    data: PathBuf,
+    /// Kills the process, and tells that it is gone.
+    running: Option<(Exit, Exiting)>,
+}
+
+impl Host for Threads {
+    fn start(&mut self, software: Software) -> io::Result<()> {
+        let ((kill, killed), (end, ended)) = (exit::channel(), exit::channel());
+        thread::Builder::new().name(self.name.clone()).spawn(move || {
+            let _end = end;
+            run(software, &killed)
+        })?;
+        self.running = Some((kill, ended));
+        Ok(())
+    }
+
+    fn halt(&mut self, _loses_power: bool) -> BoxFut<'_, ()> {
+        Box::pin(async {
+            if let Some((kill, ended)) = self.running.take() {
+                kill.tell();
+                ended.told().await;
+            }
+        })
+    }
+
+    fn wipe(&mut self) -> io::Result<()> {
+        std::fs::remove_dir_all(&self.data)
+    }
+}
+
+/// Run a process on this thread. Dropping its runtimes ends its tasks wherever they are.
+fn run(software: Software, killed: &Exiting) -> io::Result<()> {
+    let data_plane = Builder::new_current_thread().enable_all().build()?;
+    let background = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let mut node = software(bruit_env::real::env(data_plane.handle().clone(), background.handle().clone()));
+    data_plane.block_on(async {
+        select! {
+            biased;
+            () = killed.told() => {}
+            () = &mut node => {}
+        }
+    });
+    // Before the node itself, or its background tasks would notice and say goodbye to the mesh.
+    drop(background);
+    Ok(())
+}
+
+/// Serve at `port`, or at a free one if it is 0, and return the address.
+fn serve(valve: Valve, port: u16) -> io::Result<SocketAddr> {
+    // A socket that is bound and does not listen keeps the port, while connections are refused.
+    let reservation = bind((Ipv4Addr::LOCALHOST, port).into())?;
+    let address = reservation.local_addr()?;
+    Handle::current().spawn(async move {
+        let _reservation = reservation;
+        loop {
+            valve.board.until(|now| valve.accepts(now)).await;
+            select! {
+                biased;
+                () = valve.board.until(|now| !valve.accepts(now)) => {}
+                _ = accept(&valve, address) => sleep(RETRY).await,
+            }
+        }
+    });
+    Ok(address)
+}
+
+async fn accept(valve: &Valve, address: SocketAddr) -> io::Result<()> {
+    let listener = bind(address)?.listen(1024)?;
+    loop {
+        let (stream, _) = listener.accept().await?;
+        stream.set_nodelay(true)?;
+        let (reader, writer) = stream.into_split();
+        valve.attach(Conn { reader: Box::new(reader), writer: Box::new(writer) }, "a client");
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}

@@ -1,0 +1,106 @@
+//! The story of one message: who published it, who received it, and what failed meanwhile. Pure.
+
+use bruit_wire::human::{counted, span};
+
+use crate::{
+    ledger::{Event, Id, Ledger, Publish, Step},
+    plan::Plan,
+    report::clock,
+};
+
+/// The characters of a body that a story quotes.
+const QUOTED_MAX: usize = 60;
+
+/// Tell of the message with the id `subject`, or of one that stands for the figure `subject`.
+pub(crate) fn tell(plan: &Plan, ledger: &Ledger, subject: &str) -> Option<String> {
+    let all = || {
+        ledger
+            .channels
+            .iter()
+            .flat_map(|(queue, messages)| messages.iter().map(move |(id, it)| (queue, id, it)))
+    };
+    match subject {
+        "lost" => plan.channels.iter().find_map(|queue| {
+            let title = format!("A message that never reached {queue}");
+            Some(write(
+                &title,
+                vec![published(ledger.lost_and_left(plan, queue)[0].first()?)],
+                ledger,
+                u64::MAX,
+            ))
+        }),
+        "longest_wait" => {
+            let (queue, id, _) = all().max_by_key(|(.., it)| it.first - it.published)?;
+            delivered(plan, ledger, queue, id)
+        }
+        "repeated" => match &ledger.overlap {
+            Some((queue, id, _)) => delivered(plan, ledger, queue, id),
+            None => {
+                let last = ledger.repeats.last()?;
+                delivered(plan, ledger, &last.channel, last.id.as_bytes().try_into().ok()?)
+            }
+        },
+        id => {
+            let id: &Id = id.as_bytes().try_into().ok()?;
+            ledger
+                .channels
+                .keys()
+                .filter_map(|queue| delivered(plan, ledger, queue, id))
+                .reduce(|all, one| all + &one)
+        }
+    }
+}
+
+fn delivered(plan: &Plan, ledger: &Ledger, queue: &str, id: &Id) -> Option<String> {
+    let message = ledger.channels.get(queue)?.get(id)?;
+    let is_its = |it: &&Publish| {
+        (it.sent..=it.answered).contains(&message.published) && it.bodies.contains(&message.body)
+    };
+    let unanswered = || Event {
+        at_ms: message.published,
+        text: "a node takes it, but its producer sees no OK".to_owned(),
+    };
+    let mut events = vec![ledger.publishes(queue).iter().find(is_its).map_or_else(unanswered, published)];
+    let ahead =
+        ledger.messages(queue).filter(|it| it.first > message.published && it.first < message.first).count();
+    for (number, Step { at, party, attempt }) in message.steps.iter().enumerate() {
+        let gets = format!("{}, at {}, gets it", party.client, party.node);
+        let text = match attempt {
+            None => format!("{} finishes it", party.client),
+            Some(attempt) if number > 0 => format!("{gets} again, attempt {attempt}"),
+            Some(_) if ahead > 0 => {
+                format!("{gets} after {}", counted(ahead as u64 * plan.bundle(), "other message"))
+            }
+            Some(_) => gets,
+        };
+        events.push(Event { at_ms: *at, text });
+    }
+    events.extend(ledger.overlap.iter().filter(|it| it.0 == queue && it.1 == *id).map(|it| it.2.clone()));
+    let id = String::from_utf8_lossy(id);
+    let body = ledger.repeats.iter().find(|it| it.id == id && it.channel == queue);
+    let body = body.map(|it| format!(", {:?}", String::from_iter(it.body.trim().chars().take(QUOTED_MAX))));
+    let until = events.iter().map(|event| event.at_ms).max()?;
+    Some(write(&format!("Message {id} of {queue}{}", body.unwrap_or_default()), events, ledger, until))
+}
+
+fn published(Publish { party, sent, answered, .. }: &Publish) -> Event {
+    let took = span(answered.saturating_sub(*sent));
+    Event {
+        at_ms: *sent,
+        text: format!("{} publishes it at {}, which answers OK after {took}", party.client, party.node),
+    }
+}
+
+/// List `events` among the faults that were in force between the first of them and `until`.
+fn write(title: &str, events: Vec<Event>, ledger: &Ledger, until: u64) -> String {
+    let since = events.first().map_or(0, |event| event.at_ms);
+    // A disconnect strikes up to a second after it is announced.
+    let faults = ledger.faults.values().filter(|(_, end)| end + 1000 >= since);
+    let faults =
+        faults.map(|(fault, _)| Event { at_ms: fault.at.as_millis() as u64, text: fault.to_string() });
+    let mut all = Vec::from_iter(faults.filter(|fault| fault.at_ms <= until).chain(events));
+    all.sort_by_key(|event| event.at_ms);
+    let lines =
+        all.iter().map(|Event { at_ms, text }| format!("  {}.{:03}  {text}\n", clock(*at_ms), at_ms % 1000));
+    format!("{title}:\n{}", String::from_iter(lines))
+}

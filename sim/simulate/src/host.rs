@@ -1,0 +1,174 @@
+//! Simulated hosts, and the world that they share.
+
+use std::{
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    path::Path,
+    pin::Pin,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::Poll,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use bruit_chaos::{Host, Software};
+use bruit_env::{ALIGNMENT, BoxFut, Entropy, Env, Spawn, WallClock};
+use bruit_machine::{
+    crypto,
+    dice::Dice,
+    disk::SimDisk,
+    tasks::{SimSpawn, Tasks},
+    trace::Trace,
+};
+use bruit_node::Config;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::network::{LOOPBACK, Network};
+
+const DATA: &str = "/data";
+/// Every run begins on 1 January 2026.
+const EPOCH: Duration = Duration::from_secs(1_767_225_600);
+/// Tasks that are polled this often while no time passes will never let it pass.
+const POLLS_MAX: u64 = 1_000_000;
+
+#[derive(Debug)]
+pub(crate) struct World {
+    network: Network,
+    began: Instant,
+    polls: AtomicU64,
+    /// When `polls` last reached a multiple of its limit.
+    checked: Mutex<Option<Instant>>,
+    /// Who kept the clock from advancing. No task runs after that.
+    pub(crate) spinning: OnceLock<Arc<str>>,
+}
+
+impl World {
+    pub(crate) fn new() -> Arc<Self> {
+        let (network, polls, checked, spinning) = Default::default();
+        Arc::new(Self { network, began: Instant::now(), polls, checked, spinning })
+    }
+
+    /// Run a task of `owner`, unless tasks are found to keep each other busy without end.
+    pub(crate) fn watch<F: Future + Unpin>(
+        self: &Arc<Self>,
+        owner: Arc<str>,
+        mut task: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let world = Arc::clone(self);
+        poll_fn(move |cx| {
+            if world.polls.fetch_add(1, Ordering::Relaxed).is_multiple_of(POLLS_MAX)
+                && world.checked.lock().replace(Instant::now()) == Some(Instant::now())
+            {
+                world.spinning.get_or_init(|| Arc::clone(&owner));
+            }
+            if world.spinning.get().is_some() { Poll::Pending } else { Pin::new(&mut task).poll(cx) }
+        })
+    }
+}
+
+impl WallClock for World {
+    fn now(&self) -> SystemTime {
+        UNIX_EPOCH + EPOCH + self.began.elapsed()
+    }
+}
+
+pub(crate) struct SimHost {
+    world: Arc<World>,
+    name: Arc<str>,
+    dice: Dice,
+    pub(crate) disk: SimDisk,
+    tasks: Tasks,
+}
+
+impl SimHost {
+    pub(crate) fn new(world: &Arc<World>, name: &str, dice: Dice, capacity: Option<u64>) -> Self {
+        let disk = SimDisk::new(dice.fork(0), Trace::off(), Path::new(DATA));
+        // The plan alone says how long the disk takes.
+        disk.set_faults(|faults| (faults.capacity, faults.pace.per_mille) = (capacity, 0));
+        Self { world: Arc::clone(world), name: name.into(), dice, disk, tasks: Tasks::default() }
+    }
+
+    /// The environment of a new process.
+    pub(crate) fn env(&mut self) -> Env {
+        let process = Arc::new(Process {
+            world: Arc::clone(&self.world),
+            name: Arc::clone(&self.name),
+            dice: Mutex::new(Dice::new(self.dice.roll())),
+            spawn: SimSpawn(self.tasks.clone()),
+        });
+        Env {
+            net: Arc::new(self.world.network.clone()),
+            disk: Arc::new(self.disk.mount()),
+            crypto: crypto::provider(Dice::new(self.dice.roll())),
+            wall: self.world.clone(),
+            entropy: process.clone(),
+            spawn: process.clone(),
+            background: process,
+        }
+    }
+}
+
+impl Host for SimHost {
+    fn start(&mut self, software: Software) -> io::Result<()> {
+        let env = self.env();
+        env.spawn.spawn(software(env.clone()));
+        Ok(())
+    }
+
+    fn halt(&mut self, loses_power: bool) -> BoxFut<'_, ()> {
+        if loses_power {
+            self.disk.lose_power()
+        } else {
+            self.disk.crash_process()
+        }
+        self.tasks.end();
+        // Tasks may start others while they are dropped.
+        self.tasks.end();
+        Box::pin(async {})
+    }
+
+    fn wipe(&mut self) -> io::Result<()> {
+        self.disk.replace();
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+struct Process {
+    world: Arc<World>,
+    name: Arc<str>,
+    dice: Mutex<Dice>,
+    spawn: SimSpawn,
+}
+
+impl Entropy for Process {
+    fn fill(&self, bytes: &mut [u8]) {
+        self.dice.lock().fill(bytes);
+    }
+}
+
+impl Spawn for Process {
+    fn spawn(&self, task: BoxFut<'static, ()>) {
+        self.spawn.spawn(Box::pin(self.world.watch(Arc::clone(&self.name), task)));
+    }
+}
+
+/// Give the node at `position` its addresses. It stores one message of each `bundle`, so its sizes shrink to match.
+pub(crate) fn place(mut config: Config, position: u16, bundle: u64) -> Config {
+    let [tcp, http, gossip, quic] =
+        [0, 1, 2, 3].map(|port| SocketAddr::new(LOOPBACK, 10_000 + 4 * position + port));
+    (config.tcp_address, config.http_address) = (tcp, Some(http));
+    (config.mesh.gossip_address, config.mesh.mesh_address) = (Some(gossip), quic);
+    (config.data_path, config.broadcast_addresses) = (DATA.into(), vec![LOOPBACK.to_string()]);
+    let journal = &mut config.journal;
+    // Every segment lies in memory, twice.
+    journal.segment_size =
+        (journal.segment_size / bundle).clamp(64 << 10, 1 << 20).next_multiple_of(ALIGNMENT as u64);
+    journal.min_free_bytes = journal.min_free_bytes.div_ceil(bundle);
+    journal.cache_bytes /= bundle as usize;
+    config
+}

@@ -1,0 +1,62 @@
+//! Runs a user's test with many seeds, and explains the first that fails.
+
+use std::{env, path::Path};
+
+use anyhow::{Context, Result, bail, ensure};
+use bruit_chaos::{Mode, Plan};
+
+use crate::{
+    mesh::Mesh,
+    run::{Test, run_with},
+    shrink::shrink,
+};
+
+/// Run `test` against the mesh and the faults of a plan, once for each of `seeds` seeds.
+///
+/// `plan` is the path of a plan file, or `"mild"` or `"rough"` for three nodes with random faults. `BRUIT_SEED=17` in
+/// the environment runs that seed alone. Call this from a plain `#[test]`: it brings its own runtime.
+///
+/// # Panics
+/// The plan is invalid, the test or a handler panics, or the run misses an expectation of the plan. The message names
+/// the seed and the faults that the failure needs.
+#[track_caller]
+pub fn simulate<F: Future<Output = ()> + 'static>(
+    plan: impl AsRef<Path>,
+    seeds: u64,
+    test: impl Fn(Mesh) -> F,
+) {
+    if let Err(failure) = search(plan.as_ref(), seeds, &|mesh| Box::pin(test(mesh))) {
+        panic!("{failure:#}");
+    }
+}
+
+fn search(path: &Path, count: u64, test: Test<'_>) -> Result<()> {
+    ensure!(
+        tokio::runtime::Handle::try_current().is_err(),
+        "simulate brings its own runtime: call it from a plain #[test]"
+    );
+    ensure!(count > 0, "0 seeds would test nothing");
+    let plan = Plan::load(path, Mode::Test)?;
+    let (first, count) = match env::var("BRUIT_SEED") {
+        Ok(seed) => (seed.parse().context("BRUIT_SEED is not a number")?, 1),
+        Err(_) => (plan.seed.unwrap_or(1), count),
+    };
+    for seed in (0..count).map(|nth| first.wrapping_add(nth)) {
+        let run = |plan: &Plan| run_with(plan, seed, Some("repeated"), Some(test));
+        let outcome = run(&plan)?;
+        if outcome.report.findings.is_empty() {
+            continue;
+        }
+        let findings = outcome.report.findings.join("\n");
+        if run(&plan)?.report.to_text() != outcome.report.to_text() {
+            bail!(
+                "seed {seed} fails: {findings}\nA second run of that seed went differently, so the test is not deterministic. \
+                 The usual causes are SystemTime, the order of a HashMap, select! without biased, and state that outlives a run."
+            );
+        }
+        let smallest = shrink(&plan, &outcome.report, &run);
+        let story = smallest.outcome.as_ref().unwrap_or(&outcome).story.as_deref().unwrap_or_default();
+        bail!("seed {seed} fails (BRUIT_SEED={seed} repeats it): {findings}\n{smallest}{story}");
+    }
+    Ok(())
+}

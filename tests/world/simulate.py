@@ -1,0 +1,142 @@
+"""`bruit simulate` and `bruit export --plan`, from outside."""
+
+import json
+import re
+import unittest
+from xml.etree import ElementTree
+
+from harness import BRUIT, ROOT, Case, request, until
+
+# Each consumer finishes 10 messages a second. Without zone b, 4 a second pile up; with it, 6 a second are worked off.
+PLAN = """length = "45s"
+faults = ["2s power-off b for 20s"]
+expect = { refused = 0, caught_up = "20s" }
+nodes = { a = ["a1"], b = ["b1"], c = ["c1"] }
+topics.orders.channels = ["billing"]
+producers.web = { topic = "orders", rate = "24/s" }
+consumers.billing = { channel = "orders/billing", count = 3, takes = "100ms", ready = 2 }
+"""
+
+
+def plan(length, *faults, more=""):
+    return f'length = "{length}"\nfaults = {json.dumps(faults)}\n{more}\n' + PLAN.split("\n", 3)[3]
+
+
+class Simulate(Case):
+    def simulate(self, text, *words, code=0, **env):
+        (self.dir / "plan.toml").write_text(text)
+        return self.call(BRUIT, "simulate", "plan.toml", *words, code=code, **env)
+
+    def report(self, text, *words, code=0):
+        self.simulate(text, "--report=run.json", *words, code=code)
+        return json.loads(self.read("run.json"))
+
+    def read(self, name):
+        return (self.dir / name).read_text()
+
+    def test_a_lost_zone_gives_the_backlog_that_arithmetic_predicts_and_the_same_bytes_twice(self):
+        names = [f"run.{ending}" for ending in ("json", "html", "xml", "md")]
+        runs = [[self.simulate(PLAN, *(f"--report={name}" for name in names)), *map(self.read, names)] for _ in "12"]
+        self.assertEqual(*runs)
+        said, report, page, junit, markdown = runs[0]
+        report = json.loads(report)
+        self.assertRegex(said, r"(?s)0:02  power-off b for 20s.*takes over for b1.*0:22  b1 is back.*has caught up")
+        self.assertAlmostEqual(max(report["timeline"]["channels"]["orders/billing"]["waiting"]), 80, delta=25)
+        self.assertAlmostEqual(report["caught_up_ms"], 13_000, delta=6_000)
+        self.assertEqual((report["lost"], report["channels"]["orders/billing"]["left"]), (0, 0))
+        self.assertEqual(ElementTree.fromstring(junit).attrib, {"name": "plan.toml", "tests": "4", "failures": "0"})
+        self.assertIn("## Nothing is lost when b loses power.", markdown)
+        self.assertEqual(json.loads(re.search(r'id="data">(.*)</script>', page)[1])["report"]["events"], report["events"])
+        self.assertNotRegex(page, r"https?:|src=|href=")
+
+    def test_every_kind_of_fault_is_survived_and_a_repeat_is_explained(self):
+        faults = ["1s delay a by 50ms for 1s", "1s slow-disk b1 by 50ms for 1s", "2s disconnect billing"]
+        faults += ["3s fill-disk all for 8s", "4s partition billing for 2s", "6s partition a from b for 1s"]
+        faults += ["7s kill billing", "0s destroy c1 for 1s", "12s kill a1", "13s power-off b1 for 1s"]
+        text = plan("20s", *faults, "15s restart all")
+        report = self.report(text)
+        self.assertEqual(len(report["faults"]), 11)
+        self.assertGreater(report["refused"], 0)
+        story = self.simulate(text, "--explain", report["repeated_messages"][0]["id"])
+        self.assertRegex(story, r"(?s)web publishes it at.*gets it again, attempt")
+
+    def test_a_failure_is_marked_and_shrunk_to_a_plan_that_fails_again(self):
+        faults = ["1s disconnect billing", "2s delay a1 by 5ms for 1s", "4s kill b for 4s", "9s slow-disk a by 5ms"]
+        text = plan("10s", *faults, more='expect.refused = 0\nsettings.when_alone = "refuse"').replace(', c = ["c1"]', "")
+        said = self.simulate(text, "--seeds=2", "--report=run.xml", code=5, GITHUB_ACTIONS="true")
+        for phrase in ("2 runs: 0 as expected, 2 not", "::error file=plan.toml,line=3::refused", "One of its 4 faults"):
+            self.assertIn(phrase, said)
+        self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='refused']/failure"))
+        self.assertRegex(self.read("plan.failed.toml"), r'faults = \[\s+"1s kill b for \ds",\s+\]')
+        self.assertIn("a1 refuses publishes", self.call(BRUIT, "simulate", "plan.failed.toml", code=5))
+
+    def test_a_loss_is_found_and_a_second_copy_prevents_it(self):
+        safe = plan("6s", "0s kill billing for 4s", "3s destroy b1 for 1s")
+        (self.dir / "safe.toml").write_text(safe)
+        report = self.report(safe + "settings.copies = 1", "--compare=safe.toml", code=5)
+        self.assertAlmostEqual(report["lost"], 24, delta=4)
+        self.assertEqual(report["compared"]["lost"], 0)
+        self.assertGreater(report["on_one_disk"], report["compared"]["on_one_disk"])
+        self.assertGreater(report["compared"]["on_one_disk"], 0)
+        story = self.simulate(safe + "settings.copies = 1", "--explain=lost")
+        self.assertRegex(story, r"(?s)never reached orders/billing.*publishes it at b1.*destroy b1")
+        self.assertIn("no message", self.simulate(safe, "--explain=lost", code=3))
+
+    def test_hosts_decide_how_long_a_publish_takes_and_when_a_disk_is_full(self):
+        story = self.simulate(plan("1s", more='hosts = { sync = "30ms", distance = "40ms" }'), "--explain=longest_wait")
+        self.assertGreaterEqual(int(re.search(r"answers OK after (\d+) ms", story)[1]), 110)
+        full = plan("10s", "0s kill billing for 10s", more='hosts.disk = "12MiB"\nsettings.min_free_disk = "4MiB"')
+        self.assertGreater(self.report(full.replace('/s"', '/s", size = "96KiB"'))["refused"], 0)
+
+    def test_bundles_are_counted_whole_and_a_run_that_cannot_catch_up_says_what_is_left(self):
+        report = self.report(plan("2s", more='settle = "1s"').replace("24/s", "26000/s"), code=5)
+        self.assertEqual((report["bundle"], report["failed"]), (2, ["left"]))
+        self.assertAlmostEqual(report["channels"]["orders/billing"]["left"], 52_000, delta=2_000)
+
+    def test_bad_plans_and_flags_are_refused(self):
+        lines = {
+            "expect.caught_up = 3": "with a unit",
+            'expect.on_one_disk = "few"': "whole number",
+            "expect.lost = 1": "always 0",
+            'hosts.disk = "big"': "write a size",
+            'hosts.distance = "1h"': "up to 1s",
+            'hosts.synk = "1ms"': "did you mean sync?",
+            'faults = ["1s kill program",': "no node or client is called program",
+            '"1s kill consumers"]': "can be stopped",
+            'settings.join = "127.0.0.1:1"': "cannot be set in a plan",
+            'settings.copies = "many"': "many",
+            'policies.orders.keep = "long"': "7d",
+            f"nodes.all = {json.dumps([f'n{n}' for n in range(101)])}": "at most 100 nodes",
+        }
+        said = self.simulate("\n".join(lines), code=2)
+        for number, problem in enumerate(lines.values(), 1):
+            self.assertRegex(said, rf"plan.toml:{number}: .*{re.escape(problem)}")
+        self.assertIn("nothing is published", said)
+        self.assertIn("shorten the plan", self.simulate(plan("24h").replace("24/s", "100000/s"), code=2))
+        for flag in ("--seeds=0", "--report=run.pdf", "--explain=why", "--compare=missing.toml"):
+            self.simulate(PLAN, flag, code=2)
+        self.assertIn("cannot write", self.simulate(plan("1s"), "--report=missing/run.json", code=1))
+
+    def test_the_example_plans_are_valid(self):
+        for example in (ROOT / "sim/simulate/plans").glob("*.toml"):
+            said = self.simulate(example.read_text(), "--compare=missing.toml", code=2)
+            self.assertNotIn("plan.toml:", said)
+
+    def test_a_running_node_is_exported_as_a_plan_that_runs_and_imports(self):
+        node = self.node("--msg-timeout=45s", "--cluster-name=private", "--statsd-prefix=private")
+        node.post("/topic/create?topic=orders")
+        node.post("/channel/create?topic=orders&channel=all")
+        node.post("/pub?topic=orders", "private body")
+        self.start(BRUIT, "tail", "orders", "--channel=all", "--nsqd-tcp-address", node.address("TCP")).says("private")
+        node.wait_until_consumed("orders")
+        text = self.call(BRUIT, "export", "--plan", "--node", node.address())
+        for line in ('msg_timeout = "45s"', "size = 12", 'channel = "orders/all"\ncount = 1'):
+            self.assertIn(line, text)
+        self.assertNotRegex(text, r"private|127\.0")
+        self.assertGreater(self.report(text)["channels"]["orders/all"]["finished"], 0)
+        other = self.node(data="other")
+        self.call(BRUIT, "import", "plan.toml", "--node", other.address())
+        until("it has the channel", lambda: request(other.address(), "/channels?topic=orders")[1]["channels"] == ["all"])
+
+
+unittest.main()
