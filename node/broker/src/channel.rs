@@ -5,6 +5,10 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use bruit_consumer::{
+    client::Client,
+    wait_queue::{Action, Consumer, WaitQueue, WaitState},
+};
 use bruit_journal::{
     checkpoint::{ChannelState, HeldRange},
     ranges::RangeMap,
@@ -16,10 +20,6 @@ use parking_lot::{Mutex, MutexGuard};
 use self::latency::Latencies;
 use crate::{
     clock::millis,
-    consumer::{
-        client::Client,
-        wait_queue::{Action, Consumer, WaitQueue, WaitState},
-    },
     log::{
         commits::ChannelProgress,
         pending::Pending,

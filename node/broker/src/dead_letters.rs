@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_journal::ranges::RangeSet;
+use bruit_policy::DEAD_SUFFIX;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 use siphasher::sip::SipHasher13;
 use tokio::sync::Notify;
 
-/// Ends the name of a channel of dead letters.
-pub(super) const SUFFIX: &str = ".dead";
 /// Longest name of a channel, in bytes.
 const NAME_MAX: usize = 64;
 
@@ -49,7 +48,7 @@ impl Cause {
 
 /// Whether a channel holds dead letters, and so gets only what is handed over to it.
 pub fn is_dead_letter_channel(channel: &ChannelName) -> bool {
-    channel.as_str().ends_with(SUFFIX)
+    channel.as_str().ends_with(DEAD_SUFFIX)
 }
 
 /// The channel for the dead letters of another. `None` if it can have none: it is ephemeral, or has dead letters itself.
@@ -63,11 +62,11 @@ pub fn dead_letter_channel(topic: &TopicName, channel: &ChannelName) -> Option<C
 /// The name for the dead letters of a channel. If there is no room for the suffix, a number made from the whole name
 /// stands in place of its end.
 fn named_after(channel: &str) -> String {
-    let name = format!("{channel}{SUFFIX}");
+    let name = format!("{channel}{DEAD_SUFFIX}");
     if name.len() <= NAME_MAX {
         return name;
     }
-    let end = format!("-{:08x}{SUFFIX}", SipHasher13::new().hash(channel.as_bytes()) as u32);
+    let end = format!("-{:08x}{DEAD_SUFFIX}", SipHasher13::new().hash(channel.as_bytes()) as u32);
     let begin = channel.get(..NAME_MAX - end.len()).unwrap_or_default();
     format!("{begin}{end}")
 }
@@ -78,7 +77,7 @@ pub fn source_channel<'a>(
     dead_channel: &'a ChannelName,
     channels: impl IntoIterator<Item = &'a ChannelName>,
 ) -> Option<&'a str> {
-    let begin = dead_channel.as_str().strip_suffix(SUFFIX).filter(|begin| !begin.is_empty())?;
+    let begin = dead_channel.as_str().strip_suffix(DEAD_SUFFIX).filter(|begin| !begin.is_empty())?;
     let is_full = dead_channel.as_str().len() == NAME_MAX;
     let mut long = channels.into_iter().filter(|channel| is_full && channel.as_str().len() > begin.len());
     let found = long.find(|channel| named_after(channel.as_str()) == dead_channel.as_str());
@@ -139,7 +138,7 @@ mod tests {
             );
             assert_eq!(source_channel(dead_channel, &channels), Some(channel.as_str()));
         }
-        assert_eq!(source_channel(&dead_channel[4], &[]), dead_channel[4].as_str().strip_suffix(SUFFIX));
+        assert_eq!(source_channel(&dead_channel[4], &[]), dead_channel[4].as_str().strip_suffix(DEAD_SUFFIX));
         assert_eq!(source_channel(&channels[4], &channels), None);
     }
 }

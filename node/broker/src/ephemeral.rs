@@ -15,11 +15,10 @@
 
 use std::sync::Arc;
 
+use bruit_consumer::client::Client;
 use bruit_wire::ChannelName;
 
-use crate::{
-    channel::Channel, consumer::client::Client, log::commits::Ticket, registry::Broker, topic::Topic,
-};
+use crate::{channel::Channel, log::commits::Ticket, registry::Broker, topic::Topic};
 
 impl Topic {
     /// Find the channel for a consumer on another node, or create it if the rule allows that. `mesh_knows` says

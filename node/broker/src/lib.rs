@@ -1,9 +1,9 @@
 //! The broker: topics, channels, and the commit loop that makes publishes durable.
 //!
 //! A publish to a [`topic`] is staged in the [`log`] and written by the commit loop, one of the [`tasks`]. The topic's
-//! channels then see it. A [`channel`] delivers it to a [`consumer`], as its [`policy`] allows; the channel's state is
-//! the pure [`queue`]. [`replication`] stores and serves other nodes' topics. [`registry`] knows all topics, and
-//! [`opening`] starts everything.
+//! channels then see it. A [`channel`] delivers it to a [consumer](bruit_consumer), as its [policy](bruit_policy) allows;
+//! the channel's state is the pure [`queue`]. [`replication`] stores and serves other nodes' topics. [`registry`] knows
+//! all topics, and [`opening`] starts everything.
 //!
 //! **Invariants:** no message body is copied between the journal's buffer and a consumer's socket on first delivery. No
 //! lock is held over an await. No task or timer exists per message. No module imports one that imports it.
@@ -12,26 +12,30 @@ mod changes;
 mod channel;
 mod clock;
 mod config;
-mod consumer;
 mod dead_letters;
 mod ephemeral;
 mod full;
 mod log;
 mod opening;
-mod policy;
 mod queue;
 mod queued_at;
 mod registry;
 mod replication;
 mod shared;
-mod signal;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod timer;
 mod topic;
 
+pub use bruit_consumer::{
+    Signal,
+    client::{Client, ClientStats, Identity},
+    proximity::Location,
+    wait_queue::WaitState,
+};
 pub use bruit_journal::admission::Refused;
+pub use bruit_policy::{EVENTS, KEYS, Policies, Policy, glob_for, span};
 
 pub use self::{
     changes::Changes,
@@ -43,18 +47,12 @@ pub use self::{
     },
     clock::{Clock, millis},
     config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
-    consumer::{
-        client::{Client, ClientStats, Identity},
-        proximity::Location,
-        wait_queue::WaitState,
-    },
     dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
     log::{
         commits::{Commits, ReplicaRecords, Settled, Ticket},
         outbox::{Behind, Chunk, Outbox, Parcel},
     },
     opening::{Opening, Tasks},
-    policy::{EVENTS, KEYS, Policies, Policy, glob_for, span},
     queue::{
         Output, RequeueError,
         delivery::Want,
@@ -67,7 +65,6 @@ pub use self::{
         description::{ChannelDescription, Description},
         inventory::Inventory,
     },
-    signal::Signal,
     tasks::bounds::{Loss, Sifted},
     topic::{
         Topic, TopicStats,

@@ -35,6 +35,7 @@ use bruit_journal::{
     replay::push_held,
     store::ReadBack,
 };
+use bruit_policy::{MaxAttempts, bounds::Bounds};
 use bruit_wire::relay::GiveBack;
 use bytes::Bytes;
 
@@ -56,7 +57,6 @@ use crate::{
         pending::Pending,
         tail::{DeferredRecord, Tail},
     },
-    policy::{MaxAttempts, bounds::Bounds},
     queued_at::QueuedAt,
 };
 

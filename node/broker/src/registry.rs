@@ -9,8 +9,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use bruit_consumer::client::{Client, ClientStats};
 use bruit_env::Rising;
 use bruit_journal::{Durability, Replicas, admission::Refused};
+use bruit_policy::{EVENTS, Policies};
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -18,9 +20,7 @@ use tokio::sync::Notify;
 use crate::{
     changes::Changes,
     clock::Clock,
-    consumer::client::{Client, ClientStats},
     log::commits::{Commits, Ticket},
-    policy::{EVENTS, Policies},
     shared::Shared,
     topic::{Topic, directory::Directory},
 };

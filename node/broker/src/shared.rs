@@ -7,6 +7,7 @@ use std::sync::{
 
 use bruit_env::Env;
 use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
+use bruit_policy::Policies;
 use bruit_wire::{TopicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -18,7 +19,6 @@ use crate::{
     dead_letters::Worklist,
     full::Full,
     log::commits::Commits,
-    policy::Policies,
     timer::Timer,
 };
 

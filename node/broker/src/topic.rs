@@ -11,6 +11,7 @@ use std::{
 use bruit_journal::{
     Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet, replay::RecoveredTopic,
 };
+use bruit_policy::Policies;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 
@@ -23,7 +24,6 @@ use crate::{
         stage::{Stage, Staged},
         tail::{Committed, Tail},
     },
-    policy::Policies,
     queue::{Queue, storage::Storage},
     shared::Shared,
 };

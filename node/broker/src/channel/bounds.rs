@@ -2,14 +2,15 @@
 
 use std::{ops::Range, sync::Arc};
 
+use bruit_policy::{
+    Policies,
+    bounds::{Bounds, Then},
+};
+
 use super::{Channel, ChannelCore};
 use crate::{
     dead_letters::{Cause, dead_letter_channel},
     log::tail::Tail,
-    policy::{
-        Policies,
-        bounds::{Bounds, Then},
-    },
     queue::{Queue, filter::Rules},
 };
 

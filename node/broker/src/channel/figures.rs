@@ -5,8 +5,9 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use bruit_consumer::client::{Client, ClientStats};
+
 use super::{Channel, latency::Sketch};
-use crate::consumer::client::{Client, ClientStats};
 
 /// A channel's figures (PROTOCOL.md, "Figures").
 #[derive(Debug, Clone, Copy, Default)]

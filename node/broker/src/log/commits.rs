@@ -12,6 +12,7 @@ use std::{
     task::Poll,
 };
 
+use bruit_consumer::Signal;
 use bruit_journal::{Durability, Op, Run, Span, admission::Refused};
 use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
@@ -23,7 +24,7 @@ use super::{
     stage::Staged,
     tail::Committed,
 };
-use crate::{config::ReplicationConfig, signal::Signal};
+use crate::config::ReplicationConfig;
 
 /// Bytes that may wait for a commit, over all topics. Above the limit, connections stop reading publishes until a
 /// commit is done.

@@ -5,10 +5,9 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use bruit_policy::Dedupe;
 use hashbrown::{HashTable, hash_table::Entry};
 use siphasher::sip128::SipHasher13;
-
-use crate::policy::Dedupe;
 
 /// Messages that a topic remembers. Beyond that, the oldest are forgotten early.
 pub(crate) const REMEMBERED_MAX: usize = 1_000_000;

@@ -11,12 +11,13 @@ use std::{
     },
 };
 
+use bruit_consumer::Signal;
 use bruit_journal::record::{Found, Record, Walk};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{config::ReplicationConfig, signal::Signal};
+use crate::config::ReplicationConfig;
 
 /// Bytes that may wait for one replica. One that falls further behind is given up, and catches up from the journal.
 const WAITING_MAX: usize = 64 * 1024 * 1024;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use bruit_consumer::Signal;
 use bruit_journal::Span;
+use bruit_policy::Dedupe;
 use bruit_wire::{MessageId, nsq};
 use bytes::{Bytes, BytesMut};
 
 use super::dedupe::DedupeWindow;
-use crate::{policy::Dedupe, signal::Signal};
 
 /// A record takes no further publish once it holds this many bytes. This bounds what one damaged byte can cost.
 const RECORD_SOFT_MAX: usize = 256 * 1024;

@@ -6,10 +6,11 @@
 use std::ops::Range;
 
 use bruit_journal::ranges::RangeSet;
+use bruit_policy::bounds::Then;
 use bruit_wire::nsq;
 
 use super::Queue;
-use crate::{dead_letters::Cause, log::tail::Tail, policy::bounds::Then};
+use crate::{dead_letters::Cause, log::tail::Tail};
 
 /// Messages over which the edge moves at once, so that consumers never wait for long.
 const STRIDE: u64 = 100_000;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_journal::{Run, RunList, Span, ranges::RangeSet, store::ReadBack};
+use bruit_policy::{Policies, Policy};
 use bruit_wire::{MessageId, nsq, relay::GiveBack};
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -17,10 +18,7 @@ use super::{
     storage::Storage,
     turns::{FRONT, Turns},
 };
-use crate::{
-    log::tail::{Committed, Tail},
-    policy::{Policies, Policy},
-};
+use crate::log::tail::{Committed, Tail};
 
 /// Most messages that a consumer takes at once.
 const BATCH: u64 = 4;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bruit_journal::Span;
+use bruit_policy::{Only, Policies};
 use bruit_wire::nsq::{self, MESSAGE_OVERHEAD};
 use bytes::Bytes;
 
@@ -15,10 +16,7 @@ use super::{
     turns::{FRONT, Reader},
     window::Slot,
 };
-use crate::{
-    log::tail::Tail,
-    policy::{Only, Policies},
-};
+use crate::log::tail::Tail;
 
 /// Bytes of messages to look at in vain before others have their turn.
 const TURN: usize = 256 * 1024;

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::policy::Order;
+use bruit_policy::Order;
 
 /// Messages of a channel that wait behind others, before its cursor waits too.
 const BEHIND_MAX: usize = 10_000;

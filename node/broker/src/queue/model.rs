@@ -7,6 +7,7 @@ use bruit_journal::{
     checkpoint::{ChannelState, HeldRange},
     ranges::RangeSet,
 };
+use bruit_policy::{Policies, Policy};
 use bruit_wire::{MessageId, nsq};
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -18,10 +19,7 @@ use super::{
     ranges::Pace,
     storage::Storage,
 };
-use crate::{
-    log::tail::{Committed, Tail},
-    policy::{Policies, Policy},
-};
+use crate::log::tail::{Committed, Tail};
 
 /// Messages that an ephemeral channel keeps for their first delivery.
 const NEWEST: u64 = 25;

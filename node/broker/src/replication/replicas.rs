@@ -3,6 +3,7 @@
 
 use std::{future::poll_fn, sync::Arc, task::Poll};
 
+use bruit_consumer::Signal;
 use bruit_journal::{Op, Run, checkpoint::TopicState, ranges::RangeSet};
 use bruit_wire::TopicKey;
 
@@ -13,7 +14,6 @@ use crate::{
         outbox::{Chunk, RecordBuffer},
     },
     registry::Broker,
-    signal::Signal,
     tasks::committer::Appended,
     topic::{
         Topic,

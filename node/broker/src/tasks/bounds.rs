@@ -6,13 +6,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
+use bruit_policy::{Keep, Policies, Policy, bounds::Then};
 use bruit_wire::nsq::MESSAGE_OVERHEAD;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
     channel::{Channel, bounds::Age},
-    policy::{Keep, Policies, Policy, bounds::Then},
     registry::Broker,
     topic::Topic,
 };

@@ -2,9 +2,10 @@
 
 use std::io;
 
+use bruit_policy::Dedupe;
 use bruit_wire::nsq::MessageView;
 
-use crate::{log::dedupe::REMEMBERED_MAX, policy::Dedupe, registry::Broker, topic::Topic};
+use crate::{log::dedupe::REMEMBERED_MAX, registry::Broker, topic::Topic};
 
 /// Bytes of the journal to read at once.
 const READ: usize = 4 * 1024 * 1024;

@@ -12,6 +12,7 @@ use std::{
 
 use bruit_env::exit::Exiting;
 use bruit_journal::{Op, Run, Span, checkpoint::SealedSegment, ranges::RangeSet, store::ReadBack};
+use bruit_policy::Keep;
 use bruit_wire::{TopicKey, nsq};
 
 use crate::{
@@ -19,7 +20,6 @@ use crate::{
         commits::{Change, Move, Stored},
         retention::Retention,
     },
-    policy::Keep,
     registry::Broker,
     topic::Topic,
 };

@@ -3,9 +3,10 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bruit_journal::{Op, admission::Refused};
+use bruit_policy::EVENTS;
 
 use super::{Topic, stager::Stager};
-use crate::{log::commits::Ticket, policy::EVENTS};
+use crate::log::commits::Ticket;
 
 impl Topic {
     /// Whether this is the events topic, and not a user's topic of that name.

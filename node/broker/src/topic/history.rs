@@ -3,6 +3,7 @@
 use std::{io, sync::Arc};
 
 use bruit_journal::ranges::RangeSet;
+use bruit_policy::Keep;
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
@@ -13,7 +14,6 @@ use crate::{
         unfinished::{MessageState, Whereabouts},
     },
     dead_letters::Cause,
-    policy::Keep,
     queued_at::QueuedAt,
 };
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bruit_consumer::Signal;
 use bruit_journal::admission::Refused;
 use parking_lot::MutexGuard;
 
@@ -9,7 +10,6 @@ use super::Topic;
 use crate::{
     clock::millis,
     log::{commits::Ticket, stage::Stage},
-    signal::Signal,
 };
 
 /// Stages messages of one topic, and holds the lock for that.

@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 /// Where the key of a message is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Key {
+pub enum Key {
     /// The whole body.
     Body,
     /// Where a JSON pointer leads: the names on the way.
@@ -38,7 +38,7 @@ impl Key {
 
     /// The key of a message. `None` if its body has none: it is not JSON up to there, or nothing is there, or something
     /// other than a text, a number, `true` or `false`.
-    pub(crate) fn read<'a>(&self, body: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    pub fn read<'a>(&self, body: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let names = match self {
             Self::Body => return Some(body.into()),
             Self::UpTo(end) => return memmem::find(body, end.as_bytes()).map(|at| body[..at].into()),

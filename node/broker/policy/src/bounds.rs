@@ -4,7 +4,7 @@ use super::{Policies, TIME_MAX, Value, span};
 
 /// What becomes of messages that are too old or too many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Then {
+pub enum Then {
     Drop,
     /// They are dead letters.
     Dead,
@@ -14,27 +14,27 @@ pub(crate) enum Then {
 
 /// The bounds of one channel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Bounds {
+pub struct Bounds {
     /// How old a message may be, in ms.
-    pub(crate) expire: Option<(u64, Then)>,
+    pub expire: Option<(u64, Then)>,
     /// How many messages may wait.
-    pub(crate) max_depth: Option<(u64, Then)>,
+    pub max_depth: Option<(u64, Then)>,
 }
 
 impl Bounds {
-    pub(crate) const fn is_none(&self) -> bool {
+    pub const fn is_none(&self) -> bool {
         self.expire.is_none() && self.max_depth.is_none()
     }
 
     /// The same for a channel that can have no dead letters.
-    pub(crate) fn without_dead_letters(self) -> Self {
+    pub fn without_dead_letters(self) -> Self {
         let without = |(limit, then)| (limit, if then == Then::Dead { Then::Drop } else { then });
         Self { expire: self.expire.map(without), max_depth: self.max_depth.map(without) }
     }
 }
 
 impl Policies {
-    pub(crate) fn bounds(&self, topic: &str, channel: &str) -> Bounds {
+    pub fn bounds(&self, topic: &str, channel: &str) -> Bounds {
         let about = || self.0.iter().filter(|(policy, _)| policy.is_about(topic, Some(channel)));
         let expire = about().find_map(|(_, value)| match value {
             Value::Expire(age, then) => Some((*age, *then)),
@@ -48,7 +48,7 @@ impl Policies {
     }
 
     /// Whether any channel may have bounds.
-    pub(crate) fn have_bounds(&self) -> bool {
+    pub fn have_bounds(&self) -> bool {
         self.0.iter().any(|(_, value)| matches!(value, Value::Expire(..) | Value::MaxDepth(..)))
     }
 }

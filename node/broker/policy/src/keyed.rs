@@ -9,7 +9,7 @@ use super::{Policies, Policy, TIME_MAX, Value, key::Key, span};
 
 /// Which messages a channel wants.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Only {
+pub struct Only {
     key: Key,
     values: Vec<String>,
 }
@@ -27,7 +27,7 @@ impl Only {
         values.iter().all(|value| !value.is_empty()).then_some(Self { key, values })
     }
 
-    pub(crate) fn fits(&self, body: &[u8]) -> bool {
+    pub fn fits(&self, body: &[u8]) -> bool {
         let key = self.key.read(body);
         key.is_some_and(|key| self.values.iter().any(|value| *value.as_bytes() == *key))
     }
@@ -35,11 +35,11 @@ impl Only {
 
 /// Which messages a channel delivers one after the other.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Order(Option<Key>);
+pub struct Order(Option<Key>);
 
 impl Order {
     /// Parse `all` or `by KEY`.
-    pub(crate) fn parse(value: &str) -> Option<Self> {
+    pub fn parse(value: &str) -> Option<Self> {
         if value == "all" {
             return Some(Self(None));
         }
@@ -47,7 +47,7 @@ impl Order {
     }
 
     /// The same number for all messages with one key. `None` if a message has no key, and so needs to wait for none.
-    pub(crate) fn key_hash(&self, body: &[u8]) -> Option<u64> {
+    pub fn key_hash(&self, body: &[u8]) -> Option<u64> {
         let Some(key) = &self.0 else { return Some(0) };
         let mut hasher = DefaultHasher::new();
         hasher.write(&key.read(body)?);
@@ -57,15 +57,15 @@ impl Order {
 
 /// Which publishes add nothing, because they repeat an earlier one.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Dedupe {
+pub struct Dedupe {
     /// How long ago the earlier one may be, in ms.
-    pub(crate) within: u64,
-    pub(crate) key: Key,
+    pub within: u64,
+    pub key: Key,
 }
 
 impl Dedupe {
     /// Parse `5m by KEY`. The key has to be named: two equal bodies may both be meant.
-    pub(crate) fn parse(value: &str) -> Option<Self> {
+    pub fn parse(value: &str) -> Option<Self> {
         let (within, key) = value.split_once(" by ")?;
         let within = span(within).filter(|within| (1..=TIME_MAX).contains(within))?;
         Some(Self { within, key: Key::parse(key.trim())? })
@@ -74,7 +74,7 @@ impl Dedupe {
 
 impl Policy {
     /// Which messages a channel wants, if the policy says that.
-    pub(crate) fn only(&self) -> Option<Arc<Only>> {
+    pub fn only(&self) -> Option<Arc<Only>> {
         match self.parse() {
             Ok(Value::Only(only)) => Some(only),
             _ => None,
@@ -83,21 +83,21 @@ impl Policy {
 }
 
 impl Policies {
-    pub(crate) fn dedupe(&self, topic: &str) -> Option<Arc<Dedupe>> {
+    pub fn dedupe(&self, topic: &str) -> Option<Arc<Dedupe>> {
         self.0.iter().find_map(|(policy, value)| match value {
             Value::Dedupe(dedupe) if policy.is_about(topic, None) => Some(Arc::clone(dedupe)),
             _ => None,
         })
     }
 
-    pub(crate) fn order(&self, topic: &str, channel: &str) -> Option<Arc<Order>> {
+    pub fn order(&self, topic: &str, channel: &str) -> Option<Arc<Order>> {
         self.0.iter().find_map(|(policy, value)| match value {
             Value::Order(order) if policy.is_about(topic, Some(channel)) => Some(Arc::clone(order)),
             _ => None,
         })
     }
 
-    pub(crate) fn only(&self, topic: &str, channel: &str) -> Option<Arc<Only>> {
+    pub fn only(&self, topic: &str, channel: &str) -> Option<Arc<Only>> {
         self.0.iter().find_map(|(policy, value)| match value {
             Value::Only(only) if policy.is_about(topic, Some(channel)) => Some(Arc::clone(only)),
             _ => None,

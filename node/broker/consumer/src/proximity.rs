@@ -11,7 +11,7 @@ pub struct Location {
 
 /// How near a consumer is, nearest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Proximity {
+pub enum Proximity {
     /// In the same zone.
     Zone,
     /// In the same region.
@@ -22,7 +22,7 @@ pub(crate) enum Proximity {
 
 impl Location {
     /// How near `region` and `zone` are. To a node that does not know its own place, nothing is near.
-    pub(crate) fn proximity(&self, region: &str, zone: &str) -> Proximity {
+    pub fn proximity(&self, region: &str, zone: &str) -> Proximity {
         if self.region.is_empty() && self.zone.is_empty() {
             Proximity::Any
         } else if self.zone == zone && (self.region == region || self.region.is_empty() || region.is_empty())

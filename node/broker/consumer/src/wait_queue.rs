@@ -73,7 +73,7 @@ impl WaitState {
 
 /// What a channel needs to schedule a consumer.
 #[derive(Debug, Default)]
-pub(crate) struct Waiter {
+pub struct Waiter {
     wait_state: AtomicU8,
     /// Whether the consumer has room. If so, consumers of a higher rank leave messages to it.
     has_room: AtomicBool,
@@ -85,7 +85,7 @@ pub(crate) struct Waiter {
 
 /// What a consumer must do when its task runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
     /// Look for messages.
     Look,
     /// Do nothing: the channel will wake the consumer, or it has no room.
@@ -98,7 +98,7 @@ pub(crate) enum Action {
 }
 
 impl Waiter {
-    pub(crate) fn wait_state(&self) -> WaitState {
+    pub fn wait_state(&self) -> WaitState {
         WaitState::ALL.get(usize::from(self.wait_state.load(Relaxed))).copied().unwrap_or(WaitState::Free)
     }
 
@@ -107,16 +107,16 @@ impl Waiter {
         self.wait_state.store(next as u8, Relaxed);
     }
 
-    pub(crate) fn rank(&self) -> u8 {
+    pub fn rank(&self) -> u8 {
         self.rank.load(Relaxed)
     }
 
-    pub(crate) fn set_rank(&self, rank: u8) {
+    pub fn set_rank(&self, rank: u8) {
         self.rank.store(rank, Relaxed);
     }
 
     /// Record whether the consumer has room, and return what it must do.
-    pub(crate) fn poll(&self, has_room: bool) -> Action {
+    pub fn poll(&self, has_room: bool) -> Action {
         let had_room = self.has_room.load(Relaxed);
         if had_room != has_room {
             self.has_room.store(has_room, Relaxed);
@@ -140,7 +140,7 @@ impl Waiter {
 }
 
 /// What [`WaitQueue`] needs of a consumer.
-pub(crate) trait Consumer {
+pub trait Consumer {
     fn waiter(&self) -> &Waiter;
     /// Whether the consumer wants messages at all: its RDY is not 0.
     fn is_ready(&self) -> bool;
@@ -149,7 +149,7 @@ pub(crate) trait Consumer {
 
 /// A channel's consumers.
 #[derive(Debug)]
-pub(crate) struct WaitQueue<C> {
+pub struct WaitQueue<C> {
     all: Vec<Arc<C>>,
     /// Consumers to call, in the order in which they began to wait.
     queue: VecDeque<Arc<C>>,
@@ -178,27 +178,27 @@ impl<C> Default for WaitQueue<C> {
 }
 
 impl<C: Consumer> WaitQueue<C> {
-    pub(crate) fn all(&self) -> &[Arc<C>] {
+    pub fn all(&self) -> &[Arc<C>] {
         &self.all
     }
 
     /// Whether the ranks of consumers differ, or once did.
-    pub(crate) const fn is_ranked(&self) -> bool {
+    pub const fn is_ranked(&self) -> bool {
         self.ranked
     }
 
     /// When to call [`Self::look_again`], node time in ms.
-    pub(crate) const fn look_at(&self) -> Option<u64> {
+    pub const fn look_at(&self) -> Option<u64> {
         self.look_at
     }
 
-    pub(crate) fn join(&mut self, consumer: &Arc<C>) {
+    pub fn join(&mut self, consumer: &Arc<C>) {
         let rank = consumer.waiter().rank();
         self.ranked |= self.all.iter().any(|other| other.waiter().rank() != rank);
         self.all.push(Arc::clone(consumer));
     }
 
-    pub(crate) fn leave(&mut self, consumer: &Arc<C>) {
+    pub fn leave(&mut self, consumer: &Arc<C>) {
         self.unlink(consumer);
         self.all.retain(|other| !Arc::ptr_eq(other, consumer));
         self.woken.take_if(|woken| Arc::ptr_eq(woken, consumer));
@@ -207,7 +207,7 @@ impl<C: Consumer> WaitQueue<C> {
     }
 
     /// Empty the lists, because there will be no more messages.
-    pub(crate) fn dissolve(&mut self) {
+    pub fn dissolve(&mut self) {
         self.woken = None;
         let lists = self.queue.drain(..).chain(self.watching.drain(..)).chain(self.parked.drain(..));
         lists.for_each(|consumer| consumer.waiter().set(WaitState::Free));
@@ -215,7 +215,7 @@ impl<C: Consumer> WaitQueue<C> {
 
     /// Wake the preferred consumer that has waited longest, and return whether there was one. If not, wake the
     /// watching consumers.
-    pub(crate) fn wake_next(&mut self) -> bool {
+    pub fn wake_next(&mut self) -> bool {
         let first = match self.ranked {
             false => 0,
             true => {
@@ -234,13 +234,13 @@ impl<C: Consumer> WaitQueue<C> {
     }
 
     /// Wake all waiting consumers, and wake the watching ones.
-    pub(crate) fn wake_all(&mut self) {
+    pub fn wake_all(&mut self) {
         while self.wake_next() {}
     }
 
     /// Whether a consumer must leave the messages to preferred ones that have room, or to others that have waited longer. If
     /// so, queue it, and see that one of those is woken.
-    pub(crate) fn yield_to_others(&mut self, consumer: &Arc<C>, has_more: impl FnOnce() -> bool) -> bool {
+    pub fn yield_to_others(&mut self, consumer: &Arc<C>, has_more: impl FnOnce() -> bool) -> bool {
         let rank = consumer.waiter().rank();
         let is_woken = consumer.waiter().wait_state() == WaitState::Woken;
         // Those in the queue have room, and began to wait before this one came.
@@ -262,20 +262,20 @@ impl<C: Consumer> WaitQueue<C> {
     }
 
     /// Note that a consumer has filled its room, or has taken as much as it may at once.
-    pub(crate) fn served(&mut self, consumer: &Arc<C>, has_room: bool) {
+    pub fn served(&mut self, consumer: &Arc<C>, has_room: bool) {
         self.unlink(consumer);
         consumer.waiter().has_room.store(has_room, Relaxed);
     }
 
     /// Queue a consumer that has found nothing. `wait_state` is `Waiting` or `Reading`.
-    pub(crate) fn wait(&mut self, consumer: &Arc<C>, wait_state: WaitState) {
+    pub fn wait(&mut self, consumer: &Arc<C>, wait_state: WaitState) {
         self.unlink(consumer);
         consumer.waiter().set(wait_state);
         self.queue.push_back(Arc::clone(consumer));
     }
 
     /// Note that a consumer took messages.
-    pub(crate) fn took(&self, consumer: &Arc<C>, now: u64) {
+    pub fn took(&self, consumer: &Arc<C>, now: u64) {
         if self.ranked {
             consumer.waiter().took.store(now, Relaxed);
         }
@@ -283,7 +283,7 @@ impl<C: Consumer> WaitQueue<C> {
 
     /// Have a consumer without room told of messages that no other consumer takes, unless there are such messages
     /// now. Return whether preferred consumers are taking the messages that wait.
-    pub(crate) fn watch(&mut self, consumer: &Arc<C>, has_more: bool, now: u64) -> bool {
+    pub fn watch(&mut self, consumer: &Arc<C>, has_more: bool, now: u64) -> bool {
         let is_woken = consumer.waiter().wait_state() == WaitState::Woken;
         self.unlink(consumer);
         let is_busy = |other: &Arc<C>| {
@@ -307,7 +307,7 @@ impl<C: Consumer> WaitQueue<C> {
     }
 
     /// If it is time, wake the parked consumers to check whether preferred ones still take the messages.
-    pub(crate) fn look_again(&mut self, now: u64) {
+    pub fn look_again(&mut self, now: u64) {
         if self.look_at.is_some_and(|at| at <= now) {
             self.look_at = None;
             free(&mut self.parked);

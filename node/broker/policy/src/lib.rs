@@ -4,6 +4,7 @@
 //! pattern whose topic has most characters that are not `*`, then by its channel, then by the alphabet. So a policy for one
 //! queue covers one for many, and two policies never mix.
 
+pub mod bounds;
 mod key;
 mod keyed;
 mod written;
@@ -13,11 +14,14 @@ use std::{cmp::Reverse, sync::Arc};
 use bruit_journal::{Durability, matches};
 
 use self::bounds::Then;
-use crate::dead_letters::SUFFIX;
 
-pub(super) use self::keyed::{Dedupe, Only, Order};
+pub use self::{
+    key::Key,
+    keyed::{Dedupe, Only, Order},
+};
 
-pub(super) mod bounds;
+/// Appended to a channel's name, it names the channel of its dead letters.
+pub const DEAD_SUFFIX: &str = ".dead";
 
 /// What a policy may decide, with what is to be written.
 pub const KEYS: [(&str, &str); 10] = [
@@ -83,20 +87,20 @@ pub struct Policy {
 
 /// How often a channel delivers a message that fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct MaxAttempts {
+pub struct MaxAttempts {
     /// The last delivery; 0 for no end.
-    pub(super) attempts: u16,
+    pub attempts: u16,
     /// Whether the message is dropped then, and not a dead letter.
-    pub(super) drop: bool,
+    pub drop: bool,
 }
 
 /// What a topic keeps of the messages that all its channels are done with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Keep {
+pub struct Keep {
     /// Those published within this time, in ms.
-    pub(super) age: Option<u64>,
+    pub age: Option<u64>,
     /// The newest ones that take this many bytes.
-    pub(super) bytes: Option<u64>,
+    pub bytes: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -201,7 +205,7 @@ impl Policy {
             (None, _) => matches(&self.pattern, topic),
             (Some((topics, channels)), Some(channel)) => {
                 // `orders/*` speaks of channels, not of their dead letters.
-                let is_meant = !channel.ends_with(SUFFIX) || channels.ends_with(SUFFIX);
+                let is_meant = !channel.ends_with(DEAD_SUFFIX) || channels.ends_with(DEAD_SUFFIX);
                 is_meant && matches(topics, topic) && matches(channels, channel)
             }
             (Some(_), None) => false,
@@ -233,7 +237,7 @@ impl Policies {
     }
 
     /// What the policy `keep` retains of a topic, on its owner and on replicas.
-    pub(super) fn history(&self, topic: &str) -> Option<Keep> {
+    pub fn history(&self, topic: &str) -> Option<Keep> {
         let keep = self.0.iter().find_map(|(policy, value)| match value {
             Value::Keep(_) if topic == EVENTS && policy.pattern != EVENTS => None,
             Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
@@ -248,7 +252,7 @@ impl Policies {
     }
 
     /// What an owner retains: the topic's history, or else the messages from which `dedupe` recovers after a restart.
-    pub(super) fn keep(&self, topic: &str) -> Option<Keep> {
+    pub fn keep(&self, topic: &str) -> Option<Keep> {
         self.history(topic).or_else(|| Some(Keep { age: Some(self.dedupe(topic)?.within), bytes: None }))
     }
 
@@ -269,7 +273,7 @@ impl Policies {
         copies.max().unwrap_or(0)
     }
 
-    pub(super) fn durability(&self, topic: &str) -> Option<Durability> {
+    pub fn durability(&self, topic: &str) -> Option<Durability> {
         self.0.iter().find_map(|(policy, value)| match value {
             Value::Durability(durability) if policy.is_about(topic, None) => Some(*durability),
             _ => None,
@@ -277,14 +281,14 @@ impl Policies {
     }
 
     /// How far back a new channel begins, in ms.
-    pub(super) fn start(&self, topic: &str, channel: &str) -> Option<u64> {
+    pub fn start(&self, topic: &str, channel: &str) -> Option<u64> {
         self.0.iter().find_map(|(policy, value)| match value {
             Value::Start(ago) if policy.is_about(topic, Some(channel)) => Some(*ago),
             _ => None,
         })
     }
 
-    pub(super) fn max_attempts(&self, topic: &str, channel: &str) -> MaxAttempts {
+    pub fn max_attempts(&self, topic: &str, channel: &str) -> MaxAttempts {
         let found = self.0.iter().find_map(|(policy, value)| match value {
             Value::MaxAttempts(max) if policy.is_about(topic, Some(channel)) => Some(*max),
             _ => None,
@@ -295,7 +299,7 @@ impl Policies {
 
 impl MaxAttempts {
     /// Whether a message that has failed so often is not delivered again.
-    pub(super) const fn is_reached(self, attempts: u16) -> bool {
+    pub const fn is_reached(self, attempts: u16) -> bool {
         self.attempts > 0 && attempts >= self.attempts
     }
 }

@@ -208,12 +208,12 @@ impl Client {
     }
 
     /// Whether the client is another node, which consumes for its own clients.
-    pub(crate) fn is_relay(&self) -> bool {
+    pub fn is_relay(&self) -> bool {
         self.waiter.rank() >= RELAY_RANK
     }
 
     /// How near the client is to this node.
-    pub(crate) fn proximity(&self) -> Proximity {
+    pub fn proximity(&self) -> Proximity {
         match self.waiter.rank() % RELAY_RANK {
             0 => Proximity::Zone,
             1 => Proximity::Region,

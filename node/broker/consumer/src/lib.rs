@@ -1,5 +1,8 @@
 //! Consumers: what the broker knows about a connection, and which consumer gets the next message.
 
-pub(crate) mod client;
-pub(crate) mod proximity;
-pub(crate) mod wait_queue;
+pub mod client;
+pub mod proximity;
+mod signal;
+pub mod wait_queue;
+
+pub use self::signal::Signal;
