@@ -112,24 +112,23 @@ pub(super) struct Done {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn topic(args: &TopicArgs) -> anyhow::Result<ExitCode> {
-    run(Queue { topic: &args.topic, channel: None }, args.action, &args.how)
+pub(super) async fn topic(args: &TopicArgs) -> anyhow::Result<ExitCode> {
+    run(Queue { topic: &args.topic, channel: None }, args.action, &args.how).await
 }
 
 /// Change or show a channel.
 ///
 /// # Errors
 /// As [`topic`].
-pub(super) fn channel(args: &ChannelArgs) -> anyhow::Result<ExitCode> {
-    run(Queue { topic: &args.topic, channel: Some(&args.channel) }, args.action, &args.how)
+pub(super) async fn channel(args: &ChannelArgs) -> anyhow::Result<ExitCode> {
+    run(Queue { topic: &args.topic, channel: Some(&args.channel) }, args.action, &args.how).await
 }
 
-fn run(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+async fn run(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
     let http = how.node.http();
     if action == Action::Show || (action.drops_messages() && !how.yes) {
-        let Some((document, queues)) = runtime.block_on(find(&http, queue))? else {
-            return Ok(runtime.block_on(queues::report_unknown(&http, queue.topic, queue.channel)));
+        let Some((document, queues)) = find(&http, queue).await? else {
+            return Ok(queues::report_unknown(&http, queue.topic, queue.channel).await);
         };
         if action == Action::Show {
             return show(queue, &document, &queues, how);
@@ -138,7 +137,7 @@ fn run(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Result<ExitCo
             return Ok(code);
         }
     }
-    runtime.block_on(change(queue, action, how))
+    change(queue, action, how).await
 }
 
 /// Request a queue: the document about its topic, and the queue alone. `None` if the mesh does not know it.

@@ -77,23 +77,22 @@ enum Action {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(super) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
     match &args.action {
-        None => runtime.block_on(list(args)),
+        None => list(args).await,
         Some(Action::Redrive { channel, selector, rate, into, dry_run, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
-            let (own, letters) = runtime.block_on(both(&http, channel))?;
+            let (own, letters) = both(&http, channel).await?;
             let target = into.clone().unwrap_or(own);
             let target = ChannelPath { topic: channel.topic.clone(), channel: target };
             let more = format!("&create=true&out_of={}", encoded(letters.as_str()));
-            runtime.block_on(history::redeliver(&http, &target, &selection, *rate, *dry_run, &more))
+            history::redeliver(&http, &target, &selection, *rate, *dry_run, &more).await
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
-            let (_, letters) = runtime.block_on(both(&http, channel))?;
+            let (_, letters) = both(&http, channel).await?;
             let letters = ChannelPath { topic: channel.topic.clone(), channel: letters };
-            runtime.block_on(history::drop_selected(&http, &letters, &selection, *dry_run, *yes))
+            history::drop_selected(&http, &letters, &selection, *dry_run, *yes).await
         }
     }
 }

@@ -51,12 +51,11 @@ enum DebugCommand {
 ///
 /// # Errors
 /// The node does not answer, or the file exists or cannot be written.
-pub(super) fn run(args: &DebugArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &DebugArgs) -> anyhow::Result<ExitCode> {
     let DebugCommand::Bundle { file, node } = &args.command;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (http, system) = (node.http(), rustix::system::uname());
     let mut bundle = json!({
-        "info": runtime.block_on(http.json("/info"))?,
+        "info": http.json("/info").await?,
         "collector": {
             "version": version::long(),
             "time": jiff::Timestamp::now().to_string(),
@@ -66,7 +65,7 @@ pub(super) fn run(args: &DebugArgs) -> anyhow::Result<ExitCode> {
     });
     let mut code = ExitCode::SUCCESS;
     for (name, target) in PARTS {
-        bundle[name] = runtime.block_on(part(&http, target)).unwrap_or_else(|error| {
+        bundle[name] = part(&http, target).await.unwrap_or_else(|error| {
             eprintln!("bruit: {name} is missing: {error}");
             code = ExitCode::from(IN_PART);
             json!({ "error": error.to_string() })

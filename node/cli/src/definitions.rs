@@ -104,13 +104,12 @@ enum Step {
 ///
 /// # Errors
 /// The node cannot be reached.
-pub(super) fn export(args: &ExportArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (definitions, queues) = runtime.block_on(current(&args.node.http()))?;
+pub(super) async fn export(args: &ExportArgs) -> anyhow::Result<ExitCode> {
+    let (definitions, queues) = current(&args.node.http()).await?;
     let mut text = toml::to_string(&definitions)?;
     if args.plan {
         let channels = definitions.topics.iter().map(|(name, topic)| (name.as_str(), &topic.channels));
-        text = runtime.block_on(survey::plan(&args.node.http(), &channels.collect(), &text))?;
+        text = survey::plan(&args.node.http(), &channels.collect(), &text).await?;
     }
     table::print(&format!("{HEAD}\n{text}{END}\n"))?;
     for missing in &queues.missing {
@@ -123,7 +122,7 @@ pub(super) fn export(args: &ExportArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// The file makes no sense, the node cannot be reached, or it refuses.
-pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     let name = args.file.display();
     let text = text::read(&args.file, FILE_MAX).with_context(|| format!("cannot read {name}"))?;
     if text.lines().any(|line| line.trim() == HEAD) && !text.lines().any(|line| line.trim() == END) {
@@ -131,8 +130,7 @@ pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     }
     let wanted = Definitions::parse(&text).with_context(|| format!("{name} cannot be imported"))?;
     wanted.check().with_context(|| format!("{name} cannot be imported"))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(change(&args.node.http(), &wanted, args))
+    change(&args.node.http(), &wanted, args).await
 }
 
 async fn change(http: &Http, wanted: &Definitions, args: &ImportArgs) -> anyhow::Result<ExitCode> {

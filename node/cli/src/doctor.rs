@@ -50,10 +50,9 @@ pub(super) struct TopArgs {
 ///
 /// # Errors
 /// The node cannot be reached, or gives an invalid answer.
-pub(super) fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let document = runtime.block_on(ask(&http))?;
+    let document = ask(&http).await?;
     let mesh = read(&document)?;
     match Output::or_suitable(args.output) {
         Output::Json => {
@@ -72,19 +71,16 @@ pub(super) fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// As [`doctor`].
-pub(super) fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        loop {
-            let mesh = read(&ask(&http).await?)?;
-            let done = members::repaint(&screen(&mesh))?;
-            if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
-                return Ok(done);
-            }
-            tokio::time::sleep(members::WATCH).await;
+    loop {
+        let mesh = read(&ask(&http).await?)?;
+        let done = members::repaint(&screen(&mesh))?;
+        if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+            return Ok(done);
         }
-    })
+        tokio::time::sleep(members::WATCH).await;
+    }
 }
 
 async fn ask(http: &Http) -> anyhow::Result<Value> {

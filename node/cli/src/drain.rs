@@ -68,20 +68,7 @@ struct Handover {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(drain(args))
-}
-
-/// Do what `bruit drain --wait` does.
-///
-/// # Errors
-/// As [`run`].
-pub(super) fn retire(node: &NodeArgs) -> anyhow::Result<ExitCode> {
-    run(&DrainArgs { wait: true, timeout: None, cancel: false, node: node.clone() })
-}
-
-async fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     post(&http, if args.cancel { "/mesh/drain?cancel=1" } else { "/mesh/drain" }).await?;
     if args.cancel {
@@ -101,6 +88,14 @@ async fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     };
     println!("the node at {} {state} and has left the mesh: stop it, and its disk can go", http.address());
     Ok(ExitCode::SUCCESS)
+}
+
+/// Do what `bruit drain --wait` does.
+///
+/// # Errors
+/// As [`run`].
+pub(super) async fn retire(node: &NodeArgs) -> anyhow::Result<ExitCode> {
+    run(&DrainArgs { wait: true, timeout: None, cancel: false, node: node.clone() }).await
 }
 
 async fn post(http: &Http, target: &str) -> anyhow::Result<()> {

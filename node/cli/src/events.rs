@@ -56,7 +56,7 @@ struct Events {
 ///
 /// # Errors
 /// A time is invalid, or the node cannot be reached or refuses.
-pub(super) fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     // `--since 1d` is what other tools take, and can only mean a day ago.
     let ago = |time: &String| {
         let is_duration = time.ends_with(char::is_alphabetic) && bruit_wire::parse_duration(time).is_ok();
@@ -66,9 +66,7 @@ pub(super) fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let count = args.count.unwrap_or(if from.is_some() { 1000 } else { 100 });
     let wanted = SelectionInput { from, to, id: None, contains: args.contains.clone() };
     let wanted = wanted.read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let document =
-        runtime.block_on(args.node.http().json(&format!("/events?n={count}{}", wanted.query())))?;
+    let document = args.node.http().json(&format!("/events?n={count}{}", wanted.query())).await?;
     let found = Events::deserialize(&document)
         .context("the node lists its events in a form that this version cannot read")?;
     table::print(&match Output::or_suitable(args.output) {

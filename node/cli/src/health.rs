@@ -22,10 +22,9 @@ pub(super) struct HealthArgs {
 ///
 /// # Errors
 /// The node cannot be reached, or has no probes.
-pub(super) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(super) async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    let answer = runtime.block_on(http.get(&format!("/health/{}", args.probe)))?;
+    let answer = http.get(&format!("/health/{}", args.probe)).await?;
     let verdict: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     let reasons = verdict["reasons"].as_array().ok_or_else(|| answer.refusal(&http))?;
     if reasons.is_empty() {

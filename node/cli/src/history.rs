@@ -208,8 +208,7 @@ impl SelectorArgs {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(super) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     let QueueName { topic, channel } = &args.queue;
     let selection = args.selector.read_for_peek()?;
@@ -217,9 +216,9 @@ pub(super) fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
         format!("/messages?topic={}&n={}{}", encoded(topic.as_str()), args.count, selection.query());
     channel.iter().for_each(|channel| target.push_str(&format!("&channel={}", encoded(channel.as_str()))));
     args.state.iter().for_each(|state| target.push_str(&format!("&state={}", encoded(state))));
-    let answer = runtime.block_on(http.get(&target))?;
+    let answer = http.get(&target).await?;
     if answer.is_unknown_queue() {
-        return Ok(runtime.block_on(queues::report_unknown(&http, topic, channel.as_ref())));
+        return Ok(queues::report_unknown(&http, topic, channel.as_ref()).await);
     }
     let document = answer.json(&http)?;
     let found = Messages::deserialize(&document)
@@ -263,7 +262,7 @@ fn shown(messages: &[Row], whole: bool) -> String {
 ///
 /// # Errors
 /// As [`peek`].
-pub(super) fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
     let selection = args.selector.read()?;
     if selection.is_everything() {
         anyhow::bail!(
@@ -272,9 +271,8 @@ pub(super) fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
             args.channel.channel
         );
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let http = args.node.http();
-    runtime.block_on(drop_selected(&http, &args.channel, &selection, args.dry_run, args.yes))
+    drop_selected(&http, &args.channel, &selection, args.dry_run, args.yes).await
 }
 
 /// Drop messages of a channel, after saying how many and since when. `yes` answers the question in advance.
@@ -307,11 +305,10 @@ pub(super) async fn drop_selected(
 ///
 /// # Errors
 /// As [`peek`].
-pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(super) async fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
     let more = if args.create { "&create=true" } else { "" };
     let http = args.node.http();
-    runtime.block_on(redeliver(&http, &args.channel, &args.selector.read()?, args.rate, args.dry_run, more))
+    redeliver(&http, &args.channel, &args.selector.read()?, args.rate, args.dry_run, more).await
 }
 
 /// Have a channel deliver messages. `more` are further parameters.

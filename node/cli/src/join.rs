@@ -59,19 +59,16 @@ pub(super) struct LeaveArgs {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let mut joined = 0;
-        for peer in &args.peers {
-            joined += usize::from(join_one(&http, peer).await?);
-        }
-        Ok(match joined {
-            0 => ExitCode::from(FAILED),
-            some if some < args.peers.len() => ExitCode::from(IN_PART),
-            _ => ExitCode::SUCCESS,
-        })
+    let mut joined = 0;
+    for peer in &args.peers {
+        joined += usize::from(join_one(&http, peer).await?);
+    }
+    Ok(match joined {
+        0 => ExitCode::from(FAILED),
+        some if some < args.peers.len() => ExitCode::from(IN_PART),
+        _ => ExitCode::SUCCESS,
     })
 }
 
@@ -79,10 +76,9 @@ pub(super) fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let queues = match runtime.block_on(queues::all(&http)) {
+    let queues = match queues::all(&http).await {
         // Without an answer nobody can say what is cut off, which --yes accepts.
         Err(_) if args.yes => Queues::default(),
         queues => queues?,
@@ -93,7 +89,7 @@ pub(super) fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
     {
         return Ok(code);
     }
-    let answer = runtime.block_on(http.post("/mesh/leave", b""))?;
+    let answer = http.post("/mesh/leave", b"").await?;
     if answer.status != 200 {
         return Err(answer.refusal(&http));
     }

@@ -94,22 +94,19 @@ struct MeshArgs {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
-    match &args.command {
-        KeyCommand::Generate => generate(),
-        KeyCommand::List(mesh) => ask(mesh, &Operation::List),
-        KeyCommand::Install { key, mesh } => ask(mesh, &Operation::Install { key: given(key)? }),
-        KeyCommand::Use(OneKeyArgs { fingerprint, force, mesh }) => {
-            ask(mesh, &Operation::Use { fingerprint: *fingerprint, force: *force })
+pub(super) async fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
+    let (mesh, operation) = match &args.command {
+        KeyCommand::Generate => return table::print(&format!("{}\n", Secret::new(random()?).reveal())),
+        KeyCommand::List(mesh) => (mesh, Operation::List),
+        KeyCommand::Install { key, mesh } => (mesh, Operation::Install { key: given(key)? }),
+        KeyCommand::Use(key) => {
+            (&key.mesh, Operation::Use { fingerprint: key.fingerprint, force: key.force })
         }
-        KeyCommand::Remove(OneKeyArgs { fingerprint, force, mesh }) => {
-            ask(mesh, &Operation::Remove { fingerprint: *fingerprint, force: *force })
+        KeyCommand::Remove(key) => {
+            (&key.mesh, Operation::Remove { fingerprint: key.fingerprint, force: key.force })
         }
-    }
-}
-
-fn generate() -> anyhow::Result<ExitCode> {
-    table::print(&format!("{}\n", Secret::new(random()?).reveal()))
+    };
+    ask(mesh, &operation).await
 }
 
 /// Parse the key given as an argument; `-` reads it from standard input.
@@ -121,11 +118,10 @@ fn given(key: &str) -> anyhow::Result<Secret> {
     parse_secret(&text).map_err(|error| anyhow!("{error}"))
 }
 
-fn ask(args: &MeshArgs, operation: &Operation) -> anyhow::Result<ExitCode> {
+async fn ask(args: &MeshArgs, operation: &Operation) -> anyhow::Result<ExitCode> {
     let secret = secret(args.cluster_secret_file.as_deref())?;
     let http = args.node.http();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let report = runtime.block_on(request(&http, secret, operation))?;
+    let report = request(&http, secret, operation).await?;
     let output = Output::or_suitable(args.output);
     table::print(&shown(&report, operation, output))?;
     if let Some(refused) = &report.refused {

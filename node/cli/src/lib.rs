@@ -39,6 +39,7 @@ mod policy;
 mod pre_stop;
 mod publish;
 mod queues;
+mod runtime;
 mod serve;
 mod simulate;
 mod stat;
@@ -54,12 +55,17 @@ mod upstreams;
 mod usage;
 mod version;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{ffi::OsString, io, process::ExitCode};
 
-use bruit_settings::{self as settings, text};
+use bruit_settings as settings;
+use bruit_settings::text;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use self::{client::AccessArgs, settings::Persona};
+use self::{
+    client::AccessArgs,
+    runtime::{block_on, block_on_with_worker},
+    settings::Persona,
+};
 
 /// Exit code of a failed command.
 const FAILED: u8 = 1;
@@ -273,46 +279,46 @@ fn start(cli: Cli, asks: bool) -> anyhow::Result<ExitCode> {
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Serve(args) => serve::run(&args),
-        Command::Nsqd(args) => serve::run_as(Persona::Nsqd, &args),
+        Command::Serve(args) => serve::run(Persona::Bruit, &args),
+        Command::Nsqd(args) => serve::run(Persona::Nsqd, &args),
         Command::Nsqadmin(args) => nsqadmin::run(&args),
-        Command::Nsqlookupd(args) => serve::run_as(Persona::Nsqlookupd, &args),
+        Command::Nsqlookupd(args) => serve::run(Persona::Nsqlookupd, &args),
         Command::Dev(args) => dev::run(&args),
         Command::Simulate(args) => simulate::run(&args),
-        Command::Pub(args) => publish::run(&args),
-        Command::Tail(args) => tail::run(&args),
-        Command::ToFile(args) => to_file::run(&args),
-        Command::ToHttp(args) => to_http::run(&args),
-        Command::ToMesh(args) => to_mesh::run(&args),
-        Command::Stat(args) => stat::run(&args),
-        Command::Doctor(args) => doctor::doctor(&args),
-        Command::Top(args) => doctor::top(&args),
-        Command::Events(args) => events::run(&args),
-        Command::Members(args) => members::run(&args),
-        Command::Topics(args) => topics::topics(&args),
-        Command::Channels(args) => topics::channels(&args),
-        Command::Topic(args) => change::topic(&args),
-        Command::Channel(args) => change::channel(&args),
-        Command::Peek(args) => history::peek(&args),
-        Command::Skip(args) => history::skip(&args),
-        Command::Replay(args) => history::replay(&args),
-        Command::Dead(args) => dead::run(&args),
-        Command::Policy(args) => policy::run(&args),
-        Command::Export(args) => definitions::export(&args),
-        Command::Import(args) => definitions::import(&args),
-        Command::Usage(args) => usage::run(&args),
-        Command::Lookup(args) => lookup::run(&args),
-        Command::Join(args) => join::join(&args),
-        Command::Drain(args) => drain::run(&args),
-        Command::PreStop(args) => pre_stop::run(&args),
-        Command::Leave(args) => join::leave(&args),
-        Command::Key(args) => key::run(&args),
+        Command::Pub(args) => block_on(publish::run(&args)),
+        Command::Tail(args) => block_on_with_worker(tail::tail(&args, &mut io::stdout())),
+        Command::ToFile(args) => block_on_with_worker(to_file::run(&args)),
+        Command::ToHttp(args) => block_on_with_worker(to_http::run(&args)),
+        Command::ToMesh(args) => block_on_with_worker(to_mesh::run(&args)),
+        Command::Stat(args) => block_on(stat::watch(&args, &mut io::stdout())),
+        Command::Doctor(args) => block_on(doctor::doctor(&args)),
+        Command::Top(args) => block_on(doctor::top(&args)),
+        Command::Events(args) => block_on(events::run(&args)),
+        Command::Members(args) => block_on(members::run(&args)),
+        Command::Topics(args) => block_on(topics::topics(&args)),
+        Command::Channels(args) => block_on(topics::channels(&args)),
+        Command::Topic(args) => block_on(change::topic(&args)),
+        Command::Channel(args) => block_on(change::channel(&args)),
+        Command::Peek(args) => block_on(history::peek(&args)),
+        Command::Skip(args) => block_on(history::skip(&args)),
+        Command::Replay(args) => block_on(history::replay(&args)),
+        Command::Dead(args) => block_on(dead::run(&args)),
+        Command::Policy(args) => block_on(policy::run(&args)),
+        Command::Export(args) => block_on(definitions::export(&args)),
+        Command::Import(args) => block_on(definitions::import(&args)),
+        Command::Usage(args) => block_on(usage::run(&args)),
+        Command::Lookup(args) => block_on(lookup::run(&args)),
+        Command::Join(args) => block_on(join::join(&args)),
+        Command::Drain(args) => block_on(drain::run(&args)),
+        Command::PreStop(args) => block_on(pre_stop::run(&args)),
+        Command::Leave(args) => block_on(join::leave(&args)),
+        Command::Key(args) => block_on(key::run(&args)),
         Command::Config(args) => config::run(&args),
         Command::Journal(args) => journal::run(&args),
-        Command::Health(args) => health::run(&args),
+        Command::Health(args) => block_on(health::run(&args)),
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(&args),
-        Command::Debug(args) => debug::run(&args),
+        Command::Debug(args) => block_on(debug::run(&args)),
         Command::Generate(args) => generate::run(&args, command_line()),
         Command::Bench(args) => bruit_bench::run(args),
         Command::Help(args) => manual::run(&args, command_line()),

@@ -34,11 +34,10 @@ pub(super) struct LookupArgs {
 ///
 /// # Errors
 /// The node cannot be reached, or gives an invalid answer.
-pub(super) fn run(args: &LookupArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &LookupArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let Some(found) = runtime.block_on(lookup(&http, &args.topic))? else {
-        return Ok(runtime.block_on(queues::report_unknown(&http, &args.topic, None)));
+    let Some(found) = lookup(&http, &args.topic).await? else {
+        return Ok(queues::report_unknown(&http, &args.topic, None).await);
     };
     table::print(&match Output::or_suitable(args.output) {
         Output::Json => format!("{found:#}\n"),

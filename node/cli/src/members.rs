@@ -9,7 +9,6 @@ use std::{
 use bruit_wire::human::age;
 use clap::Args;
 use serde_json::Value;
-use tokio::runtime::Runtime;
 
 use super::{
     NOT_FOUND, consent,
@@ -55,23 +54,20 @@ pub(super) struct MembersArgs {
 ///
 /// # Errors
 /// The node cannot be reached, or gives an invalid answer.
-pub(super) fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
     let output = Output::or_suitable(args.output);
     let http = args.node.http();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(node) = &args.forget {
-        return forget(&runtime, &http, node, args.yes);
+        return forget(&http, node, args.yes).await;
     }
-    runtime.block_on(async {
-        if args.watch {
-            return watch(&http, output).await;
-        }
-        table::print(&text(&http, &members(&http).await?, output).await)
-    })
+    if args.watch {
+        return watch(&http, output).await;
+    }
+    table::print(&text(&http, &members(&http).await?, output).await)
 }
 
-fn forget(runtime: &Runtime, http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> {
-    let queues = runtime.block_on(queues::all(http)).unwrap_or_default();
+async fn forget(http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> {
+    let queues = queues::all(http).await.unwrap_or_default();
     let held = queues.missing.iter().find(|missing| missing.at.is_called(node));
     if let Some(held) = held.filter(|held| !held.unread().is_empty())
         && let Some(code) =
@@ -79,7 +75,7 @@ fn forget(runtime: &Runtime, http: &Http, node: &str, yes: bool) -> anyhow::Resu
     {
         return Ok(code);
     }
-    let answer = runtime.block_on(http.post(&format!("/mesh/forget?node={}", encoded(node)), b""))?;
+    let answer = http.post(&format!("/mesh/forget?node={}", encoded(node)), b"").await?;
     match answer.status {
         200 => println!("{} is forgotten", table::printable(node)),
         404 => {

@@ -133,22 +133,21 @@ struct Row {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(super) async fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     match &args.action {
         Action::Set { pattern, policies, careful, node } => {
-            runtime.block_on(set(&node.http(), pattern, policies, *careful))
+            set(&node.http(), pattern, policies, *careful).await
         }
         Action::Unset { pattern, policies, careful, node } => {
-            runtime.block_on(unset(&node.http(), pattern, policies, *careful))
+            unset(&node.http(), pattern, policies, *careful).await
         }
-        Action::Ls { output, node } => runtime.block_on(show(&node.http(), "/policies", *output)),
+        Action::Ls { output, node } => show(&node.http(), "/policies", *output).await,
         Action::Explain { queue, output, node } => {
             let mut target = format!("/policies?topic={}", encoded(queue.topic.as_str()));
             if let Some(channel) = &queue.channel {
                 target.push_str(&format!("&channel={}", encoded(channel.as_str())));
             }
-            runtime.block_on(show(&node.http(), &target, *output))
+            show(&node.http(), &target, *output).await
         }
     }
 }

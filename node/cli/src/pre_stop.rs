@@ -41,15 +41,11 @@ pub(super) struct PreStopArgs {
 ///
 /// # Errors
 /// This is not a pod, or the node cannot be drained.
-pub(super) fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
     let api =
         api_server().context("this is not a pod of Kubernetes; `bruit drain --wait` retires any node")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let is_removed = runtime.block_on(async {
-        tokio::time::sleep(args.delay).await;
-        is_scaled_away(args, api).await
-    });
-    match is_removed {
+    tokio::time::sleep(args.delay).await;
+    match is_scaled_away(args, api).await {
         Ok(true) => {}
         Ok(false) => {
             println!("the node keeps its messages for its next start");
@@ -57,7 +53,7 @@ pub(super) fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
         }
         Err(error) => eprintln!("bruit: draining, since the pod may not come back: {error:#}"),
     }
-    drain::retire(&args.node)
+    drain::retire(&args.node).await
 }
 
 fn api_server() -> Option<HttpServer> {

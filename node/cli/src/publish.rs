@@ -103,15 +103,7 @@ fn rate(text: &str) -> Result<f64, String> {
 ///
 /// # Errors
 /// What went wrong, and how to continue.
-pub(super) fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome = runtime.block_on(publish(args));
-    // The thread that reads may wait forever for a terminal or a pipe.
-    runtime.shutdown_background();
-    outcome
-}
-
-async fn publish(args: &PublishArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     let input = match (&args.messages[..], &args.file) {
         ([], None) => Input::standard(),
         ([], Some(path)) if path.as_os_str() == "-" => Input::standard(),
@@ -449,7 +441,7 @@ mod tests {
             stream.write_all(&[OK_FRAME, OK_FRAME].concat()).await.unwrap();
             stream
         };
-        let (code, _) = tokio::join!(publish(&args), served);
+        let (code, _) = tokio::join!(run(&args), served);
         assert_eq!(code.unwrap(), ExitCode::SUCCESS);
     }
 
@@ -468,10 +460,10 @@ mod tests {
             stream.write_all(&refusal).await.unwrap();
             stream
         };
-        let (outcome, _) = tokio::join!(publish(&args), served);
+        let (outcome, _) = tokio::join!(run(&args), served);
         let error = outcome.unwrap_err().to_string();
         assert_eq!(error, "the node refuses a message up to message 2: E_BAD_TOPIC no");
-        let empty = publish(&parsed(&node, &["a", ""])).await.unwrap_err().to_string();
+        let empty = run(&parsed(&node, &["a", ""])).await.unwrap_err().to_string();
         assert!(empty.starts_with("message 2 is empty"), "{empty}");
     }
 
@@ -487,7 +479,7 @@ mod tests {
             assert!(received.starts_with(b"PUB t\n\0\0\0\x01b"), "line 1 is skipped");
             stream.write_all(&OK_FRAME).await.unwrap();
         };
-        let (outcome, ()) = tokio::join!(publish(&args), served);
+        let (outcome, ()) = tokio::join!(run(&args), served);
         let error = outcome.unwrap_err().to_string();
         assert!(error.contains("is lost: the node closed it"), "{error}");
         assert!(error.contains("line 4 is the first that was not acknowledged"), "{error}");
@@ -511,7 +503,7 @@ mod tests {
                 stream.write_all(&answers).await.unwrap();
                 stream
             };
-            let (outcome, _) = tokio::join!(publish(&args), served);
+            let (outcome, _) = tokio::join!(run(&args), served);
             let error = outcome.unwrap_err().to_string();
             assert!(error.contains(&format!("the node refuses line 2: {refusal}")), "{error}");
             assert!(error.contains(&format!("go on with --skip {skip}")), "{error}");

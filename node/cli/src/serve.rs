@@ -46,19 +46,11 @@ pub(super) struct ServeArgs {
     flags: Flags,
 }
 
-/// Run a node on this thread, and slow work on another.
+/// Run a node as `persona` on this thread, and slow work on another.
 ///
 /// # Errors
 /// Invalid settings, or an error that stops the node.
-pub(super) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
-    run_as(Persona::Bruit, args)
-}
-
-/// As [`run`], with the rules of `persona`.
-///
-/// # Errors
-/// As [`run`].
-pub(super) fn run_as(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let mut settings = Settings::resolve_as(persona, &args.flags, std::env::vars_os())?;
     settings.config.log.set = log::start(&settings.config.log)?;
     settings.config.log.latest = Arc::new(log::latest);

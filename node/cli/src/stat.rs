@@ -88,16 +88,11 @@ struct Figures {
 ///
 /// # Errors
 /// A node cannot be reached, or gives an invalid answer.
-pub(super) fn run(args: &StatArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn watch(args: &StatArgs, output: &mut impl Write) -> anyhow::Result<ExitCode> {
     if args.interval.is_zero() {
         bail!("--interval is 0s: write something longer");
     }
     args.timeouts.apply();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(watch(args, &mut io::stdout()))
-}
-
-async fn watch(args: &StatArgs, output: &mut impl Write) -> anyhow::Result<ExitCode> {
     let (mut last, mut lines, mut named) = (None::<Figures>, 0, BTreeSet::new());
     loop {
         let Some(now) = figures(args, &mut named).await? else {

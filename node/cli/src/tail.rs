@@ -14,7 +14,6 @@ use std::{
 use anyhow::{anyhow, bail};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
-use tokio::runtime::Builder;
 
 use super::{
     consumer::{Behaviour, Consumer, FromArgs, Message},
@@ -71,15 +70,7 @@ pub(super) struct TailArgs {
 ///
 /// # Errors
 /// The node cannot be reached, refuses, or has gone away.
-pub(super) fn run(args: &TailArgs) -> anyhow::Result<ExitCode> {
-    // Printing blocks for as long as its reader does, so the connections have their own thread.
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let outcome = runtime.block_on(tail(args, &mut io::stdout()));
-    runtime.shutdown_background();
-    outcome
-}
-
-async fn tail(args: &TailArgs, output: &mut impl Write) -> anyhow::Result<ExitCode> {
+pub(super) async fn tail(args: &TailArgs, output: &mut impl Write) -> anyhow::Result<ExitCode> {
     let channel = match (&args.channel, args.from.http()) {
         (None, _) if args.classic => own_channel()?,
         (None, Some(http)) => return follow::follow(&http, args, output).await,

@@ -8,7 +8,7 @@ use bruit_access::http_client::{Bounds, HttpServer};
 use bruit_wire::{ChannelName, TopicName, parse_duration};
 use bytes::Bytes;
 use clap::Args;
-use tokio::{runtime::Builder, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     consumer::{Behaviour, Consumer, FromArgs, Message, forward},
@@ -70,24 +70,11 @@ pub(super) struct ToHttpArgs {
 ///
 /// # Errors
 /// Invalid flags.
-pub(super) fn run(args: &ToHttpArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &ToHttpArgs) -> anyhow::Result<ExitCode> {
     let sender = Arc::new(Sender::new(args)?);
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let outcome = runtime.block_on(consume(args, &sender));
-    runtime.shutdown_background();
-    outcome.map(|()| ExitCode::SUCCESS)
-}
-
-async fn consume(args: &ToHttpArgs, sender: &Arc<Sender>) -> anyhow::Result<()> {
     let consumer = Consumer::start(&args.from, &args.channel, "nsq_to_http", Behaviour::SERVICE).await?;
-    for topic in &args.topics {
-        consumer.subscribe(topic.clone());
-    }
-    let serve = |message| {
-        let sender = Arc::clone(sender);
-        async move { sender.send(message).await }
-    };
-    forward(consumer, args.count.max(1), args.status_every, serve).await
+    let send = |message| Arc::clone(&sender).send(message);
+    forward(consumer, &args.topics, args.count.max(1), args.status_every, send).await
 }
 
 /// Where messages go, and how.
@@ -145,7 +132,7 @@ impl Sender {
     }
 
     /// Send a message to its destinations, then finish or requeue it.
-    async fn send(&self, message: Message) {
+    async fn send(self: Arc<Self>, message: Message) {
         if self.sample < 1.0 && share() >= self.sample {
             return message.finish();
         }

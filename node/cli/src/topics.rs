@@ -91,21 +91,16 @@ struct Row {
 ///
 /// # Errors
 /// The node cannot be reached, or gives an invalid answer.
-pub(super) fn topics(args: &TopicsArgs) -> anyhow::Result<ExitCode> {
-    run(Rows::Topics, None, &args.list)
+pub(super) async fn topics(args: &TopicsArgs) -> anyhow::Result<ExitCode> {
+    list(Rows::Topics, None, &args.list).await
 }
 
 /// Show the channels of the mesh, or those of one topic.
 ///
 /// # Errors
 /// As [`topics`].
-pub(super) fn channels(args: &ChannelsArgs) -> anyhow::Result<ExitCode> {
-    run(Rows::Channels, args.topic.as_ref(), &args.list)
-}
-
-fn run(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(list(rows, topic, args))
+pub(super) async fn channels(args: &ChannelsArgs) -> anyhow::Result<ExitCode> {
+    list(Rows::Channels, args.topic.as_ref(), &args.list).await
 }
 
 async fn list(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow::Result<ExitCode> {

@@ -60,11 +60,10 @@ struct Row {
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
-pub(super) fn run(args: &UsageArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(super) async fn run(args: &UsageArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     let topic = args.topic.as_ref().map_or_else(String::new, |topic| encoded(topic.as_str()));
-    let document = runtime.block_on(http.json(&format!("/usage?topic={topic}")))?;
+    let document = http.json(&format!("/usage?topic={topic}")).await?;
     let found: Document = Document::deserialize(&document)
         .context("the node shows its disk in a form that this version cannot read")?;
     table::print(&match Output::or_suitable(args.output) {

@@ -1,8 +1,9 @@
 //! Forwarding of messages, many at a time, until a signal arrives.
 
-use std::time::Duration;
+use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
+use bruit_wire::TopicName;
 use tokio::{
     select,
     signal::unix::{SignalKind, signal},
@@ -12,7 +13,7 @@ use tokio::{
 
 use super::{Consumer, Message};
 
-/// Pass the messages of `consumer` to `serve`, which answers them, up to `at_once` at a time. Report the mean
+/// Pass the messages of `topics` to `serve`, which answers them, up to `at_once` at a time. Report the mean
 /// duration after every `status_every` messages, unless that is 0. The first SIGTERM or SIGINT stops this once the
 /// messages in flight are answered, the second one at once.
 ///
@@ -20,13 +21,15 @@ use super::{Consumer, Message};
 /// Signals cannot be listened to.
 pub(crate) async fn forward<F>(
     mut consumer: Consumer,
+    topics: &[TopicName],
     at_once: usize,
     status_every: u64,
     serve: impl Fn(Message) -> F,
-) -> anyhow::Result<()>
+) -> anyhow::Result<ExitCode>
 where
     F: Future<Output = ()> + Send + 'static,
 {
+    topics.iter().for_each(|topic| consumer.subscribe(topic.clone()));
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen to signals")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen to signals")?;
     let (mut under_way, mut status) = (JoinSet::new(), Status::new(status_every));
@@ -60,7 +63,7 @@ where
             _ = under_way.join_next() => {}
         }
     }
-    consumer.close().await
+    consumer.close().await.map(|()| ExitCode::SUCCESS)
 }
 
 /// Reports progress.

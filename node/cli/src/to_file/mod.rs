@@ -15,7 +15,6 @@ use bruit_wire::{ChannelName, TopicName, parse_duration, parse_size};
 use clap::Args;
 use regex::Regex;
 use tokio::{
-    runtime::Builder,
     select,
     signal::unix::{SignalKind, signal},
     time::{Instant, MissedTickBehavior, interval, sleep_until},
@@ -96,7 +95,7 @@ pub(super) struct ToFileArgs {
 ///
 /// # Errors
 /// Invalid flags, or a file that cannot be written.
-pub(super) fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
     if args.topics.is_empty() && args.topic_pattern.is_none() {
         bail!("name a topic with --topic, or several with --topic-pattern");
     }
@@ -104,14 +103,6 @@ pub(super) fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
         bail!("--topic-pattern needs --node or --lookupd-http-address, which know the topics");
     }
     args.timeouts.apply();
-    // Files are written on this thread. The connections have their own, and never wait for a disk.
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let outcome = runtime.block_on(write(args));
-    runtime.shutdown_background();
-    outcome.map(|()| ExitCode::SUCCESS)
-}
-
-async fn write(args: &ToFileArgs) -> anyhow::Result<()> {
     let mut files = Files::new(args)?;
     let mut consumer = Consumer::start(&args.from, &args.channel, "nsq_to_file", Behaviour::SERVICE).await?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen to signals")?;
@@ -154,7 +145,7 @@ async fn write(args: &ToFileArgs) -> anyhow::Result<()> {
     }
     files.end_all()?;
     drop(files);
-    consumer.close().await
+    consumer.close().await.map(|()| ExitCode::SUCCESS)
 }
 
 /// Ask for the topics that match the pattern.

@@ -9,7 +9,7 @@ use std::{process::ExitCode, sync::Arc, time::Duration};
 use anyhow::bail;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
 use clap::Args;
-use tokio::{runtime::Builder, time::Instant};
+use tokio::time::Instant;
 
 use self::{
     destination::Destination,
@@ -62,28 +62,12 @@ pub(super) struct ToMeshArgs {
 ///
 /// # Errors
 /// Invalid flags.
-pub(super) fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
     if args.mode == Mode::Multicast {
         bail!(
             "--mode multicast would publish a message again where one node of several fails: choose another"
         );
     }
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let outcome = runtime.block_on(consume(args));
-    runtime.shutdown_background();
-    outcome.map(|()| ExitCode::SUCCESS)
-}
-
-/// The destinations, and the choice of messages for them.
-struct Publisher {
-    destinations: Vec<Destination>,
-    upstreams: Upstreams,
-    filter: Filter,
-    topic: Option<TopicName>,
-    requeued_for: Duration,
-}
-
-async fn consume(args: &ToMeshArgs) -> anyhow::Result<()> {
     let introduction = Introduction::new(concat!("nsq_to_nsq/", env!("CARGO_PKG_VERSION")));
     let introduction = introduction.with(&Options::parse(&args.producer_opt)?)?;
     let destinations = args.destination_nsqd_tcp_address.iter();
@@ -99,20 +83,23 @@ async fn consume(args: &ToMeshArgs) -> anyhow::Result<()> {
     let targets = Targets::new(&args.destination_nsqd_tcp_address, args.destination_topic.as_ref());
     let from = args.from.clone().towards(targets);
     let consumer = Consumer::start(&from, &args.channel, "nsq_to_nsq", Behaviour::SERVICE).await?;
-    for topic in &args.topics {
-        consumer.subscribe(topic.clone());
-    }
-    let serve = |message| {
-        let publisher = Arc::clone(&publisher);
-        async move { publisher.publish(message).await }
-    };
+    let publish = |message| Arc::clone(&publisher).publish(message);
     // Take as many messages as the nodes deliver.
-    forward(consumer, usize::MAX, args.status_every, serve).await
+    forward(consumer, &args.topics, usize::MAX, args.status_every, publish).await
+}
+
+/// The destinations, and the choice of messages for them.
+struct Publisher {
+    destinations: Vec<Destination>,
+    upstreams: Upstreams,
+    filter: Filter,
+    topic: Option<TopicName>,
+    requeued_for: Duration,
 }
 
 impl Publisher {
     /// Publish a message to its destination, then finish or requeue it.
-    async fn publish(&self, message: Message) {
+    async fn publish(self: Arc<Self>, message: Message) {
         let body = match self.filter.judge(&message.body) {
             Verdict::Pass(body) => body,
             Verdict::Drop => return message.finish(),
