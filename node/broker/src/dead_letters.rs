@@ -47,8 +47,8 @@ impl Cause {
 }
 
 /// Whether a channel holds dead letters, and so gets only what is handed over to it.
-pub fn is_dead_letter_channel(channel: &ChannelName) -> bool {
-    channel.as_str().ends_with(DEAD_SUFFIX)
+pub fn is_dead_letter_channel(channel: &impl AsRef<str>) -> bool {
+    channel.as_ref().ends_with(DEAD_SUFFIX)
 }
 
 /// The channel for the dead letters of another. `None` if it can have none: it is ephemeral, or has dead letters itself.

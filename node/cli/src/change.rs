@@ -1,21 +1,21 @@
 //! `bruit topic` and `bruit channel`: create, pause, empty, delete or show one queue, on every node of the mesh.
 
-use std::{
-    fmt::{self, Display},
-    process::ExitCode,
-};
+use std::{fmt::Display, process::ExitCode};
 
 use anyhow::Context;
+use bruit_admin::http::Report;
+use bruit_cluster::ask::{At, NodeName};
 use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    IN_PART, consent,
-    http::{Http, encoded},
+    consent, exit_code,
+    http::Http,
     node::NodeArgs,
-    queues::{self, NodeName, Queues},
+    queue_name::QueueName,
+    queues::{self, Queues},
     table::{self, Output},
     topics::{self, Order, Rows},
 };
@@ -82,38 +82,12 @@ enum Action {
     Show,
 }
 
-/// A topic, or one of its channels. It is displayed as `topic` or `topic/channel`.
-#[derive(Debug, Clone, Copy)]
-struct Queue<'a> {
-    topic: &'a TopicName,
-    channel: Option<&'a ChannelName>,
-}
-
-/// What a node answers to a change of the whole mesh.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Report {
-    pub(super) done: Vec<Done>,
-    pub(super) missing: Vec<NodeName>,
-    /// Where to resume a text search that stopped early.
-    pub(super) next_ms: Option<u64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Done {
-    #[serde(flatten)]
-    at: NodeName,
-    /// How many messages were affected there.
-    pub(super) messages: u64,
-}
-
 /// Change or show a topic.
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
 pub(super) async fn topic(args: &TopicArgs) -> anyhow::Result<ExitCode> {
-    run(Queue { topic: &args.topic, channel: None }, args.action, &args.how).await
+    run(&QueueName::new(&args.topic, None), args.action, &args.how).await
 }
 
 /// Change or show a channel.
@@ -121,14 +95,14 @@ pub(super) async fn topic(args: &TopicArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// As [`topic`].
 pub(super) async fn channel(args: &ChannelArgs) -> anyhow::Result<ExitCode> {
-    run(Queue { topic: &args.topic, channel: Some(&args.channel) }, args.action, &args.how).await
+    run(&QueueName::new(&args.topic, Some(&args.channel)), args.action, &args.how).await
 }
 
-async fn run(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
+async fn run(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
     let http = how.node.http();
     if action == Action::Show || (action.drops_messages() && !how.yes) {
         let Some((document, queues)) = find(&http, queue).await? else {
-            return Ok(queues::report_unknown(&http, queue.topic, queue.channel).await);
+            return Ok(queues::report_unknown(&http, &queue.topic, queue.channel.as_ref()).await);
         };
         if action == Action::Show {
             return show(queue, &document, &queues, how);
@@ -141,15 +115,15 @@ async fn run(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Result<
 }
 
 /// Request a queue: the document about its topic, and the queue alone. `None` if the mesh does not know it.
-async fn find(http: &Http, queue: Queue<'_>) -> anyhow::Result<Option<(Value, Queues)>> {
-    let Some(document) = queues::document_of(http, queue.topic).await? else { return Ok(None) };
+async fn find(http: &Http, queue: &QueueName) -> anyhow::Result<Option<(Value, Queues)>> {
+    let Some(document) = queues::document_of(http, &queue.topic).await? else { return Ok(None) };
     let mut queues = Queues::read(&document)?;
-    queues.keep(queue.topic.as_str(), queue.channel.map(ChannelName::as_str));
+    queues.keep(queue.topic.as_str(), queue.channel.as_ref().map(ChannelName::as_str));
     let is_known = queue.channel.is_none() || queues.has_channels();
     Ok(is_known.then_some((document, queues)))
 }
 
-fn show(queue: Queue<'_>, document: &Value, queues: &Queues, how: &HowArgs) -> anyhow::Result<ExitCode> {
+fn show(queue: &QueueName, document: &Value, queues: &Queues, how: &HowArgs) -> anyhow::Result<ExitCode> {
     let rows = if queue.channel.is_some() { Rows::Channels } else { Rows::Topics };
     table::print(&match Output::or_suitable(how.output) {
         Output::Json => format!("{document:#}\n"),
@@ -159,7 +133,7 @@ fn show(queue: Queue<'_>, document: &Value, queues: &Queues, how: &HowArgs) -> a
 }
 
 /// Say which messages an action drops. `queues` has only the queue.
-fn loss(queue: Queue<'_>, action: Action, queues: &Queues) -> String {
+fn loss(queue: &QueueName, action: Action, queues: &Queues) -> String {
     let empties_topic = action == Action::Empty && queue.channel.is_none();
     let unread = if empties_topic { queues.unread_outside_channels() } else { queues.unread() };
     match unread.is_empty() {
@@ -171,26 +145,20 @@ fn loss(queue: Queue<'_>, action: Action, queues: &Queues) -> String {
     }
 }
 
-async fn change(queue: Queue<'_>, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
+async fn change(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
     // On a kept connection the request might be sent twice, and the second answer would say that nothing was dropped.
     let http = how.node.http();
-    let answer = http.post(&queue.target(action), b"").await?;
-    if answer.is_unknown_queue() {
-        return Ok(queues::report_unknown(&http, queue.topic, queue.channel).await);
-    }
-    let document = answer.json(&http)?;
+    let answer = http.post(&format!("{}&format=json", queue.target(action.names().0)), b"").await?;
+    let Some(document) = answer.json_if_known()? else {
+        return Ok(queues::report_unknown(&http, &queue.topic, queue.channel.as_ref()).await);
+    };
     let report = Report::deserialize(&document)
         .context("the node did it, but reports it in a form that this version cannot read")?;
     table::print(&match how.output {
         Some(Output::Json) => format!("{document:#}\n"),
-        _ => format!("{}\n", report.sentence(queue, action)),
+        _ => format!("{}\n", describe(&report, queue, action)),
     })?;
     Ok(exit_code(&report.missing))
-}
-
-/// Success, or "partly done" if any node is missing.
-pub(super) fn exit_code<T>(missing: &[T]) -> ExitCode {
-    if missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
 }
 
 impl Action {
@@ -211,59 +179,33 @@ impl Action {
     }
 }
 
-impl Queue<'_> {
-    /// The path and query that asks for `action`.
-    fn target(&self, action: Action) -> String {
-        let (action, topic) = (action.names().0, encoded(self.topic.as_str()));
-        match self.channel {
-            None => format!("/topic/{action}?topic={topic}&format=json"),
-            Some(channel) => {
-                let channel = encoded(channel.as_str());
-                format!("/channel/{action}?topic={topic}&channel={channel}&format=json")
-            }
-        }
-    }
+/// Say what was done where, and which nodes will do it later.
+fn describe(report: &Report, queue: &QueueName, action: Action) -> String {
+    let later = match &Vec::from_iter(report.missing.iter().map(|missing| &missing.at))[..] {
+        [] => String::new(),
+        [node] => format!("; {node} did not respond and will do it when it is back"),
+        nodes => format!("; {} did not respond and will do it when they are back", enumerated(nodes)),
+    };
+    format!("{}{later}", work(report, queue, action))
 }
 
-impl Display for Queue<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.channel {
-            None => write!(f, "{}", self.topic),
-            Some(channel) => write!(f, "{}/{channel}", self.topic),
-        }
-    }
-}
-
-impl Report {
-    /// Say what was done where, and which nodes will do it later.
-    fn sentence(&self, queue: Queue<'_>, action: Action) -> String {
-        let later = match &self.missing[..] {
-            [] => String::new(),
-            [node] => format!("; {node} did not respond and will do it when it is back"),
-            nodes => format!("; {} did not respond and will do it when they are back", enumerated(nodes)),
+fn work(report: &Report, queue: &QueueName, action: Action) -> String {
+    let done = action.names().1;
+    if report.done.is_empty() {
+        return match action {
+            Action::Create => format!("{done} {queue}"),
+            _ => format!("no node that responded has {queue}"),
         };
-        format!("{}{later}", self.work(queue, action))
     }
-
-    fn work(&self, queue: Queue<'_>, action: Action) -> String {
-        let done = action.names().1;
-        if self.done.is_empty() {
-            return match action {
-                Action::Create => format!("{done} {queue}"),
-                _ => format!("no node that responded has {queue}"),
-            };
-        }
-        let dropped = self.done.iter().filter(|part| part.messages > 0);
-        let dropped: Vec<String> = dropped
-            .map(|Done { at, messages }| format!("{} on {at}", counted(*messages, "message")))
-            .collect();
-        let nodes: Vec<&NodeName> = self.done.iter().map(|part| &part.at).collect();
-        match (action, dropped.is_empty()) {
-            (Action::Empty, false) => format!("{done} {}", enumerated(&dropped)),
-            (Action::Empty, true) => format!("{queue} was empty already"),
-            (_, false) => format!("{done} {queue} with {}", enumerated(&dropped)),
-            (_, true) => format!("{done} {queue} on {}", enumerated(&nodes)),
-        }
+    let dropped = report.done.iter().filter(|part| part.value.messages > 0);
+    let dropped: Vec<String> =
+        dropped.map(|At { at, value }| format!("{} on {at}", counted(value.messages, "message"))).collect();
+    let nodes: Vec<&NodeName> = report.done.iter().map(|part| &part.at).collect();
+    match (action, dropped.is_empty()) {
+        (Action::Empty, false) => format!("{done} {}", enumerated(&dropped)),
+        (Action::Empty, true) => format!("{queue} was empty already"),
+        (_, false) => format!("{done} {queue} with {}", enumerated(&dropped)),
+        (_, true) => format!("{done} {queue} on {}", enumerated(&nodes)),
     }
 }
 
@@ -292,25 +234,15 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_named_in_the_query() {
-        let (topic, channel) = names();
-        let queue = Queue { topic: &topic, channel: None };
-        assert_eq!(queue.target(Action::Create), "/topic/create?topic=orders&format=json");
-        let queue = Queue { topic: &topic, channel: Some(&channel) };
-        let target = "/channel/unpause?topic=orders&channel=billing%23ephemeral&format=json";
-        assert_eq!(queue.target(Action::Unpause), target);
-    }
-
-    #[test]
     fn a_sentence_says_what_was_done_where_and_who_is_late() {
         let (topic, _) = names();
-        let queue = Queue { topic: &topic, channel: None };
-        let node = |host: &str, messages: u64| json!({ "node": "0a", "host": host, "messages": messages });
+        let queue = &QueueName::new(&topic, None);
+        let node = |host: &str, messages: u64| json!({ "node": "000000000000000a", "host": host, "messages": messages });
         for (action, done, missing, sentence) in [
             (
                 Action::Empty,
                 json!([node("h1", 9860), node("h2", 0)]),
-                json!([{ "node": "0d", "host": "h4", "why": "down for 2 min" }]),
+                json!([{ "node": "000000000000000d", "host": "h4", "why": "down for 2 min" }]),
                 "emptied 9,860 messages on h1; h4 did not respond and will do it when it is back",
             ),
             (Action::Empty, json!([node("h1", 0)]), json!([]), "orders was empty already"),
@@ -330,20 +262,19 @@ mod tests {
             (
                 Action::Unpause,
                 json!([]),
-                json!([{ "host": "h4" }, { "node": "0e" }]),
-                "no node that responded has orders; h4 and 0e did not respond and will do it when they are back",
+                json!([{ "node": "000000000000000d", "host": "h4" }, { "node": "000000000000000e" }]),
+                "no node that responded has orders; h4 and 000000000000000e did not respond and will do it when they are back",
             ),
         ] {
             let report = Report::deserialize(&json!({ "done": done, "missing": missing })).unwrap();
-            assert_eq!(report.sentence(queue, action), sentence);
+            assert_eq!(describe(&report, queue, action), sentence);
         }
     }
 
     #[test]
     fn a_question_names_the_messages_that_will_be_lost() {
         let (topic, channel) = names();
-        let (whole, part) =
-            (Queue { topic: &topic, channel: None }, Queue { topic: &topic, channel: Some(&channel) });
+        let (whole, part) = (&QueueName::new(&topic, None), &QueueName::new(&topic, Some(&channel)));
         let mut queues = Queues::read(&queues::example()).unwrap();
         queues.keep("orders", None);
         let lost = "1,102 unread messages of orders/billing will be lost";

@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use anyhow::Context;
+use bruit_access::http_client::escaped;
 use bruit_broker::{dead_letter_channel, is_dead_letter_channel, source_channel};
 use bruit_wire::{
     ChannelName,
@@ -11,11 +13,12 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::{
-    history::{self, ChannelPath, SelectorArgs},
-    http::{Http, encoded},
+    history::{self, SelectorArgs},
+    http::Http,
     node::NodeArgs,
+    queue_name::QueueName,
     queues::{self, Queues},
-    table::{self, Output, Table},
+    table::{ShowArgs, Table},
 };
 
 /// Arguments of `bruit dead`.
@@ -29,11 +32,8 @@ use super::{
 pub(super) struct DeadArgs {
     #[command(subcommand)]
     action: Option<Action>,
-    /// Output format
-    #[arg(short, long, value_enum)]
-    output: Option<Output>,
     #[command(flatten)]
-    node: NodeArgs,
+    show: ShowArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +41,8 @@ enum Action {
     /// Have the channel that gave them up deliver them again, or another one
     Redrive {
         /// The channel that gave them up: TOPIC/CHANNEL
-        channel: ChannelPath,
+        #[arg(value_parser = QueueName::parse_channel)]
+        channel: QueueName,
         #[command(flatten)]
         selector: SelectorArgs,
         /// Deliver so many of them a second on each node, such as 50/s
@@ -59,7 +60,8 @@ enum Action {
     /// Drop them
     Purge {
         /// The channel that gave them up: TOPIC/CHANNEL
-        channel: ChannelPath,
+        #[arg(value_parser = QueueName::parse_channel)]
+        channel: QueueName,
         #[command(flatten)]
         selector: SelectorArgs,
         /// Only count the messages
@@ -83,23 +85,22 @@ pub(super) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
         Some(Action::Redrive { channel, selector, rate, into, dry_run, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
             let (own, letters) = both(&http, channel).await?;
-            let target = into.clone().unwrap_or(own);
-            let target = ChannelPath { topic: channel.topic.clone(), channel: target };
-            let more = format!("&create=true&out_of={}", encoded(letters.as_str()));
+            let target = QueueName::new(&channel.topic, into.as_ref().or(Some(&own)));
+            let more = format!("&create=true&out_of={}", escaped(letters.as_str()));
             history::redeliver(&http, &target, &selection, *rate, *dry_run, &more).await
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
             let (_, letters) = both(&http, channel).await?;
-            let letters = ChannelPath { topic: channel.topic.clone(), channel: letters };
+            let letters = QueueName::new(&channel.topic, Some(&letters));
             history::drop_selected(&http, &letters, &selection, *dry_run, *yes).await
         }
     }
 }
 
 /// The channel that gave up dead letters, and the one that holds them, whichever of them was named.
-async fn both(http: &Http, named: &ChannelPath) -> anyhow::Result<(ChannelName, ChannelName)> {
-    let ChannelPath { topic, channel } = named;
+async fn both(http: &Http, named: &QueueName) -> anyhow::Result<(ChannelName, ChannelName)> {
+    let (topic, channel) = (&named.topic, named.channel.as_ref().context("name a channel too")?);
     if !is_dead_letter_channel(channel) {
         let letters = dead_letter_channel(topic, channel)
             .ok_or_else(|| anyhow::anyhow!("{named} is ephemeral, so it has no dead letters"))?;
@@ -116,13 +117,9 @@ async fn both(http: &Http, named: &ChannelPath) -> anyhow::Result<(ChannelName, 
 }
 
 async fn list(args: &DeadArgs) -> anyhow::Result<ExitCode> {
-    let mut queues = queues::all(&args.node.http()).await?;
+    let mut queues = queues::all(&args.show.node.http()).await?;
     queues.keep_dead_letters();
-    table::print(&match Output::or_suitable(args.output) {
-        Output::Json => format!("{:#}\n", json(&queues)),
-        Output::Table | Output::Wide if !queues.has_channels() => "no dead letters\n".to_owned(),
-        Output::Table | Output::Wide => shown(&queues),
-    })?;
+    args.show.print(&json(&queues), |_| shown(&queues))?;
     Ok(queues.exit_code())
 }
 
@@ -141,6 +138,9 @@ fn json(queues: &Queues) -> Value {
 }
 
 fn shown(queues: &Queues) -> String {
+    if !queues.has_channels() {
+        return "no dead letters\n".to_owned();
+    }
     let mut table = Table::new(&["CHANNEL", "DEAD", "SINCE", "WHY", "NODES", "CONSUMERS"]);
     for (topic, channel) in queues.channels() {
         let why: Vec<&str> = channel.died.iter().map(String::as_str).collect();

@@ -84,7 +84,7 @@ pub(super) async fn run(args: &DebugArgs) -> anyhow::Result<ExitCode> {
 async fn part(http: &Http, target: &str) -> anyhow::Result<Value> {
     let answer = http.get(target).await?;
     if answer.status != 200 && !(answer.status == 503 && target.starts_with("/health/")) {
-        return Err(answer.refusal(http));
+        return Err(answer.refusal());
     }
     Ok(serde_json::from_slice(&answer.body)
         .unwrap_or_else(|_| String::from_utf8_lossy(&answer.body).lines().collect()))

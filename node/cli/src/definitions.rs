@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
+use bruit_access::http_client::escaped;
 use bruit_broker::{Policy, is_dead_letter_channel};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     IN_PART, consent,
-    http::{Http, encoded},
+    http::Http,
     node::NodeArgs,
     policy::{self, Confirmation},
     queues::{self, Queues},
@@ -317,7 +318,7 @@ impl Step {
     async fn take(&self, http: &Http) -> anyhow::Result<()> {
         let answer = http.post(&self.target(), b"").await?;
         if answer.status != 200 {
-            bail!("cannot {}: {}", self.says(), answer.refusal(http));
+            bail!("cannot {}: {}", self.says(), answer.refusal());
         }
         Ok(())
     }
@@ -334,9 +335,9 @@ impl Step {
     fn target(&self) -> String {
         match self {
             Self::Policy { pattern, key, value } => policy::target(pattern, key, value.as_deref()),
-            Self::Queue { verb, topic, channel: None } => format!("/topic/{verb}?topic={}", encoded(topic)),
+            Self::Queue { verb, topic, channel: None } => format!("/topic/{verb}?topic={}", escaped(topic)),
             Self::Queue { verb, topic, channel: Some(channel) } => {
-                format!("/channel/{verb}?topic={}&channel={}", encoded(topic), encoded(channel))
+                format!("/channel/{verb}?topic={}&channel={}", escaped(topic), escaped(channel))
             }
         }
     }

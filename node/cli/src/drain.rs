@@ -70,7 +70,9 @@ struct Handover {
 /// The node cannot be reached, or refuses.
 pub(super) async fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    post(&http, if args.cancel { "/mesh/drain?cancel=1" } else { "/mesh/drain" }).await?;
+    http.post(if args.cancel { "/mesh/drain?cancel=1" } else { "/mesh/drain" }, b"")
+        .await?
+        .ensure_success()?;
     if args.cancel {
         println!("the node at {} takes publishes again", http.address());
         return Ok(ExitCode::SUCCESS);
@@ -81,7 +83,7 @@ pub(super) async fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     }
     let Some(done) = wait(&http, args.timeout).await? else { return Ok(ExitCode::from(IN_PART)) };
     let is_empty = queues::all(&http).await?.unread_here().is_empty();
-    post(&http, "/mesh/leave?for_good=1").await?;
+    http.post("/mesh/leave?for_good=1", b"").await?.ensure_success()?;
     let state = match (is_empty, done.complete) {
         (true, _) => "is empty".to_owned(),
         (false, complete) => format!("has handed over everything to {}", counted(complete, "node")),
@@ -96,11 +98,6 @@ pub(super) async fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
 /// As [`run`].
 pub(super) async fn retire(node: &NodeArgs) -> anyhow::Result<ExitCode> {
     run(&DrainArgs { wait: true, timeout: None, cancel: false, node: node.clone() }).await
-}
-
-async fn post(http: &Http, target: &str) -> anyhow::Result<()> {
-    let answer = http.post(target, b"").await?;
-    if answer.status == 200 { Ok(()) } else { Err(answer.refusal(http)) }
 }
 
 /// Wait until nothing would be lost with the node's disk. Return `None` if it takes longer than `timeout`.

@@ -12,11 +12,10 @@ use jiff::{Timestamp, tz::TimeZone};
 use serde::Deserialize;
 
 use super::{
-    change::exit_code,
+    exit_code,
     members::wall_ms,
-    node::NodeArgs,
     queues::Missing,
-    table::{self, Output, printable},
+    table::{ShowArgs, printable},
 };
 
 /// Arguments of `bruit events`.
@@ -38,11 +37,8 @@ pub(super) struct EventsArgs {
     /// Show the newest N, at most 10000 [default: 100, or 1000 with --since]
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     count: Option<u16>,
-    /// Output format
-    #[arg(short, long, value_enum)]
-    output: Option<Output>,
     #[command(flatten)]
-    node: NodeArgs,
+    show: ShowArgs,
 }
 
 #[derive(Deserialize)]
@@ -66,13 +62,12 @@ pub(super) async fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let count = args.count.unwrap_or(if from.is_some() { 1000 } else { 100 });
     let wanted = SelectionInput { from, to, id: None, contains: args.contains.clone() };
     let wanted = wanted.read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)?;
-    let document = args.node.http().json(&format!("/events?n={count}{}", wanted.query())).await?;
+    let document = args.show.node.http().json(&format!("/events?n={count}{}", wanted.query())).await?;
     let found = Events::deserialize(&document)
         .context("the node lists its events in a form that this version cannot read")?;
-    table::print(&match Output::or_suitable(args.output) {
-        Output::Json => format!("{document:#}\n"),
-        _ if found.events.is_empty() => "no events\n".to_owned(),
-        output => found.events.iter().map(|event| line(event, output == Output::Wide)).collect(),
+    args.show.print(&document, |wide| match &found.events[..] {
+        [] => "no events\n".to_owned(),
+        events => events.iter().map(|event| line(event, wide)).collect(),
     })?;
     if found.more && args.count.is_none() {
         eprintln!("bruit: these are the newest {count} events; -n or --until shows older ones");

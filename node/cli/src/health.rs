@@ -26,7 +26,7 @@ pub(super) async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     let answer = http.get(&format!("/health/{}", args.probe)).await?;
     let verdict: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    let reasons = verdict["reasons"].as_array().ok_or_else(|| answer.refusal(&http))?;
+    let reasons = verdict["reasons"].as_array().ok_or_else(|| answer.refusal())?;
     if reasons.is_empty() {
         return table::print("ok\n");
     }

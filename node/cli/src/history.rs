@@ -1,48 +1,31 @@
 //! `bruit peek`, `skip` and `replay`: look at messages, have a channel skip them, or have it deliver them again, on every
 //! node of the mesh.
 
-use std::{
-    fmt::{self, Display},
-    process::ExitCode,
-    str::FromStr,
-    time::SystemTime,
-};
+use std::process::ExitCode;
 
 use anyhow::Context;
+use bruit_access::http_client::escaped;
 use bruit_admin::{
-    http::Message,
+    http::{Message, Messages, Outcome, Report},
     selection::{Selection, SelectionInput},
 };
-use bruit_wire::{ChannelName, TopicName, human::counted};
+use bruit_cluster::ask::{At, Missing};
+use bruit_wire::human::counted;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
-use serde::Deserialize;
 
 use super::{
-    change::{Report, exit_code},
-    consent,
-    http::{Http, encoded},
+    consent, exit_code,
+    http::Http,
+    members::wall_ms,
     node::NodeArgs,
-    queues::{self, NodeName},
-    table::{self, Output, Table},
+    queue_name::QueueName,
+    queues,
+    table::{self, ShowArgs, Table, local_time},
 };
 
 /// Characters of a body in a table.
 const BODY_SHOWN: usize = 80;
-
-/// A topic, or one of its channels: `orders` or `orders/billing`.
-#[derive(Debug, Clone)]
-pub(super) struct QueueName {
-    pub(super) topic: TopicName,
-    pub(super) channel: Option<ChannelName>,
-}
-
-/// A channel: `orders/billing`.
-#[derive(Debug, Clone)]
-pub(super) struct ChannelPath {
-    pub(super) topic: TopicName,
-    pub(super) channel: ChannelName,
-}
 
 /// Which messages are meant.
 #[derive(Debug, Clone, Args)]
@@ -79,11 +62,8 @@ pub(super) struct PeekArgs {
     /// How many messages to show
     #[arg(short = 'n', long, default_value_t = 20)]
     count: usize,
-    /// Output format
-    #[arg(short, long, value_enum)]
-    output: Option<Output>,
     #[command(flatten)]
-    node: NodeArgs,
+    show: ShowArgs,
 }
 
 /// Arguments of `bruit skip`.
@@ -95,7 +75,8 @@ pub(super) struct PeekArgs {
 )]
 pub(super) struct SkipArgs {
     /// The channel: TOPIC/CHANNEL
-    channel: ChannelPath,
+    #[arg(value_parser = QueueName::parse_channel)]
+    channel: QueueName,
     #[command(flatten)]
     selector: SelectorArgs,
     /// Only count the messages
@@ -117,7 +98,8 @@ pub(super) struct SkipArgs {
 )]
 pub(super) struct ReplayArgs {
     /// The channel: TOPIC/CHANNEL
-    channel: ChannelPath,
+    #[arg(value_parser = QueueName::parse_channel)]
+    channel: QueueName,
     #[command(flatten)]
     selector: SelectorArgs,
     /// Deliver so many of them a second on each node, such as 50/s
@@ -133,49 +115,6 @@ pub(super) struct ReplayArgs {
     node: NodeArgs,
 }
 
-#[derive(Debug, Deserialize)]
-struct Row {
-    #[serde(flatten)]
-    at: NodeName,
-    #[serde(flatten)]
-    message: Message,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Messages {
-    messages: Vec<Row>,
-    missing: Vec<NodeName>,
-}
-
-impl FromStr for QueueName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (topic, channel) =
-            text.split_once('/').map_or((text, None), |(topic, channel)| (topic, Some(channel)));
-        let topic = TopicName::new(topic).map_err(|error| error.to_string())?;
-        let channel = channel.map(ChannelName::new).transpose().map_err(|error| error.to_string())?;
-        Ok(Self { topic, channel })
-    }
-}
-
-impl FromStr for ChannelPath {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let QueueName { topic, channel } = text.parse()?;
-        let channel = channel.ok_or_else(|| format!("name a channel too: {topic}/CHANNEL"))?;
-        Ok(Self { topic, channel })
-    }
-}
-
-impl Display for ChannelPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.topic, self.channel)
-    }
-}
-
 pub(super) fn rate(text: &str) -> Result<u64, String> {
     let rate = text.strip_suffix("/s").unwrap_or(text).parse().ok().filter(|rate| *rate > 0);
     rate.ok_or_else(|| "write a number of messages a second, such as 50 or 50/s".to_owned())
@@ -189,9 +128,7 @@ impl SelectorArgs {
     pub(super) fn read(&self) -> anyhow::Result<Selection> {
         let Self { from, to, id, contains } = self.clone();
         let id = (!id.is_empty()).then(|| id.join(","));
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let selection = SelectionInput { from, to, id, contains }.read(now_ms, &TimeZone::system());
+        let selection = SelectionInput { from, to, id, contains }.read(wall_ms(), &TimeZone::system());
         selection.map_err(anyhow::Error::msg)
     }
 
@@ -209,38 +146,27 @@ impl SelectorArgs {
 /// # Errors
 /// The node cannot be reached, or refuses.
 pub(super) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
-    let http = args.node.http();
+    let http = args.show.node.http();
     let QueueName { topic, channel } = &args.queue;
     let selection = args.selector.read_for_peek()?;
-    let mut target =
-        format!("/messages?topic={}&n={}{}", encoded(topic.as_str()), args.count, selection.query());
-    channel.iter().for_each(|channel| target.push_str(&format!("&channel={}", encoded(channel.as_str()))));
-    args.state.iter().for_each(|state| target.push_str(&format!("&state={}", encoded(state))));
-    let answer = http.get(&target).await?;
-    if answer.is_unknown_queue() {
+    let mut target = format!("/messages?{}&n={}{}", args.queue.query(), args.count, selection.query());
+    args.state.iter().for_each(|state| target.push_str(&format!("&state={}", escaped(state))));
+    let Some(document) = http.json_if_known(&target).await? else {
         return Ok(queues::report_unknown(&http, topic, channel.as_ref()).await);
-    }
-    let document = answer.json(&http)?;
+    };
     let found = Messages::deserialize(&document)
         .context("the node shows its messages in a form that this version cannot read")?;
-    table::print(&match Output::or_suitable(args.output) {
-        Output::Json => format!("{document:#}\n"),
-        output => shown(&found.messages, output == Output::Wide),
-    })?;
+    args.show.print(&document, |wide| shown(&found.messages, wide))?;
     Ok(exit_code(&found.missing))
 }
 
-fn shown(messages: &[Row], whole: bool) -> String {
-    let local = |time: Timestamp| time.to_zoned(TimeZone::system());
+fn shown(messages: &[At<Message>], whole: bool) -> String {
     let mut table = Table::new(&["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY"]);
-    for Row { at, message } in messages {
+    for At { at, value: message } in messages {
         let time = Timestamp::from_nanosecond(message.timestamp.into()).unwrap_or_default();
-        let time = local(time).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string();
+        let time = time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string();
         let state = match (&message.died, message.died_ms) {
-            (Some(why), Some(at)) => {
-                let at = Timestamp::from_millisecond(at as i64).unwrap_or_default();
-                format!("{why} {}", local(at).strftime("%Y-%m-%d %H:%M"))
-            }
+            (Some(why), Some(at)) => format!("{why} {}", local_time(at)),
             _ => message.state.clone().unwrap_or_default(),
         };
         let body = message.body.clone().or_else(|| message.body_base64.clone()).unwrap_or_default();
@@ -266,9 +192,8 @@ pub(super) async fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
     let selection = args.selector.read()?;
     if selection.is_everything() {
         anyhow::bail!(
-            "say which messages to skip, for example `--to now`; `bruit channel empty {} {}` drops everything",
-            args.channel.topic,
-            args.channel.channel
+            "say which messages to skip, for example `--to now`; `bruit channel empty {}` drops everything",
+            args.channel.to_string().replace('/', " ")
         );
     }
     let http = args.node.http();
@@ -281,16 +206,16 @@ pub(super) async fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
 /// As [`peek`].
 pub(super) async fn drop_selected(
     http: &Http,
-    channel: &ChannelPath,
+    channel: &QueueName,
     selection: &Selection,
     dry_run: bool,
     yes: bool,
 ) -> anyhow::Result<ExitCode> {
-    let target = format!("/messages/finish?{}", parameters(channel));
+    let target = format!("/messages/finish?{}", channel.query());
     let Some(counted) = send(http, &format!("{target}&dry=true"), selection).await? else {
-        return Ok(queues::report_unknown(http, &channel.topic, Some(&channel.channel)).await);
+        return Ok(queues::report_unknown(http, &channel.topic, channel.channel.as_ref()).await);
     };
-    let messages = counted.summary(channel, selection);
+    let messages = summary(&counted, channel, selection);
     if dry_run {
         table::print(&format!("{messages} would be skipped\n"))?;
         return Ok(exit_code(&counted.missing));
@@ -317,19 +242,15 @@ pub(super) async fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
 /// As [`peek`].
 pub(super) async fn redeliver(
     http: &Http,
-    channel: &ChannelPath,
+    channel: &QueueName,
     selection: &Selection,
     rate: Option<u64>,
     dry_run: bool,
     more: &str,
 ) -> anyhow::Result<ExitCode> {
     let (dry, done) = if dry_run { ("&dry=true", "would deliver") } else { ("", "delivering") };
-    let target = format!("/messages/give?{}&rate={}{more}{dry}", parameters(channel), rate.unwrap_or(0));
+    let target = format!("/messages/give?{}&rate={}{more}{dry}", channel.query(), rate.unwrap_or(0));
     report(http, channel, send(http, &target, selection).await?, done, selection).await
-}
-
-fn parameters(ChannelPath { topic, channel }: &ChannelPath) -> String {
-    format!("topic={}&channel={}", encoded(topic.as_str()), encoded(channel.as_str()))
 }
 
 /// Repeat a request until it has covered the whole selection. `None` if the mesh does not know the queue.
@@ -338,14 +259,12 @@ async fn send(http: &Http, target: &str, selection: &Selection) -> anyhow::Resul
     let mut selection = selection.clone();
     loop {
         let answer = http.post(&format!("{target}{}", selection.query()), b"").await?;
-        if answer.is_unknown_queue() {
-            return Ok(None);
-        }
-        let report: Report = Report::deserialize(&answer.json(http)?)
+        let Some(document) = answer.json_if_known()? else { return Ok(None) };
+        let Outcome { report, next_ms, .. } = Outcome::deserialize(document)
             .context("the node did it, but reports it in a form that this version cannot read")?;
         whole.done.extend(report.done);
         whole.missing = report.missing;
-        match report.next_ms {
+        match next_ms {
             Some(next) if selection.from_ms.is_none_or(|from| from < next) => selection.from_ms = Some(next),
             _ => return Ok(Some(whole)),
         }
@@ -354,44 +273,31 @@ async fn send(http: &Http, target: &str, selection: &Selection) -> anyhow::Resul
 
 async fn report(
     http: &Http,
-    channel: &ChannelPath,
+    channel: &QueueName,
     answer: Option<Report>,
     done: &str,
     selection: &Selection,
 ) -> anyhow::Result<ExitCode> {
     let Some(report) = answer else {
-        return Ok(queues::report_unknown(http, &channel.topic, Some(&channel.channel)).await);
+        return Ok(queues::report_unknown(http, &channel.topic, channel.channel.as_ref()).await);
     };
-    let mut sentence = format!("{done} {}", report.summary(channel, selection));
-    for node in &report.missing {
+    let mut sentence = format!("{done} {}", summary(&report, channel, selection));
+    for Missing { at: node, .. } in &report.missing {
         sentence.push_str(&format!("; {node} did not respond, so its part is missing"));
     }
     table::print(&format!("{sentence}\n"))?;
     Ok(exit_code(&report.missing))
 }
 
-impl Report {
-    /// `3 messages of orders/billing published before 2026-12-22 23:45 +01:00`
-    fn summary(&self, channel: &ChannelPath, selection: &Selection) -> String {
-        let messages = self.done.iter().map(|part| part.messages).sum();
-        format!("{} of {channel}{}", counted(messages, "message"), selection.period(&TimeZone::system()))
-    }
+/// `3 messages of orders/billing published before 2026-12-22 23:45 +01:00`
+fn summary(report: &Report, channel: &QueueName, selection: &Selection) -> String {
+    let messages = report.done.iter().map(|part| part.value.messages).sum();
+    format!("{} of {channel}{}", counted(messages, "message"), selection.period(&TimeZone::system()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_queue_is_named_with_a_slash() {
-        let queue: QueueName = "orders/billing#ephemeral".parse().unwrap();
-        assert_eq!((queue.topic.as_str(), queue.channel.unwrap().as_str()), ("orders", "billing#ephemeral"));
-        assert!("orders".parse::<QueueName>().unwrap().channel.is_none());
-        for wrong in ["", "a b", "orders/", "orders/a/b"] {
-            assert!(wrong.parse::<QueueName>().is_err(), "{wrong}");
-        }
-        assert_eq!("orders".parse::<ChannelPath>().unwrap_err(), "name a channel too: orders/CHANNEL");
-    }
 
     #[test]
     fn a_rate_is_a_number_a_second() {

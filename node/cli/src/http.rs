@@ -72,6 +72,7 @@ pub(super) struct Http {
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) body: Bytes,
+    from: Endpoint,
 }
 
 impl Http {
@@ -110,13 +111,22 @@ impl Http {
     /// # Errors
     /// As [`Http::get`], or the node's refusal.
     pub(super) async fn json(&self, target: &str) -> anyhow::Result<Value> {
-        self.get(target).await?.json(self)
+        self.get(target).await?.json()
+    }
+
+    /// Like [`Http::json`], but `None` if the mesh does not know the topic or channel.
+    pub(super) async fn json_if_known(&self, target: &str) -> anyhow::Result<Option<Value>> {
+        self.get(target).await?.json_if_known()
     }
 
     async fn request(&self, method: Method, target: &str, body: Bytes) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(target).body(body)?;
         let answer = self.ask(request, CHOSEN_BOUNDS.get().copied().unwrap_or(NODE_BOUNDS)).await?;
-        Ok(Answer { status: answer.status().as_u16(), body: answer.into_body() })
+        Ok(Answer {
+            status: answer.status().as_u16(),
+            body: answer.into_body(),
+            from: self.address().clone(),
+        })
     }
 
     /// Send any request. Its URI is a path with its query.
@@ -169,27 +179,30 @@ impl Http {
 }
 
 impl Answer {
-    /// Whether the mesh does not know the topic or channel.
-    pub(super) fn is_unknown_queue(&self) -> bool {
-        self.status == 404 && ["TOPIC_NOT_FOUND", "CHANNEL_NOT_FOUND"].contains(&self.message().as_str())
+    /// Fail with the node's refusal, unless the answer is a success.
+    pub(super) fn ensure_success(&self) -> anyhow::Result<()> {
+        if self.status == 200 { Ok(()) } else { Err(self.refusal()) }
+    }
+
+    /// Like [`Answer::json`], but `None` if the mesh does not know the topic or channel.
+    pub(super) fn json_if_known(&self) -> anyhow::Result<Option<Value>> {
+        let is_unknown =
+            self.status == 404 && ["TOPIC_NOT_FOUND", "CHANNEL_NOT_FOUND"].contains(&self.message().as_str());
+        if is_unknown { Ok(None) } else { self.json().map(Some) }
     }
 
     /// The body as JSON, if the answer is a success.
     ///
     /// # Errors
-    /// The refusal of the node at `from`, or a body that is not JSON.
-    pub(super) fn json(&self, from: &Http) -> anyhow::Result<Value> {
-        if self.status != 200 {
-            return Err(self.refusal(from));
-        }
+    /// The refusal of the node, or a body that is not JSON.
+    pub(super) fn json(&self) -> anyhow::Result<Value> {
+        self.ensure_success()?;
         let json = serde_json::from_slice(&self.body);
-        json.with_context(|| {
-            format!("the node at {} answered with something that is not JSON", from.address())
-        })
+        json.with_context(|| format!("the node at {} answered with something that is not JSON", self.from))
     }
 
-    /// A sentence that says why the node at `from` refused.
-    pub(super) fn refusal(&self, from: &Http) -> anyhow::Error {
+    /// A sentence that says why the node refused.
+    pub(super) fn refusal(&self) -> anyhow::Error {
         let hint = match self.status {
             404 => {
                 ": is it a node of bruit, and a recent one? If an nsqd has that port, name the node with --node"
@@ -198,7 +211,7 @@ impl Answer {
             403 => ": the token does not allow this",
             _ => "",
         };
-        anyhow!("the node at {} refuses with {} {}{hint}", from.address(), self.status, self.message())
+        anyhow!("the node at {} refuses with {} {}{hint}", self.from, self.status, self.message())
     }
 
     /// The node's message, or else the whole body.
@@ -209,19 +222,6 @@ impl Answer {
         // The text goes to a terminal.
         text.chars().filter(|c| !c.is_control()).take(500).collect()
     }
-}
-
-/// Encode `text` as a value in a query.
-pub(super) fn encoded(text: impl AsRef<[u8]>) -> String {
-    let mut encoded = String::new();
-    for &byte in text.as_ref() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
 }
 
 #[cfg(test)]
@@ -249,11 +249,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn what_is_put_into_a_query_stays_in_one_value() {
-        assert_eq!(encoded("a.b_c-d#e&f=g h"), "a.b_c-d%23e%26f%3Dg%20h");
-    }
-
     #[tokio::test]
     #[expect(clippy::disallowed_types, reason = "tests of client code talk over real sockets")]
     async fn a_request_is_answered_and_a_refusal_is_told() {
@@ -275,7 +270,7 @@ mod tests {
         };
         let ask = async {
             assert_eq!(http.json("/x").await.unwrap()["a"], 1);
-            let error = http.post("/x", b"body").await.unwrap().json(&http).unwrap_err().to_string();
+            let error = http.post("/x", b"body").await.unwrap().json().unwrap_err().to_string();
             assert_eq!(error, format!("the node at {} refuses with 400 NO", http.address()));
         };
         tokio::join!(serve, ask);

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
+use bruit_access::http_client::escaped;
 use bruit_cluster::GOSSIP_PORT;
 use bruit_wire::{Endpoint, InvalidEndpoint};
 use clap::Args;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     FAILED, IN_PART, consent,
-    http::{Http, encoded},
+    http::Http,
     members::members,
     node::NodeArgs,
     queues::{self, Queues, Unread},
@@ -89,10 +90,7 @@ pub(super) async fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
     {
         return Ok(code);
     }
-    let answer = http.post("/mesh/leave", b"").await?;
-    if answer.status != 200 {
-        return Err(answer.refusal(&http));
-    }
+    http.post("/mesh/leave", b"").await?.ensure_success()?;
     println!(
         "the node at {} has left the mesh and keeps running on its own; `bruit join` brings it back",
         http.address()
@@ -109,12 +107,12 @@ fn cut_off(unread: &Unread) -> String {
 
 async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
     let before = alive(&members(http).await?);
-    let answer = http.post(&format!("/mesh/join?peer={}", encoded(peer.to_string())), b"").await?;
+    let answer = http.post(&format!("/mesh/join?peer={}", escaped(peer.to_string())), b"").await?;
     if answer.status == 400 {
         eprintln!("bruit: {peer}: {}", answer.message());
         return Ok(false);
     }
-    let answer = answer.json(http)?;
+    let answer = answer.json()?;
     let addresses: BTreeSet<&str> =
         answer["addresses"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let deadline = Instant::now() + ANSWER;
@@ -151,9 +149,9 @@ mod tests {
 
     #[test]
     fn leaving_says_which_messages_it_cuts_off() {
-        let mut held = serde_json::json!({ "node": "0a", "topics": [{ "topic": "invoices", "channels": [
+        let mut held = serde_json::json!({ "node": "000000000000000a", "topics": [{ "topic": "invoices", "channels": [
             { "channel": "bill", "depth": 600, "nodes": [
-                { "node": "0a", "depth": 498, "deferred": 1 }, { "node": "0b", "depth": 101 }] }] }] });
+                { "node": "000000000000000a", "depth": 498, "deferred": 1 }, { "node": "000000000000000b", "depth": 101 }] }] }] });
         let text = |held: &Value| cut_off(&Queues::read(held).unwrap().unread_here());
         assert_eq!(
             text(&held),

@@ -145,7 +145,7 @@ async fn request(http: &Http, secret: Secret, operation: &Operation) -> anyhow::
     if offer.status != 200 {
         return Err(refusal(&offer, http));
     }
-    let offer: Offer = serde_json::from_value(offer.json(http)?)
+    let offer: Offer = serde_json::from_value(offer.json()?)
         .with_context(|| format!("the node at {} does not answer as a node of bruit does", http.address()))?;
     let conversation = Conversation::new(offer, secret, random()?);
     let answer = http.post("/mesh/keys", &conversation.request(operation)?).await?;
@@ -174,7 +174,7 @@ fn refusal(answer: &Answer, http: &Http) -> anyhow::Error {
         "CHALLENGE_EXPIRED" => {
             anyhow!("the node at {address} has waited too long for the request: try again")
         }
-        _ => answer.refusal(http),
+        _ => answer.refusal(),
     }
 }
 

@@ -38,6 +38,7 @@ mod nsqadmin;
 mod policy;
 mod pre_stop;
 mod publish;
+mod queue_name;
 mod queues;
 mod runtime;
 mod serve;
@@ -77,6 +78,11 @@ const NOT_FOUND: u8 = 3;
 const IN_PART: u8 = 4;
 /// Exit code when something was checked and is not well.
 const UNHEALTHY: u8 = 5;
+
+/// Success, or "partly done" if any node is missing.
+fn exit_code(missing: impl IntoIterator) -> ExitCode {
+    if missing.into_iter().next().is_none() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
+}
 
 /// A message queue that speaks NSQ and keeps every message it acknowledged
 #[derive(Debug, Parser)]

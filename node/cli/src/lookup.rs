@@ -2,16 +2,15 @@
 
 use std::process::ExitCode;
 
-use bruit_access::http_client::HttpServer;
+use bruit_access::http_client::{HttpServer, escaped};
 use bruit_wire::{Endpoint, TopicName};
 use clap::Args;
 use serde_json::Value;
 
 use super::{
-    http::{Http, encoded},
-    node::NodeArgs,
+    http::Http,
     queues,
-    table::{self, Output, Table},
+    table::{self, ShowArgs, Table},
 };
 
 /// Arguments of `bruit lookup`.
@@ -23,11 +22,8 @@ use super::{
 pub(super) struct LookupArgs {
     /// The topic
     topic: TopicName,
-    /// Output format
-    #[arg(short, long, value_enum)]
-    output: Option<Output>,
     #[command(flatten)]
-    node: NodeArgs,
+    show: ShowArgs,
 }
 
 /// Show the nodes that hold a topic.
@@ -35,14 +31,11 @@ pub(super) struct LookupArgs {
 /// # Errors
 /// The node cannot be reached, or gives an invalid answer.
 pub(super) async fn run(args: &LookupArgs) -> anyhow::Result<ExitCode> {
-    let http = args.node.http();
+    let http = args.show.node.http();
     let Some(found) = lookup(&http, &args.topic).await? else {
         return Ok(queues::report_unknown(&http, &args.topic, None).await);
     };
-    table::print(&match Output::or_suitable(args.output) {
-        Output::Json => format!("{found:#}\n"),
-        output => lookup_table(&found, output == Output::Wide),
-    })
+    args.show.print(&found, |wide| lookup_table(&found, wide))
 }
 
 /// Ask the node at `http` about a topic. `None` if the mesh does not know it.
@@ -50,11 +43,7 @@ pub(super) async fn run(args: &LookupArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// As [`Http::json`].
 pub(super) async fn lookup(http: &Http, topic: &TopicName) -> anyhow::Result<Option<Value>> {
-    let answer = http.get(&format!("/lookup?topic={}", encoded(topic.as_str()))).await?;
-    if answer.status == 404 && answer.message() == "TOPIC_NOT_FOUND" {
-        return Ok(None);
-    }
-    answer.json(http).map(Some)
+    http.json_if_known(&format!("/lookup?topic={}", escaped(topic.as_str()))).await
 }
 
 /// The client addresses of the producers in an answer of [`lookup`].

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use bruit_access::http_client::escaped;
 use bruit_wire::human::age;
 use clap::Args;
 use serde_json::Value;
@@ -13,7 +14,7 @@ use serde_json::Value;
 use super::{
     NOT_FOUND, consent,
     copies::{self, Copies},
-    http::{Http, encoded},
+    http::Http,
     node::NodeArgs,
     queues,
     table::{self, Output, Table},
@@ -68,21 +69,22 @@ pub(super) async fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
 
 async fn forget(http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> {
     let queues = queues::all(http).await.unwrap_or_default();
-    let held = queues.missing.iter().find(|missing| missing.at.is_called(node));
+    let held =
+        queues.missing.iter().find(|missing| missing.at.host == node || missing.at.node.to_string() == node);
     if let Some(held) = held.filter(|held| !held.unread().is_empty())
         && let Some(code) =
             consent::refusal(&format!("{held}. They are lost unless that node comes back"), yes)?
     {
         return Ok(code);
     }
-    let answer = http.post(&format!("/mesh/forget?node={}", encoded(node)), b"").await?;
+    let answer = http.post(&format!("/mesh/forget?node={}", escaped(node)), b"").await?;
     match answer.status {
         200 => println!("{} is forgotten", table::printable(node)),
         404 => {
             eprintln!("bruit: {}", answer.message());
             return Ok(ExitCode::from(NOT_FOUND));
         }
-        _ => return Err(answer.refusal(http)),
+        _ => return Err(answer.refusal()),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -166,7 +168,8 @@ fn shown(members: &Value, copies: &Copies, output: Output, now_ms: u64) -> Strin
     let copies = copies.by_node();
     let members: Vec<&Value> = members["members"].as_array().into_iter().flatten().collect();
     for member in &members {
-        let copies = member["id"].as_str().and_then(|id| copies.get(id)).cloned().unwrap_or_default();
+        let copies =
+            member["id"].as_str().and_then(|id| copies.get(&id.parse().ok()?)).cloned().unwrap_or_default();
         table.row(row(member, copies, output == Output::Wide, now_ms));
     }
     let alive = members.iter().filter(|member| member["state"] == "alive").count();

@@ -62,7 +62,7 @@ impl NodeArgs {
                 Endpoint::new(server.endpoint.host(), TCP_PORT).unwrap_or_else(|| local(TCP_PORT))
             );
         }
-        let info = answer.json(&http)?;
+        let info = answer.json()?;
         let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
         if let Some(socket) = info["tcp_socket"].as_str().and_then(Endpoint::unix) {
             if !["127.0.0.1", "::1", "localhost"].contains(&host) {

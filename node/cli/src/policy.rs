@@ -3,19 +3,21 @@
 use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
-use bruit_broker::{KEYS, Sifted};
+use bruit_access::http_client::escaped;
+use bruit_admin::http::Losses;
+use bruit_broker::KEYS;
+use bruit_cluster::ask::At;
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
-use jiff::{Timestamp, tz::TimeZone};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{
-    IN_PART, NOT_FOUND, consent,
-    history::QueueName,
-    http::{Http, encoded},
+    NOT_FOUND, consent, exit_code,
+    http::Http,
     node::NodeArgs,
-    queues::NodeName,
-    table::{self, Output, Table},
+    queue_name::QueueName,
+    table::{self, ShowArgs, Table, local_time},
 };
 
 /// Deliveries after which go-nsq and pynsq finish a message by themselves, unless they are told otherwise.
@@ -62,22 +64,13 @@ enum Action {
         node: NodeArgs,
     },
     /// List all policies
-    Ls {
-        /// Output format
-        #[arg(short, long, value_enum)]
-        output: Option<Output>,
-        #[command(flatten)]
-        node: NodeArgs,
-    },
+    Ls(ShowArgs),
     /// Show which policies hold for a topic or channel
     Explain {
         /// The topic, or one of its channels: TOPIC/CHANNEL
         queue: QueueName,
-        /// Output format
-        #[arg(short, long, value_enum)]
-        output: Option<Output>,
         #[command(flatten)]
-        node: NodeArgs,
+        show: ShowArgs,
     },
 }
 
@@ -92,31 +85,6 @@ pub(super) struct Confirmation {
     pub(super) yes: bool,
 }
 
-/// What a change would cost on all nodes.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Losses {
-    losses: Vec<Lost>,
-    missing: Vec<NodeName>,
-    only: Option<Sifted>,
-    notes: Vec<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Lost {
-    topic: String,
-    channel: Option<String>,
-    messages: u64,
-    dead: bool,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Document {
-    policies: Vec<Row>,
-}
-
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Row {
@@ -125,7 +93,7 @@ struct Row {
     value: String,
     by: String,
     /// `None` for a policy from the settings of the node.
-    set_ms: Option<i64>,
+    set_ms: Option<u64>,
     holds: Option<bool>,
 }
 
@@ -141,14 +109,8 @@ pub(super) async fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
         Action::Unset { pattern, policies, careful, node } => {
             unset(&node.http(), pattern, policies, *careful).await
         }
-        Action::Ls { output, node } => show(&node.http(), "/policies", *output).await,
-        Action::Explain { queue, output, node } => {
-            let mut target = format!("/policies?topic={}", encoded(queue.topic.as_str()));
-            if let Some(channel) = &queue.channel {
-                target.push_str(&format!("&channel={}", encoded(channel.as_str())));
-            }
-            show(&node.http(), &target, *output).await
-        }
+        Action::Ls(show) => list(show, "/policies").await,
+        Action::Explain { queue, show } => list(show, &format!("/policies?{}", queue.query())).await,
     }
 }
 
@@ -161,21 +123,20 @@ pub(super) async fn refusal(
     (pattern, key, value): (&str, &str, Option<&str>),
     careful: Confirmation,
 ) -> anyhow::Result<Option<ExitCode>> {
-    let value = value.map(|value| format!("&value={}", encoded(value))).unwrap_or_default();
-    let target = format!("/policies/losses?pattern={}&key={}{value}", encoded(pattern), encoded(key));
+    let value = value.map(|value| format!("&value={}", escaped(value))).unwrap_or_default();
+    let target = format!("/policies/losses?pattern={}&key={}{value}", escaped(pattern), escaped(key));
     let answer = http.get(&target).await?;
     if answer.status == 400 {
         bail!("{}", answer.message());
     }
-    let found = Losses::deserialize(&answer.json(http)?)
+    let found = Losses::deserialize(&answer.json()?)
         .context("the node says what the change would cost in a form that this version cannot read")?;
     found.notes.iter().for_each(|note| eprintln!("bruit: {note}"));
-    let mut consequence = found.sentence();
+    let consequence = format!("{key}: {}", describe(&found));
     if careful.dry_run {
-        table::print(&format!("{key}: {consequence}\n"))?;
-        return Ok(Some(if found.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }));
+        table::print(&format!("{consequence}\n"))?;
+        return Ok(Some(exit_code(&found.missing)));
     }
-    consequence.insert_str(0, &format!("{key}: "));
     if found.losses.is_empty() {
         // Nothing is lost now, so a script goes on.
         return match found.only {
@@ -209,9 +170,7 @@ async fn set(
         if answer.status == 400 {
             bail!("{}", answer.message());
         }
-        if answer.status != 200 {
-            return Err(answer.refusal(http));
-        }
+        answer.ensure_success()?;
         table::print(&format!("{key} is {value} for {pattern} on all nodes\n"))?;
         let attempts = value.split(' ').next().and_then(|attempts| attempts.parse::<u64>().ok());
         if key == "max-attempts" && attempts.is_some_and(|attempts| attempts > CLIENTS_GIVE_UP) {
@@ -241,55 +200,51 @@ async fn unset(
             eprintln!("bruit: {pattern} has no policy {key}; `bruit policy ls` lists all");
             return Ok(ExitCode::from(NOT_FOUND));
         }
-        if answer.status != 200 {
-            return Err(answer.refusal(http));
-        }
+        answer.ensure_success()?;
         table::print(&format!("{key} is unset for {pattern} on all nodes\n"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-impl Losses {
-    /// What happens to which queues.
-    fn sentence(&self) -> String {
-        let mut queues: BTreeMap<(String, bool), u64> = BTreeMap::new();
-        for lost in &self.losses {
-            let queue = match &lost.channel {
-                Some(channel) => format!("{}/{channel}", lost.topic),
-                None => format!("the history of {}", lost.topic),
-            };
-            *queues.entry((queue, lost.dead)).or_default() += lost.messages;
-        }
-        let mut parts: Vec<String> = Vec::new();
-        for ((queue, dead), messages) in queues.iter().take(QUEUES_NAMED) {
-            let fate = if *dead { "become dead letters" } else { "will be dropped" };
-            parts.push(format!("{} of {queue} {fate}", counted(*messages, "message")));
-        }
-        if queues.len() > QUEUES_NAMED {
-            parts.push(format!("and so on for {} more queues", queues.len() - QUEUES_NAMED));
-        }
-        if let Some(only) = self.only.filter(|only| only.messages > 0) {
-            let fit = if only.fit == 0 { "none".to_owned() } else { grouped(only.fit as f64) };
-            let last = counted(only.messages, "message");
-            parts.push(format!(
-                "it would have let through {fit} of the last {last}, and finished the others unseen"
-            ));
-        }
-        if parts.is_empty() {
-            parts.push("no message is lost now".to_owned());
-        }
-        parts.extend(self.missing.iter().map(|node| format!("{node} did not respond")));
-        parts.join(", ")
+/// What happens to which queues.
+fn describe(found: &Losses) -> String {
+    let mut queues: BTreeMap<(String, bool), u64> = BTreeMap::new();
+    for At { value: lost, .. } in &found.losses {
+        let queue = match &lost.channel {
+            Some(channel) => format!("{}/{channel}", lost.topic),
+            None => format!("the history of {}", lost.topic),
+        };
+        *queues.entry((queue, lost.dead)).or_default() += lost.messages;
     }
+    let mut parts: Vec<String> = Vec::new();
+    for ((queue, dead), messages) in queues.iter().take(QUEUES_NAMED) {
+        let fate = if *dead { "become dead letters" } else { "will be dropped" };
+        parts.push(format!("{} of {queue} {fate}", counted(*messages, "message")));
+    }
+    if queues.len() > QUEUES_NAMED {
+        parts.push(format!("and so on for {} more queues", queues.len() - QUEUES_NAMED));
+    }
+    if let Some(only) = found.only.filter(|only| only.messages > 0) {
+        let fit = if only.fit == 0 { "none".to_owned() } else { grouped(only.fit as f64) };
+        let last = counted(only.messages, "message");
+        parts.push(format!(
+            "it would have let through {fit} of the last {last}, and finished the others unseen"
+        ));
+    }
+    if parts.is_empty() {
+        parts.push("no message is lost now".to_owned());
+    }
+    parts.extend(found.missing.iter().map(|node| format!("{} did not respond", node.at)));
+    parts.join(", ")
 }
 
 /// The request that sets a policy, or unsets it if there is no value.
 pub(super) fn target(pattern: &str, key: &str, value: Option<&str>) -> String {
     let by = env::var("USER").unwrap_or_default();
-    let by = if by.is_empty() { String::new() } else { format!("&by={}", encoded(by)) };
-    let named = format!("pattern={}&key={}{by}", encoded(pattern), encoded(key));
+    let by = if by.is_empty() { String::new() } else { format!("&by={}", escaped(by)) };
+    let named = format!("pattern={}&key={}{by}", escaped(pattern), escaped(key));
     match value {
-        Some(value) => format!("/policies/set?{named}&value={}", encoded(value)),
+        Some(value) => format!("/policies/set?{named}&value={}", escaped(value)),
         None => format!("/policies/unset?{named}"),
     }
 }
@@ -299,34 +254,33 @@ pub(super) fn target(pattern: &str, key: &str, value: Option<&str>) -> String {
 /// # Errors
 /// The node cannot be reached, or refuses.
 pub(super) async fn shared(http: &Http) -> anyhow::Result<Vec<(String, String, String)>> {
-    let found = Document::deserialize(&http.json("/policies").await?)
-        .context("the node shows its policies in a form that this version cannot read")?;
-    let shared = found.policies.into_iter().filter(|policy| policy.set_ms.is_some());
+    let shared = read(&http.json("/policies").await?)?.into_iter().filter(|policy| policy.set_ms.is_some());
     Ok(shared.map(|policy| (policy.pattern, policy.key, policy.value)).collect())
 }
 
-async fn show(http: &Http, target: &str, output: Option<Output>) -> anyhow::Result<ExitCode> {
-    let document = http.json(target).await?;
-    let found = Document::deserialize(&document)
-        .context("the node shows its policies in a form that this version cannot read")?;
-    table::print(&match Output::or_suitable(output) {
-        Output::Json => format!("{document:#}\n"),
-        Output::Table | Output::Wide if found.policies.is_empty() => "no policies\n".to_owned(),
-        Output::Table | Output::Wide => rendered(&found.policies),
-    })
+async fn list(show: &ShowArgs, target: &str) -> anyhow::Result<ExitCode> {
+    let document = show.node.http().json(target).await?;
+    let policies = read(&document)?;
+    show.print(
+        &document,
+        |_| if policies.is_empty() { "no policies\n".to_owned() } else { rendered(&policies) },
+    )
+}
+
+fn read(document: &Value) -> anyhow::Result<Vec<Row>> {
+    Vec::deserialize(&document["policies"])
+        .context("the node shows its policies in a form that this version cannot read")
 }
 
 fn rendered(policies: &[Row]) -> String {
     let mut table = Table::new(&["POLICY", "VALUE", "FROM", "SET", "BY"]);
     for policy in policies {
-        let set = policy.set_ms.and_then(|set| Timestamp::from_millisecond(set).ok());
-        let set = set.map(|set| set.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string());
         let covered = if policy.holds == Some(false) { " (covered)" } else { "" };
         table.row([
             policy.key.clone(),
             format!("{}{covered}", policy.value),
             policy.pattern.clone(),
-            set.unwrap_or_default(),
+            policy.set_ms.map(local_time).unwrap_or_default(),
             policy.by.clone(),
         ]);
     }

@@ -8,6 +8,10 @@ use std::{
 };
 
 use anyhow::Context;
+use bruit_access::http_client::escaped;
+use bruit_broker::is_dead_letter_channel;
+use bruit_cluster::ask::{At, NodeName};
+use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, TopicName,
     human::{counted, grouped},
@@ -16,11 +20,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use strsim::damerau_levenshtein;
 
-use super::{
-    IN_PART, NOT_FOUND,
-    http::{Http, encoded},
-    table,
-};
+use super::{NOT_FOUND, exit_code, http::Http, table};
 
 /// Most queues that a sentence names.
 const NAMED_MAX: usize = 5;
@@ -32,7 +32,7 @@ const SUGGESTED_MAX: usize = 3;
 #[serde(default)]
 pub(super) struct Queues {
     /// The id of the node that answered.
-    node: String,
+    node: Option<NodeId>,
     pub(super) topics: Vec<Topic>,
     pub(super) missing: Vec<Missing>,
 }
@@ -73,14 +73,7 @@ pub(super) struct Channel {
 }
 
 /// The part of a queue that one node holds.
-#[derive(Debug, Default, Clone, Deserialize)]
-#[serde(default)]
-pub(super) struct Part {
-    #[serde(flatten)]
-    pub(super) at: NodeName,
-    #[serde(flatten)]
-    pub(super) load: Load,
-}
+pub(super) type Part = At<Load>;
 
 /// The backlog of a queue, or of one node's part of it.
 #[derive(Debug, Default, Clone, Deserialize)]
@@ -95,22 +88,14 @@ pub(super) struct Load {
 }
 
 /// A node that did not answer, or is down.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Deserialize)]
 pub(super) struct Missing {
     #[serde(flatten)]
     pub(super) at: NodeName,
     pub(super) why: String,
     /// What the node was last known to hold.
+    #[serde(default)]
     topics: Vec<Topic>,
-}
-
-/// A node. It is displayed as the name of its host, or as its id if that is unknown.
-#[derive(Debug, Default, Clone, Deserialize)]
-#[serde(default)]
-pub(super) struct NodeName {
-    pub(super) node: String,
-    host: String,
 }
 
 /// Unread messages by queue: `topic/channel`, or `topic` for messages that no channel has received yet.
@@ -130,11 +115,7 @@ pub(super) async fn document(http: &Http) -> anyhow::Result<Value> {
 /// # Errors
 /// As [`Http::json`].
 pub(super) async fn document_of(http: &Http, topic: &TopicName) -> anyhow::Result<Option<Value>> {
-    let answer = http.get(&format!("/mesh/queues?topic={}", encoded(topic.as_str()))).await?;
-    if answer.status == 404 && answer.message() == "TOPIC_NOT_FOUND" {
-        return Ok(None);
-    }
-    answer.json(http).map(Some)
+    http.json_if_known(&format!("/mesh/queues?topic={}", escaped(topic.as_str()))).await
 }
 
 /// Request every queue of the mesh.
@@ -197,10 +178,9 @@ impl Queues {
         let missing = self.missing.iter_mut().map(|missing| &mut missing.topics);
         for topic in [&mut self.topics].into_iter().chain(missing).flatten() {
             topic.load.depth = 0;
-            let holds = |name: &str| {
-                ChannelName::new(name).is_ok_and(|name| bruit_broker::is_dead_letter_channel(&name))
-            };
-            topic.channels.retain(|channel| channel.load.unread() > 0 && holds(&channel.name));
+            topic
+                .channels
+                .retain(|channel| channel.load.unread() > 0 && is_dead_letter_channel(&channel.name));
         }
     }
 
@@ -229,8 +209,8 @@ impl Queues {
     /// Unread messages that the answering node holds itself.
     pub(super) fn unread_here(&self) -> Unread {
         Unread::of(self.topics.iter(), |_, parts| {
-            let own = parts.iter().filter(|part| part.at.node == self.node);
-            own.map(|part| part.load.unread()).sum()
+            let own = parts.iter().filter(|part| Some(part.at.node) == self.node);
+            own.map(|part| part.value.unread()).sum()
         })
     }
 
@@ -245,7 +225,7 @@ impl Queues {
 
     /// The exit code of a command that shows the queues: an answer without some nodes is partial.
     pub(super) fn exit_code(&self) -> ExitCode {
-        if self.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
+        exit_code(&self.missing)
     }
 
     fn known_topics(&self) -> impl Iterator<Item = &Topic> {
@@ -312,20 +292,6 @@ impl Display for Missing {
     }
 }
 
-impl NodeName {
-    /// Whether users may mean this node by `name`.
-    pub(super) fn is_called(&self, name: &str) -> bool {
-        self.node == name || self.host == name
-    }
-}
-
-impl Display for NodeName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = if self.host.is_empty() { &self.node } else { &self.host };
-        f.write_str(&table::printable(name))
-    }
-}
-
 impl Unread {
     /// Count the messages of `topics` and their channels, of which `count` says how many matter.
     fn of<'a>(topics: impl Iterator<Item = &'a Topic>, count: impl Fn(&Load, &[Part]) -> u64) -> Self {
@@ -375,26 +341,27 @@ impl Unread {
 /// An answer to [`document`]: `orders/billing` with two consumers, and `h4`, which is down.
 #[cfg(test)]
 pub(super) fn example() -> Value {
-    serde_json::json!({ "node": "0a", "new": 1,
+    serde_json::json!({ "node": "000000000000000a", "new": 1,
         "topics": [
             { "topic": "orders", "paused": false, "depth": 0, "message_count": 1234, "in_per_s": 12.7,
-              "nodes": [{ "node": "0a", "host": "h1", "depth": 0, "message_count": 1234, "paused": false },
-                        { "node": "0b", "host": "h2", "depth": 0, "message_count": 9, "paused": false }],
+              "nodes": [{ "node": "000000000000000a", "host": "h1", "depth": 0, "message_count": 1234, "paused": false },
+                        { "node": "000000000000000b", "host": "h2", "depth": 0, "message_count": 9, "paused": false }],
               "channels": [
                 { "channel": "billing", "depth": 1099, "in_flight": 3, "deferred": 0, "consumers": 2,
                   "paused": false, "out_per_s": 10.0, "oldest_ms": 120_000, "nodes": [
-                    { "node": "0a", "host": "h1", "depth": 1090, "in_flight": 3, "deferred": 0,
+                    { "node": "000000000000000a", "host": "h1", "depth": 1090, "in_flight": 3, "deferred": 0,
                       "consumers": 2, "paused": false, "oldest_ms": 120_000 },
-                    { "node": "0b", "host": "h2", "depth": 9, "in_flight": 0, "deferred": 0,
+                    { "node": "000000000000000b", "host": "h2", "depth": 9, "in_flight": 0, "deferred": 0,
                       "consumers": 0, "paused": false, "oldest_ms": null }] }] }],
         "missing": [
-            { "node": "0d", "host": "h4", "why": "down for 2 min", "as_of_ms": 130_000, "topics": [
+            { "node": "000000000000000d", "host": "h4", "why": "down for 2 min", "as_of_ms": 130_000, "topics": [
                 { "topic": "invoices", "depth": 0, "channels": [
                     { "channel": "bill", "depth": 498, "in_flight": 0, "deferred": 1 }] }] }] })
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::IN_PART;
     use super::*;
 
     #[test]
@@ -402,8 +369,11 @@ mod tests {
         let queues = Queues::read(&example()).unwrap();
         assert_eq!(queues.missing[0].to_string(), "h4, down for 2 min: 499 messages of invoices/bill");
         assert_eq!(queues.exit_code(), ExitCode::from(IN_PART));
-        let silent = serde_json::json!({ "node": "0e", "host": "", "why": "no\u{1b} answer", "topics": [] });
-        assert_eq!(Missing::deserialize(&silent).unwrap().to_string(), "0e, no answer: no known messages");
+        let silent = serde_json::json!({ "node": "000000000000000e", "host": "", "why": "no\u{1b} answer", "topics": [] });
+        assert_eq!(
+            Missing::deserialize(&silent).unwrap().to_string(),
+            "000000000000000e, no answer: no known messages"
+        );
         assert_eq!(Queues::default().exit_code(), ExitCode::SUCCESS);
     }
 

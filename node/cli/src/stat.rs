@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::bail;
 use bruit_access::http_client::HttpServer;
+use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName, parse_duration};
 use clap::Args;
 use serde_json::Value;
@@ -16,9 +17,10 @@ use tokio::time::sleep;
 
 use super::{
     NOT_FOUND,
-    http::{self, Http, encoded},
+    http::{self, Http},
     lookup,
     node::NodeArgs,
+    queue_name::QueueName,
     queues::{self, Queues},
 };
 
@@ -118,7 +120,7 @@ pub(super) async fn watch(args: &StatArgs, output: &mut impl Write) -> anyhow::R
 
 /// Read the current figures. `None` if no node has the channel. Nodes that do not answer although messages wait there
 /// are told to the user and put into `named`, once.
-async fn figures(args: &StatArgs, named: &mut BTreeSet<String>) -> anyhow::Result<Option<Figures>> {
+async fn figures(args: &StatArgs, named: &mut BTreeSet<NodeId>) -> anyhow::Result<Option<Figures>> {
     if !args.nsqd_http_address.is_empty() || !args.lookupd_http_address.is_empty() {
         return of_nodes(args, servers(args).await?.into_iter().map(Http::new)).await;
     }
@@ -135,12 +137,12 @@ async fn figures(args: &StatArgs, named: &mut BTreeSet<String>) -> anyhow::Resul
 fn of_mesh(
     args: &StatArgs,
     document: &Value,
-    named: &mut BTreeSet<String>,
+    named: &mut BTreeSet<NodeId>,
 ) -> anyhow::Result<Option<Figures>> {
     let mut queues = Queues::read(document)?;
     queues.keep(args.topic.as_str(), Some(args.channel.as_str()));
     for missing in queues.missing.iter().filter(|missing| !missing.unread().is_empty()) {
-        if named.insert(missing.at.node.clone()) {
+        if named.insert(missing.at.node) {
             eprintln!("bruit: {missing}");
         }
     }
@@ -164,11 +166,8 @@ fn of_mesh(
 
 /// Add up what each of the nodes, which may be nsqds, says of itself.
 async fn of_nodes(args: &StatArgs, nodes: impl IntoIterator<Item = Http>) -> anyhow::Result<Option<Figures>> {
-    let target = format!(
-        "/stats?format=json&topic={}&channel={}&include_clients=false&include_mem=false",
-        encoded(args.topic.as_str()),
-        encoded(args.channel.as_str())
-    );
+    let queue = QueueName::new(&args.topic, Some(&args.channel)).query();
+    let target = format!("/stats?format=json&{queue}&include_clients=false&include_mem=false");
     let mut total: Option<Figures> = None;
     for http in nodes {
         let stats = http.json(&target).await?;
@@ -282,7 +281,7 @@ mod tests {
         document["topics"] = serde_json::json!([]);
         let gone = of_mesh(&line.args, &document, &mut named).unwrap();
         assert_eq!(gone, Some(Figures::default()), "the channel still exists");
-        assert_eq!(named, BTreeSet::from(["0d".to_owned()]));
+        assert_eq!(named, BTreeSet::from([NodeId::new(0xd)]));
         document["missing"] = serde_json::json!([]);
         assert_eq!(of_mesh(&line.args, &document, &mut named).unwrap(), None);
     }

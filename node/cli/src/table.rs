@@ -5,7 +5,11 @@ use std::{
     process::ExitCode,
 };
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
+use jiff::{Timestamp, tz::TimeZone};
+use serde_json::Value;
+
+use super::node::NodeArgs;
 
 /// How to write it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -23,6 +27,30 @@ impl Output {
     pub(super) fn or_suitable(asked: Option<Self>) -> Self {
         let suitable = if io::stdout().is_terminal() { Self::Table } else { Self::Json };
         asked.unwrap_or(suitable)
+    }
+}
+
+/// Flags of a command that shows what a node answers.
+#[derive(Debug, Args)]
+pub(super) struct ShowArgs {
+    /// Output format
+    #[arg(short, long, value_enum)]
+    output: Option<Output>,
+    #[command(flatten)]
+    pub(super) node: NodeArgs,
+}
+
+impl ShowArgs {
+    /// Print `document`, or the table that `render` makes of it. Its argument says whether that should be wide.
+    pub(super) fn print(
+        &self,
+        document: &Value,
+        render: impl FnOnce(bool) -> String,
+    ) -> anyhow::Result<ExitCode> {
+        print(&match Output::or_suitable(self.output) {
+            Output::Json => format!("{document:#}\n"),
+            output => render(output == Output::Wide),
+        })
     }
 }
 
@@ -63,6 +91,12 @@ impl Table {
         }
         text
     }
+}
+
+/// Milliseconds since 1970 in this machine's time zone, to the minute.
+pub(super) fn local_time(ms: u64) -> String {
+    let time = Timestamp::from_millisecond(ms as i64).unwrap_or_default();
+    time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string()
 }
 
 /// `text` without control characters.

@@ -4,7 +4,7 @@ use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header::CONTENT_TYPE};
 use anyhow::{Context, bail};
-use bruit_access::http_client::{Bounds, HttpServer};
+use bruit_access::http_client::{Bounds, HttpServer, escaped};
 use bruit_wire::{ChannelName, TopicName, parse_duration};
 use bytes::Bytes;
 use clap::Args;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     consumer::{Behaviour, Consumer, FromArgs, Message, forward},
-    http::{self, Http, encoded},
+    http::{self, Http},
     upstreams::{Mode, Upstreams},
 };
 
@@ -153,8 +153,7 @@ impl Sender {
     async fn request(&self, target: &Target, body: &Bytes) -> anyhow::Result<()> {
         let http = &target.http;
         let mut request = if self.gets {
-            // As Go's url.QueryEscape, which encodes a space as a plus sign.
-            let path = target.path.replacen("%s", &encoded(body).replace("%20", "+"), 1);
+            let path = target.path.replacen("%s", &escaped(body), 1);
             Request::get(path).body(Bytes::new())?
         } else {
             Request::post(&target.path).body(body.clone())?

@@ -2,8 +2,9 @@
 
 use std::{cmp::Reverse, process::ExitCode};
 
+use bruit_broker::is_dead_letter_channel;
 use bruit_wire::{
-    ChannelName, TopicName,
+    TopicName,
     human::{age, grouped},
 };
 use clap::{Args, ValueEnum};
@@ -164,7 +165,7 @@ fn table(of: Rows, rows: &[Row], wide: bool) -> String {
     for row in rows {
         let rates = [row.in_per_s, row.out_per_s].map(rate);
         table.row(cells(row.name.clone(), &row.load, rates, row.nodes.len().to_string(), &row.why));
-        for Part { at, load } in row.nodes.iter().filter(|_| wide) {
+        for Part { at, value: load } in row.nodes.iter().filter(|_| wide) {
             let why = if load.paused { "paused" } else { "" };
             table.row(cells(format!("  {at}"), load, Default::default(), String::new(), why));
         }
@@ -262,7 +263,7 @@ impl Row {
 fn part_of_topic(topic: &Topic, own: &Part) -> Part {
     let mut sum = own.clone();
     let parts = topic.channels.iter().flat_map(|channel| &channel.nodes);
-    parts.filter(|part| part.at.node == own.at.node).for_each(|part| sum.load.add(&part.load));
+    parts.filter(|part| part.at.node == own.at.node).for_each(|part| sum.value.add(&part.value));
     sum
 }
 
@@ -281,17 +282,16 @@ fn trouble(channel: &Channel) -> Option<String> {
 fn obstacles(channel: &Channel) -> Vec<String> {
     let nobody = channel.load.depth > 0 && channel.load.consumers == 0;
     // Nobody has to read dead letters.
-    let is_dead_letter_channel =
-        ChannelName::new(&channel.name).is_ok_and(|name| bruit_broker::is_dead_letter_channel(&name));
-    let nobody =
-        nobody.then(|| if is_dead_letter_channel { "dead letters" } else { "no consumer" }.to_owned());
+    let nobody = nobody.then(|| {
+        if is_dead_letter_channel(&channel.name) { "dead letters" } else { "no consumer" }.to_owned()
+    });
     pause(&channel.load, &channel.nodes).into_iter().chain(nobody).collect()
 }
 
 /// Say that a queue is paused, and where if that is not on all nodes.
 fn pause(load: &Load, parts: &[Part]) -> Option<String> {
     let paused: Vec<String> =
-        parts.iter().filter(|part| part.load.paused).map(|part| part.at.to_string()).collect();
+        parts.iter().filter(|part| part.value.paused).map(|part| part.at.to_string()).collect();
     if paused.is_empty() || paused.len() == parts.len() {
         return (load.paused || !paused.is_empty()).then(|| "paused".to_owned());
     }

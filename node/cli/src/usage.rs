@@ -3,17 +3,16 @@
 use std::{cmp::Reverse, collections::BTreeMap, process::ExitCode};
 
 use anyhow::Context;
+use bruit_access::http_client::escaped;
+use bruit_admin::http::{DiskUsage, UsageRow};
+use bruit_cluster::ask::At;
 use bruit_wire::TopicName;
 use clap::Args;
-use jiff::{Timestamp, tz::TimeZone};
 use serde::Deserialize;
 
 use super::{
-    IN_PART,
-    http::encoded,
-    node::NodeArgs,
-    queues::NodeName,
-    table::{self, Output, Table},
+    exit_code,
+    table::{ShowArgs, Table, local_time},
 };
 
 /// Units of sizes, each 1,024 times the one before.
@@ -29,31 +28,8 @@ const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
 pub(super) struct UsageArgs {
     /// Only this topic
     topic: Option<TopicName>,
-    /// Output format
-    #[arg(short, long, value_enum)]
-    output: Option<Output>,
     #[command(flatten)]
-    node: NodeArgs,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Document {
-    usage: Vec<Row>,
-    replicas: Vec<Row>,
-    missing: Vec<NodeName>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Row {
-    #[serde(flatten)]
-    at: NodeName,
-    topic: String,
-    why: String,
-    channel: Option<String>,
-    bytes: u64,
-    since_ms: Option<i64>,
+    show: ShowArgs,
 }
 
 /// Show who needs the disk.
@@ -61,27 +37,23 @@ struct Row {
 /// # Errors
 /// The node cannot be reached, or refuses.
 pub(super) async fn run(args: &UsageArgs) -> anyhow::Result<ExitCode> {
-    let http = args.node.http();
-    let topic = args.topic.as_ref().map_or_else(String::new, |topic| encoded(topic.as_str()));
+    let http = args.show.node.http();
+    let topic = args.topic.as_ref().map_or_else(String::new, |topic| escaped(topic.as_str()));
     let document = http.json(&format!("/usage?topic={topic}")).await?;
-    let found: Document = Document::deserialize(&document)
+    let found = DiskUsage::deserialize(&document)
         .context("the node shows its disk in a form that this version cannot read")?;
-    table::print(&match Output::or_suitable(args.output) {
-        Output::Json => format!("{document:#}\n"),
-        Output::Table | Output::Wide => {
-            rendered(&found.usage.into_iter().chain(found.replicas).collect::<Vec<_>>())
-        }
-    })?;
-    Ok(if found.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) })
+    args.show
+        .print(&document, |_| rendered(&Vec::from_iter(found.usage.into_iter().chain(found.replicas))))?;
+    Ok(exit_code(&found.missing))
 }
 
 /// The sum of all nodes, the largest first.
-fn rendered(rows: &[Row]) -> String {
-    let mut sums: BTreeMap<(&str, String), (u64, Option<i64>)> = BTreeMap::new();
-    for row in rows {
+fn rendered(rows: &[At<UsageRow>]) -> String {
+    let mut sums: BTreeMap<(&str, String), (u64, Option<u64>)> = BTreeMap::new();
+    for At { at, value: row } in rows {
         let why = match &row.channel {
             Some(channel) => format!("channel {channel}"),
-            None if row.why == "replica" => format!("replicas on {}", row.at),
+            None if row.why == "replica" => format!("replicas on {at}"),
             None => row.why.clone(),
         };
         let (bytes, since) = sums.entry((&row.topic, why)).or_default();
@@ -92,10 +64,7 @@ fn rendered(rows: &[Row]) -> String {
     sums.sort_by_key(|(_, (bytes, _))| Reverse(*bytes));
     let mut table = Table::new(&["TOPIC", "NEEDED BY", "SIZE", "SINCE"]);
     for ((topic, why), (bytes, since)) in sums {
-        let since = since.and_then(|ms| Timestamp::from_millisecond(ms).ok());
-        let since =
-            since.map(|since| since.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string());
-        table.row([topic.to_owned(), why, size(bytes), since.unwrap_or_default()]);
+        table.row([topic.to_owned(), why, size(bytes), since.map(local_time).unwrap_or_default()]);
     }
     table.render()
 }
@@ -111,17 +80,23 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bruit_cluster::ask::NodeName;
+    use bruit_gossip::NodeId;
+
     use super::*;
 
     #[test]
     fn nodes_add_up_and_the_largest_comes_first() {
-        let row = |why: &str, channel: Option<&str>, bytes, since_ms| Row {
-            at: NodeName::default(),
-            topic: "t".to_owned(),
-            why: why.to_owned(),
-            channel: channel.map(str::to_owned),
-            bytes,
-            since_ms: Some(since_ms),
+        let row = |why: &str, channel: Option<&str>, bytes, since_ms| At {
+            at: NodeName { node: NodeId::new(1), host: "h1".to_owned() },
+            value: UsageRow {
+                owner: None,
+                topic: "t".to_owned(),
+                why: why.to_owned(),
+                channel: channel.map(str::to_owned),
+                bytes,
+                since_ms: Some(since_ms),
+            },
         };
         let text = rendered(&[
             row("history", None, 2000, 9),

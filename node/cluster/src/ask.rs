@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    io,
+    fmt, io,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -85,10 +85,11 @@ pub struct NodeName {
 }
 
 /// A node that is away or did not answer.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Missing {
     #[serde(flatten)]
     pub at: NodeName,
+    #[serde(default)]
     pub why: String,
 }
 
@@ -96,6 +97,13 @@ impl NodeName {
     pub fn of(member: &Member) -> Self {
         let host = member.about.as_ref().map(|about| about.hostname.clone()).filter(|host| !host.is_empty());
         Self { node: member.peer.id, host: host.unwrap_or_else(|| member.peer.gossip.ip().to_string()) }
+    }
+}
+
+/// The host, or else the id. Control characters are left out, since another node chose the name.
+impl fmt::Display for NodeName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.host.is_empty() { self.node.fmt(f) } else { self.host.replace(char::is_control, "").fmt(f) }
     }
 }
 

@@ -35,15 +35,15 @@ pub(super) enum Action {
 
 /// How many messages a change affected on each node.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Report {
-    pub(super) done: Vec<At<Affected>>,
-    #[serde(skip_deserializing)]
-    pub(super) missing: Vec<Missing>,
+pub struct Report {
+    pub done: Vec<At<Affected>>,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Affected {
-    messages: u64,
+pub struct Affected {
+    pub messages: u64,
 }
 
 /// `POST /topic/create?topic=`

@@ -63,25 +63,25 @@ pub(super) struct Period {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Messages {
-    messages: Vec<At<Message>>,
-    #[serde(skip_deserializing)]
-    missing: Vec<Missing>,
+pub struct Messages {
+    pub messages: Vec<At<Message>>,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
     #[serde(flatten, skip_deserializing)]
     period: Period,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Outcome {
+pub struct Outcome {
     #[serde(flatten)]
-    report: Report,
+    pub report: Report,
     /// Whether the messages were only counted.
     #[serde(default)]
     dry: bool,
     #[serde(flatten, skip_deserializing)]
     period: Period,
     /// Where to resume a text search that stopped early.
-    next_ms: Option<u64>,
+    pub next_ms: Option<u64>,
 }
 
 /// `GET /messages?topic=&channel=&from=&to=&zone=&id=&contains=&state=&n=`

@@ -63,21 +63,23 @@ use bruit_lookupd::Lookups;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-pub use self::message::Message;
 pub use self::{
     body::{Bodies, BodyError, Received},
+    listeners::Listeners,
     origin::Origins,
+    route::App,
     serve::serve_with,
     ui::protect,
 };
-use self::{
-    endpoints::{app, lookup_app},
-    guard::Guard,
-    options::LiveOptions,
-    repeats::RecentChanges,
-    reply::ApiError,
+// The answers that commands read.
+pub use self::{
+    change::{Affected, Report},
+    history::{Messages, Outcome},
+    message::Message,
+    policies::{Losses, Lost},
+    tail::Page,
+    usage::{DiskUsage, UsageRow},
 };
-pub use self::{listeners::Listeners, route::App};
 use crate::{figures::Sources, watch::Watch};
 
 /// What the handlers share. Cheap to clone.

@@ -33,29 +33,29 @@ struct PolicyRow<'a> {
 
 /// What a change would cost.
 #[derive(Default, Serialize, Deserialize)]
-struct Losses {
-    losses: Vec<At<Lost>>,
-    #[serde(default, skip_deserializing)]
-    missing: Vec<Missing>,
+pub struct Losses {
+    pub losses: Vec<At<Lost>>,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
     /// The value as the mesh will have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     /// How many of the latest messages the policy `only` would let through.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    only: Option<Sifted>,
+    pub only: Option<Sifted>,
     /// Warnings for the user, as sentences without a full stop.
     #[serde(default)]
-    notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Lost {
-    topic: String,
+pub struct Lost {
+    pub topic: String,
     /// `None` for the topic's retained history.
-    channel: Option<String>,
-    messages: u64,
+    pub channel: Option<String>,
+    pub messages: u64,
     /// Whether they become dead letters.
-    dead: bool,
+    pub dead: bool,
 }
 
 #[derive(Serialize)]

@@ -27,12 +27,14 @@ struct NodePage {
     skipped: u64,
 }
 
-#[derive(Serialize)]
-struct Page {
-    messages: Vec<At<Message>>,
-    after: String,
-    skipped: u64,
-    missing: Vec<Missing>,
+#[derive(Serialize, Deserialize)]
+pub struct Page {
+    pub messages: Vec<At<Message>>,
+    pub after: String,
+    #[serde(default)]
+    pub skipped: u64,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
 }
 
 /// The next sequence number on each node. Opaque to clients.

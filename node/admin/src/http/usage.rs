@@ -14,27 +14,27 @@ use super::{
 };
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Document {
-    usage: Vec<At<Row>>,
+pub struct DiskUsage {
+    pub usage: Vec<At<UsageRow>>,
     /// What nodes keep for each other. It is listed apart, so that `usage` counts each message once.
     #[serde(default)]
-    replicas: Vec<At<Row>>,
-    #[serde(default, skip_deserializing)]
-    missing: Vec<Missing>,
+    pub replicas: Vec<At<UsageRow>>,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Row {
-    topic: String,
+pub struct UsageRow {
+    pub topic: String,
     /// The node that accepted the messages, if it is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    owner: Option<NodeId>,
+    pub owner: Option<NodeId>,
     /// `channel`, `waiting` for messages that no channel has received yet, `history`, or `replica`.
-    why: String,
+    pub why: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    channel: Option<String>,
-    bytes: u64,
-    since_ms: Option<u64>,
+    pub channel: Option<String>,
+    pub bytes: u64,
+    pub since_ms: Option<u64>,
 }
 
 /// `GET /usage?topic=`
@@ -44,21 +44,22 @@ pub(super) async fn usage(call: Call) -> Answer {
         wanted.as_ref().map_or(!broker.is_reserved(key.name().as_str()), |one| one == key.name().as_str())
     };
     let is_served = |topic: &Arc<Topic>| call.state.figures.copies.answers_for(topic);
-    let mut mine = Document::default();
+    let mut mine = DiskUsage::default();
     for topic in broker.topics().chain(broker.failover_topics()) {
         if is_wanted(topic.key()) && is_served(&topic) {
-            mine.usage
-                .extend(topic.usage().await.into_iter().map(|usage| call.here(Row::new(topic.key(), usage))));
+            mine.usage.extend(
+                topic.usage().await.into_iter().map(|usage| call.here(UsageRow::new(topic.key(), usage))),
+            );
         }
     }
     for key in broker.replica_keys() {
         if is_wanted(&key) && !broker.topic_here(key.as_str()).as_ref().is_some_and(is_served) {
             mine.replicas
-                .extend(broker.replica_usage(&key).await.map(|usage| call.here(Row::new(&key, usage))));
+                .extend(broker.replica_usage(&key).await.map(|usage| call.here(UsageRow::new(&key, usage))));
         }
     }
     let Answers { nodes, missing } = call.ask(Who::All, SCAN, Some(mine)).await;
-    let mut all = Document { missing, ..Document::default() };
+    let mut all = DiskUsage { missing, ..DiskUsage::default() };
     for node in nodes {
         all.usage.extend(node.value.usage);
         all.replicas.extend(node.value.replicas);
@@ -66,7 +67,7 @@ pub(super) async fn usage(call: Call) -> Answer {
     Ok(reply::json(&all))
 }
 
-impl Row {
+impl UsageRow {
     fn new(key: &TopicKey, Usage { why, bytes, since_ms }: Usage) -> Self {
         let (why, channel) = match why {
             Why::Channel(channel) => ("channel", Some(channel)),

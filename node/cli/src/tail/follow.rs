@@ -7,21 +7,19 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use bruit_admin::http::Message;
+use bruit_access::http_client::escaped;
+use bruit_admin::http::{Message, Page};
+use bruit_cluster::ask::Missing;
 use bruit_env::Backoff;
+use bruit_gossip::NodeId;
 use bruit_wire::TopicName;
-use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::{
-    super::{
-        IN_PART,
-        http::{Http, encoded},
-        queues::{self, Missing},
-        table,
-    },
+    super::{http::Http, queues, table},
     TailArgs,
 };
+use crate::exit_code;
 
 /// Time between two questions, at first and after a while without messages.
 const POLL_INTERVAL: Backoff = Backoff::millis(250, 1_000);
@@ -36,17 +34,6 @@ struct View<'a> {
     /// How many older messages the first answer should have.
     last: u64,
     shown: u64,
-}
-
-/// An answer of `/mesh/messages`.
-#[derive(Debug, Deserialize)]
-struct Answer {
-    messages: Vec<Message>,
-    after: String,
-    #[serde(default)]
-    skipped: u64,
-    #[serde(default)]
-    missing: Vec<Missing>,
 }
 
 /// Print the last messages of the topics, or new ones, or both.
@@ -80,7 +67,7 @@ pub(super) async fn follow(
             let room = if ends { args.count - view.shown } else { u64::MAX };
             let messages = answer.messages.into_iter().take(usize::try_from(room).unwrap_or(usize::MAX));
             let before = page.len();
-            page.extend(messages.map(|message| (view.topic, message)));
+            page.extend(messages.map(|message| (view.topic, message.value)));
             view.shown += (page.len() - before) as u64;
         }
         page.sort_by_key(|(_, message)| message.timestamp);
@@ -89,7 +76,7 @@ pub(super) async fn follow(
             written => written.context("cannot write to standard output")?,
         }
         if ends && ((page.is_empty() && !args.wait) || views.iter().all(|view| view.shown == args.count)) {
-            return Ok(if missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) });
+            return Ok(exit_code(&missing));
         }
         // Large messages take several answers, which need no pause.
         if !ends || args.wait {
@@ -102,13 +89,13 @@ pub(super) async fn follow(
 
 impl View<'_> {
     /// Ask for what is new since the last answer. `None` if no node knows the topic.
-    async fn ask(&mut self, http: &Http) -> anyhow::Result<Option<Answer>> {
+    async fn ask(&mut self, http: &Http) -> anyhow::Result<Option<Page>> {
         let since = match &self.after {
-            Some(after) => format!("after={}", encoded(after)),
+            Some(after) => format!("after={}", escaped(after)),
             None => format!("last={}", self.last),
         };
         let answer =
-            http.get(&format!("/mesh/messages?topic={}&{since}", encoded(self.topic.as_str()))).await?;
+            http.get(&format!("/mesh/messages?topic={}&{since}", escaped(self.topic.as_str()))).await?;
         if answer.status == 404 {
             return match answer.message().as_str() {
                 "TOPIC_NOT_FOUND" => Ok(None),
@@ -119,7 +106,7 @@ impl View<'_> {
                 )),
             };
         }
-        let answer: Answer = serde_json::from_value(answer.json(http)?).with_context(|| {
+        let answer: Page = serde_json::from_value(answer.json()?).with_context(|| {
             format!("the node at {} does not answer as a node of bruit does", http.address())
         })?;
         self.after = Some(answer.after.clone());
@@ -128,12 +115,12 @@ impl View<'_> {
 }
 
 /// Name what the answer lacks; each node once.
-fn report(topic: &TopicName, answer: &Answer, missing: &mut BTreeSet<String>) {
+fn report(topic: &TopicName, answer: &Page, missing: &mut BTreeSet<NodeId>) {
     if answer.skipped > 0 {
         eprintln!("bruit: {} messages of {topic} came too fast to be shown", answer.skipped);
     }
     for Missing { at, why, .. } in &answer.missing {
-        if missing.insert(at.node.clone()) {
+        if missing.insert(at.node) {
             eprintln!("bruit: messages on {at} are missing: {}", table::printable(why));
         }
     }
@@ -156,7 +143,7 @@ fn text(page: &[(&TopicName, Message)], print_topic: bool) -> anyhow::Result<Vec
 mod tests {
     use super::{
         super::{
-            super::{NOT_FOUND, fake_node::FakeNode},
+            super::{IN_PART, NOT_FOUND, fake_node::FakeNode},
             tests::parsed,
         },
         *,
@@ -186,9 +173,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_messages_of_all_topics_are_shown_in_order() {
-        let orders = r#"{"messages":[{"timestamp":1,"body":"one"},{"timestamp":3,"body_base64":"dP8="}],"after":"a",
-            "missing":[{"node":"0b","host":"h2","why":"down"}]}"#;
-        let paid = r#"{"messages":[{"timestamp":2,"body":"two"}],"after":"b"}"#;
+        let orders = r#"{"messages":[{"node":"000000000000000a","timestamp":1,"body":"one"},{"node":"000000000000000a","timestamp":3,"body_base64":"dP8="}],"after":"a",
+            "missing":[{"node":"000000000000000b","host":"h2","why":"down"}]}"#;
+        let paid = r#"{"messages":[{"node":"000000000000000a","timestamp":2,"body":"two"}],"after":"b"}"#;
         let flags = ["--topic=orders", "--topic=paid", "-n2", "--print-topic"];
         let (outcome, output, asked) = followed(&flags, &[(200, orders), (200, paid), NOTHING]).await;
         assert_eq!(outcome.unwrap(), ExitCode::from(IN_PART), "a node is missing");
@@ -199,19 +186,19 @@ mod tests {
 
     #[tokio::test]
     async fn new_messages_are_followed_until_the_topic_is_gone() {
-        let one = r#"{"messages":[{"timestamp":1,"body":"one"}],"after":"c","skipped":5}"#;
+        let one = r#"{"messages":[{"node":"000000000000000a","timestamp":1,"body":"one"}],"after":"c","skipped":5}"#;
         let queues = (200, r#"{"topics":[{"topic":"orders"}]}"#);
         let (outcome, output, asked) = followed(&["order"], &[NOTHING, (200, one), UNKNOWN, queues]).await;
         assert_eq!(outcome.unwrap(), ExitCode::from(NOT_FOUND));
         assert_eq!(output, b"one\n");
-        let expected = ["topic=order&last=0", "topic=order&after=a%20b", "topic=order&after=c"];
+        let expected = ["topic=order&last=0", "topic=order&after=a+b", "topic=order&after=c"];
         assert_eq!(asked[..3], expected.map(|query| format!("GET /mesh/messages?{query}")));
         assert_eq!(asked[3], "GET /mesh/queues");
     }
 
     #[tokio::test]
     async fn a_topic_can_be_waited_for_with_all_its_messages() {
-        let two = r#"{"messages":[{"timestamp":1,"body":"one"},{"timestamp":2,"body":"two"}],"after":"c"}"#;
+        let two = r#"{"messages":[{"node":"000000000000000a","timestamp":1,"body":"one"},{"node":"000000000000000a","timestamp":2,"body":"two"}],"after":"c"}"#;
         let (outcome, output, asked) =
             followed(&["t", "--wait", "-n1"], &[UNKNOWN, NOTHING, (200, two)]).await;
         assert_eq!(outcome.unwrap(), ExitCode::SUCCESS);
