@@ -13,8 +13,8 @@ use serde::Deserialize;
 
 use super::{
     exit_code,
-    members::wall_ms,
     queues::Missing,
+    system::wall_ms,
     table::{ShowArgs, printable},
 };
 

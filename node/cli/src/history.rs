@@ -13,14 +13,15 @@ use bruit_cluster::ask::{At, Missing};
 use bruit_wire::human::counted;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
+use serde::Deserialize;
 
 use super::{
     consent, exit_code,
     http::Http,
-    members::wall_ms,
     node::NodeArgs,
     queue_name::QueueName,
     queues,
+    system::wall_ms,
     table::{self, ShowArgs, Table, local_time},
 };
 

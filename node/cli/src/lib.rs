@@ -45,6 +45,7 @@ mod serve;
 mod simulate;
 mod stat;
 mod survey;
+mod system;
 mod systemd;
 mod table;
 mod tail;

@@ -1,10 +1,6 @@
 //! `bruit members`: show the members of the mesh, as one of its nodes sees them.
 
-use std::{
-    io::IsTerminal,
-    process::ExitCode,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{io::IsTerminal, process::ExitCode, time::Duration};
 
 use bruit_access::http_client::escaped;
 use bruit_wire::human::age;
@@ -17,6 +13,7 @@ use super::{
     http::Http,
     node::NodeArgs,
     queues,
+    system::wall_ms,
     table::{self, Output, Table},
 };
 
@@ -147,13 +144,6 @@ fn without_rtt(members: &Value) -> Value {
         member["rtt_us"] = Value::Null;
     }
     lasting
-}
-
-/// Milliseconds since 1970.
-pub(super) fn wall_ms() -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "client code, beside the node and not within it")]
-    let now = SystemTime::now();
-    now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 fn shown(members: &Value, copies: &Copies, output: Output, now_ms: u64) -> String {

@@ -141,7 +141,7 @@ pub(super) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
     let address =
         settings::address(address).map_err(|why| anyhow::anyhow!("--http-address {address:?} {why}"))?;
     let background = serve::background()?;
-    let stopping = serve::watch_signals(&background).context("cannot listen to signals")?;
+    let stopping = serve::watch_signals(&background)?;
     let env = real::env(background.handle().clone(), background.handle().clone());
     let own = rustix::system::uname().nodename().to_str().map(str::to_owned);
     let (connect, answer) = (args.http_client_connect_timeout, args.http_client_request_timeout);

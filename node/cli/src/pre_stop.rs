@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::{drain, node::NodeArgs};
+use crate::system::hostname;
 
 const BOUNDS: Bounds =
     Bounds { connect: Duration::from_secs(5), answer: Duration::from_secs(10), body_max: 1 << 20 };
@@ -71,7 +72,7 @@ async fn is_scaled_away(args: &PreStopArgs, api: HttpServer) -> anyhow::Result<b
         fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     };
     let (namespace, token) = (read("namespace")?, read("token")?);
-    let pod = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let pod = hostname();
     let parts = pod.rsplit_once('-').and_then(|(set, ordinal)| Some((set, ordinal.parse::<u64>().ok()?)));
     let (set, ordinal) = parts.with_context(|| format!("{pod} is not a pod of a StatefulSet"))?;
     let request =

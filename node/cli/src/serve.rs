@@ -16,22 +16,19 @@ use bruit_journal::{Durability, JournalConfig, RecoveryReport};
 use bruit_node::{MeshReady, Ready, Role, Sockets};
 use tokio::{
     runtime::{Builder, Runtime},
-    select,
-    signal::unix::{SignalKind, signal},
+    signal::unix::SignalKind,
     sync::oneshot,
 };
 
 use super::{
     classic, config, descriptors, log,
     settings::{Flags, Persona, Settings},
+    system::{StopSignals, listen_for},
     systemd, version,
 };
 
 /// How long file operations may take to finish after the node has stopped.
 pub(super) const LAST_OPERATIONS: Duration = Duration::from_secs(2);
-/// Exit codes of a process ended by a signal, by the shell's rule: 128 plus the signal's number.
-const INTERRUPTED: i32 = 130;
-const TERMINATED: i32 = 143;
 
 /// Arguments of `bruit serve`.
 #[derive(Debug, clap::Args)]
@@ -66,7 +63,7 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     let background = background()?;
     let data_plane =
         Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
-    let stopping = watch_signals(&background).context("cannot listen to signals")?;
+    let stopping = watch_signals(&background)?;
 
     for (signal, request, answer) in [
         (SignalKind::hangup(), &settings.config.reload, "SIGHUP: reading again what can be read again"),
@@ -76,7 +73,7 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
             "SIGUSR2: handing over everything, then stopping",
         ),
     ] {
-        pass_on(&background, signal, request.clone(), answer).context("cannot listen to signals")?;
+        pass_on(&background, signal, request.clone(), answer)?;
     }
 
     let mut env = real::env(data_plane.handle().clone(), background.handle().clone());
@@ -123,23 +120,15 @@ pub(super) fn background() -> anyhow::Result<Runtime> {
 
 /// Resolve the receiver at the first SIGTERM or SIGINT, and end the process at the second. This runs on the
 /// background runtime, so that it works while the data plane waits for a disk.
-pub(super) fn watch_signals(background: &Runtime) -> std::io::Result<oneshot::Receiver<()>> {
+pub(super) fn watch_signals(background: &Runtime) -> anyhow::Result<oneshot::Receiver<()>> {
     let _context = background.enter();
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut signals = StopSignals::listen()?;
     let (stop, stopping) = oneshot::channel();
-    let mut stop = Some(stop);
     background.spawn(async move {
-        loop {
-            let code = select! {
-                biased;
-                _ = terminate.recv() => TERMINATED,
-                _ = interrupt.recv() => INTERRUPTED,
-            };
-            let Some(stop) = stop.take() else { std::process::exit(code) };
-            tracing::info!("stopping; a second signal stops at once");
-            let _ = stop.send(());
-        }
+        signals.next().await;
+        tracing::info!("stopping; a second signal stops at once");
+        let _ = stop.send(());
+        std::process::exit(signals.next().await)
     });
     Ok(stopping)
 }
@@ -150,9 +139,9 @@ fn pass_on(
     kind: SignalKind,
     request: Reload,
     answer: &'static str,
-) -> std::io::Result<()> {
+) -> anyhow::Result<()> {
     let _context = background.enter();
-    let mut signals = signal(kind)?;
+    let mut signals = listen_for(kind)?;
     background.spawn(async move {
         while signals.recv().await.is_some() {
             tracing::info!("{answer}");

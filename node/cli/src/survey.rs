@@ -6,12 +6,13 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use bruit_access::http_client::escaped;
 use bruit_chaos::json::{list, number, text};
 use bruit_wire::show_size;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::http::{Http, encoded};
+use super::http::Http;
 
 /// How often, and how far apart, consumers are asked whether they are at work.
 const SAMPLES: usize = 30;
@@ -69,7 +70,7 @@ pub(super) async fn plan(
         let topic = text(&earlier["topic"]);
         if channels.contains_key(topic) && topic != bruit_broker::EVENTS {
             let now =
-                http.json(&format!("/ui/data?range=1d&again=1&fresh=1&topic={}", encoded(topic))).await?;
+                http.json(&format!("/ui/data?range=1d&again=1&fresh=1&topic={}", escaped(topic))).await?;
             plan.extend(producer(earlier, &now["topics"][0], began.elapsed(), &mut names));
         }
     }

@@ -5,7 +5,6 @@ mod confirm;
 mod follow;
 
 use std::{
-    hash::{BuildHasher, Hasher, RandomState},
     io::{self, Write},
     process::ExitCode,
     time::Duration,
@@ -19,6 +18,7 @@ use super::{
     consumer::{Behaviour, Consumer, FromArgs, Message},
     http::Http,
     lookup,
+    system::random_fraction,
 };
 
 /// How often to ask which nodes hold the topic.
@@ -108,7 +108,7 @@ async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write
     let behaviour = Behaviour { look: LOOKUP_INTERVAL, gives_up, turns: false };
     let mut consumer = Consumer::start(&args.from, channel, "bruit-tail", behaviour).await?;
     let mut left = if args.count == 0 { u64::MAX } else { args.count };
-    consumer.limit(left);
+    consumer.pace.limit(left);
     topics.into_iter().for_each(|topic| consumer.subscribe(topic.clone()));
     while left > 0 {
         // The consumer ends only when it gives up.
@@ -134,7 +134,7 @@ async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write
             };
         }
         left -= page.len() as u64;
-        consumer.limit(left);
+        consumer.pace.limit(left);
         page.into_iter().for_each(Message::finish);
     }
     consumer.close().await
@@ -153,7 +153,7 @@ async fn ask(lookup: &Http, topics: &[&TopicName]) -> anyhow::Result<()> {
 
 /// A channel that almost certainly no other tail uses.
 fn own_channel() -> anyhow::Result<ChannelName> {
-    let random = RandomState::new().build_hasher().finish() % 1_000_000;
+    let random = (random_fraction() * 1e6) as u32;
     Ok(ChannelName::new(&format!("tail{random:06}#ephemeral"))?)
 }
 

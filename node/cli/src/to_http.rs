@@ -8,11 +8,11 @@ use bruit_access::http_client::{Bounds, HttpServer, escaped};
 use bruit_wire::{ChannelName, TopicName, parse_duration};
 use bytes::Bytes;
 use clap::Args;
-use tokio::time::Instant;
 
 use super::{
     consumer::{Behaviour, Consumer, FromArgs, Message, forward},
     http::{self, Http},
+    system::random_fraction,
     upstreams::{Mode, Upstreams},
 };
 
@@ -133,20 +133,11 @@ impl Sender {
 
     /// Send a message to its destinations, then finish or requeue it.
     async fn send(self: Arc<Self>, message: Message) {
-        if self.sample < 1.0 && share() >= self.sample {
+        if self.sample < 1.0 && random_fraction() >= self.sample {
             return message.finish();
         }
-        let mut is_taken = true;
-        for place in self.upstreams.choose() {
-            let began = Instant::now();
-            let outcome = self.request(&self.targets[place], &message.body).await;
-            self.upstreams.note(place, outcome.is_ok(), began.elapsed());
-            if let Err(error) = outcome {
-                eprintln!("bruit: a message was not taken, and is delivered again: {error:#}");
-                is_taken = false;
-                break;
-            }
-        }
+        let is_taken =
+            self.upstreams.deliver(|place| self.request(&self.targets[place], &message.body)).await;
         if is_taken { message.finish() } else { message.requeue(self.requeued_for) }
     }
 
@@ -179,12 +170,6 @@ impl Target {
         })?;
         Ok(Self { http: Http::stranger(server), path })
     }
-}
-
-/// A random number from 0 up to 1.
-fn share() -> f64 {
-    use std::hash::{BuildHasher, Hasher, RandomState};
-    (RandomState::new().build_hasher().finish() >> 11) as f64 / (1_u64 << 53) as f64
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! The choice among several destinations for a message, as NSQ's tools make it.
 
-use std::{sync::Mutex, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 use clap::ValueEnum;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a failed destination is left out.
@@ -50,9 +51,27 @@ impl Upstreams {
         Self { mode, state: Mutex::new(Health { next: 0, each: vec![One::default(); count] }) }
     }
 
+    /// Call `send` with the index of each chosen destination, and return whether all of them accepted the message.
+    pub(super) async fn deliver<F, E>(&self, send: impl Fn(usize) -> F) -> bool
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
+        for place in self.choose() {
+            let began = Instant::now();
+            let outcome = send(place).await;
+            self.note(place, outcome.is_ok(), began.elapsed());
+            if let Err(error) = outcome {
+                eprintln!("bruit: a message was not taken, and is delivered again: {error:#}");
+                return false;
+            }
+        }
+        true
+    }
+
     /// Choose the destinations of the next message.
-    pub(super) fn choose(&self) -> Vec<usize> {
-        let mut state = self.lock();
+    fn choose(&self) -> Vec<usize> {
+        let mut state = self.state.lock();
         let count = state.each.len();
         if count == 0 || self.mode == Mode::Multicast {
             return (0..count).collect();
@@ -77,8 +96,8 @@ impl Upstreams {
     }
 
     /// Record whether a message to the destination at `place` succeeded, and how long it took.
-    pub(super) fn note(&self, place: usize, succeeded: bool, took: Duration) {
-        let mut state = self.lock();
+    fn note(&self, place: usize, succeeded: bool, took: Duration) {
+        let mut state = self.state.lock();
         let Some(one) = state.each.get_mut(place) else { return };
         if succeeded {
             let seconds = took.as_secs_f64();
@@ -87,10 +106,6 @@ impl Upstreams {
         } else {
             one.out_until = Some(Instant::now() + OUT);
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Health> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use super::{Access, Client, TIMEOUT, access::LEVEL, options::Options};
+use crate::system::hostname;
 
 /// Bytes of a frame's type, which the frame's size includes.
 const KIND: usize = 4;
@@ -38,7 +39,7 @@ pub(crate) struct Introduction {
 impl Introduction {
     /// Introduce the client as `user_agent`, with the access that the command line asks for.
     pub(crate) fn new(user_agent: &str) -> Self {
-        let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let hostname = hostname();
         let fields = [("client_id", hostname.as_str()), ("hostname", &hostname), ("user_agent", user_agent)];
         let fields = fields.map(|(name, value)| (name.to_owned(), value.into())).into_iter().collect();
         Self { fields, access: Access::chosen() }

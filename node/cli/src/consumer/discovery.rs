@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{BuildHasher, Hasher, RandomState},
     sync::Arc,
     time::Duration,
 };
@@ -22,6 +21,7 @@ use super::{
     connection::{self, Shared},
     targets::Targets,
 };
+use crate::system::random_fraction;
 
 /// How long to wait before replacing a lost connection, at first and at most.
 const BACKOFF: Backoff = Backoff::millis(1_000, 30_000);
@@ -100,7 +100,8 @@ pub(super) async fn run(
             }
             () = sleep_until(look), if looking.is_empty() => {
                 let (discovery, topics) = (Arc::clone(&discovery), topics.clone());
-                look = Instant::now() + discovery.interval.mul_f64(jitter());
+                // Consumers that start together should not keep asking together.
+                look = Instant::now() + discovery.interval.mul_f64(0.7 + 0.3 * random_fraction());
                 looking.spawn(async move { discovery.find(&topics).await });
             }
             () = sleep_until(pause.unwrap_or(turn)), if pause.is_some() => {}
@@ -152,10 +153,4 @@ impl Discovery {
         }
         Ok(sources)
     }
-}
-
-/// A random factor from 0.7 to 1, so that consumers that start together do not keep asking together.
-fn jitter() -> f64 {
-    let random = RandomState::new().build_hasher().finish() % 1024;
-    0.7 + 0.3 * random as f64 / 1024.0
 }

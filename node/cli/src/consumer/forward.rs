@@ -2,16 +2,11 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use anyhow::Context;
 use bruit_wire::TopicName;
-use tokio::{
-    select,
-    signal::unix::{SignalKind, signal},
-    task::JoinSet,
-    time::Instant,
-};
+use tokio::{select, task::JoinSet, time::Instant};
 
 use super::{Consumer, Message};
+use crate::system::StopSignals;
 
 /// Pass the messages of `topics` to `serve`, which answers them, up to `at_once` at a time. Report the mean
 /// duration after every `status_every` messages, unless that is 0. The first SIGTERM or SIGINT stops this once the
@@ -30,15 +25,13 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     topics.iter().for_each(|topic| consumer.subscribe(topic.clone()));
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen to signals")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen to signals")?;
+    let mut stop = StopSignals::listen()?;
     let (mut under_way, mut status) = (JoinSet::new(), Status::new(status_every));
     loop {
         let has_room = under_way.len() < at_once;
         select! {
             biased;
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
+            _ = stop.next() => break,
             Some(done) = under_way.join_next(), if !under_way.is_empty() => {
                 if let Ok(took) = done {
                     status.note(took);
@@ -58,8 +51,7 @@ where
         select! {
             biased;
             // A second signal means not to wait.
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
+            _ = stop.next() => break,
             _ = under_way.join_next() => {}
         }
     }

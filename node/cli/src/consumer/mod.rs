@@ -184,7 +184,7 @@ pub(super) struct Consumer {
     incoming: mpsc::UnboundedReceiver<Message>,
     topics: mpsc::UnboundedSender<TopicName>,
     running: JoinHandle<anyhow::Result<()>>,
-    pace: Arc<Pace>,
+    pub(super) pace: Arc<Pace>,
 }
 
 /// A message that needs an answer.
@@ -246,17 +246,6 @@ impl Consumer {
         self.incoming.try_recv().ok()
     }
 
-    /// Allow at most `most` messages in flight from now on. Call this before finishing messages that no others
-    /// should follow.
-    pub(super) fn limit(&self, most: u64) {
-        self.pace.limit(most);
-    }
-
-    /// How many messages may stay unanswered.
-    pub(super) fn allowance(&self) -> Allowance {
-        Allowance(Arc::clone(&self.pace))
-    }
-
     /// Drop the connections. A message goes back unless its answer has reached the node.
     pub(super) fn abandon(self) {
         self.running.abort();
@@ -270,26 +259,6 @@ impl Consumer {
         let Self { incoming, topics, running, .. } = self;
         drop((incoming, topics));
         running.await?
-    }
-}
-
-/// How many messages may stay unanswered before a connection gets no more.
-pub(super) struct Allowance(Arc<Pace>);
-
-impl Allowance {
-    /// The current number.
-    pub(super) fn now(&self) -> u64 {
-        self.0.least()
-    }
-
-    /// A counter that rises whenever the number may have changed.
-    pub(super) fn changes(&self) -> u64 {
-        self.0.changes()
-    }
-
-    /// Wait until the counter has passed `seen`.
-    pub(super) async fn changed_after(&self, seen: u64) {
-        self.0.changed_after(seen).await;
     }
 }
 

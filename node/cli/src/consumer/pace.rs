@@ -17,7 +17,7 @@ const BACKOFF: Backoff = Backoff::millis(1_000, 120_000);
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     /// Whether connections take turns if there are more of them than messages allowed in flight. Otherwise each
     /// may have one message, and surplus messages go back.
     turns: bool,
@@ -45,8 +45,9 @@ impl Pace {
         Self { turns, state, changes: Rising::default() }
     }
 
-    /// Allow at most `most` messages in flight from now on.
-    pub(super) fn limit(&self, most: u64) {
+    /// Allow at most `most` messages in flight from now on. Call this before finishing messages that no others
+    /// should follow.
+    pub(crate) fn limit(&self, most: u64) {
         let mut state = self.state.lock();
         let lowers = state.max_in_flight > most;
         state.max_in_flight = state.max_in_flight.min(most);
@@ -98,7 +99,7 @@ impl Pace {
     }
 
     /// The smallest share of a served connection at the full rate.
-    pub(super) fn least(&self) -> u64 {
+    pub(crate) fn least(&self) -> u64 {
         let state = self.state.lock();
         (state.max_in_flight / state.connections.len().max(1) as u64).clamp(1, READY_MAX)
     }
@@ -112,7 +113,7 @@ impl Pace {
         }
         state.level -= 1;
         if state.level > 0 {
-            state.until = Some(now() + pause(state.level));
+            state.until = Some(Instant::now() + pause(state.level));
         }
         drop(state);
         self.changed();
@@ -125,7 +126,7 @@ impl Pace {
             return;
         }
         state.level = (state.level + 1).min(16);
-        state.until = Some(now() + pause(state.level));
+        state.until = Some(Instant::now() + pause(state.level));
         drop(state);
         self.changed();
     }
@@ -137,7 +138,7 @@ impl Pace {
         if turns {
             state.turn += 1;
         }
-        let ends = state.until.is_some_and(|until| until <= now());
+        let ends = state.until.is_some_and(|until| until <= Instant::now());
         if ends {
             state.until = None;
         }
@@ -150,12 +151,12 @@ impl Pace {
     }
 
     /// A counter that rises whenever shares may have changed.
-    pub(super) fn changes(&self) -> u64 {
+    pub(crate) fn changes(&self) -> u64 {
         self.changes.now()
     }
 
     /// Wait until the counter has passed `seen`.
-    pub(super) async fn changed_after(&self, seen: u64) {
+    pub(crate) async fn changed_after(&self, seen: u64) {
         self.changes.reaches(seen + 1).await;
     }
 
@@ -166,10 +167,6 @@ impl Pace {
 
 fn pause(level: u32) -> Duration {
     BACKOFF.first.saturating_mul(1 << (level - 1).min(16)).min(BACKOFF.max)
-}
-
-fn now() -> Instant {
-    Instant::now()
 }
 
 #[cfg(test)]
@@ -223,7 +220,7 @@ mod tests {
         assert_eq!(pace.tick(false), None);
         assert_eq!(shares(), (1, 0), "one is tried");
         pace.failed();
-        let longer = pace.tick(false).unwrap() - now();
+        let longer = pace.tick(false).unwrap() - Instant::now();
         assert!(longer > Duration::from_secs(1), "{longer:?}");
         tokio::time::sleep(longer).await;
         pace.tick(true);

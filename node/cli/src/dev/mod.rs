@@ -54,7 +54,7 @@ pub(super) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
     crate::descriptors::reserve(&mut limits, 1);
     limits.max_connections = (limits.max_connections / usize::from(args.nodes)).max(1);
     let background = serve::background()?;
-    let stopping = serve::watch_signals(&background).context("cannot listen to signals")?;
+    let stopping = serve::watch_signals(&background)?;
 
     let root = DataRoot::new(args.data_path.as_deref())?;
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;

@@ -5,7 +5,7 @@ use std::{
     collections::VecDeque,
     io::{self, Write},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
         mpsc::{self, Receiver, Sender, SyncSender},
     },
@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tracing::Level;
 
 /// Most lines that may wait for the reader of the log. Further lines are lost.
@@ -75,18 +76,13 @@ pub(crate) fn flush() {
 
 /// The last lines of the log, without colours.
 pub(crate) fn latest() -> Vec<String> {
-    LINES.get().map(|lines| lines.counts.latest().iter().cloned().collect()).unwrap_or_default()
+    LINES.get().map(|lines| lines.counts.latest.lock().iter().cloned().collect()).unwrap_or_default()
 }
 
 impl Counts {
-    fn latest(&self) -> MutexGuard<'_, VecDeque<String>> {
-        // Whoever panicked has left whole lines.
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn keep(&self, text: &[u8]) {
         let text = String::from_utf8_lossy(text);
-        let mut latest = self.latest();
+        let mut latest = self.latest.lock();
         latest.extend(text.lines().map(|line| plain(line).chars().take(LINE_MAX).collect::<String>()));
         let surplus = latest.len().saturating_sub(LATEST);
         latest.drain(..surplus);
@@ -181,7 +177,7 @@ mod tests {
 
     impl Write for Reader {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -193,7 +189,7 @@ mod tests {
     fn a_log_that_nobody_reads_loses_lines_and_says_how_many() {
         let reader = Reader::default();
         let mut lines = Lines::start(reader.clone()).unwrap();
-        let stuck = reader.0.lock().unwrap();
+        let stuck = reader.0.lock();
         for number in 0..WAITING_MAX + 7 {
             lines.write_all(format!("line {number}\n").as_bytes()).unwrap();
         }
@@ -203,7 +199,7 @@ mod tests {
         assert!(Lines::flush(&lines, Duration::from_secs(60)));
         lines.write_all(b"later\n").unwrap();
         assert!(Lines::flush(&lines, Duration::from_secs(60)));
-        let text = String::from_utf8(reader.0.lock().unwrap().clone()).unwrap();
+        let text = String::from_utf8(reader.0.lock().clone()).unwrap();
         let last: Vec<&str> = text.lines().skip(WAITING_MAX - 1).collect();
         let expected = format!("line {}", WAITING_MAX - 1);
         let missing = "7 lines of the log are missing here: the log was not read in time";
@@ -216,7 +212,7 @@ mod tests {
             lines.push(format!("\x1b[32mline\x1b[0m {number}\n").as_bytes());
         }
         assert!(lines.flush(Duration::from_secs(60)));
-        let latest = lines.counts.latest();
+        let latest = lines.counts.latest.lock();
         assert_eq!((latest.len(), latest.front().map(String::as_str)), (LATEST, Some("line 5")));
     }
 }

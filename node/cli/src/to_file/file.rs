@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 use super::{
     ToFileArgs,
-    names::{TopicNames, numbered},
+    names::{Names, numbered},
 };
 
 /// The files of one topic, one after the other.
 pub(super) struct TopicFile<'a> {
     args: &'a ToFileArgs,
-    names: TopicNames,
+    names: Names,
     current: Option<Current>,
     /// The name of the last file with its number left open, and that number.
     last: (String, u64),
@@ -49,7 +49,7 @@ struct Gzip {
 }
 
 impl<'a> TopicFile<'a> {
-    pub(super) fn new(args: &'a ToFileArgs, names: TopicNames) -> Self {
+    pub(super) fn new(args: &'a ToFileArgs, names: Names) -> Self {
         Self { args, names, current: None, last: (String::new(), 0) }
     }
 

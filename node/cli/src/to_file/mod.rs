@@ -7,16 +7,17 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     process::ExitCode,
+    sync::Arc,
     time::Duration,
 };
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 use bruit_wire::{ChannelName, TopicName, parse_duration, parse_size};
 use clap::Args;
 use regex::Regex;
 use tokio::{
     select,
-    signal::unix::{SignalKind, signal},
+    signal::unix::SignalKind,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 
@@ -25,6 +26,7 @@ use super::{
     consumer::{Behaviour, Consumer, FromArgs, Message},
     http::{Http, TimeoutArgs},
 };
+use crate::system::{StopSignals, listen_for};
 
 /// Arguments of `bruit to-file`.
 #[derive(Debug, Args)]
@@ -105,9 +107,8 @@ pub(super) async fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
     args.timeouts.apply();
     let mut files = Files::new(args)?;
     let mut consumer = Consumer::start(&args.from, &args.channel, "nsq_to_file", Behaviour::SERVICE).await?;
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen to signals")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen to signals")?;
-    let mut hang_up = signal(SignalKind::hangup()).context("cannot listen to signals")?;
+    let mut stop = StopSignals::listen()?;
+    let mut hang_up = listen_for(SignalKind::hangup())?;
     let ticks = |period: Duration| {
         let mut ticks = interval(period.max(Duration::from_millis(10)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -117,17 +118,16 @@ pub(super) async fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
     for topic in &args.topics {
         files.subscribe(&consumer, topic.clone())?;
     }
-    let allowance = consumer.allowance();
+    let pace = Arc::clone(&consumer.pace);
     loop {
-        let seen = allowance.changes();
+        let seen = pace.changes();
         // Nodes deliver nothing more until these messages are finished.
-        if files.unsynced.len() as u64 >= allowance.now() {
+        if files.unsynced.len() as u64 >= pace.least() {
             files.sync_all()?;
         }
         select! {
             biased;
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
+            _ = stop.next() => break,
             _ = hang_up.recv() => files.end_all()?,
             _ = sync.tick() => files.sync_all()?,
             () = sleep_until(files.sync_by), if !files.unsynced.is_empty() => files.sync_all()?,
@@ -140,7 +140,7 @@ pub(super) async fn run(args: &ToFileArgs) -> anyhow::Result<ExitCode> {
                 Some(message) => files.write(message)?,
                 None => break,
             },
-            () = allowance.changed_after(seen) => {}
+            () = pace.changed_after(seen) => {}
         }
     }
     files.end_all()?;

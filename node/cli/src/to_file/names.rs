@@ -5,6 +5,8 @@ use bruit_wire::TopicName;
 use clap::Args;
 use jiff::Zoned;
 
+use crate::system::hostname;
+
 /// How files are named.
 #[derive(Debug, Args)]
 pub(super) struct NamingArgs {
@@ -24,14 +26,8 @@ pub(super) struct NamingArgs {
     host_identifier: String,
 }
 
-/// The names of the files of all topics.
+/// The pattern of file names. [`Names::of`] fills in a topic.
 pub(super) struct Names {
-    format: String,
-    datetime: String,
-}
-
-/// The names of the files of one topic.
-pub(super) struct TopicNames {
     format: String,
     datetime: String,
 }
@@ -51,8 +47,7 @@ impl Names {
         if !numbered {
             format = format.replace("<REV>", "");
         }
-        let uname = rustix::system::uname();
-        let host = uname.nodename().to_string_lossy();
+        let host = hostname();
         let short = host.split('.').next().unwrap_or_default();
         let identifier = match args.host_identifier.as_str() {
             "" => short.to_owned(),
@@ -69,18 +64,16 @@ impl Names {
         Ok(names)
     }
 
-    pub(super) fn of(&self, topic: &TopicName) -> TopicNames {
+    pub(super) fn of(&self, topic: &TopicName) -> Self {
         let fill = |part: &str| match part.replace("<TOPIC>", topic.as_str()) {
             // A topic may be called `..`, which must not lead out of the directory.
             dots if dots != part && matches!(dots.as_str(), "." | "..") => dots.replace('.', "%2E"),
             filled => filled,
         };
         let parts: Vec<String> = self.format.split('/').map(fill).collect();
-        TopicNames { format: parts.join("/"), datetime: self.datetime.clone() }
+        Self { format: parts.join("/"), datetime: self.datetime.clone() }
     }
-}
 
-impl TopicNames {
     /// The name of a file that begins now, with its number left open.
     pub(super) fn now(&self) -> String {
         // The format was checked at the start.

@@ -5,8 +5,8 @@ use clap::Args;
 use serde_json::{Map, Value};
 
 /// Flags that choose.
-#[derive(Debug, Args)]
-pub(super) struct FilterArgs {
+#[derive(Debug, Clone, Args)]
+pub(super) struct Filter {
     /// Only messages that are JSON objects with this field; the others are finished
     #[arg(long, value_name = "FIELD", hide_short_help = true)]
     require_json_field: Option<String>,
@@ -16,14 +16,6 @@ pub(super) struct FilterArgs {
     /// Only this field goes on; may be given several times
     #[arg(long, value_name = "FIELD", hide_short_help = true)]
     whitelist_json_field: Vec<String>,
-}
-
-/// See the module.
-#[derive(Debug)]
-pub(super) struct Filter {
-    field: Option<String>,
-    value: Option<String>,
-    kept: Vec<String>,
 }
 
 /// What to do with a message.
@@ -38,25 +30,17 @@ pub(super) enum Verdict {
 }
 
 impl Filter {
-    pub(super) fn new(args: &FilterArgs) -> Self {
-        Self {
-            field: args.require_json_field.clone(),
-            value: args.require_json_value.clone(),
-            kept: args.whitelist_json_field.clone(),
-        }
-    }
-
     /// Decide what to do with a message that has this body.
     pub(super) fn judge(&self, body: &Bytes) -> Verdict {
-        if self.field.is_none() && self.kept.is_empty() {
+        if self.require_json_field.is_none() && self.whitelist_json_field.is_empty() {
             return Verdict::Pass(body.clone());
         }
         let Ok(Value::Object(object)) = serde_json::from_slice(body) else {
             eprintln!("bruit: a message is not a JSON object and is skipped");
             return Verdict::Drop;
         };
-        if let Some(field) = &self.field {
-            match (object.get(field), &self.value) {
+        if let Some(field) = &self.require_json_field {
+            match (object.get(field), &self.require_json_value) {
                 (None, Some(_)) => {
                     eprintln!("bruit: a message lacks the field {field}, and is tried again");
                     return Verdict::Retry;
@@ -66,10 +50,13 @@ impl Filter {
                 (Some(_), _) => {}
             }
         }
-        if self.kept.is_empty() {
+        if self.whitelist_json_field.is_empty() {
             return Verdict::Pass(body.clone());
         }
-        let kept = self.kept.iter().filter_map(|field| Some((field.clone(), object.get(field)?.clone())));
+        let kept = self
+            .whitelist_json_field
+            .iter()
+            .filter_map(|field| Some((field.clone(), object.get(field)?.clone())));
         let kept: Map<String, Value> = kept.collect();
         Verdict::Pass(Value::Object(kept).to_string().into())
     }
@@ -91,9 +78,9 @@ mod tests {
 
     fn judge(field: Option<&str>, value: Option<&str>, kept: &[&str], body: &str) -> Verdict {
         let filter = Filter {
-            field: field.map(str::to_owned),
-            value: value.map(str::to_owned),
-            kept: kept.iter().map(|&field| field.to_owned()).collect(),
+            require_json_field: field.map(str::to_owned),
+            require_json_value: value.map(str::to_owned),
+            whitelist_json_field: kept.iter().map(|&field| field.to_owned()).collect(),
         };
         filter.judge(&Bytes::copy_from_slice(body.as_bytes()))
     }

@@ -9,11 +9,10 @@ use std::{process::ExitCode, sync::Arc, time::Duration};
 use anyhow::bail;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
 use clap::Args;
-use tokio::time::Instant;
 
 use self::{
     destination::Destination,
-    filter::{Filter, FilterArgs, Verdict},
+    filter::{Filter, Verdict},
 };
 use super::{
     client::{self, Introduction, Options},
@@ -47,7 +46,7 @@ pub(super) struct ToMeshArgs {
     #[arg(long, value_enum, default_value = "hostpool", hide_short_help = true)]
     mode: Mode,
     #[command(flatten)]
-    filter: FilterArgs,
+    filter: Filter,
     /// Report progress after every N messages; 0 means never
     #[arg(long, value_name = "N", default_value_t = 250, hide_short_help = true)]
     status_every: u64,
@@ -76,7 +75,7 @@ pub(super) async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
     let publisher = Arc::new(Publisher {
         upstreams: Upstreams::new(args.mode, destinations.len()),
         destinations,
-        filter: Filter::new(&args.filter),
+        filter: args.filter.clone(),
         topic: args.destination_topic.clone(),
         requeued_for: args.from.requeue_delay()?,
     });
@@ -106,16 +105,11 @@ impl Publisher {
             Verdict::Retry => return message.requeue(self.requeued_for),
         };
         let topic = self.topic.as_ref().unwrap_or(&message.topic).clone();
-        // There is only one, since multicast is refused.
-        for place in self.upstreams.choose() {
-            let began = Instant::now();
-            let outcome = self.destinations[place].publish(topic.clone(), body.clone()).await;
-            self.upstreams.note(place, outcome.is_ok(), began.elapsed());
-            if let Err(why) = outcome {
-                eprintln!("bruit: a message was not taken, and is delivered again: {why}");
-                return message.requeue(self.requeued_for);
-            }
+        let publish = |place: usize| self.destinations[place].publish(topic.clone(), body.clone());
+        if self.upstreams.deliver(publish).await {
+            message.finish()
+        } else {
+            message.requeue(self.requeued_for)
         }
-        message.finish();
     }
 }

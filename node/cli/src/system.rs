@@ -1,0 +1,46 @@
+//! What commands need from the operating system: its name, its clock, randomness and signals.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    time::UNIX_EPOCH,
+};
+
+use anyhow::Context;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+pub(super) fn hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// Milliseconds since 1970.
+pub(super) fn wall_ms() -> u64 {
+    bruit_broker::millis(UNIX_EPOCH.elapsed().unwrap_or_default())
+}
+
+/// A random number from 0 up to 1. Not for secrets.
+pub(super) fn random_fraction() -> f64 {
+    (RandomState::new().hash_one(()) >> 11) as f64 / (1_u64 << 53) as f64
+}
+
+/// Handle a signal from now on. Call this on a runtime.
+pub(super) fn listen_for(kind: SignalKind) -> anyhow::Result<Signal> {
+    signal(kind).context("cannot listen to signals")
+}
+
+/// SIGTERM and SIGINT.
+pub(super) struct StopSignals(Signal, Signal);
+
+impl StopSignals {
+    pub(super) fn listen() -> anyhow::Result<Self> {
+        Ok(Self(listen_for(SignalKind::terminate())?, listen_for(SignalKind::interrupt())?))
+    }
+
+    /// Wait for the next one. Return the exit code that a shell would give it: 128 plus its number.
+    pub(super) async fn next(&mut self) -> i32 {
+        tokio::select! {
+            biased;
+            _ = self.0.recv() => 143,
+            _ = self.1.recv() => 130,
+        }
+    }
+}
