@@ -1,6 +1,6 @@
 //! Points in time as people write them: `-2h`, `10:15`, `yesterday 10:15`, `2026-12-10T10:15:00Z`. Pure.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bruit_wire::parse_duration;
 use jiff::{
@@ -67,6 +67,10 @@ pub(crate) fn shown(ms: u64, zone: &TimeZone) -> String {
 /// The same for programs: `2026-12-22T23:45:00+01:00`.
 pub(crate) fn exact(ms: u64, zone: &TimeZone) -> String {
     at_zone(ms, zone).strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string()
+}
+
+pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 fn at_zone(ms: u64, zone: &TimeZone) -> Zoned {

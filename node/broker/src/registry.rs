@@ -11,7 +11,7 @@ use std::{
 
 use bruit_consumer::client::{Client, ClientStats};
 use bruit_env::Rising;
-use bruit_journal::{Durability, Replicas, admission::Refused};
+use bruit_journal::{Replicas, admission::Refused};
 use bruit_policy::{EVENTS, Policies};
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
@@ -87,7 +87,7 @@ pub(super) struct Floors {
 }
 
 /// The journal's figures.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, serde::Serialize)]
 pub struct JournalStats {
     /// Number of segment files.
     pub segments: u64,
@@ -101,8 +101,6 @@ pub struct JournalStats {
     pub commits: u64,
     /// Batches written and synced.
     pub syncs: u64,
-    /// The node's durability: `fsync` or `os`.
-    pub durability: &'static str,
     /// Why publishes are currently refused, if they are.
     pub refusing: Option<String>,
 }
@@ -419,7 +417,6 @@ impl Broker {
             damaged_records: self.shared.store.damaged_records(),
             commits: load(&self.commit_count),
             syncs: load(&self.sync_count),
-            durability: if self.shared.journal.durability == Durability::Fsync { "fsync" } else { "os" },
             refusing: self.shared.admission.refusal().map(|why| why.to_string()),
         }
     }

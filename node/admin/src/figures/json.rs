@@ -3,8 +3,6 @@
 //! nsqadmin and nsq_stat crash if a latency object is missing or a count is not an integer, so the shape is
 //! exactly nsqd's. bruit only adds keys, which every reader ignores.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bruit_broker::{ClientStats, JournalStats};
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_gossip::NodeId;
@@ -14,7 +12,8 @@ use bruit_replication::ReplicationReport;
 use bruit_wire::compress::Compression;
 use serde::{Serialize, Serializer};
 
-use super::{ChannelFigures, Figures, Latency, NodeFigures, TopicFigures};
+use super::{ChannelFigures, Figures, GO_MEMORY, Latency, NodeFigures, TopicFigures};
+use crate::time::unix_seconds;
 
 #[derive(Serialize)]
 pub(crate) struct Stats<'a> {
@@ -27,7 +26,7 @@ pub(crate) struct Stats<'a> {
     producers: Option<Vec<ClientJson<'a>>>,
     bruit_version: &'a str,
     durability: &'a str,
-    journal: JournalJson<'a>,
+    journal: &'a JournalStats,
     mesh: MeshJson,
     copies: &'a ReplicationReport,
 }
@@ -41,12 +40,12 @@ impl<'a> Stats<'a> {
             health: node.health(),
             start_time: unix_seconds(node.started),
             topics: topics.as_ref().map(|topics| topics.iter().map(TopicJson::of).collect()),
-            memory: memory.then(Memory::default),
+            memory: memory.then_some(Memory),
             // nsqd sends `null` if there are none.
             producers: (!producers.is_empty()).then(|| clients(producers)),
             bruit_version: BRUIT_VERSION,
             durability: word(node.durability),
-            journal: JournalJson::of(&node.journal),
+            journal: &node.journal,
             mesh: MeshJson::of(node),
             copies: &node.copies,
         }
@@ -288,43 +287,11 @@ fn shortest<S: Serializer>(number: &f64, serializer: S) -> Result<S::Ok, S::Erro
 }
 
 /// Figures that Go's runtime reports about its heap. Readers need the keys; the values have no meaning here.
-#[derive(Serialize, Default)]
-struct Memory {
-    heap_objects: u64,
-    heap_idle_bytes: u64,
-    heap_in_use_bytes: u64,
-    heap_released_bytes: u64,
-    gc_pause_usec_100: u64,
-    gc_pause_usec_99: u64,
-    gc_pause_usec_95: u64,
-    next_gc_bytes: u64,
-    gc_total_runs: u64,
-}
+struct Memory;
 
-/// The journal that all durable topics share.
-#[derive(Serialize)]
-struct JournalJson<'a> {
-    segments: u64,
-    bytes: u64,
-    live_bytes: u64,
-    damaged_records: u64,
-    commits: u64,
-    syncs: u64,
-    /// Why publishes are refused; `null` while they are not.
-    refusing: Option<&'a str>,
-}
-
-impl<'a> JournalJson<'a> {
-    fn of(stats: &'a JournalStats) -> Self {
-        Self {
-            segments: stats.segments,
-            bytes: stats.bytes,
-            live_bytes: stats.live_bytes,
-            damaged_records: stats.damaged_records,
-            commits: stats.commits,
-            syncs: stats.syncs,
-            refusing: stats.refusing.as_deref(),
-        }
+impl Serialize for Memory {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(GO_MEMORY.iter().chain(&["gc_total_runs"]).map(|name| (name, 0)))
     }
 }
 
@@ -368,13 +335,10 @@ const fn word(durability: Durability) -> &'static str {
     }
 }
 
-fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
+    use std::time::UNIX_EPOCH;
 
     use super::*;
     use crate::figures::example;

@@ -4,9 +4,10 @@
 //! A new figure needs a field here and a line in each module that shows it. No lock is held except that of one
 //! channel at a time.
 
+pub(crate) mod exposition;
 pub(crate) mod json;
 pub(crate) mod prometheus;
-mod series;
+pub(crate) mod series;
 pub(crate) mod text;
 
 use std::{

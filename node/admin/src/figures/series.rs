@@ -4,46 +4,52 @@
 //! **Bounded:** at most `--max-metrics-series` series, with topics in order of their names; the caller reports how
 //! many were left out. No lock is held except that of one channel at a time.
 
-use std::fmt::{Display, Write};
+use std::fmt::Display;
 
 use bruit_broker::{ChannelStats, TopicStats};
-use bruit_wire::{ChannelName, TopicName};
 
-use super::{Sources, TopicFigures, Wanted, latency_name};
+use super::{
+    ChannelFigures, Latency, Sources, TopicFigures, Wanted,
+    exposition::{
+        Exposition,
+        Kind::{self, Counter, Gauge},
+    },
+    latency_name,
+};
 use crate::watch::rows::Trouble;
 
-/// A figure of a topic or channel: its name, whether it is a counter, its help text, and its value.
-type Figure<S> = (&'static str, bool, &'static str, fn(&S) -> u64);
+/// A figure of a topic or channel: its name, its kind, its help text, and its value.
+pub(crate) type Figure<S> = (&'static str, Kind, &'static str, fn(&S) -> u64);
 
-const TOPIC: [Figure<TopicStats>; 4] = [
-    ("message_count", true, "Messages published.", |stats| stats.message_count),
-    ("message_bytes", true, "Bytes published.", |stats| stats.message_bytes),
-    ("depth", false, "Messages that no channel has seen yet.", |stats| stats.depth),
-    ("backend_depth", false, "Waiting messages that are on disk only.", |stats| stats.backend_depth),
+pub(crate) const TOPIC: [Figure<TopicStats>; 4] = [
+    ("message_count", Counter, "Messages published.", |stats| stats.message_count),
+    ("message_bytes", Counter, "Bytes published.", |stats| stats.message_bytes),
+    ("depth", Gauge, "Messages that no channel has seen yet.", |stats| stats.depth),
+    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |stats| stats.backend_depth),
 ];
 
-const CHANNEL: [Figure<ChannelStats>; 8] = [
-    ("message_count", true, "Messages that reached the channel.", |stats| stats.message_count),
-    ("depth", false, "Messages waiting to be delivered.", |stats| stats.depth),
-    ("backend_depth", false, "Waiting messages that are on disk only.", |stats| stats.backend_depth),
-    ("in_flight_count", false, "Messages delivered and not yet finished.", |stats| stats.in_flight_count),
-    ("deferred_count", false, "Messages delayed until they are due.", |stats| stats.deferred_count),
-    ("requeue_count", true, "Messages that consumers requeued.", |stats| stats.requeue_count),
-    ("timeout_count", true, "Deliveries that timed out.", |stats| stats.timeout_count),
-    ("clients", false, "Consumers.", |stats| stats.client_count),
+pub(crate) const CHANNEL: [Figure<ChannelStats>; 8] = [
+    ("message_count", Counter, "Messages that reached the channel.", |stats| stats.message_count),
+    ("depth", Gauge, "Messages waiting to be delivered.", |stats| stats.depth),
+    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |stats| stats.backend_depth),
+    ("in_flight_count", Gauge, "Messages delivered and not yet finished.", |stats| stats.in_flight_count),
+    ("deferred_count", Gauge, "Messages delayed until they are due.", |stats| stats.deferred_count),
+    ("requeue_count", Counter, "Messages that consumers requeued.", |stats| stats.requeue_count),
+    ("timeout_count", Counter, "Deliveries that timed out.", |stats| stats.timeout_count),
+    ("clients", Gauge, "Consumers.", |stats| stats.client_count),
 ];
 
 /// What policies and commands have done. Shown for channels where they have.
 const POLICIES: [Figure<ChannelStats>; 5] = [
-    ("given_total", true, "Messages given to the channel: replayed ones and dead letters.", |stats| {
+    ("given_total", Counter, "Messages given to the channel: replayed ones and dead letters.", |stats| {
         stats.given_count
     }),
-    ("expired_total", true, "Messages dropped because they were too old.", |stats| stats.expired_count),
-    ("dropped_total", true, "Messages dropped because too many waited, or failed too often.", |stats| {
+    ("expired_total", Counter, "Messages dropped because they were too old.", |stats| stats.expired_count),
+    ("dropped_total", Counter, "Messages dropped because too many waited, or failed too often.", |stats| {
         stats.dropped_count
     }),
-    ("dead_total", true, "Messages that became dead letters.", |stats| stats.dead_count),
-    ("full", false, "1 while publishes are refused because too many messages wait.", |stats| {
+    ("dead_total", Counter, "Messages that became dead letters.", |stats| stats.dead_count),
+    ("full", Gauge, "1 while publishes are refused because too many messages wait.", |stats| {
         u64::from(stats.full)
     }),
 ];
@@ -121,89 +127,51 @@ impl Series {
     }
 
     /// Append the series, one family after the other.
-    pub(super) fn write(&self, out: &mut String) {
-        for (name, counts, help, value) in TOPIC {
-            family(out, &format!("nsq_topic_{name}"), counts, help);
-            for row in &self.rows {
-                sample(out, "nsq_topic_", name, &row.name, None, value(&row.stats));
-            }
+    pub(super) fn write(&self, out: &mut Exposition) {
+        for (name, kind, help, value) in TOPIC {
+            out.family(format!("nsq_topic_{name}"), kind, help);
+            out.by("topic", self.rows.iter().map(|row| (&row.name, value(&row.stats))));
         }
+        let quantile = |latency: &Option<Latency>, at: usize| Some(latency.as_ref()?.quantiles.get(at)?.1);
         for (at, name) in self.latencies() {
-            family(out, &format!("nsq_topic_{name}"), false, "Nanoseconds from publishing to FIN.");
-            for (row, value) in
-                self.rows.iter().filter_map(|row| Some((row, row.latency.as_ref()?.quantiles.get(at)?.1)))
-            {
-                sample(out, "nsq_topic_", &name, &row.name, None, value);
-            }
-        }
-        let channels =
-            || self.rows.iter().flat_map(|row| row.channels.iter().map(|channel| (&row.name, channel)));
-        for (name, counts, help, value) in CHANNEL {
-            family(out, &format!("nsq_topic_channel_{name}"), counts, help);
-            for (topic, channel) in channels() {
-                sample(out, "nsq_topic_channel_", name, topic, Some(&channel.name), value(&channel.stats));
-            }
-        }
-        family(out, "bruit_topic_channel_oldest_seconds", false, "Age of the oldest message that waits.");
-        for (topic, channel) in channels() {
-            let age = channel.oldest_ms.unwrap_or(0) as f64 / 1_000.0;
-            sample(out, "bruit_topic_channel_", "oldest_seconds", topic, Some(&channel.name), age);
-        }
-        let help =
-            "1 for each queue that `bruit doctor` names; the label trouble is unread, behind or failing.";
-        family(out, "bruit_trouble", false, help);
-        for (topic, channel, trouble) in &self.troubles {
-            let trouble = trouble.name();
-            // Writing to a string cannot fail.
-            let _ = writeln!(
-                out,
-                "bruit_trouble{{topic=\"{topic}\",channel=\"{channel}\",trouble=\"{trouble}\"}} 1"
+            out.family(format!("nsq_topic_{name}"), Gauge, "Nanoseconds from publishing to FIN.");
+            out.by(
+                "topic",
+                self.rows.iter().filter_map(|row| Some((&row.name, quantile(&row.latency, at)?))),
             );
         }
+        for (name, kind, help, value) in CHANNEL {
+            out.family(format!("nsq_topic_channel_{name}"), kind, help);
+            self.by_channel(out, |channel| Some(value(&channel.stats)));
+        }
+        out.gauge("topic_channel_oldest_seconds", "Age of the oldest message that waits.");
+        self.by_channel(out, |channel| Some(channel.oldest_ms.unwrap_or(0) as f64 / 1_000.0));
+        let help =
+            "1 for each queue that `bruit doctor` names; the label trouble is unread, behind or failing.";
+        out.gauge("trouble", help);
+        for (topic, channel, trouble) in &self.troubles {
+            out.sample(&[("topic", topic), ("channel", channel), ("trouble", trouble.name())], 1);
+        }
         let help = "1 while the node or a channel's consumers are too new to rule out trouble.";
-        family(out, "bruit_unsettled", false, help);
-        let _ = writeln!(out, "bruit_unsettled {}", u8::from(self.is_unsettled));
-        for (name, counts, help, value) in POLICIES {
-            family(out, &format!("bruit_topic_channel_{name}"), counts, help);
-            let done = channels().filter(|(_, channel)| self.shows_policies && value(&channel.stats) > 0);
-            for (topic, channel) in done {
-                sample(out, "bruit_topic_channel_", name, topic, Some(&channel.name), value(&channel.stats));
-            }
+        out.gauge("unsettled", help).value(u8::from(self.is_unsettled));
+        for (name, kind, help, value) in POLICIES {
+            out.family(format!("bruit_topic_channel_{name}"), kind, help);
+            self.by_channel(out, |channel| {
+                Some(value(&channel.stats)).filter(|n| self.shows_policies && *n > 0)
+            });
         }
         for (at, name) in self.latencies() {
-            family(out, &format!("nsq_topic_channel_{name}"), false, "Nanoseconds from publishing to FIN.");
-            for (topic, channel) in channels() {
-                if let Some((_, value)) =
-                    channel.latency.as_ref().and_then(|latency| latency.quantiles.get(at))
-                {
-                    sample(out, "nsq_topic_channel_", &name, topic, Some(&channel.name), value);
-                }
+            out.family(format!("nsq_topic_channel_{name}"), Gauge, "Nanoseconds from publishing to FIN.");
+            self.by_channel(out, |channel| quantile(&channel.latency, at));
+        }
+    }
+
+    /// Write a sample for each channel that has a value.
+    fn by_channel<V: Display>(&self, out: &mut Exposition, value: impl Fn(&ChannelFigures) -> Option<V>) {
+        for topic in &self.rows {
+            for (channel, value) in topic.channels.iter().filter_map(|it| Some((&it.name, value(it)?))) {
+                out.sample(&[("topic", topic.name.as_str()), ("channel", channel.as_str())], value);
             }
         }
     }
-}
-
-fn family(out: &mut String, name: &str, counts: bool, help: &str) {
-    let kind = if counts { "counter" } else { "gauge" };
-    // Writing to a string cannot fail.
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-}
-
-/// Names of topics and channels need no escaping.
-fn sample(
-    out: &mut String,
-    prefix: &str,
-    name: &str,
-    topic: &TopicName,
-    channel: Option<&ChannelName>,
-    value: impl Display,
-) {
-    let topic = topic.as_str();
-    // Writing to a string cannot fail.
-    let _ = match channel {
-        None => writeln!(out, "{prefix}{name}{{topic=\"{topic}\"}} {value}"),
-        Some(channel) => {
-            writeln!(out, "{prefix}{name}{{topic=\"{topic}\",channel=\"{}\"}} {value}", channel.as_str())
-        }
-    };
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fmt::{self, Display, Write},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use bruit_broker::ClientStats;
@@ -11,6 +11,7 @@ use bruit_relay::LinkReport;
 use jiff::Timestamp;
 
 use super::{ChannelFigures, Figures, GO_MEMORY, Latency, TopicFigures};
+use crate::time::unix_seconds;
 
 /// Render `figures`, with the names of Go's memory figures if `memory` is set.
 pub(crate) fn render(figures: &Figures, memory: bool) -> String {
@@ -198,12 +199,7 @@ fn decimal(value: u64, places: u32) -> String {
 
 /// A time in UTC, to the second.
 fn rfc3339(time: SystemTime) -> String {
-    let seconds = time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    i64::try_from(seconds)
-        .ok()
-        .and_then(|seconds| Timestamp::from_second(seconds).ok())
-        .unwrap_or_default()
-        .to_string()
+    Timestamp::from_second(unix_seconds(time) as i64).unwrap_or_default().to_string()
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Information about the node: `/ping`, `/info`, and the debugging endpoints that scripts call.
 
-use std::time::UNIX_EPOCH;
-
 use axum::{
     extract::State,
     http::{StatusCode, Uri},
@@ -11,6 +9,7 @@ use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use serde::Serialize;
 
 use super::{HttpState, query::Query, reply};
+use crate::time::unix_seconds;
 
 /// `GET /ping`: `OK`, or 500 with the last disk error until a write succeeds again.
 pub(super) async fn ping(State(state): State<HttpState>) -> Response {
@@ -31,7 +30,7 @@ pub(super) async fn info(State(state): State<HttpState>) -> Response {
         http_port: if config.sockets.http.is_some() { -1 } else { state.ports.http.into() },
         tcp_port: if config.sockets.tcp.is_some() { -1 } else { state.ports.tcp.into() },
         tcp_socket: config.sockets.tcp.as_ref().and_then(|path| path.to_str()),
-        start_time: state.start_time(),
+        start_time: unix_seconds(state.figures.started),
         max_heartbeat_interval: limits.max_heartbeat_interval.as_nanos(),
         max_output_buffer_size: limits.max_output_buffer_size,
         max_output_buffer_timeout: limits.max_output_buffer_timeout.as_nanos(),
@@ -54,13 +53,6 @@ pub(super) async fn set_block_rate(uri: Uri) -> Response {
 /// `POST /debug/freememory`: meant for Go's garbage collector; answered for scripts that call it.
 pub(super) async fn free_memory() -> Response {
     reply::bare_text(StatusCode::OK, "")
-}
-
-impl HttpState {
-    /// When the node started, seconds since 1970.
-    pub(super) fn start_time(&self) -> u64 {
-        self.figures.started.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-    }
 }
 
 /// Durations are nanoseconds.

@@ -2,16 +2,17 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use bruit_wire::{ChannelName, TopicName};
+use bruit_gossip::Name;
 
-use crate::figures::{ChannelFigures, GO_MEMORY, Latency, TopicFigures, latency_name};
+use crate::figures::{
+    GO_MEMORY, Latency, TopicFigures,
+    exposition::Kind,
+    latency_name,
+    series::{CHANNEL, Figure, TOPIC},
+};
 
-/// Counters at the last pass, to compute differences. Names that are gone are forgotten at the next pass.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    topics: BTreeMap<TopicName, [u64; 2]>,
-    channels: BTreeMap<(TopicName, ChannelName), [u64; 3]>,
-}
+/// The values of each queue at the last pass, to compute differences. Queues that are gone are forgotten at the next.
+pub(super) type Counters = BTreeMap<Name, Vec<u64>>;
 
 /// The datagrams of one pass: whole lines, at most `size` bytes in total, unless a single line is longer.
 pub(super) fn datagrams(
@@ -24,17 +25,16 @@ pub(super) fn datagrams(
     let mut packer = Packer { prefix, size, datagrams: Vec::new(), line: String::new() };
     let before = std::mem::take(counters);
     for row in rows {
-        let name = format!("topic.{}", row.name.as_str());
-        let now = [row.stats.message_count, row.stats.message_bytes];
-        let [messages, bytes] = differences(now, before.topics.get(&row.name));
-        counters.topics.insert(row.name.clone(), now);
-        packer.line(&name, "message_count", messages, 'c');
-        packer.line(&name, "message_bytes", bytes, 'c');
-        packer.line(&name, "depth", row.stats.depth, 'g');
-        packer.line(&name, "backend_depth", row.stats.backend_depth, 'g');
+        let (name, key) = (format!("topic.{}", row.name), Name::topic(row.name.clone()));
+        let values = packer.figures(&name, &TOPIC, &row.stats, before.get(&key));
+        counters.insert(key, values);
         packer.latency(&name, row.latency.as_ref());
         for channel in &row.channels {
-            channel_lines(&mut packer, row, channel, &before, counters);
+            let name = format!("{name}.channel.{}", channel.name);
+            let key = Name::channel(row.name.clone(), channel.name.clone());
+            let values = packer.figures(&name, &CHANNEL, &channel.stats, before.get(&key));
+            counters.insert(key, values);
+            packer.latency(&name, channel.latency.as_ref());
         }
     }
     if memory {
@@ -42,40 +42,6 @@ pub(super) fn datagrams(
         packer.line("mem", "gc_runs", 0, 'c');
     }
     packer.datagrams
-}
-
-fn channel_lines(
-    packer: &mut Packer<'_>,
-    topic: &TopicFigures,
-    channel: &ChannelFigures,
-    before: &Counters,
-    counters: &mut Counters,
-) {
-    let name = format!("topic.{}.channel.{}", topic.name.as_str(), channel.name.as_str());
-    let key = (topic.name.clone(), channel.name.clone());
-    let stats = &channel.stats;
-    let now = [stats.message_count, stats.requeue_count, stats.timeout_count];
-    let [messages, requeues, timeouts] = differences(now, before.channels.get(&key));
-    counters.channels.insert(key, now);
-    packer.line(&name, "message_count", messages, 'c');
-    packer.line(&name, "depth", stats.depth, 'g');
-    packer.line(&name, "backend_depth", stats.backend_depth, 'g');
-    packer.line(&name, "in_flight_count", stats.in_flight_count, 'g');
-    packer.line(&name, "deferred_count", stats.deferred_count, 'g');
-    packer.line(&name, "requeue_count", requeues, 'c');
-    packer.line(&name, "timeout_count", timeouts, 'c');
-    packer.line(&name, "clients", stats.client_count, 'g');
-    packer.latency(&name, channel.latency.as_ref());
-}
-
-/// What was counted since the last pass. A name that was deleted and created again starts from zero.
-fn differences<const N: usize>(now: [u64; N], before: Option<&[u64; N]>) -> [u64; N] {
-    let before = before.copied().unwrap_or([0; N]);
-    let mut since = now;
-    for (since, before) in since.iter_mut().zip(before) {
-        *since = since.checked_sub(before).unwrap_or(*since);
-    }
-    since
 }
 
 /// The prefix of all lines. `%s` in `pattern` stands for the node's address, with `_` for the characters that
@@ -97,6 +63,31 @@ struct Packer<'a> {
 }
 
 impl Packer<'_> {
+    /// Add a line for each figure of a queue, and return their values.
+    fn figures<S>(
+        &mut self,
+        name: &str,
+        all: &[Figure<S>],
+        stats: &S,
+        before: Option<&Vec<u64>>,
+    ) -> Vec<u64> {
+        for (at, (metric, kind, _, value)) in all.iter().enumerate() {
+            let (now, before) = (value(stats), before.map_or(0, |before| before[at]));
+            match kind {
+                // A queue that was deleted and created again starts from zero.
+                Kind::Counter => self.line(name, metric, now.checked_sub(before).unwrap_or(now), 'c'),
+                Kind::Gauge => self.line(name, metric, now, 'g'),
+            }
+        }
+        all.iter().map(|(.., value)| value(stats)).collect()
+    }
+
+    fn latency(&mut self, name: &str, latency: Option<&Latency>) {
+        for (quantile, value) in latency.into_iter().flat_map(|latency| &latency.quantiles) {
+            self.line(name, &latency_name(*quantile), *value, 'g');
+        }
+    }
+
     fn line(&mut self, name: &str, metric: &str, value: u64, kind: char) {
         self.line.clear();
         // Writing to a string cannot fail.
@@ -106,17 +97,14 @@ impl Packer<'_> {
             _ => self.datagrams.push(self.line.clone()),
         }
     }
-
-    fn latency(&mut self, name: &str, latency: Option<&Latency>) {
-        for (quantile, value) in latency.into_iter().flat_map(|latency| &latency.quantiles) {
-            self.line(name, &latency_name(*quantile), *value, 'g');
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use bruit_wire::{ChannelName, TopicName};
+
     use super::*;
+    use crate::figures::ChannelFigures;
     use bruit_broker::{ChannelStats, TopicStats};
     use bruit_journal::Durability;
 

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, source_channel};
+use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis, source_channel};
 use bruit_replication::ReplicationReport;
 use bruit_wire::{ChannelName, compress::Compression};
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ use super::{
     queues::WINDOW,
     report::{Activity, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
     rows::{ChannelDetail, ChannelRow, ClientRow, TopicRow},
-    rules::{ms, trouble},
+    rules::trouble,
 };
 
 /// Most channels in the report of a single topic.
@@ -178,8 +178,8 @@ impl Watch {
     fn old_dead_letters(&self, number: u64, row: &ChannelRow) -> u64 {
         let (charts, now_ms) = (self.charts.lock(), self.now_ms());
         // Those that were there when the node started are old, unless something says otherwise.
-        let were_old = row.dead_ms > Some(ms(NEW)) && !self.inherited.lock().contains(&number);
-        let ago = if were_old { charts.age_ms(now_ms).min(ms(NEW)) } else { ms(NEW) };
+        let were_old = row.dead_ms > Some(millis(NEW)) && !self.inherited.lock().contains(&number);
+        let ago = if were_old { charts.age_ms(now_ms).min(millis(NEW)) } else { millis(NEW) };
         charts.depth_at(number, now_ms.saturating_sub(ago) / STEP_MS, row.unfinished()).unwrap_or(0)
     }
 
@@ -228,7 +228,8 @@ impl Watch {
                 1 => charts.read(number, measure, wanted.range, wanted.until),
                 _ => Vec::new(),
             });
-        let before = charts.at(number, Measure::Waiting, self.now_ms().saturating_sub(ms(WINDOW)) / STEP_MS);
+        let before =
+            charts.at(number, Measure::Waiting, self.now_ms().saturating_sub(millis(WINDOW)) / STEP_MS);
         ChannelDetail { finished, waited, waited_before: before.map(|waited| waited as u64), clients }
     }
 
@@ -278,7 +279,7 @@ impl Watch {
                 takes.is_finite().then_some(takes as u64)
             },
             published: client.pub_counts.iter().map(|(_, count)| count).sum(),
-            since_ms: ms(client.connected.duration_since(UNIX_EPOCH).unwrap_or_default()),
+            since_ms: millis(client.connected.duration_since(UNIX_EPOCH).unwrap_or_default()),
             tls: client.tls.is_some(),
             compression: match client.compression {
                 None => "",

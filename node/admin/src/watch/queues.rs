@@ -2,14 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Channel, Topic, is_dead_letter_channel};
+use bruit_broker::{Channel, Topic, is_dead_letter_channel, millis};
 
 use super::{
     Watch,
     charts::{Charts, Measure, STEP_MS},
     rates::Rates,
     rows::{ChannelRow, TopicRow},
-    rules::ms,
 };
 
 /// How far back growth and failures are judged.
@@ -78,7 +77,7 @@ impl Watch {
         let is_consumed = stats.client_count + stats.relay_client_count > 0;
         let presence = rates.presence.get(&number);
         let lasts = presence.filter(|presence| presence.is_consumed == is_consumed);
-        let lasts = lasts.map_or(0, |presence| ms(presence.since.elapsed()));
+        let lasts = lasts.map_or(0, |presence| millis(presence.since.elapsed()));
         let up = self.started.elapsed();
         let idle_ms = match presence {
             _ if is_consumed => Some(0),
@@ -86,7 +85,7 @@ impl Watch {
             // Consumers from before the restart may still be reconnecting.
             None => {
                 let may_return = up < self.config.alarms.settled && stats.depth > 0;
-                (may_return && !self.inherited.lock().contains(&number)).then_some(ms(up))
+                (may_return && !self.inherited.lock().contains(&number)).then_some(millis(up))
             }
         };
         let charts = self.charts.lock();
@@ -118,7 +117,7 @@ impl Watch {
     fn answered(&self, charts: &Charts, rates: &Rates, number: u64) -> (u64, u64) {
         let now = self.now_ms() / STEP_MS;
         let sum = |measure, time: Duration| {
-            charts.sum(number, measure, now.saturating_sub(ms(time) / STEP_MS), now).round() as u64
+            charts.sum(number, measure, now.saturating_sub(millis(time) / STEP_MS), now).round() as u64
         };
         let failed = sum(Measure::Failed, WINDOW);
         // Client libraries back off after each failure, so a consumer that finishes nothing also fails rarely.
@@ -138,12 +137,12 @@ impl Watch {
         value: f64,
         served_ms: Option<u64>,
     ) -> Option<f64> {
-        let (now_ms, settled) = (self.now_ms(), ms(self.config.alarms.settled).max(STEP_MS));
+        let (now_ms, settled) = (self.now_ms(), millis(self.config.alarms.settled).max(STEP_MS));
         let known_ms = charts.age_ms(now_ms).min(served_ms.unwrap_or(u64::MAX));
         if known_ms < settled {
             return None;
         }
-        let known_ms = known_ms.min(ms(WINDOW).max(settled));
+        let known_ms = known_ms.min(millis(WINDOW).max(settled));
         let before = f64::from(charts.at(number, Measure::Waiting, (now_ms - known_ms) / STEP_MS)?);
         let grown = value - before;
         Some(if grown.abs() <= ROUGH * before { 0.0 } else { grown / (known_ms as f64 / 1000.0) })

@@ -1,10 +1,7 @@
 //! What counts as wrong with a queue. The web UI, `bruit doctor`, `bruit channels` and `/metrics` have no rules of their own.
 
-use std::time::Duration;
-
-use bruit_broker::is_dead_letter_channel;
+use bruit_broker::{is_dead_letter_channel, millis};
 use bruit_config::Alarms;
-use bruit_wire::ChannelName;
 
 use super::rows::{ChannelRow, TopicRow, Trouble};
 
@@ -15,7 +12,7 @@ impl TopicRow {
     /// Set `trouble` for the topic and its channels.
     pub(crate) fn diagnose(&mut self, alarms: &Alarms) {
         let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
-        let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(ms(alarms.unread));
+        let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(millis(alarms.unread));
         self.trouble = is_unread.then_some(Trouble::Unread);
         for channel in &mut self.channels {
             channel.trouble = trouble(alarms, channel).filter(|_| !self.paused);
@@ -30,31 +27,26 @@ impl TopicRow {
 
 pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
     // Dead letters are not expected to have a consumer.
-    let is_dead_letter_queue = ChannelName::new(&row.channel).is_ok_and(|name| is_dead_letter_channel(&name));
-    if row.paused || is_dead_letter_queue || row.unfinished() == 0 {
+    if row.paused || is_dead_letter_channel(&row.channel) || row.unfinished() == 0 {
         return None;
     }
     let waits_ms = row.oldest_ms.unwrap_or_default();
     if row.idle_ms != Some(0) {
         // If it never had a consumer, or the nodes were restarted meanwhile, the oldest message says since when.
         let away_ms = row.idle_ms.unwrap_or(waits_ms);
-        return (row.depth > 0 && away_ms > ms(alarms.unread)).then_some(Trouble::Unread);
+        return (row.depth > 0 && away_ms > millis(alarms.unread)).then_some(Trouble::Unread);
     }
     let (failed, finished) = (row.failed_lately, row.finished_lately);
     let is_significant = failed >= FEW || failed > 0 && finished == 0;
     if is_significant && failed * 100 >= (failed + finished) * u64::from(alarms.failing) {
         return Some(Trouble::Failing);
     }
-    let unread = ms(alarms.unread);
+    let unread = millis(alarms.unread);
     let is_stuck = finished == 0 && waits_ms > unread && row.served_ms > Some(unread);
     let is_long =
-        row.depth as f64 > alarms.behind.as_secs_f64() * row.out_per_s && waits_ms > ms(alarms.behind);
+        row.depth as f64 > alarms.behind.as_secs_f64() * row.out_per_s && waits_ms > millis(alarms.behind);
     let grows = row.change_per_s.is_some_and(|change| change > 0.0);
     (row.depth > 0 && (is_stuck || is_long && grows)).then_some(Trouble::Behind)
-}
-
-pub(super) const fn ms(time: Duration) -> u64 {
-    time.as_millis() as u64
 }
 
 #[cfg(test)]
