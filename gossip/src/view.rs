@@ -241,6 +241,15 @@ impl View {
                 .is_some_and(|handle| self.is_known(handle, self.names.mark(handle)))
     }
 
+    /// Whether the mesh knows this topic or channel.
+    #[must_use]
+    pub fn knows_name(&self, name: &Name) -> bool {
+        match &name.channel {
+            None => self.knows(name.topic.as_str()),
+            Some(channel) => self.knows_channel(name.topic.as_str(), channel.as_str()),
+        }
+    }
+
     /// Whether the channel, or its topic, was deleted not long ago and not made since.
     #[must_use]
     pub fn channel_was_deleted(&self, topic: &str, channel: &str) -> bool {

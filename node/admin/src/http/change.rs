@@ -17,7 +17,6 @@ use super::{
     HttpState,
     call::Call,
     directory::Directory,
-    lookup::named_topic,
     names,
     publish::topic_name,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
@@ -83,7 +82,7 @@ pub(super) async fn apply(call: Call, action: Action) -> Answer {
         Name::topic(topic_name(&call.query)?)
     } else {
         // nsqd looks up an invalid topic like any other, and does not find it.
-        Name::topic(TopicName::new(&named_topic(&call.query)?).map_err(|_| TOPIC_NOT_FOUND)?)
+        Name::topic(TopicName::new(&call.query.required("topic")?).map_err(|_| TOPIC_NOT_FOUND)?)
     };
     apply_everywhere(call, name, action).await
 }
@@ -128,12 +127,9 @@ async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer 
     }
     if report.done.is_empty() && report.missing.is_empty() {
         let (view, topic) = (directory.view(), name.topic.as_str());
-        let channel = name.channel.as_ref().map(ChannelName::as_str);
-        return match channel {
+        return match name.channel {
             // The only node with this queue may be lost. The order applies to whichever node creates it next.
-            _ if !alone && channel.map_or(view.knows(topic), |one| view.knows_channel(topic, one)) => {
-                Ok(reply::empty())
-            }
+            _ if !alone && view.knows_name(&name) => Ok(reply::empty()),
             Some(_) if view.knows(topic) => Err(CHANNEL_NOT_FOUND),
             _ => Err(TOPIC_NOT_FOUND),
         };
@@ -213,16 +209,12 @@ async fn delete_everywhere(
     let channels = topics.iter().flat_map(|topic| topic.channels());
     let concerned = channels.filter(|channel| name.channel.as_ref().is_none_or(|one| one == channel.name()));
     let dropped = waiting.sum::<u64>() + concerned.map(|channel| unfinished(&channel)).sum::<u64>();
-    let known = match &name.channel {
-        None => names::remove_topic(state, name.topic.as_str(), was_elsewhere).await?,
-        Some(channel) => names::remove_channel(state, &name.topic, channel, was_elsewhere).await?,
-    };
-    Ok(known.then_some(dropped))
+    Ok(names::remove(state, name, was_elsewhere).await?.then_some(dropped))
 }
 
 /// Apply the change on the other nodes that have the queue.
 async fn others(call: &Call, name: &Name, action: Action) -> Report {
-    let HttpState { mesh, env, .. } = &call.state;
+    let (mesh, env) = (&call.state.mesh, &call.state.env);
     // A node that has always been alone must not empty what later members bring.
     let order =
         action.order(env.wall_ms()).filter(|_| action != Action::Empty || mesh.view().members().len() > 1);

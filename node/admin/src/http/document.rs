@@ -3,15 +3,10 @@
 //! What a mesh knows can be tens of megabytes as text, and many clients may ask at once. So only one piece of an
 //! answer exists at a time; the next is made once the connection has taken it.
 
-use std::{
-    convert::Infallible,
-    pin::Pin,
-    task::{Context, Poll},
-};
+use std::{convert::Infallible, iter};
 
 use axum::{body::Body, response::Response};
-use bytes::Bytes;
-use hyper::body::Frame;
+use futures_util::stream;
 use serde::Serialize;
 
 use super::reply;
@@ -23,14 +18,17 @@ const PIECE: usize = 64 * 1024;
 /// Success with a JSON document: `head`, the `items` separated by commas, and `tail`.
 pub(super) fn document<I>(head: Vec<u8>, items: I, tail: &'static str) -> Response
 where
-    I: Iterator<Item = Vec<u8>> + Send + Unpin + 'static,
+    I: Iterator<Item = Vec<u8>> + Send + 'static,
 {
-    let mut pieces = Pieces { items: Some(items), tail, begun: false };
-    let first = pieces.fill(head);
-    match pieces.items {
-        None => reply::json_bytes(Body::from(first)),
-        Some(_) => reply::json_bytes(Body::new(Opened { first: Some(first), rest: pieces })),
+    let items =
+        items.enumerate().flat_map(|(at, item)| (at > 0).then(|| vec![b',']).into_iter().chain([item]));
+    let mut parts = iter::once(head).chain(items).chain([tail.into()]).peekable();
+    let first = next_piece(&mut parts);
+    if parts.peek().is_none() {
+        return reply::json_bytes(first.into());
     }
+    let rest = iter::repeat_with(move || next_piece(&mut parts)).take_while(|piece| !piece.is_empty());
+    reply::json_bytes(Body::from_stream(stream::iter(iter::once(first).chain(rest).map(Ok::<_, Infallible>))))
 }
 
 /// `value` as JSON; `null` if it cannot be serialised, which every value here can.
@@ -41,59 +39,15 @@ pub(super) fn item(value: &impl Serialize) -> Vec<u8> {
     })
 }
 
-struct Pieces<I> {
-    /// `None` once the tail is written.
-    items: Option<I>,
-    tail: &'static str,
-    begun: bool,
-}
-
-impl<I: Iterator<Item = Vec<u8>>> Pieces<I> {
-    /// Add items to `piece` until it is full or they end.
-    fn fill(&mut self, mut piece: Vec<u8>) -> Bytes {
-        while let Some(items) = &mut self.items {
-            if piece.len() >= PIECE {
-                break;
-            }
-            match items.next() {
-                Some(item) => {
-                    if self.begun {
-                        piece.push(b',');
-                    }
-                    self.begun = true;
-                    piece.extend_from_slice(&item);
-                }
-                None => {
-                    piece.extend_from_slice(self.tail.as_bytes());
-                    self.items = None;
-                }
-            }
-        }
-        Bytes::from(piece)
+/// Join parts until the piece is full or they end.
+fn next_piece(parts: &mut impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
+    let mut piece = Vec::new();
+    while piece.len() < PIECE
+        && let Some(part) = parts.next()
+    {
+        piece.extend(part);
     }
-}
-
-/// A body whose first piece is ready.
-struct Opened<I> {
-    first: Option<Bytes>,
-    rest: Pieces<I>,
-}
-
-impl<I: Iterator<Item = Vec<u8>> + Unpin> hyper::body::Body for Opened<I> {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let piece = match self.first.take() {
-            Some(first) => first,
-            None if self.rest.items.is_none() => return Poll::Ready(None),
-            None => self.rest.fill(Vec::new()),
-        };
-        Poll::Ready(Some(Ok(Frame::data(piece))))
-    }
+    piece
 }
 
 #[cfg(test)]

@@ -7,22 +7,20 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     http::{
-        HeaderValue, StatusCode,
+        StatusCode,
         header::{AUTHORIZATION, WWW_AUTHENTICATE},
         request::Parts,
     },
     response::{IntoResponse, Response},
 };
 use bruit_access::auth::{self, Auth, Decision, HttpGuard, Undecided};
-use bruit_cluster::MeshHandle;
-use bruit_config::Config;
-use bruit_env::Env;
 use bruit_layers::Layered;
 use bruit_wire::auth::{Grant, Scope};
 use parking_lot::Mutex;
 use ring::digest;
 
 use super::{cookie::Cookies, query::Query, reply::ApiError, serve::ClientAddress};
+use crate::figures::Sources;
 
 /// Most decisions of servers that are remembered. Each is a grant, and most are small.
 const REMEMBERED: usize = 1024;
@@ -58,15 +56,10 @@ pub(super) enum Right {
 
 impl Guard {
     /// Create the guard, if one is configured.
-    pub(super) fn new(
-        config: &Config,
-        auth: Option<&Arc<Auth>>,
-        env: &Env,
-        mesh: &MeshHandle,
-    ) -> Option<Arc<Self>> {
+    pub(super) fn new(Sources { config, auth, env, mesh, .. }: &Sources) -> Option<Arc<Self>> {
         let wanted = config.auth.http;
         let all = wanted == HttpGuard::All;
-        let auth = Arc::clone(auth.filter(|_| wanted != HttpGuard::Off)?);
+        let auth = Arc::clone(auth.as_ref().filter(|_| wanted != HttpGuard::Off)?);
         Some(Arc::new(Self { auth, all, cookies: Cookies::new(config, env, mesh), known: Mutex::default() }))
     }
 
@@ -163,9 +156,7 @@ fn bearer(request: &Parts) -> Option<&[u8]> {
 const UNAUTHORIZED: ApiError = ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED");
 
 fn unknown() -> Response {
-    let mut response = UNAUTHORIZED.into_response();
-    response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-    response
+    ([(WWW_AUTHENTICATE, "Bearer")], UNAUTHORIZED).into_response()
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub(super) async fn info(State(state): State<HttpState>) -> Response {
         http_port: if config.sockets.http.is_some() { -1 } else { state.ports.http.into() },
         tcp_port: if config.sockets.tcp.is_some() { -1 } else { state.ports.tcp.into() },
         tcp_socket: config.sockets.tcp.as_ref().and_then(|path| path.to_str()),
-        start_time: unix_seconds(state.figures.started),
+        start_time: unix_seconds(state.started),
         max_heartbeat_interval: limits.max_heartbeat_interval.as_nanos(),
         max_output_buffer_size: limits.max_output_buffer_size,
         max_output_buffer_timeout: limits.max_output_buffer_timeout.as_nanos(),

@@ -3,25 +3,24 @@
 use axum::{
     extract::{Request, State},
     http::StatusCode,
-    response::Response,
 };
 use bruit_cluster::keys::Refusal;
 
 use super::{
     HttpState,
-    reply::{self, ApiError},
+    reply::{self, Answer, ApiError},
 };
 
 /// Longest request, bytes.
 const REQUEST_MAX: usize = 4096;
 
 /// `GET /mesh/keys`: a challenge.
-pub(super) async fn offer(State(state): State<HttpState>) -> Result<Response, ApiError> {
+pub(super) async fn offer(State(state): State<HttpState>) -> Answer {
     state.mesh.keys_offer().map(|offer| reply::json(&offer)).map_err(refused)
 }
 
 /// `POST /mesh/keys`: a sealed request, and a sealed answer.
-pub(super) async fn change(State(state): State<HttpState>, request: Request) -> Result<Response, ApiError> {
+pub(super) async fn change(State(state): State<HttpState>, request: Request) -> Answer {
     let (parts, body) = request.into_parts();
     let taken = state.bodies.take(&parts.headers, body, REQUEST_MAX).await;
     let body = taken.map_err(|error| error.reply("BODY_TOO_BIG"))?;

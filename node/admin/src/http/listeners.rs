@@ -2,14 +2,17 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use axum::{body::Body, http::Request};
 use bruit_config::Config;
 use bruit_env::{Env, Listener, exit::Exiting};
 use bruit_layers::{TlsAcceptor, TlsRequired};
+use hyper::{body::Incoming, service::service_fn};
 use tokio::sync::oneshot;
 
 use super::{
     HttpState,
-    serve::{ListenerKind, serve},
+    endpoints::{app, lookup_app},
+    serve::serve_with,
 };
 use crate::listen::{Address, ListenError, listen_in_background};
 
@@ -55,20 +58,25 @@ impl Listeners {
 
     /// Serve all listeners. Each receiver resolves when one of them has ended.
     pub fn serve(self, state: &HttpState, exiting: &Exiting) -> Vec<oneshot::Receiver<()>> {
-        let plain = match state.config.tls.required {
-            TlsRequired::Everywhere => ListenerKind::Refusing {
-                https_port: self.https_address().map_or(0, |address| address.port()),
-            },
-            TlsRequired::No | TlsRequired::TcpOnly => ListenerKind::Node,
+        let https_port = self.https_address().map_or(0, |address| address.port());
+        let plain = || match state.config.tls.required {
+            TlsRequired::Everywhere => app(state.clone()).refusing(https_port),
+            TlsRequired::No | TlsRequired::TcpOnly => app(state.clone()),
         };
-        let http = self.http.map(|listener| (listener, plain));
-        let https = self.https.map(|(listener, acceptor)| (listener, ListenerKind::Secure(acceptor)));
-        let lookup_http = self.lookup_http.map(|listener| (listener, ListenerKind::Lookup));
-        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, kind)| {
+        let http = self.http.map(|listener| (listener, None, plain()));
+        let https = self.https.map(|(listener, tls)| (listener, Some(tls), app(state.clone())));
+        let lookup_http = self.lookup_http.map(|listener| (listener, None, lookup_app(state.clone())));
+        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, tls, app)| {
+            let app = Arc::new(app);
+            let service = service_fn(move |request: Request<Incoming>| {
+                let app = Arc::clone(&app);
+                async move { Ok(app.answer(request.map(Body::new)).await) }
+            });
             let (done, ended) = oneshot::channel();
-            let served = serve(listener, state.clone(), kind, exiting.clone());
+            let (background, exiting) = (Arc::clone(&state.env.background), exiting.clone());
+            let max = state.config.limits.max_http_connections;
             state.env.background.spawn(Box::pin(async move {
-                served.await;
+                serve_with(listener, tls, service, &*background, exiting, max).await;
                 // The receiver is gone if stopping took too long.
                 let _ = done.send(());
             }));

@@ -2,12 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use axum::{
-    Extension,
-    extract::State,
-    http::{StatusCode, Uri},
-    response::Response,
-};
+use axum::{Extension, extract::State, http::StatusCode, response::Response};
 use bruit_broker::is_dead_letter_channel;
 use bruit_config::{NSQ_VERSION, Sockets};
 use bruit_gossip::About;
@@ -20,7 +15,7 @@ use super::{
     directory::Directory,
     document::{document, item},
     query::Query,
-    reply::{self, ApiError, TOPIC_NOT_FOUND},
+    reply::{self, Answer, TOPIC_NOT_FOUND},
     serve::ClientAddress,
 };
 
@@ -29,9 +24,9 @@ use super::{
 pub(super) async fn lookup(
     State(state): State<HttpState>,
     client: Option<Extension<ClientAddress>>,
-    uri: Uri,
-) -> Result<Response, ApiError> {
-    let topic = named_topic(&Query::of(&uri)?)?;
+    query: Query,
+) -> Answer {
+    let topic = query.required("topic")?;
     let known = Directory::now(&state).await;
     if !known.view().knows(&topic) {
         return Err(TOPIC_NOT_FOUND);
@@ -65,15 +60,14 @@ pub(super) async fn topics(State(state): State<HttpState>) -> Response {
 
 /// `GET /channels?topic=`: an unknown topic has none. A node that registers at nsqlookupds adds the channels that
 /// they know, because the topic will start with those here.
-pub(super) async fn channels(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let query = Query::of(&uri)?;
-    let topic = named_topic(&query)?;
+pub(super) async fn channels(State(state): State<HttpState>, query: Query) -> Answer {
+    let topic = query.required("topic")?;
     let mut channels: BTreeSet<ChannelName> =
         Directory::now(&state).await.view().channels(&topic).into_iter().collect();
     if let Ok(topic) = TopicName::new(&topic)
         && query.first(FOR_A_NODE).is_none()
     {
-        channels.extend(known_channels(&state.lookups, &topic).await);
+        channels.extend(known_channels(&state.options.lookups, &topic).await);
     }
     // An nsqd that asks would make them, and fill them with all that is published.
     channels.retain(|channel| !is_dead_letter_channel(channel));
@@ -92,11 +86,6 @@ pub(super) async fn info() -> Response {
 /// `GET /ping` where only nsqlookupd's API is served: independent of the disk.
 pub(super) async fn ping() -> Response {
     reply::bare_text(StatusCode::OK, "OK")
-}
-
-/// The `topic` of the query, unchecked: an invalid name counts as one that does not exist.
-pub(super) fn named_topic(query: &Query) -> Result<String, ApiError> {
-    query.first("topic").ok_or(ApiError::bad("MISSING_ARG_TOPIC"))
 }
 
 #[cfg(test)]

@@ -2,11 +2,7 @@
 
 use std::net::SocketAddr;
 
-use axum::{
-    extract::State,
-    http::{StatusCode, Uri},
-    response::Response,
-};
+use axum::{extract::State, http::StatusCode, response::Response};
 use bruit_cluster::{GOSSIP_PORT, MeshReport, ask::INTERACTIVE};
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_relay::RelayReport;
@@ -20,7 +16,7 @@ use super::{
     directory::Directory,
     document::{document, item},
     query::Query,
-    reply::{self, ApiError},
+    reply::{self, Answer, ApiError},
 };
 
 /// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.
@@ -53,22 +49,22 @@ pub(super) async fn stats(State(state): State<HttpState>) -> Response {
         mesh: MeshReport,
         relay: RelayReport,
     }
-    reply::json(&Stats { mesh: state.mesh.stats(), relay: state.figures.relays.report() })
+    reply::json(&Stats { mesh: state.mesh.stats(), relay: state.relays.report() })
 }
 
 /// `GET /mesh/copies`: how well each node's messages are replicated, and who serves those of absent nodes.
 pub(super) async fn copies(call: Call) -> Response {
-    call.reply_per_node(INTERACTIVE, call.state.figures.copies.report()).await
+    call.reply_per_node(INTERACTIVE, call.state.copies.report()).await
 }
 
 /// `POST /mesh/join?peer=host:port`: contacts every address of the name until it gets an answer or the process
 /// ends.
-pub(super) async fn join(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
+pub(super) async fn join(State(state): State<HttpState>, query: Query) -> Answer {
     #[derive(Serialize)]
     struct Joined {
         addresses: Vec<SocketAddr>,
     }
-    let text = Query::of(&uri)?.text("peer");
+    let text = query.text("peer");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_PEER"))?;
     let peer = Endpoint::parse(&text, Some(GOSSIP_PORT));
     let peer = peer.map_err(|error| ApiError::invalid(format!("{text:?} {error}")))?;
@@ -77,9 +73,9 @@ pub(super) async fn join(State(state): State<HttpState>, uri: Uri) -> Result<Res
 }
 
 /// `POST /mesh/leave?for_good=`: tells the other nodes; this node goes on serving by itself.
-pub(super) async fn leave(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    match Query::of(&uri)?.flag("for_good", false) {
-        true if state.figures.copies.handover().await.left == 0 => {
+pub(super) async fn leave(State(state): State<HttpState>, query: Query) -> Answer {
+    match query.flag("for_good", false) {
+        true if state.copies.handover().await.left == 0 => {
             drain::leave(&state.env, &state.config.data_path, &state.mesh).await
         }
         for_good => state.mesh.leave(for_good),
@@ -88,21 +84,28 @@ pub(super) async fn leave(State(state): State<HttpState>, uri: Uri) -> Result<Re
 }
 
 /// `POST /mesh/disconnect?client=&at=`: closes the connection of the client at an address. Its messages go to other consumers.
-pub(super) async fn disconnect(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let address = Query::of(&uri)?.first("client").ok_or(ApiError::bad("MISSING_ARG_CLIENT"))?;
+pub(super) async fn disconnect(State(state): State<HttpState>, query: Query) -> Answer {
+    let address = query.required("client")?;
     state.broker.close_client(&address).then(reply::empty).ok_or(ApiError::absent("CLIENT_NOT_FOUND"))
 }
 
 /// `POST /mesh/drain?cancel=&at=`: takes no more publishes, so that the node is empty once consumers have what it holds; or
 /// takes them again.
-pub(super) async fn drain(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let cancels = Query::of(&uri)?.flag("cancel", false);
-    Ok(set_draining(&state, !cancels).await)
+pub(super) async fn drain(State(state): State<HttpState>, query: Query) -> Answer {
+    let (env, dir) = (&state.env, &state.config.data_path);
+    let done = match query.flag("cancel", false) {
+        false => drain::begin(env, dir, &state.broker, &state.mesh).await,
+        true => drain::cancel(env, dir, &state.broker, &state.mesh).await,
+    };
+    done.map(|()| reply::empty()).map_err(|error| {
+        let why = format!("cannot note in {} whether the node is drained: {error}", dir.display());
+        ApiError::sentence(StatusCode::INTERNAL_SERVER_ERROR, why)
+    })
 }
 
 /// `GET /mesh/drain?at=`: what would be lost with the node's disk, and how many others have the rest.
 pub(super) async fn handover(State(state): State<HttpState>) -> Response {
-    reply::json(&state.figures.copies.handover().await)
+    reply::json(&state.copies.handover().await)
 }
 
 /// `GET /mesh/settings?at=`: each setting of a node, with where it was given.
@@ -121,32 +124,15 @@ pub(super) async fn log(State(state): State<HttpState>) -> Response {
 }
 
 /// `POST /mesh/log_level?level=&at=`: what `PUT /config/log_level` does, at any node.
-pub(super) async fn log_level(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let level = Query::of(&uri)?.first("level").ok_or(ApiError::bad("MISSING_ARG_LEVEL"))?;
+pub(super) async fn log_level(State(state): State<HttpState>, query: Query) -> Answer {
+    let level = query.required("level")?;
     state.options.set("log_level", level.as_bytes())?;
     Ok(reply::empty())
 }
 
-async fn set_draining(state: &HttpState, draining: bool) -> Response {
-    let HttpState { env, config, broker, mesh, .. } = state;
-    let done = if draining {
-        drain::begin(env, &config.data_path, broker, mesh).await
-    } else {
-        drain::cancel(env, &config.data_path, broker, mesh).await
-    };
-    match done {
-        Ok(()) => reply::empty(),
-        Err(error) => {
-            let why =
-                format!("cannot note in {} whether the node is drained: {error}", config.data_path.display());
-            reply::message(StatusCode::INTERNAL_SERVER_ERROR, &why)
-        }
-    }
-}
-
 /// `POST /mesh/forget?node=`: a node that is down, by id or host, will not come back.
-pub(super) async fn forget(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let text = Query::of(&uri)?.text("node");
+pub(super) async fn forget(State(state): State<HttpState>, query: Query) -> Answer {
+    let text = query.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
     let view = state.mesh.view();
     let is_named = |member: &&Member| {

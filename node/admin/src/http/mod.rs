@@ -52,16 +52,17 @@ mod timeouts;
 mod ui;
 mod usage;
 
-use std::{future::Future, sync::Arc};
+use std::{future::Future, ops::Deref, sync::Arc};
 
 use axum::response::{IntoResponse, Response};
-use bruit_broker::Broker;
-use bruit_cluster::MeshHandle;
-use bruit_config::{Config, Ports};
-use bruit_env::{Env, LogThrottle};
+use bruit_config::Ports;
+use bruit_env::LogThrottle;
 use bruit_lookupd::Lookups;
 use bytes::Bytes;
 use tokio::sync::oneshot;
+
+use self::{endpoints::app, guard::Guard, options::LiveOptions, repeats::RecentChanges, reply::ApiError};
+use crate::figures::Sources;
 
 pub use self::{
     body::{Bodies, BodyError, Received},
@@ -80,50 +81,41 @@ pub use self::{
     tail::Page,
     usage::{DiskUsage, UsageRow},
 };
-use crate::{figures::Sources, watch::Watch};
 
 /// What the handlers share. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct HttpState {
-    broker: Arc<Broker>,
-    mesh: MeshHandle,
-    config: Arc<Config>,
-    env: Env,
-    figures: Sources,
+    node: Sources,
     ports: Ports,
     bodies: Bodies,
     options: Arc<LiveOptions>,
-    lookups: Arc<Lookups>,
     refusals: Arc<LogThrottle>,
     guard: Option<Arc<Guard>>,
-    watch: Arc<Watch>,
     recent_changes: RecentChanges,
     snapshots: ui::SnapshotCache,
 }
 
+impl Deref for HttpState {
+    type Target = Sources;
+
+    fn deref(&self) -> &Sources {
+        &self.node
+    }
+}
+
 impl HttpState {
     /// Create the state of a node that is starting.
-    pub fn new(figures: Sources, lookups: Arc<Lookups>, ports: Ports) -> Self {
-        let Sources { env, config, broker, mesh, auth, watch, .. } = figures.clone();
-        let log = &config.log;
-        let options = LiveOptions::new(log.level.clone(), Arc::clone(&log.set), Arc::clone(&lookups));
-        let bodies = Bodies::new(&config.limits);
-        let guard = Guard::new(&config, auth.as_ref(), &env, &mesh);
+    pub fn new(node: Sources, lookups: Arc<Lookups>, ports: Ports) -> Self {
+        let log = &node.config.log;
         Self {
-            broker,
-            mesh,
-            env,
-            figures,
             ports,
-            bodies,
-            options: Arc::new(options),
-            lookups,
-            guard,
-            config,
+            bodies: Bodies::new(&node.config.limits),
+            options: Arc::new(LiveOptions::new(log.level.clone(), Arc::clone(&log.set), lookups)),
+            guard: Guard::new(&node),
             refusals: Arc::default(),
-            watch,
             recent_changes: RecentChanges::default(),
             snapshots: ui::SnapshotCache::default(),
+            node,
         }
     }
 

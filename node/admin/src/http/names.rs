@@ -5,115 +5,82 @@
 //! host until gossip brings its channels back. There is one exception. If nsqadmin has hidden a producer of the
 //! topic (its tombstone) and then deletes the topic there, the delete applies to that node only.
 
-use axum::{extract::State, http::Uri};
-use bruit_broker::Ticket;
+use axum::extract::State;
 use bruit_gossip::Name;
 use bruit_wire::{ChannelName, TopicName};
 
 use super::{
     HttpState,
     directory::Directory,
-    lookup::named_topic,
     query::Query,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND},
 };
 
 /// `POST /topic/create?topic=` where only nsqlookupd's API is served: creates only the name.
-pub(super) async fn create_topic(State(state): State<HttpState>, uri: Uri) -> Answer {
-    let topic = named_topic(&Query::of(&uri)?)?;
+pub(super) async fn create_topic(State(state): State<HttpState>, query: Query) -> Answer {
+    let topic = query.required("topic")?;
     let topic = TopicName::new(&topic).map_err(|_| ApiError::bad("INVALID_ARG_TOPIC"))?;
     state.mesh.create(Name::topic(topic)).await;
     Ok(reply::empty())
 }
 
 /// `POST /topic/delete?topic=` where only nsqlookupd's API is served: succeeds even if there is no such topic.
-pub(super) async fn delete_topic(State(state): State<HttpState>, uri: Uri) -> Answer {
-    let topic = named_topic(&Query::of(&uri)?)?;
-    remove_topic(&state, &topic, false).await?;
+pub(super) async fn delete_topic(State(state): State<HttpState>, query: Query) -> Answer {
+    if let Ok(topic) = TopicName::new(&query.required("topic")?) {
+        remove(&state, &Name::topic(topic), false).await?;
+    }
     Ok(reply::empty())
 }
 
 /// `POST /channel/create?topic=&channel=` where only nsqlookupd's API is served: creates only the names of the
 /// channel and its topic.
-pub(super) async fn create_channel(State(state): State<HttpState>, uri: Uri) -> Answer {
-    let (topic, channel) = topic_and_channel(&Query::of(&uri)?)?;
+pub(super) async fn create_channel(State(state): State<HttpState>, query: Query) -> Answer {
+    let (topic, channel) = topic_and_channel(&query)?;
     state.mesh.create(Name::topic(topic.clone())).await;
     state.mesh.create(Name::channel(topic, channel)).await;
     Ok(reply::empty())
 }
 
 /// `POST /channel/delete?topic=&channel=` where only nsqlookupd's API is served.
-pub(super) async fn delete_channel(State(state): State<HttpState>, uri: Uri) -> Answer {
-    let (topic, channel) = topic_and_channel(&Query::of(&uri)?)?;
-    match remove_channel(&state, &topic, &channel, false).await? {
+pub(super) async fn delete_channel(State(state): State<HttpState>, query: Query) -> Answer {
+    let (topic, channel) = topic_and_channel(&query)?;
+    match remove(&state, &Name::channel(topic, channel), false).await? {
         true => Ok(reply::empty()),
         false => Err(CHANNEL_NOT_FOUND),
     }
 }
 
-/// Delete a topic with its channels in the whole mesh; `was_elsewhere` if another node has just lost it for that.
-/// Return whether the topic was known, or had been deleted before.
+/// Delete a topic or channel in the whole mesh. `was_elsewhere` says that another node has just deleted its part. Return
+/// whether the name was known, or had been deleted before.
 ///
 /// # Errors
 /// The deletion could not be made durable on this node.
-pub(super) async fn remove_topic(
-    state: &HttpState,
-    topic: &str,
-    was_elsewhere: bool,
-) -> Result<bool, ApiError> {
-    let Ok(topic) = TopicName::new(topic) else { return Ok(false) };
+pub(super) async fn remove(state: &HttpState, name: &Name, was_elsewhere: bool) -> Result<bool, ApiError> {
     let known = Directory::now(state).await;
-    let held = state.broker.topic(topic.as_str());
-    let was_deleted = known.view().was_deleted(topic.as_str());
-    if held.is_none() && !was_elsewhere && !known.view().knows(topic.as_str()) {
+    let (view, broker, is_local) = (known.view(), &state.broker, is_local(state, &known, &name.topic));
+    // Delete by number: a queue that is created in the meantime is another one, and stays.
+    let held = broker.topic(name.topic.as_str()).and_then(|topic| match &name.channel {
+        None => Some((topic.number(), topic)),
+        Some(channel) => Some((topic.channel(channel.as_str())?.number(), topic)),
+    });
+    if held.is_none() && (is_local || !(was_elsewhere || view.knows_name(name))) {
         // A client that deletes on every node also reaches nodes that gossip has already told of the delete.
-        return Ok(was_deleted);
+        let topic = name.topic.as_str();
+        return Ok(match &name.channel {
+            None => view.was_deleted(topic),
+            // No channel of a deleted topic can be deleted, as in nsqd.
+            Some(channel) => !view.was_deleted(topic) && view.channel_was_deleted(topic, channel.as_str()),
+        });
     }
-    if is_local(state, &known, &topic) {
-        if held.is_none() {
-            return Ok(was_deleted);
-        }
-    } else if !topic.is_ephemeral() {
-        state.mesh.delete(Name::topic(topic.clone())).await;
+    if !is_local && !name.is_ephemeral() {
+        state.mesh.delete(name.clone()).await;
     }
-    // A topic created in the meantime is another topic, and stays.
-    let gone = held.and_then(|held| state.broker.delete_topic(topic.as_str(), held.number()));
-    settled(state, gone).await?;
-    Ok(true)
-}
-
-/// Delete a channel in the whole mesh. Return whether the channel was known, or had been deleted before.
-///
-/// # Errors
-/// The deletion could not be made durable on this node.
-pub(super) async fn remove_channel(
-    state: &HttpState,
-    topic: &TopicName,
-    channel: &ChannelName,
-    was_elsewhere: bool,
-) -> Result<bool, ApiError> {
-    let known = Directory::now(state).await;
-    let view = known.view();
-    // No channel of a deleted topic can be deleted, as in nsqd.
-    let was_deleted =
-        !view.was_deleted(topic.as_str()) && view.channel_was_deleted(topic.as_str(), channel.as_str());
-    let topic_here = state.broker.topic(topic.as_str());
-    let held = topic_here.as_ref().and_then(|topic| topic.channel(channel.as_str()));
-    if held.is_none() && !was_elsewhere && !view.knows_channel(topic.as_str(), channel.as_str()) {
-        return Ok(was_deleted);
-    }
-    let name = Name::channel(topic.clone(), channel.clone());
-    if is_local(state, &known, topic) {
-        if held.is_none() {
-            return Ok(was_deleted);
-        }
-    } else if !name.is_ephemeral() {
-        state.mesh.delete(name).await;
-    }
-    let gone = topic_here
-        .zip(held)
-        .and_then(|(topic, held)| state.broker.delete_channel(&topic, channel.as_str(), held.number()));
-    settled(state, gone).await?;
+    let ticket = held.and_then(|(number, topic)| match &name.channel {
+        None => broker.delete_topic(name.topic.as_str(), number),
+        Some(channel) => broker.delete_channel(&topic, channel.as_str(), number),
+    });
+    // If the mesh was faster, wait for its deletion.
+    broker.settled(ticket.unwrap_or_else(|| broker.barrier())).await?;
     Ok(true)
 }
 
@@ -125,17 +92,11 @@ pub(super) fn is_local(state: &HttpState, known: &Directory, topic: &TopicName) 
     view.is_tombstoned(topic, view.me()) || (!held && view.was_tombstoned(topic, view.me()))
 }
 
-/// Wait until `gone` is durable, or, if the mesh was faster, until its deletion is.
-async fn settled(state: &HttpState, gone: Option<Ticket>) -> Result<(), ApiError> {
-    let ticket = gone.unwrap_or_else(|| state.broker.barrier());
-    state.broker.settled(ticket).await.map_err(ApiError::from)
-}
-
 /// The names of a topic and a channel, checked as the channel endpoints of both daemons require.
 pub(super) fn topic_and_channel(query: &Query) -> Result<(TopicName, ChannelName), ApiError> {
-    let topic = named_topic(query)?;
+    let topic = query.required("topic")?;
     let topic = TopicName::new(&topic).map_err(|_| ApiError::bad("INVALID_ARG_TOPIC"))?;
-    let channel = query.first("channel").ok_or(ApiError::bad("MISSING_ARG_CHANNEL"))?;
+    let channel = query.required("channel")?;
     let channel = ChannelName::new(&channel).map_err(|_| ApiError::bad("INVALID_ARG_CHANNEL"))?;
     Ok((topic, channel))
 }

@@ -5,7 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use axum::{Extension, extract::State, http::Uri, response::Response};
+use axum::{Extension, extract::State, response::Response};
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_wire::{TopicName, lookup};
 
@@ -13,9 +13,8 @@ use super::{
     HttpState,
     directory::{Directory, version},
     document::{document, item},
-    lookup::named_topic,
     query::Query,
-    reply::{self, ApiError},
+    reply::{self, Answer},
     serve::ClientAddress,
 };
 
@@ -56,10 +55,9 @@ pub(super) async fn debug(
 
 /// `POST /topic/tombstone?topic=&node=`: hides the producer `broadcast_address:http_port` from lookups of the
 /// topic for a while. Succeeds even if there is no such producer.
-pub(super) async fn tombstone(State(state): State<HttpState>, uri: Uri) -> Result<Response, ApiError> {
-    let query = Query::of(&uri)?;
-    let topic = named_topic(&query)?;
-    let node = query.first("node").ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
+pub(super) async fn tombstone(State(state): State<HttpState>, query: Query) -> Answer {
+    let topic = query.required("topic")?;
+    let node = query.required("node")?;
     let Ok(topic) = TopicName::new(&topic) else { return Ok(reply::empty()) };
     let known = Directory::now(&state).await;
     let owners = known.registrations(topic.as_str());

@@ -1,11 +1,8 @@
 //! `/config/<option>`: reading options, and changing the two that can change while the node runs.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use axum::{
-    extract::{Path, Request, State},
-    response::Response,
-};
+use axum::extract::{Path, Request, State};
 use bruit_access::auth::AuthMethod;
 use bruit_cluster::GOSSIP_PORT;
 use bruit_config::Config;
@@ -16,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     HttpState,
-    reply::{self, ApiError},
+    reply::{self, Answer, ApiError},
 };
 
 const INVALID_OPTION: ApiError = ApiError::bad("INVALID_OPTION");
@@ -31,13 +28,7 @@ type SetLogLevel = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 pub(super) struct LiveOptions {
     set_log_level: SetLogLevel,
     log_level: Mutex<String>,
-    lookups: Arc<Lookups>,
-}
-
-impl fmt::Debug for LiveOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LiveOptions").finish_non_exhaustive()
-    }
+    pub(super) lookups: Arc<Lookups>,
 }
 
 impl LiveOptions {
@@ -79,10 +70,7 @@ impl LiveOptions {
 }
 
 /// `GET /config/<option>`
-pub(super) async fn read(
-    State(state): State<HttpState>,
-    Path(option): Path<String>,
-) -> Result<Response, ApiError> {
+pub(super) async fn read(State(state): State<HttpState>, Path(option): Path<String>) -> Answer {
     shown(&state, &option)
 }
 
@@ -91,7 +79,7 @@ pub(super) async fn write(
     State(state): State<HttpState>,
     Path(option): Path<String>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Answer {
     let (parts, body) = request.into_parts();
     let taken = state.bodies.take(&parts.headers, body, state.config.limits.max_msg_size).await;
     let value = taken.map_err(|error| error.reply("INVALID_VALUE"))?;
@@ -102,7 +90,7 @@ pub(super) async fn write(
     shown(&state, &option)
 }
 
-fn shown(state: &HttpState, option: &str) -> Result<Response, ApiError> {
+fn shown(state: &HttpState, option: &str) -> Answer {
     match value(&state.config, &state.options, option).ok_or(INVALID_OPTION)? {
         Value::String(text) => Ok(reply::text(text)),
         other => Ok(reply::json(&other)),

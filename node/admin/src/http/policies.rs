@@ -103,8 +103,8 @@ pub(super) async fn list(Call { state, query, .. }: Call) -> Answer {
 /// unset if there is no value.
 pub(super) async fn losses(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
-    let pattern = query.first("pattern").ok_or(ApiError::bad("MISSING_ARG_PATTERN"))?;
-    let key = query.first("key").ok_or(ApiError::bad("MISSING_ARG_KEY"))?;
+    let pattern = query.required("pattern")?;
+    let key = query.required("key")?;
     let changed = query
         .first("value")
         .map(|value| Policy { pattern: pattern.clone(), key: key.clone(), value }.written());
@@ -168,7 +168,7 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
 
 /// `POST /policies/set?pattern=&key=&value=&by=`
 pub(super) async fn set(call: Call) -> Answer {
-    change(&call, Some(call.query.first("value").ok_or(ApiError::bad("MISSING_ARG_VALUE"))?)).await
+    change(&call, Some(call.query.required("value")?)).await
 }
 
 /// `POST /policies/unset?pattern=&key=&by=`
@@ -180,8 +180,8 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
     let Call { state, query, .. } = call;
     let by = Some(author(call.grant(), query)).filter(|name| !name.is_empty()).or_else(|| call.client_ip());
     let by: String = by.unwrap_or_default().chars().filter(char::is_ascii_graphic).take(BY_MAX).collect();
-    let pattern = query.first("pattern").ok_or(ApiError::bad("MISSING_ARG_PATTERN"))?;
-    let key = query.first("key").ok_or(ApiError::bad("MISSING_ARG_KEY"))?;
+    let pattern = query.required("pattern")?;
+    let key = query.required("key")?;
     let view = state.mesh.view();
     let is_set = view.policies().any(|policy| policy.pattern == pattern && policy.key == key);
     let value = match value {

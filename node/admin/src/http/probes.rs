@@ -1,6 +1,10 @@
 //! `/health/...`: probes for supervisors and load balancers. They need neither a token nor TLS.
 
-use axum::{extract::State, http::StatusCode, response::Response};
+use axum::{
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
 use serde_json::json;
 
 use super::{HttpState, reply};
@@ -13,12 +17,12 @@ pub(super) async fn live() -> Response {
 
 /// `GET /health/startup`
 pub(super) async fn startup(State(state): State<HttpState>) -> Response {
-    verdict(&health::starting(&state.figures))
+    verdict(&health::starting(&state))
 }
 
 /// `GET /health/ready`
 pub(super) async fn ready(State(state): State<HttpState>) -> Response {
-    verdict(&health::unready(&state.figures))
+    verdict(&health::unready(&state))
 }
 
 pub(super) fn is_probe(path: &str) -> bool {
@@ -26,9 +30,6 @@ pub(super) fn is_probe(path: &str) -> bool {
 }
 
 fn verdict(reasons: &[Reason]) -> Response {
-    let mut response = reply::json(&json!({ "ok": reasons.is_empty(), "reasons": reasons }));
-    if !reasons.is_empty() {
-        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-    }
-    response
+    let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, reply::json(&json!({ "ok": reasons.is_empty(), "reasons": reasons }))).into_response()
 }

@@ -13,11 +13,11 @@ use bruit_wire::TopicName;
 use super::{
     HttpState,
     query::Query,
-    reply::{self, ApiError},
+    reply::{self, Answer, ApiError},
 };
 
 /// `POST /pub?topic=&defer=`: the body is one message.
-pub(super) async fn publish(State(state): State<HttpState>, request: Request) -> Result<Response, ApiError> {
+pub(super) async fn publish(State(state): State<HttpState>, request: Request) -> Answer {
     let (parts, body) = request.into_parts();
     let limits = &state.config.limits;
     let taken = state.bodies.take(&parts.headers, body, limits.max_msg_size).await;
@@ -35,10 +35,7 @@ pub(super) async fn publish(State(state): State<HttpState>, request: Request) ->
 }
 
 /// `POST /mpub?topic=&binary=&defer=`: the body holds many messages, stored together or not at all.
-pub(super) async fn multi_publish(
-    State(state): State<HttpState>,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn multi_publish(State(state): State<HttpState>, request: Request) -> Answer {
     let (parts, body) = request.into_parts();
     let limits = &state.config.limits;
     let query = Query::of(&parts.uri)?;
@@ -67,7 +64,7 @@ async fn store<'a>(
     topic: &TopicName,
     bodies: impl Iterator<Item = &'a [u8]> + Send,
     delay: Option<Duration>,
-) -> Result<Response, ApiError> {
+) -> Answer {
     let staged = state.broker.topic_or_create(topic).and_then(|topic| topic.publish(bodies, delay));
     let stored = match staged {
         Ok(ticket) => state.broker.settled(ticket).await,
@@ -93,7 +90,7 @@ fn refusal(state: &HttpState, refused: &Refused) -> Response {
 
 /// The `topic` named in the query; it need not exist.
 pub(super) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
-    let name = query.first("topic").ok_or(ApiError::bad("MISSING_ARG_TOPIC"))?;
+    let name = query.required("topic")?;
     TopicName::new(&name).map_err(|_| ApiError::bad("INVALID_TOPIC"))
 }
 

@@ -1,12 +1,24 @@
 //! The parameters of a request. They come only from the query string, by Go's rules, as in NSQ.
 
-use axum::http::Uri;
+use axum::{
+    extract::FromRequestParts,
+    http::{Uri, request::Parts},
+};
+use percent_encoding::percent_decode_str;
 
 use super::reply::ApiError;
 
 /// A query string that decodes without errors.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Query(String);
+
+impl<S: Sync> FromRequestParts<S> for Query {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(request: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        Self::of(&request.uri)
+    }
+}
 
 impl Query {
     /// Parse the parameters of `uri`.
@@ -24,6 +36,11 @@ impl Query {
             .filter_map(|(k, v)| Some((unescape(k)?, v)))
             .find(|(k, _)| k == key)
             .and_then(|(_, v)| unescape(v))
+    }
+
+    /// Like [`Self::first`], but fails with NSQ's `MISSING_ARG_KEY`.
+    pub(super) fn required(&self, key: &str) -> Result<String, ApiError> {
+        self.first(key).ok_or_else(|| ApiError::invalid(format!("MISSING_ARG_{}", key.to_uppercase())))
     }
 
     /// Like [`Self::first`], but an empty value counts as absent.
@@ -63,23 +80,9 @@ pub(super) fn pairs(raw: &str) -> impl Iterator<Item = (&str, &str)> {
 /// Decode `%41` and `+`. `None` if an escape is broken. Bytes that are not UTF-8 become U+FFFD, which no valid
 /// name contains.
 pub(super) fn unescape(escaped: &str) -> Option<String> {
-    if !escaped.contains(['%', '+']) {
-        return Some(escaped.to_owned());
-    }
-    let mut bytes = Vec::with_capacity(escaped.len());
-    let mut rest = escaped.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'%' => hex_digit(rest.next()?)? << 4 | hex_digit(rest.next()?)?,
-            b'+' => b' ',
-            other => other,
-        });
-    }
-    Some(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
+    let is_hex = |digits: &[u8]| digits.iter().all(u8::is_ascii_hexdigit);
+    let is_valid = escaped.split('%').skip(1).all(|rest| rest.as_bytes().get(..2).is_some_and(is_hex));
+    is_valid.then(|| percent_decode_str(&escaped.replace('+', " ")).decode_utf8_lossy().into_owned())
 }
 
 #[cfg(test)]

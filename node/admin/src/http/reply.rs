@@ -112,9 +112,7 @@ pub(super) fn json_bytes(body: Body) -> Response {
 
 /// A refusal with a sentence for people, in the shape of an error.
 pub fn message(status: StatusCode, message: &str) -> Response {
-    let mut response = json(&serde_json::json!({ "message": message }));
-    *response.status_mut() = status;
-    response
+    (status, json(&serde_json::json!({ "message": message }))).into_response()
 }
 
 /// Success with figures for Prometheus, which asks for exactly this type.
@@ -129,17 +127,10 @@ pub(super) fn empty() -> Response {
 
 /// A text without NSQ's header, for the endpoints that are not part of its versioned API.
 pub(super) fn bare_text(status: StatusCode, body: impl Into<Body>) -> Response {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, TEXT);
-    response
+    (status, [(CONTENT_TYPE, TEXT)], body.into()).into_response()
 }
 
 fn with_headers(body: Body, content_type: Option<HeaderValue>) -> Response {
-    let mut response = Response::new(body);
-    if let Some(content_type) = content_type {
-        response.headers_mut().insert(CONTENT_TYPE, content_type);
-    }
-    response.headers_mut().insert(NSQ_CONTENT_TYPE, NSQ_VERSION_1);
-    response
+    let content_type = content_type.map(|value| [(CONTENT_TYPE, value)]);
+    (content_type, [(NSQ_CONTENT_TYPE, NSQ_VERSION_1)], body).into_response()
 }

@@ -129,9 +129,10 @@ impl App {
         match self.table.find(request.method(), request.uri().path()) {
             Match::Serve => self.serve(request).await,
             Match::Redirect(path) => redirect(&request, path),
-            Match::Options(allow) => with_allow(StatusCode::OK.into_response(), &allow),
+            Match::Options(allow) => [(ALLOW, allow)].into_response(),
             Match::NotAllowed(allow) => {
-                with_allow(reply::message(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED"), &allow)
+                ([(ALLOW, allow)], reply::message(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED"))
+                    .into_response()
             }
             Match::NotFound if self.leads_to_page(&request) => ui::lead(),
             Match::NotFound => ApiError::absent("NOT_FOUND").into_response(),
@@ -193,9 +194,7 @@ impl App {
 /// Tell a client of plain HTTP to use TLS. The text is exactly nsqd's: nsqadmin and others read the port.
 fn tls_required(https_port: u16) -> Response {
     let body = format!(r#"{{"message": "TLS_REQUIRED", "https_port": {https_port}}}"#);
-    let mut response = reply::json_bytes(Body::from(body));
-    *response.status_mut() = StatusCode::FORBIDDEN;
-    response
+    (StatusCode::FORBIDDEN, reply::json_bytes(body.into())).into_response()
 }
 
 /// Redirect the client to the right spelling of its path, with its query.
@@ -212,17 +211,7 @@ fn redirect(request: &Request, mut path: String) -> Response {
     let Ok(location) = HeaderValue::try_from(path) else {
         return ApiError::absent("NOT_FOUND").into_response();
     };
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = status;
-    response.headers_mut().insert(LOCATION, location);
-    response
-}
-
-fn with_allow(mut response: Response, allow: &str) -> Response {
-    if let Ok(allow) = HeaderValue::from_str(allow) {
-        response.headers_mut().insert(ALLOW, allow);
-    }
-    response
+    (status, [(LOCATION, location)]).into_response()
 }
 
 struct Table(Vec<Route>);

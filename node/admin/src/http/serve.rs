@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use axum::{body::Body, response::Response};
+use axum::response::Response;
 use bruit_env::{Conn, Listener, Spawn, exit::Exiting};
 use bruit_layers::{Handshake, Layered, Stack, TlsAcceptor, wrap};
 use hyper::{
@@ -17,10 +17,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    HttpState, app, lookup_app,
-    timeouts::{Phase, TimedConn},
-};
+use super::timeouts::{Phase, TimedConn};
 
 /// How long a connection may be idle between two requests. The limit is long because closing races with the next
 /// request: a client that publishes only now and then would lose one.
@@ -32,57 +29,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long requests in progress may take to finish when the node stops.
 const FAREWELL_MAX: Duration = Duration::from_secs(5);
 
-/// Which API a listener serves.
-#[derive(Debug, Clone)]
-pub(crate) enum ListenerKind {
-    /// All of it.
-    Node,
-    /// None of it. Every request is refused with the port of HTTPS, where all of it is served.
-    Refusing {
-        /// 0 if there is none.
-        https_port: u16,
-    },
-    /// All of it, over TLS.
-    Secure(Arc<TlsAcceptor>),
-    /// Only nsqlookupd's.
-    Lookup,
-}
-
 /// The address that a request came from. Handlers find it among the request's extensions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientAddress(pub(super) SocketAddr);
 
-/// Serve HTTP on `listener` until `shutdown` is told. Return when the last request in progress has been answered,
-/// or a few seconds later.
+/// Serve HTTP on `listener` until `shutdown` is told, then give requests in progress a few seconds. Connections beyond
+/// `max` are closed on arrival, so that their clients do not wait.
 ///
-/// Connections become tasks of the background runtime. Poll this function there too, so that their sockets belong
-/// to that runtime.
-pub(crate) async fn serve(
-    listener: Box<dyn Listener>,
-    state: HttpState,
-    kind: ListenerKind,
-    shutdown: Exiting,
-) {
-    let background = Arc::clone(&state.env.background);
-    let acceptor = match &kind {
-        ListenerKind::Secure(acceptor) => Some(Arc::clone(acceptor)),
-        ListenerKind::Node | ListenerKind::Refusing { .. } | ListenerKind::Lookup => None,
-    };
-    let max = state.config.limits.max_http_connections;
-    let app = Arc::new(match kind {
-        ListenerKind::Node | ListenerKind::Secure(_) => app(state),
-        ListenerKind::Refusing { https_port } => app(state).refusing(https_port),
-        ListenerKind::Lookup => lookup_app(state),
-    });
-    let service = service_fn(move |request: Request<Incoming>| {
-        let app = Arc::clone(&app);
-        async move { Ok(app.answer(request.map(Body::new)).await) }
-    });
-    serve_with(listener, acceptor, service, &*background, shutdown, max).await;
-}
-
-/// Serve up to `max` connections at once. Further ones are closed on arrival, so that their clients notice at once
-/// instead of waiting.
+/// Connections become tasks of `background`. Poll this function there too, so that their sockets belong to that runtime.
 pub async fn serve_with<S, F>(
     mut listener: Box<dyn Listener>,
     acceptor: Option<Arc<TlsAcceptor>>,
@@ -196,6 +150,7 @@ where
 mod tests {
     use std::io;
 
+    use axum::body::Body;
     use axum::response::IntoResponse;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split},

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     call::Call,
     filter::Filter,
-    lookup::named_topic,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     reply::{self, Answer, ApiError, TOPIC_NOT_FOUND},
 };
@@ -44,7 +43,7 @@ struct Cursor(BTreeMap<NodeId, u64>);
 /// `GET /mesh/messages?topic=&last=&after=&filter=&cut=`
 pub(super) async fn tail(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
-    let topic = named_topic(query)?;
+    let topic = query.required("topic")?;
     let after = query.first("after").map(|after| Cursor::parse(&after).ok_or(ApiError::bad("INVALID_AFTER")));
     let (follows, mut cursor) = (after.is_some(), after.transpose()?.unwrap_or_default());
     let last = query.number("last").unwrap_or(0).min(MESSAGES_MAX);
@@ -58,9 +57,7 @@ pub(super) async fn tail(call: Call) -> Answer {
         }
         None => None,
     };
-    for served in
-        state.broker.topics_named(&topic).iter().filter(|topic| state.figures.copies.answers_for(topic))
-    {
+    for served in state.broker.topics_named(&topic).iter().filter(|topic| state.copies.answers_for(topic)) {
         let (Some(owner), Some(mine)) = (served.key().owner().map(NodeId::new), &mut mine) else { continue };
         // An owner that is not in the cursor was already away at the last call.
         let since = follows.then(|| cursor.0.get(&owner).copied().unwrap_or(served.end()));

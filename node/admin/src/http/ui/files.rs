@@ -6,7 +6,6 @@
 use std::{fmt::Write as _, sync::LazyLock};
 
 use axum::{
-    body::Body,
     http::{
         HeaderName, HeaderValue, StatusCode, Uri,
         header::{CACHE_CONTROL, CONTENT_TYPE, LOCATION},
@@ -116,11 +115,8 @@ fn stem(path: &str) -> &str {
 }
 
 fn answer(kind: &str, content: &'static str, cache: &'static str) -> Response {
-    let mut response = Response::new(Body::from(content));
-    if let Ok(kind) = HeaderValue::try_from(format!("{kind}; charset=utf-8")) {
-        response.headers_mut().insert(CONTENT_TYPE, kind);
-    }
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(cache));
+    let headers = [(CONTENT_TYPE, &*format!("{kind}; charset=utf-8")), (CACHE_CONTROL, cache)];
+    let mut response = (headers, content).into_response();
     protect(&mut response);
     response
 }
@@ -138,9 +134,7 @@ pub fn protect(response: &mut Response) {
 
 /// Lead a browser from the address of the node to the page. The way is relative, for a proxy may serve the node below a path.
 pub(in crate::http) fn lead() -> Response {
-    let mut response = StatusCode::FOUND.into_response();
-    response.headers_mut().insert(LOCATION, HeaderValue::from_static("ui/"));
-    response
+    (StatusCode::FOUND, [(LOCATION, "ui/")]).into_response()
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 
 use axum::{
     extract::{Request, State},
-    http::{HeaderValue, header::SET_COOKIE},
-    response::Response,
+    http::header::SET_COOKIE,
+    response::{IntoResponse, Response},
 };
 use bruit_layers::Layered;
 
@@ -19,10 +19,7 @@ use crate::http::{
 const TOKEN_MAX: usize = 2900;
 
 /// `POST /ui/login` with the token as its body
-pub(in crate::http) async fn login(
-    State(state): State<HttpState>,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(in crate::http) async fn login(State(state): State<HttpState>, request: Request) -> reply::Answer {
     let (parts, body) = request.into_parts();
     let token = state.bodies.take(&parts.headers, body, TOKEN_MAX).await;
     let token = token.map_err(|error| error.reply("TOKEN_TOO_LONG"))?;
@@ -41,9 +38,5 @@ pub(in crate::http) async fn logout(State(state): State<HttpState>) -> Response 
 }
 
 fn with_cookie(cookie: String) -> Response {
-    let mut response = reply::empty();
-    if let Ok(cookie) = HeaderValue::try_from(cookie) {
-        response.headers_mut().insert(SET_COOKIE, cookie);
-    }
-    response
+    ([(SET_COOKIE, cookie)], reply::empty()).into_response()
 }
