@@ -67,9 +67,7 @@ pub enum DataError {
 }
 
 fn random_identity(env: &Env) -> Identity {
-    let mut random = [0; 8];
-    env.entropy.fill(&mut random);
-    Identity::first(u64::from_le_bytes(random))
+    Identity::first(u64::from_le_bytes(env.random()))
 }
 
 /// Lock the directory `path`, creating it if needed, and read the node's identity. A new directory gets a random

@@ -49,27 +49,23 @@ pub(crate) fn unready(node: &Sources) -> Vec<Reason> {
 /// Report to the service manager, if there is one, until the node exits.
 pub fn supervise(node: &Sources, exit: &Exiting) {
     if let Some(supervisor) = node.config.supervisor {
-        node.env.background.spawn(Box::pin(report(node.clone(), supervisor, exit.clone())));
+        node.env.spawn_until(exit, report(node.clone(), supervisor));
     }
 }
 
 /// Each report also waits for the data plane, so reports stop if either thread hangs.
-async fn report(node: Sources, supervisor: Supervisor, exit: Exiting) {
+async fn report(node: Sources, supervisor: Supervisor) {
     loop {
         let (answer, answered) = oneshot::channel();
         node.env.spawn.spawn(Box::pin(async move {
             // The receiver is gone if the node has exited.
             let _ = answer.send(());
         }));
-        if answered.await.is_err() || exit.is_told() {
+        if answered.await.is_err() {
             return;
         }
         (supervisor.report)(&status(&node));
-        tokio::select! {
-            biased;
-            () = exit.told() => return,
-            () = sleep(supervisor.interval) => {}
-        }
+        sleep(supervisor.interval).await;
     }
 }
 

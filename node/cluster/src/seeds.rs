@@ -149,15 +149,7 @@ impl MeshHandle {
 /// Join every seed and remembered address that is not a member, repeatedly, until `exit`.
 pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet<SocketAddr>, exit: Exiting) {
     for (position, source) in core.config.seed_sources.iter().cloned().enumerate() {
-        let (following, exit) =
-            (follow(Arc::clone(&core), Arc::clone(&seeds), position, source), exit.clone());
-        core.env.background.spawn(Box::pin(async move {
-            select! {
-                biased;
-                () = exit.told() => {}
-                () = following => {}
-            }
-        }));
+        core.env.spawn_until(&exit, follow(Arc::clone(&core), Arc::clone(&seeds), position, source));
     }
     let mut named: Option<Instant> = None;
     let mut first = true;

@@ -65,6 +65,25 @@ impl Debug for Env {
 }
 
 impl Env {
+    /// `N` random bytes.
+    pub fn random<const N: usize>(&self) -> [u8; N] {
+        let mut bytes = [0; N];
+        self.entropy.fill(&mut bytes);
+        bytes
+    }
+
+    /// Run `task` in the background, and cancel it when `exit` is told.
+    pub fn spawn_until(&self, exit: &exit::Exiting, task: impl Future<Output = ()> + Send + 'static) {
+        let exit = exit.clone();
+        self.background.spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = exit.told() => {}
+                () = task => {}
+            }
+        }));
+    }
+
     /// The wall clock, in milliseconds since 1970.
     pub fn wall_ms(&self) -> u64 {
         let since = self.wall.now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

@@ -4,21 +4,16 @@
 //! publisher has its answer at once. The topic withholds its messages from all channels until the nsqlookupds have
 //! answered or timed out.
 
-use std::{
-    collections::BTreeSet,
-    future::{Future, poll_fn},
-    sync::Arc,
-    task::Poll,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_access::http_client::{Bounds, NSQ_MEDIA_TYPE};
+use bruit_access::http_client::{Bounds, NSQ_MEDIA_TYPE, escaped};
 use bruit_broker::Topic;
 use bruit_cluster::MeshHandle;
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::View;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{Request, StatusCode, header::ACCEPT};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -49,21 +44,12 @@ pub(super) async fn run(
     mut topics: mpsc::UnboundedReceiver<New>,
     exit: Exiting,
 ) {
-    loop {
-        let new = tokio::select! {
-            biased;
-            () = exit.told() => return,
-            new = topics.recv() => new,
-        };
-        let Some(new) = new else { return };
-        let (lookups, mesh, exit) = (Arc::clone(&lookups), mesh.clone(), exit.clone());
-        env.background.spawn(Box::pin(async move {
-            tokio::select! {
-                biased;
-                () = exit.told() => {}
-                () = about(&lookups, &mesh, &new) => new.topic.release(),
-            }
-        }));
+    while let Some(new) = topics.recv().await {
+        let (lookups, mesh) = (Arc::clone(&lookups), mesh.clone());
+        env.spawn_until(&exit, async move {
+            about(&lookups, &mesh, &new).await;
+            new.topic.release();
+        });
     }
 }
 
@@ -116,20 +102,7 @@ async fn ask_all(
             Err(why) => Some((lookup.server.endpoint.clone(), why)),
         }
     };
-    let mut asking: Vec<_> = lookups.http().into_iter().map(|lookup| Box::pin(ask(lookup))).collect();
-    let mut silent = Vec::new();
-    poll_fn(|cx| {
-        asking.retain_mut(|answer| match answer.as_mut().poll(cx) {
-            Poll::Ready(outcome) => {
-                silent.extend(outcome);
-                false
-            }
-            Poll::Pending => true,
-        });
-        if asking.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    silent
+    join_all(lookups.http().into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Create those of `channels` that were not deleted between the views `before` and `now`. nsqlookupds remember a
@@ -152,7 +125,7 @@ async fn channels(lookup: &LookupdHttp, topic: &TopicName) -> Result<Vec<Channel
     struct Answer {
         channels: Vec<String>,
     }
-    let target = format!("/channels?topic={}&{FOR_A_NODE}=true", topic.as_str().replace('#', "%23"));
+    let target = format!("/channels?topic={}&{FOR_A_NODE}=true", escaped(topic.as_str()));
     let request = Request::get(target).header(ACCEPT, NSQ_MEDIA_TYPE).body(Bytes::new());
     let request = request.map_err(|error| error.to_string())?;
     let bounds = Bounds { connect: CONNECT_TIMEOUT, answer: TIMEOUT, body_max: ANSWER_MAX };

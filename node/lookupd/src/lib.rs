@@ -54,13 +54,7 @@ pub fn start(
     // Set only once per `Lookups`, so this cannot fail.
     let _ = lookups.asking.set(asking);
     broker.begin_topics_by(Box::new(KnownChannels { mesh: mesh.views(), lookups: Arc::clone(&lookups) }));
-    env.background.spawn(Box::pin(ask::run(
-        env.clone(),
-        Arc::clone(&lookups),
-        mesh.clone(),
-        asked,
-        exit.clone(),
-    )));
+    env.spawn_until(exit, ask::run(env.clone(), Arc::clone(&lookups), mesh.clone(), asked, exit.clone()));
     let registrar = Registrar {
         lookups: Arc::clone(&lookups),
         env: env.clone(),
@@ -68,7 +62,7 @@ pub fn start(
         mesh: mesh.clone(),
         description,
     };
-    env.background.spawn(Box::pin(Arc::new(registrar).supervise(exit.clone())));
+    env.spawn_until(exit, Arc::new(registrar).supervise());
     lookups
 }
 

@@ -57,12 +57,6 @@ pub(super) struct New {
     pub(super) came: Instant,
 }
 
-impl std::fmt::Debug for Lookups {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Lookups").field("wanted", &self.addresses()).finish_non_exhaustive()
-    }
-}
-
 impl Lookups {
     pub fn addresses(&self) -> Vec<Endpoint> {
         self.wanted.lock().clone()

@@ -13,7 +13,10 @@ use std::{
 
 use bruit_broker::{Broker, is_dead_letter_channel};
 use bruit_cluster::MeshHandle;
-use bruit_env::{Backoff, Conn, Env, exit, exit::Exit, exit::Exiting};
+use bruit_env::{
+    Backoff, Conn, Env,
+    exit::{self, Exit},
+};
 use bruit_gossip::Name;
 use bruit_wire::{
     Endpoint,
@@ -48,9 +51,9 @@ pub(super) struct Registrar {
 
 impl Registrar {
     /// Keep one task for each wanted lookup.
-    pub(super) async fn supervise(self: Arc<Self>, exit: Exiting) {
+    pub(super) async fn supervise(self: Arc<Self>) {
         let mut running: BTreeMap<Endpoint, Exit> = BTreeMap::new();
-        while !exit.is_told() {
+        loop {
             let seen = self.lookups.changes.now();
             let wanted: BTreeSet<Endpoint> = self.lookups.addresses().into_iter().collect();
             // Dropping an `Exit` stops its task.
@@ -71,11 +74,7 @@ impl Registrar {
                     }));
                 }
             }
-            select! {
-                biased;
-                () = exit.told() => {}
-                () = self.lookups.changes.reaches(seen + 1) => {}
-            }
+            self.lookups.changes.reaches(seen + 1).await;
         }
     }
 
@@ -103,9 +102,8 @@ impl Registrar {
 
     /// A random factor from 0.5 to 1, so that nodes that lost a lookup together do not reconnect together.
     fn jitter(&self) -> f64 {
-        let mut random = [0; 1];
-        self.env.entropy.fill(&mut random);
-        0.5 + f64::from(random[0]) / 512.0
+        let [random] = self.env.random();
+        0.5 + f64::from(random) / 512.0
     }
 
     /// Register at a lookup, and follow changes until the connection is lost.

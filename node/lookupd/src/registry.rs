@@ -28,6 +28,7 @@ use bytes::{Buf, BytesMut};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     select,
+    sync::Semaphore,
     time::{Instant, timeout, timeout_at},
 };
 
@@ -52,7 +53,6 @@ pub struct Registry {
     description: LookupDescription,
     addresses: Vec<String>,
     silence_max: Duration,
-    connections: AtomicUsize,
     registrants: AtomicUsize,
     names: AtomicUsize,
 }
@@ -79,7 +79,6 @@ impl Registry {
             description,
             addresses: config.broadcast_addresses.clone(),
             silence_max: config.classic.inactive_producer_timeout,
-            connections: AtomicUsize::new(0),
             registrants: AtomicUsize::new(0),
             names: AtomicUsize::new(0),
         })
@@ -87,6 +86,7 @@ impl Registry {
 
     /// Accept connections until the node exits. Those beyond the limit are closed at once.
     pub async fn serve(self: Arc<Self>, mut listener: Box<dyn Listener>, exit: Exiting) {
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let accepted = select! {
                 biased;
@@ -94,20 +94,18 @@ impl Registry {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((_, peer)) if self.connections.load(Relaxed) >= CONNECTIONS_MAX => {
-                    tracing::warn!("registration of {peer} refused: there are {CONNECTIONS_MAX} connections");
-                }
                 Ok((conn, peer)) => {
-                    let (registry, exit) = (Arc::clone(&self), exit.clone());
-                    let counted = Counted::new(Arc::clone(&self));
-                    self.env.background.spawn(Box::pin(async move {
-                        let _counted = counted;
-                        select! {
-                            biased;
-                            () = exit.told() => {}
-                            () = registry.converse(conn, peer) => {}
-                        }
-                    }));
+                    let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+                        tracing::warn!(
+                            "registration of {peer} refused: there are {CONNECTIONS_MAX} connections"
+                        );
+                        continue;
+                    };
+                    let conversation = Arc::clone(&self).converse(conn, peer);
+                    self.env.spawn_until(&exit, async move {
+                        conversation.await;
+                        drop(slot);
+                    });
                 }
                 Err(error) => {
                     tracing::warn!("cannot accept registrations: {error}");
@@ -181,22 +179,6 @@ async fn send(conn: &mut Conn, replies: &mut Vec<u8>) -> bool {
     let is_sent = matches!(sent.await, Ok(Ok(())));
     replies.clear();
     is_sent
-}
-
-/// Counts a connection for as long as it lasts.
-struct Counted(Arc<Registry>);
-
-impl Counted {
-    fn new(registry: Arc<Registry>) -> Self {
-        registry.connections.fetch_add(1, Relaxed);
-        Self(registry)
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Relaxed);
-    }
 }
 
 /// What is known of the producer at the other end.
@@ -273,9 +255,7 @@ impl Session {
             let text = format!("{REGISTRANTS_MAX} producers have registered at this node: use another one");
             return Err(Refusal::new("E_INVALID", text));
         }
-        let mut random = [0; 8];
-        registry.env.entropy.fill(&mut random);
-        let id = NodeId::new(u64::from_le_bytes(random));
+        let id = NodeId::new(u64::from_le_bytes(registry.env.random()));
         let Description { broadcast_address, hostname, http_port, tcp_port, version, .. } = description;
         tracing::info!("nsqd {version} at {broadcast_address}:{tcp_port} has registered from {}", self.peer);
         let about = About {

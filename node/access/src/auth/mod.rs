@@ -207,9 +207,7 @@ impl Decision {
     pub fn allows_something(&self) -> bool {
         !self.grant.authorizations.is_empty() || !self.grant.scopes.is_empty()
     }
-}
 
-impl Decision {
     /// Whether the decision comes from the file of tokens, and changes with it.
     pub const fn is_of_tokens(&self) -> bool {
         matches!(self.holds, Holds::Version(_))

@@ -29,10 +29,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Servers {
     env: Env,
-    servers: Vec<AuthServer>,
-    method: AuthMethod,
-    connect_timeout: Duration,
-    request_timeout: Duration,
+    config: AuthConfig,
     client: HttpClient,
     room: Semaphore,
     logged: Mutex<Option<Instant>>,
@@ -52,15 +49,12 @@ impl Servers {
             authorities.map(|path| FlagFile { flag: "tls-root-ca-file", path: path.to_owned() });
         let servers = Self {
             env: env.clone(),
-            servers: config.servers.clone(),
-            method: config.method,
-            connect_timeout: config.connect_timeout,
-            request_timeout: config.request_timeout,
+            config: config.clone(),
             client: HttpClient::new(env, Trust { authorities, ..Trust::default() }),
             room: Semaphore::new(QUESTIONS_MAX),
             logged: Mutex::default(),
         };
-        if servers.servers.iter().any(|server| server.server.secure) {
+        if config.servers.iter().any(|server| server.server.secure) {
             servers.client.read_trust().await?;
         }
         Ok(servers)
@@ -71,17 +65,15 @@ impl Servers {
     /// # Errors
     /// No server gave a valid answer.
     pub(super) async fn ask(&self, asker: &Asker, secret: &[u8]) -> Result<Grant, Undecided> {
-        let room = timeout(self.request_timeout, self.room.acquire()).await;
+        let room = timeout(self.config.request_timeout, self.room.acquire()).await;
         let Ok(Ok(_room)) = room else {
             self.log(&format!("authorisation servers have {QUESTIONS_MAX} questions to answer already"));
             return Err(Undecided);
         };
-        let mut random = [0; 8];
-        self.env.entropy.fill(&mut random);
-        let count = self.servers.len();
-        let first = (u64::from_le_bytes(random) % count.max(1) as u64) as usize;
-        for server in self.servers.iter().cycle().skip(first).take(count) {
-            let why = match timeout(self.request_timeout, self.ask_one(server, asker, secret)).await {
+        let count = self.config.servers.len();
+        let first = (u64::from_le_bytes(self.env.random()) % count.max(1) as u64) as usize;
+        for server in self.config.servers.iter().cycle().skip(first).take(count) {
+            let why = match timeout(self.config.request_timeout, self.ask_one(server, asker, secret)).await {
                 Ok(Ok(grant)) => return Ok(grant),
                 Ok(Err(why)) => why,
                 Err(_) => "no answer in time (see --http-client-request-timeout)".to_owned(),
@@ -92,9 +84,12 @@ impl Servers {
     }
 
     async fn ask_one(&self, server: &AuthServer, asker: &Asker, secret: &[u8]) -> Result<Grant, String> {
-        let question = Question::new(server, self.method, asker, secret).into_request()?;
-        let bounds =
-            Bounds { connect: self.connect_timeout, answer: self.request_timeout, body_max: REPLY_MAX };
+        let question = Question::new(server, self.config.method, asker, secret).into_request()?;
+        let bounds = Bounds {
+            connect: self.config.connect_timeout,
+            answer: self.config.request_timeout,
+            body_max: REPLY_MAX,
+        };
         let answer =
             self.client.fetch(&server.server, question, bounds).await.map_err(|error| match error {
                 RequestError::ConnectTimeout(_) => format!("{error} (see --http-client-connect-timeout)"),
@@ -165,12 +160,6 @@ impl Question {
             AuthMethod::Post => builder.method("POST").header(CONTENT_TYPE, "application/json"),
         };
         builder.body(self.body).map_err(|error| format!("the question cannot be put: {error}"))
-    }
-}
-
-impl std::fmt::Debug for Servers {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Servers").field("servers", &self.servers).finish_non_exhaustive()
     }
 }
 

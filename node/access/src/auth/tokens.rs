@@ -55,15 +55,13 @@ impl Tokens {
     /// # Errors
     /// The file cannot be read, or contains a mistake.
     pub(super) async fn open(path: PathBuf, env: &Env, exit: Exiting) -> Result<Arc<Self>, AuthError> {
-        let mut random = [0; 32];
-        env.entropy.fill(&mut random);
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &random);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &env.random::<32>());
         let cannot = |problem: String| AuthError::Tokens { path: path.clone(), problem };
         let content = read(&*env.disk, &path).await.map_err(|error| cannot(format!(": {error}")))?;
         let table = table(&key, &content).map_err(&cannot)?;
         let tokens = Self { path, key, table: Mutex::new(Arc::new(table)), version: AtomicU64::new(1) };
         let tokens = Arc::new(tokens);
-        env.background.spawn(Box::pin(Arc::clone(&tokens).watch(env.clone(), content, exit)));
+        env.spawn_until(&exit, Arc::clone(&tokens).watch(env.clone(), content));
         Ok(tokens)
     }
 
@@ -79,14 +77,10 @@ impl Tokens {
         self.version.load(Ordering::Acquire)
     }
 
-    async fn watch(self: Arc<Self>, env: Env, mut known: Bytes, exit: Exiting) {
+    async fn watch(self: Arc<Self>, env: Env, mut known: Bytes) {
         let mut said = None;
         loop {
-            tokio::select! {
-                biased;
-                () = exit.told() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
             let problem = match read(&*env.disk, &self.path).await {
                 Ok(content) if content == known => None,
                 Ok(content) => match table(&self.key, &content) {
@@ -282,12 +276,6 @@ fn different<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D
         }
     }
     deserializer.deserialize_seq(Different)
-}
-
-impl fmt::Debug for Tokens {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tokens").field("path", &self.path).finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

@@ -51,13 +51,7 @@ impl EventLog {
         // A node that only answers lookups must not become a producer.
         if config.events && config.role == Role::Node {
             let writer = Arc::clone(&log);
-            log.env.background.spawn(Box::pin(async move {
-                tokio::select! {
-                    biased;
-                    () = exit.told() => {}
-                    () = writer.run() => {}
-                }
-            }));
+            log.env.spawn_until(&exit, async move { writer.run().await });
         }
         log
     }

@@ -44,7 +44,7 @@ pub(crate) const GO_MEMORY: [&str; 8] = [
 ];
 
 /// The parts of a node that figures come from. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Sources {
     pub env: Env,
     pub config: Arc<Config>,

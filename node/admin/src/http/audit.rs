@@ -30,7 +30,7 @@ const VALUE_MAX: usize = 200;
 const NAME_MAX: usize = 40;
 
 /// Records changes.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct AuditLog {
     watch: Arc<Watch>,
     env: Env,

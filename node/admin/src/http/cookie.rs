@@ -23,7 +23,6 @@ const SESSION: u64 = 12 * 3600;
 const SALT_LEN: usize = 16;
 
 /// Makes and opens the cookies of this node's cluster.
-#[derive(Debug)]
 pub(super) struct Cookies {
     /// Browsers send a cookie to every port of a host, so its name holds the cluster's.
     name: String,
@@ -37,10 +36,8 @@ pub(super) struct Cookies {
 impl Cookies {
     pub(super) fn new(config: &Config, env: &Env, mesh: &MeshHandle) -> Self {
         let cluster = config.mesh.cluster_name.clone();
-        let mut own = [0; 32];
-        env.entropy.fill(&mut own);
         let name = format!("bruit-{}", BASE64.encode(&cluster));
-        Self { name, cluster, own: Secret::new(own), mesh: mesh.clone(), env: env.clone() }
+        Self { name, cluster, own: Secret::new(env.random()), mesh: mesh.clone(), env: env.clone() }
     }
 
     /// The token of a request. A cookie that is damaged, of another cluster, or too old counts as none.
@@ -62,8 +59,7 @@ impl Cookies {
 
     /// The text of `Set-Cookie` that has a browser keep `token`.
     pub(super) fn keep(&self, token: &[u8]) -> Option<String> {
-        let mut salt = [0; SALT_LEN];
-        self.env.entropy.fill(&mut salt);
+        let salt = self.env.random();
         let mut sealed = [&self.env.wall_ms().to_be_bytes(), token].concat();
         let key = self.keys(&salt).into_iter().next()?;
         key.seal_in_place_append_tag(no_nonce(), Aad::empty(), &mut sealed).ok()?;

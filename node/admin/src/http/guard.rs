@@ -26,7 +26,6 @@ use crate::figures::Sources;
 const REMEMBERED: usize = 1024;
 
 /// Admits or refuses requests.
-#[derive(Debug)]
 pub(super) struct Guard {
     auth: Arc<Auth>,
     /// Whether reading needs a token too.

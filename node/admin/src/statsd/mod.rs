@@ -39,7 +39,7 @@ pub fn start(figures: &Sources, http_port: u16, exit: &Exiting) {
     // Counts survive a restart, and statsd has had those. A pass that is not sent sets the baseline.
     let mut counters = Counters::default();
     pass(figures, &prefix, usize::MAX, &mut counters);
-    figures.env.background.spawn(Box::pin(run(figures.clone(), target, prefix, counters, exit.clone())));
+    figures.env.spawn_until(exit, run(figures.clone(), target, prefix, counters));
 }
 
 /// The datagrams for what has happened since `counters` were taken.
@@ -50,28 +50,20 @@ fn pass(figures: &Sources, prefix: &str, packet_max: usize, counters: &mut Count
     lines::datagrams(prefix, config.packet_size.min(packet_max), &topics, config.memory, counters)
 }
 
-async fn run(figures: Sources, target: Endpoint, prefix: String, mut counters: Counters, exit: Exiting) {
+async fn run(figures: Sources, target: Endpoint, prefix: String, mut counters: Counters) {
     let (config, env) = (&figures.config.statsd, &figures.env);
     let mut next = Instant::now();
     let mut complained = false;
     loop {
         next += config.interval;
-        tokio::select! {
-            biased;
-            () = exit.told() => return,
-            () = sleep_until(next) => {}
-        }
+        sleep_until(next).await;
         let sending = async {
             let to = resolve(env, &target).await?;
             let packet_max = if to.ip().is_loopback() { LOCAL_PACKET_MAX } else { REMOTE_PACKET_MAX };
             let datagrams = pass(&figures, &prefix, packet_max, &mut counters);
             send(env, to, &datagrams, config.interval.saturating_sub(REST)).await
         };
-        let sent = tokio::select! {
-            biased;
-            () = exit.told() => return,
-            sent = sending => sent,
-        };
+        let sent = sending.await;
         if let Err(error) = &sent
             && !complained
         {

@@ -63,12 +63,6 @@ pub struct Watch {
     skews: LogThrottle,
 }
 
-impl std::fmt::Debug for Watch {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watch").finish_non_exhaustive()
-    }
-}
-
 impl Watch {
     /// Start to watch, until the node exits.
     pub fn start(

@@ -147,9 +147,7 @@ pub(crate) struct Challenges {
 impl Challenges {
     /// Start with a random key.
     pub(crate) fn of(env: &Env) -> Self {
-        let mut seed = [0; 32];
-        env.entropy.fill(&mut seed);
-        Self::new(&seed)
+        Self::new(&env.random())
     }
 
     /// `seed` must be random.

@@ -29,9 +29,7 @@ impl MeshHandle {
         if core.state.lock().keyring.is_open() {
             return Err(Refusal::NoSecret);
         }
-        let mut random = [0; 8];
-        core.env.entropy.fill(&mut random);
-        let challenge = self.challenges.lock().offer(core.now().elapsed, random);
+        let challenge = self.challenges.lock().offer(core.now().elapsed, core.env.random());
         Ok(Offer { challenge, cluster: core.config.cluster_name.clone() })
     }
 
