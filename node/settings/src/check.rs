@@ -1,6 +1,6 @@
 //! The conditions that settings must satisfy, alone and together.
 
-use std::{fmt::Display, time::Duration};
+use std::{ops::RangeInclusive, time::Duration};
 
 use bruit_broker::Limits;
 use bruit_env::ALIGNMENT;
@@ -11,14 +11,14 @@ use bruit_node::{Config, ReplicationConfig};
 
 use super::{
     auth, figures,
-    form::{Form, GoDuration, Size},
+    form::{Count, Form, GoDuration, Size},
     mesh, tls,
 };
 
 /// Largest body limit that can be set, bytes: a node holds a body in memory whole.
 const BODY_MAX: usize = 32 << 20;
 /// Bounds of a segment file, bytes.
-const SEGMENT_SIZES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 30;
+const SEGMENT_SIZES: RangeInclusive<u64> = 64 << 10..=1 << 30;
 /// The shortest heartbeat interval that clients may ask for, by NSQ's rules.
 const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 /// Shortest time-out that leaves a silent client time to answer.
@@ -85,21 +85,15 @@ fn addresses(config: &Config, problems: &mut Vec<String>) {
 
 fn copies(copies: &ReplicationConfig, problems: &mut Vec<String>) {
     let ReplicationConfig { copies, synced, .. } = *copies;
-    if copies == 0 || copies > COPIES_MAX {
-        problems.push(out_of_range("copies", copies.to_string(), 1, COPIES_MAX.to_string()));
-    }
-    if synced == 0 || (synced > copies && synced != ReplicationConfig::default().synced) {
-        let most = copies.to_string();
-        problems.push(out_of_range("copies-synced", synced.to_string(), 1, most));
+    problems.extend(within(Count, "copies", copies, 1..=COPIES_MAX));
+    if synced != ReplicationConfig::default().synced {
+        problems.extend(within(Count, "copies-synced", synced, 1..=copies));
     }
 }
 
 fn sizes(limits: &Limits, problems: &mut Vec<String>) {
-    for (name, value) in [("max-msg-size", limits.max_msg_size), ("max-body-size", limits.max_body_size)] {
-        if value == 0 || value > BODY_MAX {
-            problems.push(out_of_range(name, Size::show(&value), 1, Size::show(&BODY_MAX)));
-        }
-    }
+    problems.extend(within(Size, "max-msg-size", limits.max_msg_size, 1..=BODY_MAX));
+    problems.extend(within(Size, "max-body-size", limits.max_body_size, 1..=BODY_MAX));
     if limits.max_rdy_count == 0 {
         problems.push("--max-rdy-count is 0, so that nothing could be delivered: write 1 or more".to_owned());
     }
@@ -145,26 +139,25 @@ fn times(limits: &Limits, problems: &mut Vec<String>) {
 
 fn journal(journal: &JournalConfig, problems: &mut Vec<String>) {
     let size = journal.segment_size;
-    if !SEGMENT_SIZES.contains(&size) {
-        let (least, most) = (Size::show(SEGMENT_SIZES.start()), Size::show(SEGMENT_SIZES.end()));
-        problems.push(out_of_range("segment-size", Size::show(&size), least, most));
+    if let Some(problem) = within(Size, "segment-size", size, SEGMENT_SIZES) {
+        problems.push(problem);
     } else if !size.is_multiple_of(ALIGNMENT as u64) {
         let below = Size::show(&(size - size % ALIGNMENT as u64));
         problems.push(format!("--segment-size is {size}, no multiple of {ALIGNMENT}: write {below}, say"));
     }
-    if journal.finish_delay > FINISH_DELAY_MAX {
-        let (shown, most) = (GoDuration::show(&journal.finish_delay), GoDuration::show(&FINISH_DELAY_MAX));
-        problems.push(out_of_range("finish-delay", shown, "0s", most));
-    }
+    let delays = Duration::ZERO..=FINISH_DELAY_MAX;
+    problems.extend(within(GoDuration, "finish-delay", journal.finish_delay, delays));
 }
 
-pub(super) fn out_of_range(
+/// Report a `value` outside `range`, with both written in the form `F`.
+pub(super) fn within<F: Form<T>, T: PartialOrd>(
+    _: F,
     name: &str,
-    value: impl Display,
-    least: impl Display,
-    most: impl Display,
-) -> String {
-    format!("--{name} is {value}: write something from {least} to {most}")
+    value: T,
+    range: RangeInclusive<T>,
+) -> Option<String> {
+    let [shown, least, most] = [&value, range.start(), range.end()].map(F::show);
+    (!range.contains(&value)).then(|| format!("--{name} is {shown}: write something from {least} to {most}"))
 }
 
 pub(super) fn at_least(name: &str, value: Duration, least: Duration, problems: &mut Vec<String>) {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bruit_node::Config;
 
 use super::{
-    check::{at_least, out_of_range},
-    form::{Form, GoDuration, parts},
+    check::{at_least, within},
+    form::{Count, Form, GoDuration, parts},
 };
 
 /// Most quantiles that can be shown.
@@ -28,23 +28,15 @@ pub(super) struct Percentiles;
 pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
     let (statsd, latency) = (&config.statsd, &config.latency);
     at_least("statsd-interval", statsd.interval, INTERVAL_MIN, problems);
-    if !PACKET_SIZES.contains(&statsd.packet_size) {
-        let (least, most) = (PACKET_SIZES.start(), PACKET_SIZES.end());
-        problems.push(out_of_range("statsd-udp-packet-size", statsd.packet_size, least, most));
-    }
+    problems.extend(within(Count, "statsd-udp-packet-size", statsd.packet_size, PACKET_SIZES));
     at_least("e2e-processing-latency-window-time", latency.window, Duration::from_secs(1), problems);
     if latency.window > WINDOW_MAX {
-        let (shown, most) = (GoDuration::show(&latency.window), GoDuration::show(&WINDOW_MAX));
-        problems.push(out_of_range("e2e-processing-latency-window-time", shown, "1s", most));
+        let windows = Duration::from_secs(1)..=WINDOW_MAX;
+        problems.extend(within(GoDuration, "e2e-processing-latency-window-time", latency.window, windows));
     }
     let alarms = &config.alarms;
-    if !(1..=100).contains(&alarms.failing) {
-        problems.push(out_of_range("warn-failing", alarms.failing, 1, 100));
-    }
-    if alarms.settled > SETTLED_MAX {
-        let (shown, most) = (GoDuration::show(&alarms.settled), GoDuration::show(&SETTLED_MAX));
-        problems.push(out_of_range("warn-after", shown, "0s", most));
-    }
+    problems.extend(within(Count, "warn-failing", alarms.failing, 1..=100));
+    problems.extend(within(GoDuration, "warn-after", alarms.settled, Duration::ZERO..=SETTLED_MAX));
     if latency.percentiles.len() > PERCENTILES_MAX {
         problems.push(format!(
             "--e2e-processing-latency-percentile is given {} times: write the {PERCENTILES_MAX} that matter",

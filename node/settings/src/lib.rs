@@ -22,7 +22,6 @@ mod tls;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fmt::{self, Display},
     path::{Path, PathBuf},
 };
 
@@ -30,6 +29,7 @@ use bruit_access::auth::HttpGuard;
 use bruit_node::{Config, LogFormat};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
+
 pub use self::{
     args::Flags,
     form::{address, log_level},
@@ -83,16 +83,9 @@ pub enum Origin {
 }
 
 /// Invalid settings: one sentence each, which says what to do.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.join("\n"))]
 pub struct SettingsError(pub Vec<String>);
-
-impl Display for SettingsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.join("\n"))
-    }
-}
-
-impl std::error::Error for SettingsError {}
 
 /// The text that one place gives for one setting.
 #[derive(Debug)]

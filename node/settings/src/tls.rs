@@ -3,7 +3,7 @@
 use bruit_layers::{ClientAuth, TlsConfig, TlsRequired};
 use bruit_node::Config;
 
-use super::Texts;
+use super::{Texts, check::within, form::Count};
 
 /// Compression levels of deflate.
 const DEFLATE_LEVELS: std::ops::RangeInclusive<u32> = 1..=9;
@@ -26,26 +26,17 @@ pub(super) fn settle(tls: &mut TlsConfig, texts: &Texts, warnings: &mut Vec<Stri
 /// Report invalid settings in `problems`.
 pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
     let tls = &config.tls;
-    let level = config.limits.max_deflate_level;
-    if !DEFLATE_LEVELS.contains(&level) {
-        problems.push(format!("--max-deflate-level is {level}: write something from 1 to 9"));
-    }
+    problems.extend(within(Count, "max-deflate-level", config.limits.max_deflate_level, DEFLATE_LEVELS));
     let (one, other) = match (&tls.cert, &tls.key) {
         (Some(_), Some(_)) => return,
         (None, None) => {
-            if tls.client_auth != ClientAuth::None {
-                problems.push(
-                    "--tls-client-auth-policy needs TLS: name a certificate with --tls-cert and its key with \
-                     --tls-key"
-                        .to_owned(),
-                );
-            } else if tls.required != TlsRequired::No {
-                problems.push(
-                    "--tls-required needs TLS: name a certificate with --tls-cert and its key with --tls-key"
-                        .to_owned(),
-                );
-            }
-            return;
+            let flag = match (tls.client_auth, tls.required) {
+                (ClientAuth::None, TlsRequired::No) => return,
+                (ClientAuth::None, _) => "--tls-required",
+                _ => "--tls-client-auth-policy",
+            };
+            let advice = "name a certificate with --tls-cert and its key with --tls-key";
+            return problems.push(format!("{flag} needs TLS: {advice}"));
         }
         (Some(_), None) => ("cert", "key"),
         (None, Some(_)) => ("key", "cert"),
