@@ -318,12 +318,6 @@ impl Catalogue {
         live.find(lacks).map(|(owner, _)| owner)
     }
 
-    /// Return how many changes this node has made since it started.
-    #[must_use]
-    pub fn own_version(&self) -> u64 {
-        self.facts.get(&self.me).map_or(0, |fact| fact.contiguous)
-    }
-
     /// Return what a node says about itself in this generation.
     #[must_use]
     pub fn about(&self, owner: NodeId, generation: u64) -> Option<Arc<About>> {

@@ -32,6 +32,7 @@ pub mod auth;
 pub mod compress;
 mod duration;
 mod endpoint;
+mod go_json;
 pub mod human;
 mod id;
 pub mod lookup;

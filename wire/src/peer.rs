@@ -26,25 +26,25 @@ const VERSION: u8 = 1;
 /// Length of a hello before the cluster name, in bytes.
 pub const HELLO_HEAD: usize = 11;
 
-/// What a stream is for.
+/// What a stream is for. The values are those of the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Exchange what both nodes know of the mesh.
-    Exchange,
+    Exchange = 1,
     /// List and change the cluster's keys.
-    Keys,
+    Keys = 2,
     /// Consume a channel; see [`relay`](crate::relay).
-    Relay,
+    Relay = 3,
     /// Check that both ends and the path between them work. Nothing follows the answer.
-    Ping,
+    Ping = 4,
     /// Tell a node that it is hidden from lookups of a topic. The caller sends the topic's name, and gets an empty
     /// blob.
-    Hide,
+    Hide = 5,
     /// Have a node answer an HTTP request for itself alone. The caller sends the method, a space, and path and query;
     /// it gets the status (u16 LE) and the body.
-    Ask,
+    Ask = 6,
     /// Keep copies of the caller's messages; see [`replication`](crate::replication).
-    Copy,
+    Copy = 7,
 }
 
 /// The caller's first message.
@@ -82,7 +82,7 @@ impl Hello {
     pub fn to_bytes(&self) -> Vec<u8> {
         let cluster = self.cluster.as_bytes();
         let len = u8::try_from(cluster.len()).unwrap_or(u8::MAX);
-        let mut bytes = vec![VERSION, self.purpose.code()];
+        let mut bytes = vec![VERSION, self.purpose as u8];
         bytes.extend_from_slice(&self.node.to_le_bytes());
         bytes.push(len);
         bytes.extend_from_slice(cluster.get(..usize::from(len)).unwrap_or_default());
@@ -116,29 +116,9 @@ impl Hello {
 }
 
 impl Purpose {
-    const fn code(self) -> u8 {
-        match self {
-            Self::Exchange => 1,
-            Self::Keys => 2,
-            Self::Relay => 3,
-            Self::Ping => 4,
-            Self::Hide => 5,
-            Self::Ask => 6,
-            Self::Copy => 7,
-        }
-    }
-
-    const fn of(code: u8) -> Option<Self> {
-        match code {
-            1 => Some(Self::Exchange),
-            2 => Some(Self::Keys),
-            3 => Some(Self::Relay),
-            4 => Some(Self::Ping),
-            5 => Some(Self::Hide),
-            6 => Some(Self::Ask),
-            7 => Some(Self::Copy),
-            _ => None,
-        }
+    fn of(code: u8) -> Option<Self> {
+        let all = [Self::Exchange, Self::Keys, Self::Relay, Self::Ping, Self::Hide, Self::Ask, Self::Copy];
+        all.into_iter().find(|purpose| *purpose as u8 == code)
     }
 }
 
@@ -205,7 +185,7 @@ mod tests {
             Purpose::Copy,
         ];
         for (code, purpose) in (1..).zip(purposes) {
-            assert_eq!((purpose.code(), Purpose::of(code)), (code, Some(purpose)));
+            assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));
         }
         assert!((8..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
     }

@@ -4,8 +4,6 @@
 //! error is recognised by how it begins. [`decode`] is the lookup's side; [`put_identify`] and the functions after
 //! it are the producer's.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{ChannelName, TopicName};
@@ -84,7 +82,8 @@ pub enum Decoded {
 }
 
 /// Why a producer is refused. Its connection ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{code} {text}")]
 pub struct Refusal {
     code: &'static str,
     text: String,
@@ -96,14 +95,6 @@ impl Refusal {
         Self { code, text: text.into() }
     }
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.code, self.text)
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 /// Read the first command in `input`. `identified` says whether the producer has said who it is.
 ///

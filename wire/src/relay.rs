@@ -24,6 +24,8 @@
 //! Credit is a limit on how many messages the owner may have sent over the link since it was opened. It can be
 //! lowered. Messages that were sent in the meantime count, and the owner answers with the limit that applies.
 
+use bytes::{Buf, TryGetError};
+
 /// The longest [`Open`], in bytes: the first release needs 1,288 at most, and the rest is for newer nodes.
 pub const OPEN_MAX: usize = 4_096;
 /// Codes from here on are followed by a length.
@@ -218,28 +220,30 @@ impl Ask {
     /// # Errors
     /// No node sends such bytes.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, InvalidRelay> {
-        let Some((&code, rest)) = bytes.split_first() else { return Ok(None) };
-        let mut fields = Fields { rest, taken: 1 };
-        let ask = match code {
-            1 => fields.credit(),
-            2 => fields.finish(),
-            3 => fields.requeue(),
-            4 => fields.touch(),
-            5 => match (fields.u64(), fields.u8()) {
-                (Some(sequence), Some(how)) => {
-                    Some(Self::GiveBack { sequence, how: GiveBack::of(how).ok_or(InvalidRelay)? })
+        decode(bytes, |rest| {
+            Ok(Some(match rest.try_get_u8()? {
+                1 => Self::Credit {
+                    serial: rest.try_get_u32_le()?,
+                    limit: rest.try_get_u64_le()?,
+                    timeout: rest.try_get_u32_le()?,
+                },
+                2 => {
+                    let (first, count) = (rest.try_get_u64_le()?, rest.try_get_u32_le()?);
+                    if count > FINISH_MAX || first.checked_add(u64::from(count)).is_none() {
+                        return Ok(None);
+                    }
+                    Self::Finish { first, count }
                 }
-                _ => None,
-            },
-            LATER.. => fields.later().map(|()| Self::Later),
-            _ => return Err(InvalidRelay),
-        };
-        if let Some(Self::Finish { first, count }) = ask
-            && (count > FINISH_MAX || first.checked_add(u64::from(count)).is_none())
-        {
-            return Err(InvalidRelay);
-        }
-        Ok(ask.map(|ask| (ask, fields.taken)))
+                3 => Self::Requeue { sequence: rest.try_get_u64_le()?, delay: rest.try_get_u64_le()? },
+                4 => Self::Touch { sequence: rest.try_get_u64_le()?, timeout: rest.try_get_u32_le()? },
+                5 => match (rest.try_get_u64_le()?, GiveBack::of(rest.try_get_u8()?)) {
+                    (sequence, Some(how)) => Self::GiveBack { sequence, how },
+                    _ => return Ok(None),
+                },
+                LATER.. => skip_unknown(rest).map(|()| Self::Later)?,
+                _ => return Ok(None),
+            }))
+        })
     }
 }
 
@@ -275,26 +279,27 @@ impl Tell {
     /// # Errors
     /// No node sends such bytes.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, InvalidRelay> {
-        let Some((&code, rest)) = bytes.split_first() else { return Ok(None) };
-        let mut fields = Fields { rest, taken: 1 };
-        let tell = match code {
-            1 => fields.u16().map(|tag| Self::Opened { tag }),
-            2 => Some(Self::Absent),
-            3 => fields.messages(),
-            4 => match fields.state() {
-                Some((_, _, _, 2..)) => return Err(InvalidRelay),
-                Some((serial, limit, waiting, served)) => {
-                    Some(Self::State { serial, limit, waiting, served: served == 1 })
-                }
-                None => None,
-            },
-            LATER.. => fields.later().map(|()| Self::Later),
-            _ => return Err(InvalidRelay),
-        };
-        if matches!(tell, Some(Self::Messages { len, .. }) if len > MESSAGES_MAX) {
-            return Err(InvalidRelay);
-        }
-        Ok(tell.map(|tell| (tell, fields.taken)))
+        decode(bytes, |rest| {
+            Ok(Some(match rest.try_get_u8()? {
+                1 => Self::Opened { tag: rest.try_get_u16_le()? },
+                2 => Self::Absent,
+                3 => match (rest.try_get_u32_le()?, rest.try_get_u32_le()?) {
+                    (count, len @ ..=MESSAGES_MAX) => Self::Messages { count, len },
+                    _ => return Ok(None),
+                },
+                4 => Self::State {
+                    serial: rest.try_get_u32_le()?,
+                    limit: rest.try_get_u64_le()?,
+                    waiting: rest.try_get_u64_le()?,
+                    served: match rest.try_get_u8()? {
+                        served @ (0 | 1) => served == 1,
+                        _ => return Ok(None),
+                    },
+                },
+                LATER.. => skip_unknown(rest).map(|()| Self::Later)?,
+                _ => return Ok(None),
+            }))
+        })
     }
 }
 
@@ -317,67 +322,21 @@ impl GiveBack {
     }
 }
 
-/// Reads integers from the front.
-struct Fields<'a> {
-    rest: &'a [u8],
-    taken: usize,
+/// Read one value from the front of `bytes`. `read` fails if they are incomplete, and returns `None` if they are invalid.
+fn decode<T>(
+    bytes: &[u8],
+    read: impl FnOnce(&mut &[u8]) -> Result<Option<T>, TryGetError>,
+) -> Result<Option<(T, usize)>, InvalidRelay> {
+    let mut rest = bytes;
+    let Ok(value) = read(&mut rest) else { return Ok(None) };
+    Ok(Some((value.ok_or(InvalidRelay)?, bytes.len() - rest.len())))
 }
 
-impl Fields<'_> {
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (array, rest) = self.rest.split_first_chunk()?;
-        self.rest = rest;
-        self.taken += N;
-        Some(*array)
-    }
-
-    fn u8(&mut self) -> Option<u8> {
-        self.array().map(u8::from_le_bytes)
-    }
-
-    fn u16(&mut self) -> Option<u16> {
-        self.array().map(u16::from_le_bytes)
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn credit(&mut self) -> Option<Ask> {
-        Some(Ask::Credit { serial: self.u32()?, limit: self.u64()?, timeout: self.u32()? })
-    }
-
-    fn finish(&mut self) -> Option<Ask> {
-        Some(Ask::Finish { first: self.u64()?, count: self.u32()? })
-    }
-
-    fn requeue(&mut self) -> Option<Ask> {
-        Some(Ask::Requeue { sequence: self.u64()?, delay: self.u64()? })
-    }
-
-    fn touch(&mut self) -> Option<Ask> {
-        Some(Ask::Touch { sequence: self.u64()?, timeout: self.u32()? })
-    }
-
-    fn state(&mut self) -> Option<(u32, u64, u64, u8)> {
-        Some((self.u32()?, self.u64()?, self.u64()?, self.u8()?))
-    }
-
-    /// Skip the content of a code that is not known.
-    fn later(&mut self) -> Option<()> {
-        let len = usize::from(self.u16()?);
-        self.rest = self.rest.get(len..)?;
-        self.taken += len;
-        Some(())
-    }
-
-    fn messages(&mut self) -> Option<Tell> {
-        Some(Tell::Messages { count: self.u32()?, len: self.u32()? })
-    }
+/// Skip the content of a code that is not known.
+fn skip_unknown(rest: &mut &[u8]) -> Result<(), TryGetError> {
+    let requested = usize::from(rest.try_get_u16_le()?);
+    *rest = rest.get(requested..).ok_or(TryGetError { requested, available: rest.len() })?;
+    Ok(())
 }
 
 #[cfg(test)]

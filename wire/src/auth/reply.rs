@@ -1,14 +1,9 @@
 //! Read an authorisation server's reply by Go's rules: keys in any case, `null` for nothing.
 
-use std::{fmt, time::Duration};
-
-use serde::{
-    Deserialize, Deserializer,
-    de::{IgnoredAny, MapAccess, Visitor},
-};
+use std::time::Duration;
 
 use super::{Authorization, Grant, InvalidPattern, Pattern, Permission, REPLY_MAX, Scope};
-use crate::nsq::{fold, set};
+use crate::go_json::go_object;
 
 /// Most patterns in one reply.
 const PATTERNS_MAX: usize = 4096;
@@ -106,79 +101,21 @@ impl Budget {
     }
 }
 
-#[derive(Default)]
-struct Reply {
-    ttl: Option<i64>,
-    identity: Option<String>,
-    identity_url: Option<String>,
-    authorizations: Option<Vec<Entry>>,
-    scopes: Option<Vec<String>>,
-}
-
-#[derive(Default)]
-struct Entry {
-    topic: Option<String>,
-    channels: Option<Vec<String>>,
-    permissions: Option<Vec<String>>,
-}
-
-impl<'de> Deserialize<'de> for Reply {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(ReplyVisitor)
+go_object! {
+    struct Reply {
+        ttl: Option<i64>,
+        identity: Option<String>,
+        identity_url: Option<String>,
+        authorizations: Option<Vec<Entry>>,
+        scopes: Option<Vec<String>>,
     }
 }
 
-impl<'de> Deserialize<'de> for Entry {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(EntryVisitor)
-    }
-}
-
-struct ReplyVisitor;
-
-impl<'de> Visitor<'de> for ReplyVisitor {
-    type Value = Reply;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Reply, A::Error> {
-        let mut reply = Reply::default();
-        while let Some(key) = map.next_key::<String>()? {
-            match fold(&key).as_str() {
-                "ttl" => set(&mut reply.ttl, &mut map)?,
-                "identity" => set(&mut reply.identity, &mut map)?,
-                "identity_url" => set(&mut reply.identity_url, &mut map)?,
-                "authorizations" => set(&mut reply.authorizations, &mut map)?,
-                "scopes" => set(&mut reply.scopes, &mut map)?,
-                _ => drop(map.next_value::<IgnoredAny>()?),
-            }
-        }
-        Ok(reply)
-    }
-}
-
-struct EntryVisitor;
-
-impl<'de> Visitor<'de> for EntryVisitor {
-    type Value = Entry;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Entry, A::Error> {
-        let mut entry = Entry::default();
-        while let Some(key) = map.next_key::<String>()? {
-            match fold(&key).as_str() {
-                "topic" => set(&mut entry.topic, &mut map)?,
-                "channels" => set(&mut entry.channels, &mut map)?,
-                "permissions" => set(&mut entry.permissions, &mut map)?,
-                _ => drop(map.next_value::<IgnoredAny>()?),
-            }
-        }
-        Ok(entry)
+go_object! {
+    struct Entry {
+        topic: Option<String>,
+        channels: Option<Vec<String>>,
+        permissions: Option<Vec<String>>,
     }
 }
 

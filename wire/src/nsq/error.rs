@@ -223,11 +223,6 @@ impl ClientError {
         Self::fatal("E_IDENTIFY_FAILED", format!("IDENTIFY failed {why}"))
     }
 
-    /// The node is shutting down.
-    pub fn subscribe_failed_exiting() -> Self {
-        Self::fatal("E_SUB_FAILED", "SUB failed exiting")
-    }
-
     /// The topic or channel was deleted while the client subscribed to it.
     pub fn subscribe_failed_deleted() -> Self {
         Self::fatal("E_SUB_FAILED", "SUB failed to deleted topic/channel")
@@ -282,21 +277,12 @@ impl ClientError {
     pub fn auth_first(command: &str) -> Self {
         Self::fatal("E_AUTH_FIRST", format!("AUTH required before {command}"))
     }
-
-    /// The reply to a successful `AUTH` could not be made.
-    pub fn auth_error(why: &str) -> Self {
-        Self::fatal("E_AUTH_ERROR", format!("AUTH error {why}"))
-    }
 }
 
 /// The errors that leave the connection open. `why` is one of the constants.
 impl ClientError {
     /// The message is finished, timed out, requeued, or was never there.
     pub const NOT_IN_FLIGHT: &'static str = "ID not in flight";
-    /// The message is in flight to another connection.
-    pub const NOT_OWNER: &'static str = "client does not own message";
-    /// The message is already waiting out a delay.
-    pub const ALREADY_DEFERRED: &'static str = "ID already deferred";
     /// The channel is closing.
     pub const EXITING: &'static str = "exiting";
 
@@ -337,7 +323,6 @@ mod tests {
             "E_IDENTIFY_FAILED cannot enable both deflate and snappy compression",
         );
         check(ClientError::identify_failed("EOF"), "E_IDENTIFY_FAILED IDENTIFY failed EOF");
-        check(ClientError::subscribe_failed_exiting(), "E_SUB_FAILED SUB failed exiting");
         check(ClientError::subscribe_failed_deleted(), "E_SUB_FAILED SUB failed to deleted topic/channel");
         check(
             ClientError::too_many_consumers("t", "c", 2),
@@ -355,18 +340,17 @@ mod tests {
             "E_UNAUTHORIZED AUTH failed for SUB on \"t\" \"c\"",
         );
         check(ClientError::auth_first("PUB"), "E_AUTH_FIRST AUTH required before PUB");
-        check(ClientError::auth_error("why"), "E_AUTH_ERROR AUTH error why");
         check(
             ClientError::finish_failed(ID, ClientError::NOT_IN_FLIGHT),
             "E_FIN_FAILED FIN 0123456789abcdef failed ID not in flight",
         );
         check(
-            ClientError::requeue_failed(ID, ClientError::ALREADY_DEFERRED),
-            "E_REQ_FAILED REQ 0123456789abcdef failed ID already deferred",
+            ClientError::requeue_failed(ID, ClientError::NOT_IN_FLIGHT),
+            "E_REQ_FAILED REQ 0123456789abcdef failed ID not in flight",
         );
         check(
-            ClientError::touch_failed(ID, ClientError::NOT_OWNER),
-            "E_TOUCH_FAILED TOUCH 0123456789abcdef failed client does not own message",
+            ClientError::touch_failed(ID, ClientError::NOT_IN_FLIGHT),
+            "E_TOUCH_FAILED TOUCH 0123456789abcdef failed ID not in flight",
         );
     }
 

@@ -1,15 +1,13 @@
 //! `IDENTIFY`: who a client is, what it asks for, and what it is granted.
 //!
-//! The JSON is read by Go's rules, on which clients in other languages have come to rely: keys match in any case,
-//! `null` leaves a value as it is, the last of several values wins, unknown keys are ignored, and a number with a
-//! fraction is not an integer.
+//! The JSON is read by [Go's rules](crate::go_json). A number with a fraction is not an integer.
+
+use std::time::Duration;
+
+use serde::Serialize;
 
 use super::ClientError;
-use serde::{
-    Deserialize, Deserializer, Serialize,
-    de::{IgnoredAny, MapAccess, Visitor},
-};
-use std::{fmt, time::Duration};
+use crate::go_json::go_object;
 
 /// The smallest heartbeat interval and message timeout a client may ask for.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -212,88 +210,27 @@ fn between(asked_ms: i64, min: Duration, max: Duration) -> Option<Duration> {
     (min..=max).contains(&asked).then_some(asked)
 }
 
-/// The fields as they were sent. The integers are as wide as nsqd's: there, a number that does not fit is bad
-/// JSON, not a bad value.
-#[derive(Default)]
-struct Asked {
-    client_id: Option<String>,
-    hostname: Option<String>,
-    user_agent: Option<String>,
-    feature_negotiation: Option<bool>,
-    heartbeat_interval: Option<i64>,
-    output_buffer_size: Option<i64>,
-    output_buffer_timeout: Option<i64>,
-    tls_v1: Option<bool>,
-    snappy: Option<bool>,
-    deflate: Option<bool>,
-    deflate_level: Option<i64>,
-    sample_rate: Option<i32>,
-    msg_timeout: Option<i64>,
-    topology_region: Option<String>,
-    topology_zone: Option<String>,
-    relay: Option<bool>,
-}
-
-impl<'de> Deserialize<'de> for Asked {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(AskedVisitor)
+go_object! {
+    /// The fields as they were sent. The integers are as wide as nsqd's: there, a number that does not fit is bad
+    /// JSON, not a bad value.
+    struct Asked {
+        client_id: Option<String>,
+        hostname: Option<String>,
+        user_agent: Option<String>,
+        feature_negotiation: Option<bool>,
+        heartbeat_interval: Option<i64>,
+        output_buffer_size: Option<i64>,
+        output_buffer_timeout: Option<i64>,
+        tls_v1: Option<bool>,
+        snappy: Option<bool>,
+        deflate: Option<bool>,
+        deflate_level: Option<i64>,
+        sample_rate: Option<i32>,
+        msg_timeout: Option<i64>,
+        topology_region: Option<String>,
+        topology_zone: Option<String>,
+        relay: Option<bool>,
     }
-}
-
-struct AskedVisitor;
-
-impl<'de> Visitor<'de> for AskedVisitor {
-    type Value = Asked;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Asked, A::Error> {
-        let mut asked = Asked::default();
-        while let Some(key) = map.next_key::<String>()? {
-            match fold(&key).as_str() {
-                "client_id" => set(&mut asked.client_id, &mut map)?,
-                "hostname" => set(&mut asked.hostname, &mut map)?,
-                "user_agent" => set(&mut asked.user_agent, &mut map)?,
-                "feature_negotiation" => set(&mut asked.feature_negotiation, &mut map)?,
-                "heartbeat_interval" => set(&mut asked.heartbeat_interval, &mut map)?,
-                "output_buffer_size" => set(&mut asked.output_buffer_size, &mut map)?,
-                "output_buffer_timeout" => set(&mut asked.output_buffer_timeout, &mut map)?,
-                "tls_v1" => set(&mut asked.tls_v1, &mut map)?,
-                "snappy" => set(&mut asked.snappy, &mut map)?,
-                "deflate" => set(&mut asked.deflate, &mut map)?,
-                "deflate_level" => set(&mut asked.deflate_level, &mut map)?,
-                "sample_rate" => set(&mut asked.sample_rate, &mut map)?,
-                "msg_timeout" => set(&mut asked.msg_timeout, &mut map)?,
-                "topology_region" => set(&mut asked.topology_region, &mut map)?,
-                "topology_zone" => set(&mut asked.topology_zone, &mut map)?,
-                "relay" => set(&mut asked.relay, &mut map)?,
-                _ => drop(map.next_value::<IgnoredAny>()?),
-            }
-        }
-        Ok(asked)
-    }
-}
-
-pub(crate) fn set<'de, T: Deserialize<'de>, A: MapAccess<'de>>(
-    slot: &mut Option<T>,
-    map: &mut A,
-) -> Result<(), A::Error> {
-    if let Some(value) = map.next_value::<Option<T>>()? {
-        *slot = Some(value);
-    }
-    Ok(())
-}
-
-/// Fold a key to lower case as Go does, which turns two letters outside ASCII into `s` and `k`.
-pub(crate) fn fold(key: &str) -> String {
-    let fold = |c: char| match c {
-        'ſ' => 's',
-        '\u{212a}' => 'k',
-        _ => c.to_ascii_lowercase(),
-    };
-    key.chars().map(fold).collect()
 }
 
 #[cfg(test)]
