@@ -5,7 +5,7 @@ mod processes;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_gossip::{DATAGRAM_MAX, ExchangeError, Input, MeshStats, NodeId, Now, Output, Peer, Setup, View};
+use bruit_gossip::{DATAGRAM_MAX, ExchangeError, Input, NodeId, Now, Output, Peer, Setup, View};
 use bruit_sim::swarm::{
     first,
     regressions::REGRESSIONS,
@@ -95,10 +95,6 @@ impl<const LIE: u8> Software for Liar<LIE> {
 
     fn names_to_save(&mut self) -> Option<Vec<u8>> {
         self.mesh.names_to_save()
-    }
-
-    fn stats(&self, now: Now) -> MeshStats {
-        self.mesh.stats(now)
     }
 
     fn exchange_open(&mut self, now: Now, peer: &Peer) -> Bytes {

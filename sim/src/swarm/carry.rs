@@ -40,13 +40,8 @@ impl<S: Software> World<S> {
             Output::Broker(command) => self.plan(id, self.now(), Work::Broker(command)),
             Output::Event(event) => {
                 self.trace.event(format_args!("{id} says {event:?}"));
-                match event {
-                    Event::SameNode { .. } => self.guard.same_node += 1,
-                    Event::Refused { sender, why: DEAF } => {
-                        self.found("DEAF", format!("host {id} got something from {sender}: {DEAF}"));
-                    }
-                    Event::Revived(_) => self.guard.revived += 1,
-                    _ => {}
+                if let Event::Refused { sender, why: DEAF } = event {
+                    self.found("DEAF", format!("host {id} got something from {sender}: {DEAF}"));
                 }
             }
         }

@@ -4,14 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use bruit_gossip::{MemberState, Name, NodeId, Peer, View};
 
-use super::{
-    first,
-    guard::{knows, was_deleted},
-    host::Host,
-    net::HostId,
-    software::Software,
-    world::World,
-};
+use super::{first, guard::was_deleted, host::Host, net::HostId, software::Software, world::World};
 use crate::{check::Finding, dice::digest};
 
 /// Return everything that is wrong now, by I11, I12, I13 and I14 of `INVARIANTS.md`.
@@ -41,18 +34,6 @@ impl Truth {
     pub fn new<S: Software>(world: &World<S>) -> Self {
         let entry = |host: &Host<S>| (host.node, (life(host), host.holds.keys().cloned().collect()));
         Self { live: world.live().map(entry).collect() }
-    }
-
-    /// Return the number of live nodes.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.live.len()
-    }
-
-    /// Whether no node is live.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.live.is_empty()
     }
 
     /// Whether a view shows all live nodes, and no others, as alive.
@@ -146,7 +127,7 @@ fn unequal_names<S: Software>(world: &World<S>) -> Option<Finding> {
     let mut versions: BTreeMap<u64, Vec<HostId>> = BTreeMap::new();
     for host in world.live() {
         let view = host.process.as_ref().map(|process| process.view.clone())?;
-        versions.entry(names_digest(&view)).or_default().push(host.id);
+        versions.entry(digest(names_text(&view).as_bytes())).or_default().push(host.id);
     }
     let summary: Vec<_> =
         versions.values().map(|hosts| (hosts.len(), &hosts[..hosts.len().min(3)])).collect();
@@ -162,12 +143,6 @@ fn unequal_names<S: Software>(world: &World<S>) -> Option<Finding> {
         let count = versions.len();
         Finding::new("I13", format!("there are {count} versions of the names, at {summary:?}: {}", differs()))
     })
-}
-
-/// Return a number that differs when the names differ.
-#[must_use]
-pub fn names_digest(view: &View) -> u64 {
-    digest(names_text(view).as_bytes())
 }
 
 fn names_text(view: &View) -> String {
@@ -205,7 +180,7 @@ fn graves<S: Software>(world: &World<S>) -> Vec<Finding> {
         if !is_known {
             continue;
         }
-        if let Some((host, _)) = views().find(|(_, view)| knows(view, name)) {
+        if let Some((host, _)) = views().find(|(_, view)| view.knows_name(name)) {
             findings.push(Finding::new("I11", format!("host {} still knows the deleted {name:?}", host.id)));
         }
         if let Some(host) = world.live().find(|host| host.holds.contains_key(name)) {

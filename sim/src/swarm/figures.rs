@@ -2,12 +2,13 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use bruit_gossip::{MemberState, Mesh, NodeId};
+use bruit_gossip::{MemberState, NodeId};
 
 use super::{
     check::{Truth, check, disagreement},
     host::{Host, Wish},
     net::{HostId, Weather},
+    release::Versions,
     scenario::name,
     world::World,
 };
@@ -27,7 +28,7 @@ pub struct Arrivals {
 
 /// A swarm to measure.
 pub struct Sample {
-    world: World<Mesh>,
+    world: World<Versions>,
     dice: Dice,
     number: u64,
 }
@@ -58,12 +59,6 @@ impl Sample {
         let rest = sample.dice.millis(10_000, 11_000);
         sample.world.run_until(sample.world.now() + rest);
         sample
-    }
-
-    /// Return the swarm.
-    #[must_use]
-    pub const fn world(&self) -> &World<Mesh> {
-        &self.world
     }
 
     /// Measure how long it takes until every node sees every node.
@@ -155,7 +150,7 @@ impl Sample {
             self.world.wish(topic % nodes, Wish::Use(name));
         }
         self.world.run_until(self.world.now() + Duration::from_secs(60));
-        let sent = |world: &World<Mesh>| (0..nodes).map(|host| world.net.sent(host)).collect::<Vec<_>>();
+        let sent = |world: &World<Versions>| (0..nodes).map(|host| world.net.sent(host)).collect::<Vec<_>>();
         let before = sent(&self.world);
         let length = Duration::from_secs(120);
         self.world.run_until(self.world.now() + length);
@@ -177,10 +172,7 @@ impl Sample {
             self.world.run_until(end);
         }
         while self.world.now() < end {
-            let pause = self.dice.millis(
-                500,
-                [2_000, 10_000, 60_000][usize::try_from(self.dice.clone().below(3)).unwrap_or(0)],
-            );
+            let pause = self.dice.millis(500, [2_000, 10_000, 60_000][self.dice.clone().index(3)]);
             self.world.pause(victim, pause);
             let rest = self.dice.millis(100, 20_000);
             self.world.run_until(self.world.now() + pause + rest);
@@ -191,10 +183,10 @@ impl Sample {
     }
 
     fn anybody(&mut self) -> HostId {
-        usize::try_from(self.dice.below(self.world.hosts.len() as u64)).unwrap_or(0)
+        self.dice.index(self.world.hosts.len())
     }
 
-    fn until(&mut self, is_good: impl Fn(&Host<Mesh>) -> bool) -> Arrivals {
+    fn until(&mut self, is_good: impl Fn(&Host<Versions>) -> bool) -> Arrivals {
         let begin = self.world.now();
         let mut first: Vec<Option<Duration>> = vec![None; self.world.hosts.len()];
         let mut good: Vec<bool> = self.world.hosts.iter().map(|host| !host.is_member()).collect();
@@ -241,7 +233,7 @@ impl Sample {
     }
 }
 
-fn shows_as_down(host: &Host<Mesh>, node: NodeId) -> bool {
+fn shows_as_down(host: &Host<Versions>, node: NodeId) -> bool {
     let member =
         host.process.as_ref().and_then(|process| process.view.member(node).map(|member| member.state));
     matches!(member, Some(MemberState::Down | MemberState::Left) | None)

@@ -15,10 +15,6 @@ pub struct Guard {
     /// Nodes that were declared dead although nothing was ever done to them and the network was whole: by which
     /// host, which node, and when first.
     pub false_deaths: BTreeMap<(HostId, NodeId), Duration>,
-    /// How often a node reported that another one has its id.
-    pub same_node: u64,
-    /// How often a node reported that it had been declared dead.
-    pub revived: u64,
     deletions: BTreeMap<Name, HostId>,
 }
 
@@ -31,15 +27,6 @@ impl Guard {
     /// Return all deleted names, each with the host on which it was deleted.
     pub fn deletions(&self) -> impl Iterator<Item = (&Name, HostId)> {
         self.deletions.iter().map(|(name, host)| (name, *host))
-    }
-}
-
-/// Whether a view knows this name.
-#[must_use]
-pub fn knows(view: &View, name: &Name) -> bool {
-    match &name.channel {
-        None => view.knows(name.topic.as_str()),
-        Some(channel) => view.knows_channel(name.topic.as_str(), channel.as_str()),
     }
 }
 
@@ -83,7 +70,7 @@ impl<S: Software> World<S> {
         let Some(process) = &mut self.hosts[id].process else { return };
         let mut risen = Vec::new();
         for (name, _) in self.guard.deletions() {
-            let is_known = knows(&process.view, name);
+            let is_known = process.view.knows_name(name);
             if is_known && process.buried.remove(name) {
                 risen.push(name.clone());
             } else if !is_known && was_deleted(&process.view, name) {

@@ -1,7 +1,7 @@
 //! The gossip of hundreds of nodes, and nothing else of them, on a network of its own.
 //!
 //! turmoil's cost grows with the cube of the number of hosts, so it is for whole nodes, and few of them. Here only
-//! the pure [`Mesh`](bruit_gossip::Mesh) runs: one [`queue`] of events, one thread, no tasks.
+//! the pure [`Mesh`](bruit_gossip::Mesh) runs: one queue of events, one thread, no tasks.
 //!
 //! Read in this order: [`run`] is one run; [`scenario`] plans what happens in it; [`world`] holds the hosts and
 //! the time, [`mod@host`] is one of the hosts, [`carry`] does the shell's work for a mesh, [`net`] is the network,
@@ -17,7 +17,6 @@ pub mod guard;
 pub mod host;
 pub mod net;
 pub mod poison;
-pub mod queue;
 pub mod regressions;
 pub mod release;
 pub mod report;

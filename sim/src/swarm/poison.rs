@@ -53,11 +53,10 @@ impl Poison {
         }
         match self.kind {
             Kind::Noise => {
-                let mut noise = vec![0; usize::try_from(self.dice.below(1_200)).unwrap_or(0)];
+                let mut noise = vec![0; self.dice.index(1_200)];
                 self.dice.fill(&mut noise);
                 // A packet that starts correctly is read further.
-                let kept =
-                    usize::try_from(self.dice.below(24)).unwrap_or(0).min(noise.len()).min(bytes.len());
+                let kept = self.dice.index(24).min(noise.len()).min(bytes.len());
                 noise[..kept].copy_from_slice(&bytes[..kept]);
                 noise.into()
             }
@@ -71,7 +70,7 @@ impl Poison {
             }
             Kind::Huge => {
                 let mut bytes = bytes.to_vec();
-                let fill = [0x00, 0x01, 0x7f, 0xff][usize::try_from(self.dice.below(4)).unwrap_or(0)];
+                let fill = [0x00, 0x01, 0x7f, 0xff][self.dice.index(4)];
                 bytes.resize(longest, fill);
                 bytes.into()
             }

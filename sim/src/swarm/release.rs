@@ -3,8 +3,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bruit_gossip::{
-    DATAGRAM_MAX, Event, ExchangeError, Identity, Input, Mesh, MeshStats, NodeId, Now, Output, Peer, Setup,
-    View,
+    DATAGRAM_MAX, Event, ExchangeError, Identity, Input, Mesh, NodeId, Now, Output, Peer, Setup, View,
 };
 use bytes::Bytes;
 
@@ -143,10 +142,6 @@ impl Software for Versions {
 
     fn names_to_save(&mut self) -> Option<Vec<u8>> {
         self.mesh.names_to_save()
-    }
-
-    fn stats(&self, now: Now) -> MeshStats {
-        self.mesh.stats(now)
     }
 
     fn exchange_open(&mut self, now: Now, peer: &Peer) -> Bytes {

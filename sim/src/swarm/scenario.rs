@@ -137,7 +137,6 @@ impl Scenario {
             actions: Vec::new(),
             weather: Weather::CALM,
             profile: Profile::Lan,
-            spared: 0,
         };
         for host in 0..nodes {
             plan.at(plan.dice.clone().fork(host as u64).below(1_000), Action::Start(host));
@@ -164,8 +163,6 @@ pub struct Plan<'d> {
     pub end: u64,
     dice: &'d mut Dice,
     nodes: usize,
-    /// Number of nodes, from 0 on, to which nothing is done.
-    spared: usize,
 }
 
 impl Plan<'_> {
@@ -178,16 +175,14 @@ impl Plan<'_> {
         self.dice.between(self.begin, self.end.saturating_sub(left).max(self.begin))
     }
 
-    /// Return a random node that is not spared.
+    /// Return a random node.
     fn somebody(&mut self) -> HostId {
-        let spared = self.spared.min(self.nodes - 1);
-        spared + usize::try_from(self.dice.below((self.nodes - spared) as u64)).unwrap_or(0)
+        self.dice.index(self.nodes)
     }
 
     /// Return about this percentage of the nodes, and at least one.
     fn some(&mut self, percent: u64) -> Vec<HostId> {
-        let mut chosen: Vec<HostId> =
-            (self.spared..self.nodes).filter(|_| self.dice.chance(percent * 10)).collect();
+        let mut chosen: Vec<HostId> = (0..self.nodes).filter(|_| self.dice.chance(percent * 10)).collect();
         if chosen.is_empty() {
             chosen.push(self.somebody());
         }
@@ -251,7 +246,7 @@ fn crash(plan: &mut Plan<'_>) {
     plan.times(1, 6, |plan| {
         let (at, host) = (plan.some_time(5_000), plan.somebody());
         plan.at(at, Action::Kill(host));
-        let down = [20, 500, 3_000, 15_000][usize::try_from(plan.dice.below(4)).unwrap_or(0)];
+        let down = [20, 500, 3_000, 15_000][plan.dice.index(4)];
         if plan.dice.chance(800) {
             plan.at(at + down, Action::Start(host));
         }
@@ -293,7 +288,7 @@ fn leave(plan: &mut Plan<'_>) {
 
 fn pause(plan: &mut Plan<'_>) {
     for host in plan.some(5) {
-        let length = [1_000, 3_000, 10_000, 60_000][usize::try_from(plan.dice.below(4)).unwrap_or(0)];
+        let length = [1_000, 3_000, 10_000, 60_000][plan.dice.index(4)];
         let at = plan.some_time(length);
         let length = length.min(plan.end - at);
         plan.at(at, Action::Pause(host, Duration::from_millis(length)));
@@ -347,8 +342,7 @@ fn flap(plan: &mut Plan<'_>) {
 
 fn weather(plan: &mut Plan<'_>) {
     plan.times(1, 3, |plan| {
-        let pick =
-            |plan: &mut Plan<'_>, from: [u64; 3]| from[usize::try_from(plan.dice.below(3)).unwrap_or(0)];
+        let pick = |plan: &mut Plan<'_>, from: [u64; 3]| from[plan.dice.index(3)];
         let (loss, twice, late) =
             (pick(plan, [10, 50, 250]), pick(plan, [0, 50, 300]), pick(plan, [0, 50, 300]));
         let at = plan.some_time(5_000);
@@ -452,7 +446,7 @@ fn all(plan: &mut Plan<'_>) {
     let parts =
         [crash, gone, leave, pause, starve, split, one_way, flap, weather, clock, twin, flood, poison];
     plan.times(2, 4, |plan| {
-        let part = usize::try_from(plan.dice.below(parts.len() as u64)).unwrap_or(0);
+        let part = plan.dice.index(parts.len());
         parts[part](plan);
     });
 }

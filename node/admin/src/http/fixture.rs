@@ -12,7 +12,11 @@ use axum::{body::Body, extract::Request};
 use bruit_broker::{Broker, Opening};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Ports};
-use bruit_env::{Env, WallClock, exit, exit::Exit, real};
+use bruit_env::{
+    Env, WallClock,
+    exit::{self, Exit},
+    real,
+};
 use bruit_gossip::Identity;
 use bruit_relay::Relays;
 use bruit_replication::Replication;
@@ -20,7 +24,10 @@ use http_body_util::BodyExt;
 use serde_json::Value;
 use tokio::{runtime::Handle, time::Instant};
 
-use super::{App, HttpState, app, lookup_app};
+use super::{
+    App, HttpState,
+    endpoints::{app, lookup_app},
+};
 use crate::{figures::Sources, watch::Watch};
 
 /// A wall clock that tests set.
