@@ -1,9 +1,8 @@
 //! What a node tells of its copies: `/stats`, `/metrics` and `/mesh/copies` show it.
 
 use std::{
-    collections::BTreeMap,
     fmt::{self, Display},
-    sync::{Arc, atomic::Ordering},
+    sync::atomic::Ordering,
 };
 
 use bruit_broker::Topic;
@@ -139,18 +138,6 @@ impl Replication {
     /// Whether this node knows of no other one that could keep copies.
     pub fn is_alone(&self) -> bool {
         self.state.lock().noted.is_empty() && self.mesh.view().members().len() < 2
-    }
-
-    /// What is left of owners that are away, by the name of the topic. Several nodes may serve the same messages:
-    /// only the preferred one tells of them, so that sums over all nodes count them once.
-    pub fn backlogs(&self) -> BTreeMap<String, Vec<Arc<Topic>>> {
-        let mut backlogs = BTreeMap::<String, Vec<Arc<Topic>>>::new();
-        for topic in self.broker.failover_topics() {
-            if self.answers_for(&topic) {
-                backlogs.entry(topic.name().to_string()).or_default().push(Arc::clone(&topic));
-            }
-        }
-        backlogs
     }
 
     /// Whether this node reports on a topic and carries out replays in it. For a moment several nodes may serve the same

@@ -221,22 +221,19 @@ impl Sources {
         wanted: &Wanted,
         mut has_room: impl FnMut(usize) -> bool,
     ) -> Option<Vec<TopicFigures>> {
-        let topics = match &wanted.topic {
-            None => self.broker.topics().filter(|topic| !topic.is_hidden()).collect(),
-            Some(name) => vec![self.broker.topic(name)?],
-        };
-        let shown = topics.iter().filter(|topic| wanted.ephemeral || !topic.name().is_ephemeral());
-        let backlogs = self.copies.backlogs();
-        let figures = shown.filter_map(|topic| {
+        let served = self.watch.served(wanted.topic.as_ref().map(std::slice::from_ref));
+        let (taken_over, own): (Vec<_>, Vec<_>) = served.iter().partition(|topic| topic.key().is_replica());
+        let shown = own.iter().filter(|topic| wanted.ephemeral || !topic.name().is_ephemeral());
+        let mut rows = Vec::from_iter(shown.filter_map(|topic| {
             let channels = wanted.channels(topic)?;
-            let figures = has_room(channels.len()).then(|| self.topic(topic, &channels, wanted));
-            figures.map(|mut figures| {
-                let backlogs = backlogs.get(topic.name().as_str()).into_iter().flatten();
-                backlogs.for_each(|backlog| figures.add_backlog(backlog));
-                figures
-            })
-        });
-        Some(figures.collect())
+            has_room(channels.len()).then(|| self.topic(topic, &channels, wanted))
+        }));
+        for backlog in taken_over {
+            if let Ok(at) = rows.binary_search_by(|row| row.name.cmp(backlog.name())) {
+                rows[at].add_backlog(backlog);
+            }
+        }
+        (wanted.topic.is_none() || !own.is_empty()).then_some(rows)
     }
 
     fn topic(&self, topic: &Topic, channels: &[Arc<Channel>], wanted: &Wanted) -> TopicFigures {

@@ -57,14 +57,14 @@ impl Watch {
             sample.is_some_and(|last| last.is_empty && last.is_settled && last.moves == topic.moves())
         };
         let mut dead_letters = Vec::new();
-        let mut row = |(name, topic): (String, Arc<Topic>)| {
+        let mut row = |topic: Arc<Topic>| {
             let channels = topic.unfinished_channels();
-            let row = self.row(name, &topic, &channels);
+            let row = self.row(&topic, &channels);
             dead_letters.extend(self.dead_letters(&topic, &row, &channels));
             ((row.unfinished() > 0 || row.in_per_s > 0.0) && !topic.is_hidden()).then_some(row)
         };
         let own = self.broker.topics().filter(|topic| !is_idle(topic));
-        let own: Vec<TopicRow> = own.filter_map(|topic| row((topic.name().to_string(), topic))).collect();
+        let own: Vec<TopicRow> = own.filter_map(&mut row).collect();
         let topics = TopicRow::merge(own.iter().cloned().chain(self.taken_over().filter_map(row)));
         let mut topics: Vec<TopicRow> = topics.into_values().collect();
         topics.iter_mut().for_each(|topic| topic.diagnose(&self.config.alarms));
@@ -88,8 +88,8 @@ impl Watch {
         } else {
             report.copies.holders = self.copies.replicas();
         }
-        for (name, topic) in self.served(Some(&wanted.topics)) {
-            report.topics.push(self.detailed_row(name, &topic, wanted).await);
+        for topic in self.served(Some(&wanted.topics)) {
+            report.topics.push(self.detailed_row(&topic, wanted).await);
         }
         report.topics = TopicRow::merge(report.topics).into_values().collect();
         if wanted.clients {
@@ -183,7 +183,7 @@ impl Watch {
         charts.depth_at(number, now_ms.saturating_sub(ago) / STEP_MS, row.unfinished()).unwrap_or(0)
     }
 
-    async fn detailed_row(&self, name: String, topic: &Topic, wanted: &ReportQuery) -> TopicRow {
+    async fn detailed_row(&self, topic: &Topic, wanted: &ReportQuery) -> TopicRow {
         let is_alone = wanted.topics.len() == 1;
         let mut channels = topic.channels();
         match &wanted.channel {
@@ -206,7 +206,7 @@ impl Watch {
             });
             channels.truncate(troubled.clamp(most, CHANNELS_MAX));
         }
-        let mut row = self.exact_row(name, topic, &channels).await;
+        let mut row = self.exact_row(topic, &channels).await;
         row.published =
             self.charts.lock().read(topic.number(), Measure::Published, wanted.range, wanted.until);
         for (figures, channel) in row.channels.iter_mut().zip(&channels) {

@@ -130,8 +130,8 @@ impl Watch {
     /// Every queue of this node, or those of one topic.
     pub(crate) async fn queues(&self, only: Option<&String>) -> QueueReport {
         let (mut rows, is_replicated) = (Vec::new(), self.copies.is_fully_replicated());
-        for (name, topic) in self.served(only.map(std::slice::from_ref)) {
-            let row = self.exact_row(name, &topic, &topic.channels()).await;
+        for topic in self.served(only.map(std::slice::from_ref)) {
+            let row = self.exact_row(&topic, &topic.channels()).await;
             rows.push(TopicRow { copied: row.copied && is_replicated, ..row });
         }
         let topics = TopicRow::merge(rows).into_values().collect();

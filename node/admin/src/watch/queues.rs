@@ -19,29 +19,31 @@ const RECOVERED: Duration = Duration::from_secs(60);
 const ROUGH: f64 = 0.01;
 
 impl Watch {
-    /// The topics that count for this node, with the names that users know: its own, then those that it serves for absent owners.
-    pub(super) fn served(&self, only: Option<&[String]>) -> Vec<(String, Arc<Topic>)> {
-        let named = |topic: Arc<Topic>| (topic.name().to_string(), topic);
+    /// The topics that count for this node: its own, then those that it serves for absent owners. Every report of figures starts
+    /// here.
+    pub(crate) fn served(&self, only: Option<&[String]>) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = match only {
-            Some(names) => names.iter().filter_map(|name| self.broker.topic(name)).map(named).collect(),
-            None => self.broker.topics().map(named).collect(),
+            Some(names) => names.iter().filter_map(|name| self.broker.topic(name)).collect(),
+            None => self.broker.topics().collect(),
         };
-        topics.extend(self.taken_over().filter(|(name, _)| only.is_none_or(|names| names.contains(name))));
-        topics.retain(|(_, topic)| only.is_some() || !topic.is_hidden());
+        topics.extend(self.taken_over());
+        topics.retain(|topic| match only {
+            Some(names) => names.iter().any(|name| name == topic.name().as_str()),
+            None => !topic.is_hidden(),
+        });
         topics
     }
 
-    pub(super) fn taken_over(&self) -> impl Iterator<Item = (String, Arc<Topic>)> {
-        let topics = self.copies.backlogs().into_iter();
-        topics.flat_map(|(name, topics)| topics.into_iter().map(move |topic| (name.clone(), topic)))
+    pub(super) fn taken_over(&self) -> impl Iterator<Item = Arc<Topic>> {
+        self.broker.failover_topics().filter(|topic| self.copies.answers_for(topic))
     }
 
     /// The row of a topic with `channels`. Counts are current; rates and ages are from the last measurement.
-    pub(super) fn row(&self, name: String, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
+    pub(super) fn row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
         let (stats, rate) = (topic.stats(), self.rates.lock().counts.rate(topic.number()));
         let all = topic.channels();
         TopicRow {
-            topic: name,
+            topic: topic.name().to_string(),
             paused: stats.paused,
             copied: topic.is_replicated(),
             depth: stats.depth,
@@ -58,8 +60,8 @@ impl Watch {
     }
 
     /// Like [`Self::row`] with current ages, which may have to be read from disk.
-    pub(super) async fn exact_row(&self, name: String, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
-        let (mut row, rates) = (self.row(name, topic, channels), Arc::clone(&self.rates.lock()));
+    pub(super) async fn exact_row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
+        let (mut row, rates) = (self.row(topic, channels), Arc::clone(&self.rates.lock()));
         let age = |(_, published)| self.age(published);
         let oldest = (row.depth > 0).then(|| topic.unseen_from());
         row.oldest_ms = rates.published(topic, topic.number(), oldest).await.map(age);
