@@ -73,7 +73,7 @@ pub enum Answer {
 
 /// The bytes are not a hello that this program can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the stream does not begin as one between bruit nodes does")]
+#[error("the stream does not begin with bruit's handshake")]
 pub struct InvalidHello;
 
 impl Hello {

@@ -32,7 +32,7 @@ impl<'a> Quantity<'a> {
         !self.fraction.is_empty()
     }
 
-    /// The number times `scale`, rounded. `None` if that is more than anybody means.
+    /// The number times `scale`, rounded. `None` on overflow.
     pub(crate) fn times(&self, scale: u64) -> Option<u64> {
         let whole: u64 = if self.whole.is_empty() { 0 } else { self.whole.parse().ok()? };
         let fraction: f64 = format!("0.{}0", self.fraction).parse().ok()?;

@@ -144,7 +144,7 @@ pub enum Tell {
 
 /// The bytes are not valid on a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the peer does not speak as nodes of bruit do over a link")]
+#[error("the peer violated the relay protocol")]
 pub struct InvalidRelay;
 
 impl Open {

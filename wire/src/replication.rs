@@ -61,9 +61,9 @@ pub enum Frame {
     Later,
 }
 
-/// The bytes are no frame, or a longer one than is accepted.
+/// The bytes are not a frame, or a longer one than is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the other node does not speak as one that copies messages")]
+#[error("the peer violated the replication protocol")]
 pub struct InvalidReplicationFrame;
 
 impl Frame {

@@ -35,7 +35,7 @@ pub fn parse_size(text: &str) -> Result<u64, InvalidSize> {
     let is_named = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(quantity.unit()));
     let unit = UNITS.iter().find(|(_, names)| is_named(names));
     let (scale, _) = unit.filter(|_| rest.is_empty()).ok_or(InvalidSize::Malformed)?;
-    // There is no half of a byte: 1.000 is somebody's thousand.
+    // Bytes have no fractions, and in some locales 1.000 means a thousand.
     if *scale == 1 && quantity.is_fractional() {
         return Err(InvalidSize::Malformed);
     }

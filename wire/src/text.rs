@@ -7,7 +7,7 @@
 pub struct NotText {
     /// The line, from 1.
     pub line: usize,
-    /// The first byte that does not belong into a text.
+    /// The first byte that does not belong in a text.
     pub byte: u8,
 }
 
@@ -18,7 +18,7 @@ pub enum Encoding {
     Utf8,
     /// As Windows programs write what they call Unicode.
     Utf16 {
-        /// Whether the first byte of two is the larger one.
+        /// Whether the high byte comes first.
         big_endian: bool,
     },
 }

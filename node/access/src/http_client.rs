@@ -250,9 +250,9 @@ impl HttpClient {
         if kept.len() >= SERVERS_MAX && !kept.contains_key(server) {
             kept.pop_first();
         }
-        let resting = kept.entry(server.clone()).or_default();
-        if resting.len() < KEPT_MAX {
-            resting.push(sender);
+        let idle = kept.entry(server.clone()).or_default();
+        if idle.len() < KEPT_MAX {
+            idle.push(sender);
         }
         drop(kept);
         Ok(answer)
@@ -261,8 +261,8 @@ impl HttpClient {
     /// Take the most recently used connection to a server: it is the least likely to be closed soon.
     fn take(&self, server: &HttpServer) -> Option<Sender> {
         let mut kept = self.kept.lock();
-        let resting = kept.get_mut(server)?;
-        std::iter::from_fn(|| resting.pop()).find(|sender| !sender.is_closed())
+        let idle = kept.get_mut(server)?;
+        std::iter::from_fn(|| idle.pop()).find(|sender| !sender.is_closed())
     }
 
     async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Sender, RequestError> {

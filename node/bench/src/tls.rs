@@ -35,7 +35,7 @@ impl Tls {
             .with_custom_certificate_verifier(anyone)
             .with_no_client_auth();
         let name = ServerName::from(address.ip());
-        let mut tls = ClientConnection::new(Arc::new(config), name).context("TLS cannot begin")?;
+        let mut tls = ClientConnection::new(Arc::new(config), name).context("cannot start TLS")?;
         // A send waits for the socket, so the buffer does not grow.
         tls.set_buffer_limit(None);
         Ok(Self(Box::new(tls)))

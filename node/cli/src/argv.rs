@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ffi::OsString};
 
 use clap::{ArgAction, Command};
 
-/// What programs make of a hyphen: Unicode's hyphens, dashes and minus.
+/// What word processors turn a hyphen into: Unicode's hyphens, dashes and minus.
 const DASHES: [char; 7] =
     ['\u{2010}', '\u{2011}', '\u{2012}', '\u{2013}', '\u{2014}', '\u{2015}', '\u{2212}'];
 
@@ -63,7 +63,7 @@ fn with_go_values(argv: Vec<OsString>, command: &Command) -> Vec<OsString> {
 }
 
 /// Return what to type in place of an argument that begins with a dash from a chat or a word processor, if there is one.
-/// Text with white space is no flag.
+/// Text with white space is not a flag.
 pub(super) fn refusal(argv: &[OsString]) -> Option<String> {
     let typed =
         argv.iter().skip(1).take_while(|argument| *argument != "--").filter_map(|argument| argument.to_str());
@@ -78,7 +78,7 @@ pub(super) fn refusal(argv: &[OsString]) -> Option<String> {
         let name = name.replace(DASHES, "-");
         Some(format!(
             "{text:?} begins with a dash that is not the one on the keyboard: write {dashes}{name}{value}, or put -- before \
-             it if it is no flag"
+             it if it is not a flag"
         ))
     })
 }

@@ -20,7 +20,7 @@ use super::{
     topics::{self, Order, Rows},
 };
 
-const EXIT_CODES: &str = "All nodes of the mesh do it; one that is down does it when it is back.\n\n\
+const EXIT_CODES: &str = "This applies to the whole mesh. A node that is down catches up when it returns.\n\n\
     Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name, 4 some nodes did not respond.";
 
 /// Arguments of `bruit topic`.
@@ -70,9 +70,9 @@ struct HowArgs {
 enum Action {
     /// Create it
     Create,
-    /// Hold its messages back until `unpause`; publishes go on
+    /// Stop deliveries until `unpause`; publishes are still accepted
     Pause,
-    /// Let its messages go on
+    /// Resume deliveries
     Unpause,
     /// Drop its messages
     Empty,

@@ -68,7 +68,7 @@ fn table(rows: &[Row]) -> String {
     table
 }
 
-/// The settings for everybody who can reach the node. URLs are shortened to their hosts, for the rest may hold a secret.
+/// The settings for everybody who can reach the node. URLs are shortened to their hosts, since the rest may hold a secret.
 pub(super) fn for_viewers(rows: &[Row]) -> String {
     json(rows, |value| {
         let parts = value.split(',').map(|part| match part.split_once("://") {

@@ -1,4 +1,4 @@
-//! The question before a command that costs messages.
+//! Asks for confirmation before a command drops messages.
 
 use std::{
     io::{self, IsTerminal},

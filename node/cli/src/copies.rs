@@ -1,4 +1,4 @@
-//! How many nodes keep each node's messages, and who hands out those of nodes that are away.
+//! How many nodes keep each node's messages, and who serves those of absent nodes.
 
 use std::collections::BTreeMap;
 

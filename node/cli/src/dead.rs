@@ -38,17 +38,17 @@ pub(super) struct DeadArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Have the channel that gave them up deliver them again, or another one
+    /// Deliver them again, in their original channel or in another
     Redrive {
-        /// The channel that gave them up: TOPIC/CHANNEL
+        /// The channel in which they failed: TOPIC/CHANNEL
         #[arg(value_parser = QueueName::parse_channel)]
         channel: QueueName,
         #[command(flatten)]
         selector: SelectorArgs,
-        /// Deliver so many of them a second on each node, such as 50/s
+        /// Deliver at most this many a second on each node, such as 50/s
         #[arg(long, value_name = "N", value_parser = history::rate)]
         rate: Option<u64>,
-        /// Give them to this channel of the topic, to try a mended consumer
+        /// Deliver them to this channel of the topic instead, to try a fixed consumer
         #[arg(long, value_name = "CHANNEL")]
         into: Option<ChannelName>,
         /// Only count the messages
@@ -59,7 +59,7 @@ enum Action {
     },
     /// Drop them
     Purge {
-        /// The channel that gave them up: TOPIC/CHANNEL
+        /// The channel in which they failed: TOPIC/CHANNEL
         #[arg(value_parser = QueueName::parse_channel)]
         channel: QueueName,
         #[command(flatten)]
@@ -98,7 +98,7 @@ pub(super) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The channel that gave up dead letters, and the one that holds them, whichever of them was named.
+/// The original channel and its dead-letter channel, given the name of either.
 async fn both(http: &Http, named: &QueueName) -> anyhow::Result<(ChannelName, ChannelName)> {
     let (topic, channel) = (&named.topic, named.channel.as_ref().context("name a channel too")?);
     if !is_dead_letter_channel(channel) {

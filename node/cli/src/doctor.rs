@@ -1,4 +1,4 @@
-//! `bruit doctor` and `bruit top`: what the web UI's overview shows, in a terminal. The nodes judge; this only writes it down.
+//! `bruit doctor` and `bruit top`: what the web UI's overview shows, in a terminal. The nodes make the diagnosis.
 
 use std::process::ExitCode;
 
@@ -40,7 +40,9 @@ pub(super) struct DoctorArgs {
 
 /// Arguments of `bruit top`.
 #[derive(Debug, Args)]
-#[command(after_help = "Shows the whole mesh, anew every second until Ctrl-C. Into a pipe it prints once.")]
+#[command(
+    after_help = "Shows the whole mesh, refreshed every second until Ctrl-C. Into a pipe it prints once."
+)]
 pub(super) struct TopArgs {
     #[command(flatten)]
     node: NodeArgs,

@@ -30,7 +30,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Arguments of `bruit drain`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The node refuses publishes from now on, hands out what it holds to consumers on any node, and gives \
+    after_help = "The node refuses publishes from now on, delivers its backlog to consumers on any node, and gives \
     the rest, history included, to other nodes. With --wait, the command shows what is left, and takes the node out of the mesh \
     as soon as nothing would be lost with its disk: it can be stopped then, and its disk thrown away. Messages that no \
     other node keeps (--copies 1, --topic-copies) stay until somebody reads them or empties their channel.\n\n\
@@ -59,7 +59,7 @@ struct Handover {
     history: u64,
     /// Bytes still to send.
     bytes_left: u64,
-    /// Other nodes that have all others, and how many are to.
+    /// How many replicas have caught up, and how many are needed.
     complete: u64,
     wanted: u64,
 }

@@ -70,7 +70,7 @@ pub(super) struct PeekArgs {
 /// Arguments of `bruit skip`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "What a consumer has is left to it. `bruit replay` brings skipped messages back for as long as the \
+    after_help = "Messages in flight are not skipped. `bruit replay` brings skipped messages back for as long as the \
     topic has them.\n\n\
     Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name, 4 some nodes did not respond."
 )]
@@ -93,8 +93,8 @@ pub(super) struct SkipArgs {
 /// Arguments of `bruit replay`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The channel gets those of the messages that it is done with, while new ones go on. A topic keeps what \
-    everybody is done with for a moment only.\n\n\
+    after_help = "Redelivers messages that the channel has finished, interleaved with new ones. Without the \
+    policy `keep`, a topic retains finished messages only briefly.\n\n\
     Exit codes: 0 done, 3 unknown name, 4 some nodes did not respond."
 )]
 pub(super) struct ReplayArgs {
@@ -103,10 +103,10 @@ pub(super) struct ReplayArgs {
     channel: QueueName,
     #[command(flatten)]
     selector: SelectorArgs,
-    /// Deliver so many of them a second on each node, such as 50/s
+    /// Deliver at most this many a second on each node, such as 50/s
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<u64>,
-    /// Make the channel if there is none
+    /// Create the channel if it does not exist
     #[arg(long)]
     create: bool,
     /// Only count the messages

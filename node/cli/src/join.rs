@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 #[command(
     after_help = "The node remembers the members it meets and finds them again after a restart. Addresses \
-    that should be tried at every start belong into --join of `bruit serve`.\n\nExit codes: 0 all have \
+    that should be tried at every start belong in --join of `bruit serve`.\n\nExit codes: 0 all have \
     joined, 4 some have, 1 none has within 5 s; the node keeps trying."
 )]
 pub(super) struct JoinArgs {

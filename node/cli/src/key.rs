@@ -52,7 +52,7 @@ enum KeyCommand {
     List(MeshArgs),
     /// Make every node accept one more key
     Install {
-        /// The key, or - to read it from standard input, so that it is in no list of processes
+        /// The key, or - to read it from standard input, so that `ps` does not show it
         #[arg(value_name = "KEY")]
         key: String,
         #[command(flatten)]
@@ -75,7 +75,7 @@ struct OneKeyArgs {
     mesh: MeshArgs,
 }
 
-/// Which mesh, and how to be let in.
+/// Which mesh, and the secret that authorises the request.
 #[derive(Debug, Args)]
 #[command(after_help = "Exit codes: 0 all live nodes did it, 4 some did not, 1 none did.")]
 struct MeshArgs {
@@ -85,7 +85,7 @@ struct MeshArgs {
     /// itself can be given as [env: BRUIT_CLUSTER_SECRET]
     #[arg(long, value_name = "FILE")]
     cluster_secret_file: Option<String>,
-    /// How to write it
+    /// Output format
     #[arg(short, long, value_enum)]
     output: Option<Output>,
 }

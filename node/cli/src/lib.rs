@@ -77,7 +77,7 @@ const USAGE: u8 = 2;
 const NOT_FOUND: u8 = 3;
 /// Exit code of a command that was only partly done.
 const IN_PART: u8 = 4;
-/// Exit code when something was checked and is not well.
+/// Exit code when something was checked and is unhealthy.
 const UNHEALTHY: u8 = 5;
 
 /// Success, or "partly done" if any node is missing.
@@ -137,7 +137,7 @@ enum Command {
     Stat(stat::StatArgs),
     /// Say what is wrong in the mesh
     Doctor(doctor::DoctorArgs),
-    /// Show what the mesh is doing, again and again
+    /// Show a live overview of the mesh
     Top(doctor::TopArgs),
     /// Check whether one node is alive, or ready for publishes
     Health(health::HealthArgs),
@@ -153,7 +153,7 @@ enum Command {
     Topic(change::TopicArgs),
     /// Create, pause, empty, delete or show a channel on all nodes
     Channel(change::ChannelArgs),
-    /// Show messages of a topic or channel, and take none
+    /// Show messages of a topic or channel without consuming them
     Peek(history::PeekArgs),
     /// Have a channel skip messages
     Skip(history::SkipArgs),
@@ -167,7 +167,7 @@ enum Command {
     Export(definitions::ExportArgs),
     /// Make the mesh have the topics, channels, pauses and policies of a file
     Import(definitions::ImportArgs),
-    /// Show who needs the disk
+    /// Show what takes up disk space
     Usage(usage::UsageArgs),
     /// Show which nodes hold a topic
     Lookup(lookup::LookupArgs),

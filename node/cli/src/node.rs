@@ -112,7 +112,7 @@ fn address(text: &str) -> Result<HttpServer, String> {
     Ok(beside(&endpoint).unwrap_or(HttpServer::plain(endpoint)))
 }
 
-/// The HTTP side of the node where clients connect to `address`. `None` if that has not the usual port, so that the
+/// The HTTP side of the node where clients connect to `address`. `None` if that is not the usual port, so that the
 /// port for HTTP is anybody's guess.
 pub(super) fn beside(address: &Endpoint) -> Option<HttpServer> {
     let endpoint = Endpoint::new(address.host(), HTTP_PORT).filter(|_| address.port() == TCP_PORT)?;

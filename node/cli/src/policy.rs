@@ -1,4 +1,4 @@
-//! `bruit policy`: what the whole mesh is to do with topics and channels whose names match a pattern.
+//! `bruit policy`: mesh-wide settings for topics and channels whose names match a pattern.
 
 use std::{collections::BTreeMap, env, process::ExitCode};
 
@@ -28,8 +28,8 @@ const QUEUES_NAMED: usize = 5;
 /// Arguments of `bruit policy`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Policies:\n{}\nFor each of them the most specific pattern decides. A change holds on all nodes, also on those that are \
-     away, when they are back.",
+    "Policies:\n{}\nFor each of them the most specific pattern decides. A change applies to all nodes. Those that are \
+     down pick it up when they return.",
     KEYS.iter().map(|(key, what)| format!("  {key:<14} {what}\n")).collect::<String>()
 ))]
 pub(super) struct PolicyArgs {
@@ -65,7 +65,7 @@ enum Action {
     },
     /// List all policies
     Ls(ShowArgs),
-    /// Show which policies hold for a topic or channel
+    /// Show which policies apply to a topic or channel
     Explain {
         /// The topic, or one of its channels: TOPIC/CHANNEL
         queue: QueueName,
@@ -80,7 +80,7 @@ pub(super) struct Confirmation {
     /// Only show what the change would delete or make dead letters of
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Do not ask, whatever it costs
+    /// Do not ask for confirmation
     #[arg(long)]
     pub(super) yes: bool,
 }

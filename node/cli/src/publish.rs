@@ -144,7 +144,7 @@ pub(super) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         outcome = publisher.run(chunks) => outcome.map(|()| 0),
     };
     publisher.bar.finish_and_clear();
-    // Whether anybody reads the count must not decide about the exit code: a script would publish all of it again.
+    // Whether anybody reads the count must not affect the exit code: a script would publish all of it again.
     let _ = writeln!(io::stdout(), "{} acknowledged", publisher.acknowledged);
     publisher.tell_changes();
     match outcome {
@@ -355,7 +355,7 @@ impl Publisher {
         (messages, size)
     }
 
-    /// Say behind `separator` which line to continue from. Arguments are few enough to be given again.
+    /// After `separator`, say which line to continue from. Arguments are few enough to be given again.
     fn how_to_go_on(&self, separator: &str) -> String {
         if self.source.is_none() {
             return String::new();

@@ -128,7 +128,7 @@ async fn figures(args: &StatArgs, named: &mut BTreeSet<NodeId>) -> anyhow::Resul
     match queues::document_of(&http, &args.topic).await {
         Ok(Some(document)) => of_mesh(args, &document, named),
         Ok(None) => Ok(None),
-        // An nsqd knows only itself. What does not answer at all does not answer this either.
+        // An nsqd knows only itself. If nothing answers at all, this reports the error.
         Err(_) => of_nodes(args, [http]).await,
     }
 }

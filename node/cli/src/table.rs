@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::node::NodeArgs;
 
-/// How to write it.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Output {
     /// Columns; the default on a terminal

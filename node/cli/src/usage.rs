@@ -1,4 +1,4 @@
-//! `bruit usage`: who needs the disk, on all nodes of the mesh.
+//! `bruit usage`: what takes up disk space, on all nodes of the mesh.
 
 use std::{cmp::Reverse, collections::BTreeMap, process::ExitCode};
 
@@ -21,7 +21,7 @@ const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
 /// Arguments of `bruit usage`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "`history` is what everybody is done with: the policy `keep` says how much of it stays. Channels that \
+    after_help = "`history` is what all channels have finished: the policy `keep` says how much of it stays. Channels that \
     need the same messages share their bytes, so the sum may be less. `replicas on NODE` is what that node keeps \
     for the others.\n\nExit codes: 0 done, 4 some nodes did not respond."
 )]
@@ -32,7 +32,7 @@ pub(super) struct UsageArgs {
     show: ShowArgs,
 }
 
-/// Show who needs the disk.
+/// Show what takes up disk space.
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.

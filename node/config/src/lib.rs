@@ -153,7 +153,7 @@ impl Default for Alarms {
     }
 }
 
-/// A URL to which a server is sent news.
+/// A URL that receives notifications.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Webhook {
     /// The server.

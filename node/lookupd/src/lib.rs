@@ -78,6 +78,6 @@ impl Beginnings for KnownChannels {
     }
 
     fn must_ask(&self, topic: &Arc<Topic>) -> bool {
-        self.lookups.is_to_ask(topic)
+        self.lookups.queue_if_needed(topic)
     }
 }

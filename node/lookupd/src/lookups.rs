@@ -95,7 +95,7 @@ impl Lookups {
 
     /// Whether nsqlookupds must first be asked for the channels of a new topic. If so, the topic is now queued for
     /// that.
-    pub(super) fn is_to_ask(&self, topic: &Arc<Topic>) -> bool {
+    pub(super) fn queue_if_needed(&self, topic: &Arc<Topic>) -> bool {
         let asking = self.asking.get().filter(|_| !self.wanted.lock().is_empty());
         let new = New { topic: Arc::clone(topic), came: Instant::now() };
         asking.is_some_and(|asking| asking.send(new).is_ok())

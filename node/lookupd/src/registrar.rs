@@ -230,7 +230,7 @@ impl Session {
     async fn hear(&mut self) -> io::Error {
         match self.conn.reader.read_buf(&mut self.input).await {
             Ok(0) => io::Error::other("it closed the connection"),
-            Ok(_) => io::Error::other("it answers what nobody asked"),
+            Ok(_) => io::Error::other("it sent an unexpected response"),
             Err(error) => error,
         }
     }

@@ -143,7 +143,7 @@ fn journal(journal: &JournalConfig, problems: &mut Vec<String>) {
         problems.push(problem);
     } else if !size.is_multiple_of(ALIGNMENT as u64) {
         let below = Size::show(&(size - size % ALIGNMENT as u64));
-        problems.push(format!("--segment-size is {size}, no multiple of {ALIGNMENT}: write {below}, say"));
+        problems.push(format!("--segment-size is {size}, not a multiple of {ALIGNMENT}: write {below}, say"));
     }
     let delays = Duration::ZERO..=FINISH_DELAY_MAX;
     problems.extend(within(GoDuration, "finish-delay", journal.finish_delay, delays));
@@ -241,7 +241,7 @@ mod tests {
             config.journal.segment_size = 4096;
         });
         refuses("from 64KiB to 1GiB", |config| config.journal.segment_size = 2 << 30);
-        refuses("--segment-size is 1000000, no multiple of 4096: write 976KiB, say", |config| {
+        refuses("--segment-size is 1000000, not a multiple of 4096: write 976KiB, say", |config| {
             config.journal.segment_size = 1_000_000;
         });
     }

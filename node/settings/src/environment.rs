@@ -13,7 +13,7 @@ use super::{
 };
 use crate::text::plain;
 
-/// Environment variables that are read begin so.
+/// The prefix of bruit's environment variables.
 const PREFIX: &str = "BRUIT_";
 /// Environment variable that names the file, unless `--config` does.
 const FILE_VARIABLE: &str = "BRUIT_CONFIG";
@@ -76,7 +76,7 @@ fn turns_off(setting: &Setting, defaults: &Config) -> bool {
 /// As [`plain`], for the setting `name`.
 ///
 /// # Errors
-/// There are messages where the value leads as it is. The error completes a sentence that begins with the value.
+/// A data directory exists under the literal value. The error completes a sentence that begins with the value.
 pub(super) fn meant<'a>(name: &str, value: &'a str) -> Result<&'a str, String> {
     let meant = plain(value);
     if name == "data-path" && meant != value && Path::new(value).exists() {

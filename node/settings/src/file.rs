@@ -55,7 +55,7 @@ pub(super) fn parse(path: &Path, content: &str) -> Result<File, Vec<String>> {
             continue;
         };
         if setting.shape == Shape::Hidden {
-            let hint = "does not belong into this file: put it into one of its own and name that with";
+            let hint = "does not belong in this file: put it in one of its own and name that with";
             problems.push(format!("{}: {name} {hint} {name}_file", place(line)));
             continue;
         }
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(unknown("[limits]\nmax_rdy_count = 1"), ["f:1: limits is not a setting"]);
         assert_eq!(
             refusal("cluster_secret = \"abc\""),
-            ["f:1: cluster_secret does not belong into this file: put it into one of its own and name that \
+            ["f:1: cluster_secret does not belong in this file: put it in one of its own and name that \
               with cluster_secret_file"]
         );
         assert_eq!(unknown("node_id = 1"), ["f:1: node_id is not a setting (did you mean id?)"]);

@@ -156,7 +156,7 @@ impl Form<PathBuf> for PathText {
         }
         if text == "~" || text.starts_with("~/") {
             return Err(format!(
-                "begins with ~, which only a shell replaces: write the whole path, or ./{text} if the directory is called so"
+                "begins with ~, which only a shell replaces: write the whole path, or ./{text} if that is the directory's name"
             ));
         }
         Ok(text.into())

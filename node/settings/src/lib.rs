@@ -188,7 +188,7 @@ fn apply(mut config: Config, texts: &Texts, warnings: &mut Vec<String>) -> Resul
     tls::settle(&mut config.tls, texts, warnings);
     mesh::settle(&mut config.mesh, |name| texts.contains_key(name));
     let secret_file = texts.get("cluster-secret-file").map(|given| given.text.as_str());
-    mesh::doubt(&config.mesh, secret_file, warnings);
+    mesh::warn(&config.mesh, secret_file, warnings);
     // A port that the user names is the only one to use.
     config.mesh.any_port &= !texts.contains_key("gossip-address") && !texts.contains_key("mesh-address");
     Ok(config)

@@ -117,7 +117,7 @@ pub(super) fn settle(mesh: &mut MeshConfig, given: impl Fn(&str) -> bool) {
 }
 
 /// Warn of settings that may work, but are most likely mistakes.
-pub(super) fn doubt(mesh: &MeshConfig, secret_file: Option<&str>, warnings: &mut Vec<String>) {
+pub(super) fn warn(mesh: &MeshConfig, secret_file: Option<&str>, warnings: &mut Vec<String>) {
     for peer in mesh.join.iter().filter(|peer| [4150, 4151].contains(&peer.port())) {
         warnings.push(format!(
             "--join {peer} names a port for clients, but nodes usually meet at {GOSSIP_PORT}: write --join {}",
@@ -129,7 +129,7 @@ pub(super) fn doubt(mesh: &MeshConfig, secret_file: Option<&str>, warnings: &mut
     }
 }
 
-/// Whether every user of this machine can read the file, which takes a way to it through all folders.
+/// Whether every user of this machine can read the file, which also needs access to all its parent directories.
 fn is_open(path: &str) -> bool {
     let allows =
         |path: &Path, bit| fs::metadata(path).is_ok_and(|found| found.permissions().mode() & bit != 0);
@@ -164,7 +164,7 @@ pub(super) fn check(mesh: &MeshConfig, problems: &mut Vec<String>) {
     }
     if gossip.ip() != quic.ip() && !gossip.ip().is_unspecified() && !quic.ip().is_unspecified() {
         problems.push(format!(
-            "--mesh-address is at {} and --gossip-address at {}: give both the same IP address, for peers \
+            "--mesh-address is at {} and --gossip-address at {}: give both the same IP address, since peers \
              look for both at one",
             quic.ip(),
             gossip.ip()

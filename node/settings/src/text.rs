@@ -1,4 +1,4 @@
-//! Texts that commands and settings read: those in files, and those that no shell has read.
+//! Reads text files, and cleans up values that have not passed through a shell.
 #![expect(clippy::disallowed_types, reason = "the command line reads files itself")]
 
 use std::{
@@ -24,7 +24,7 @@ pub fn read(path: &Path, max: u64) -> io::Result<String> {
     decode_text(&content).map_err(io::Error::other)
 }
 
-/// The value that is meant with one that no shell has read: files of variables from Windows leave a `\r` at its end, and
+/// Clean up a value that has not passed through a shell. Env files from Windows leave a `\r` at its end, and
 /// Docker and YAML leave quotes around it.
 pub fn plain(value: &str) -> &str {
     let value = value.strip_suffix('\r').unwrap_or(value);

@@ -17,7 +17,7 @@ pub fn check<S: Software>(world: &World<S>) -> Vec<Finding> {
         findings.extend(missing_channel(host));
     }
     findings.extend(unequal_names(world));
-    findings.extend(graves(world));
+    findings.extend(surviving_deletes(world));
     findings
 }
 
@@ -172,7 +172,7 @@ pub fn unequal_notes<S: Software>(world: &mut World<S>) -> Option<Finding> {
 
 /// I11: a deleted name is known nowhere and held nowhere, unless the only node that knew of the deletion is gone
 /// for good.
-fn graves<S: Software>(world: &World<S>) -> Vec<Finding> {
+fn surviving_deletes<S: Software>(world: &World<S>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, by) in world.guard.deletions() {
         let views = || world.live().filter_map(|host| Some((host, &host.process.as_ref()?.view)));

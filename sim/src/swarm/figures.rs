@@ -6,7 +6,7 @@ use bruit_gossip::{MemberState, NodeId};
 
 use super::{
     check::{Truth, check, disagreement},
-    host::{Host, Wish},
+    host::{Host, Request},
     net::{HostId, Weather},
     release::Versions,
     scenario::name,
@@ -74,7 +74,7 @@ impl Sample {
         let topic = name(&format!("new-{}", self.number), None);
         let publisher = self.anybody();
         let node = self.world.hosts[publisher].node;
-        self.world.wish(publisher, Wish::Use(topic.clone()));
+        self.world.request(publisher, Request::Use(topic.clone()));
         let mut arrivals = self.until(|host| {
             let view = host.process.as_ref().map(|process| &process.view);
             view.is_some_and(|view| {
@@ -118,7 +118,7 @@ impl Sample {
         let nodes = self.world.hosts.len();
         for number in 0..nodes {
             let topic = name(&format!("topic-{}", number / 3), Some("channel"));
-            self.world.wish(number, Wish::Use(topic));
+            self.world.request(number, Request::Use(topic));
         }
         self.world.run_until(self.world.now() + Duration::from_secs(5));
         let mut sides: Vec<(u64, HostId)> = (0..nodes).map(|host| (self.dice.roll(), host)).collect();
@@ -129,12 +129,12 @@ impl Sample {
         let heals = self.world.now() + cut;
         for number in 0..8 {
             self.world.run_until(self.world.now() + cut / 10);
-            let wish = match number {
-                6 | 7 => Wish::Delete(name(&format!("topic-{number}"), None)),
-                _ => Wish::Use(name(&format!("made-apart-{}", number / 2), Some("channel"))),
+            let request = match number {
+                6 | 7 => Request::Delete(name(&format!("topic-{number}"), None)),
+                _ => Request::Use(name(&format!("made-apart-{}", number / 2), Some("channel"))),
             };
             let somebody = self.anybody();
-            self.world.wish(somebody, wish);
+            self.world.request(somebody, request);
         }
         self.world.run_until(heals);
         self.world.net.heal();
@@ -147,7 +147,7 @@ impl Sample {
         let nodes = self.world.hosts.len();
         for topic in 0..topics {
             let name = name(&format!("topic-{topic}"), Some("channel"));
-            self.world.wish(topic % nodes, Wish::Use(name));
+            self.world.request(topic % nodes, Request::Use(name));
         }
         self.world.run_until(self.world.now() + Duration::from_secs(60));
         let sent = |world: &World<Versions>| (0..nodes).map(|host| world.net.sent(host)).collect::<Vec<_>>();

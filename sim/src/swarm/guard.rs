@@ -71,10 +71,10 @@ impl<S: Software> World<S> {
         let mut risen = Vec::new();
         for (name, _) in self.guard.deletions() {
             let is_known = process.view.knows_name(name);
-            if is_known && process.buried.remove(name) {
+            if is_known && process.deleted.remove(name) {
                 risen.push(name.clone());
             } else if !is_known && was_deleted(&process.view, name) {
-                process.buried.insert(name.clone());
+                process.deleted.insert(name.clone());
             }
         }
         for name in risen {

@@ -6,7 +6,7 @@ use bruit_gossip::{Name, Profile};
 use bruit_wire::{ChannelName, TopicName};
 
 use super::{
-    host::Wish,
+    host::Request,
     net::{Distance, HostId, Weather},
     poison::Kind,
     release::Release,
@@ -45,7 +45,7 @@ pub enum Action {
     /// Give a node's process time only now and then, for a while.
     Starve(HostId, Duration),
     /// Let a user ask something of a node.
-    Wish(HostId, Wish),
+    Request(HostId, Request),
     /// Put a host on a side of the network.
     Put(HostId, usize),
     /// Lose everything from one side to another.
@@ -203,17 +203,20 @@ impl Plan<'_> {
             let (topic, channel) = (self.dice.below(12), self.dice.below(4));
             let channel = (number % 3 != 0).then(|| format!("channel-{channel}"));
             let user = self.somebody();
-            self.at(at, Action::Wish(user, Wish::Use(name(&format!("topic-{topic}"), channel.as_deref()))));
+            self.at(
+                at,
+                Action::Request(user, Request::Use(name(&format!("topic-{topic}"), channel.as_deref()))),
+            );
         }
         for number in 0..4 {
             let topic = format!("topic-{number}-to-go");
             self.times(1, 4, |plan| {
                 let (at, user) = (plan.dice.between(1_500, plan.begin - 2_000), plan.somebody());
-                plan.at(at, Action::Wish(user, Wish::Use(name(&topic, Some("channel-to-go")))));
+                plan.at(at, Action::Request(user, Request::Use(name(&topic, Some("channel-to-go")))));
             });
             let channel = (number % 2 == 1).then_some("channel-to-go");
             let (at, user) = (self.some_time(500), self.somebody());
-            self.at(at, Action::Wish(user, Wish::Delete(name(&topic, channel))));
+            self.at(at, Action::Request(user, Request::Delete(name(&topic, channel))));
         }
     }
 }
@@ -277,10 +280,10 @@ fn leave(plan: &mut Plan<'_>) {
     let at = plan.some_time(8_000);
     for host in plan.some(30) {
         let delay = plan.dice.below(500);
-        plan.at(at + delay, Action::Wish(host, Wish::Leave));
+        plan.at(at + delay, Action::Request(host, Request::Leave));
         match plan.dice.below(4) {
             0 => plan.at(at + delay + 300, Action::Kill(host)),
-            1 => plan.at(at + delay + 5_000, Action::Wish(host, Wish::Join)),
+            1 => plan.at(at + delay + 5_000, Action::Request(host, Request::Join)),
             _ => {}
         }
     }
@@ -431,7 +434,7 @@ fn upgrade(plan: &mut Plan<'_>) {
         let at = plan.begin + turn * apart;
         plan.at(at, Action::Install(host, release));
         if plan.dice.chance(700) {
-            plan.at(at, Action::Wish(host, Wish::Leave));
+            plan.at(at, Action::Request(host, Request::Leave));
         }
         let down = plan.dice.between(50, 1_000);
         plan.at(at + 50, Action::Kill(host));
@@ -463,7 +466,9 @@ mod tests {
                 let plan = draw();
                 assert!(plan.is_sorted_by_key(|(at, _)| *at), "{}", scenario.name);
                 assert_eq!(plan, draw());
-                assert!(plan.iter().any(|(_, action)| matches!(action, Action::Wish(_, Wish::Delete(_)))));
+                assert!(
+                    plan.iter().any(|(_, action)| matches!(action, Action::Request(_, Request::Delete(_))))
+                );
             }
         }
     }
@@ -473,8 +478,8 @@ mod tests {
         for scenario in SCENARIOS {
             let plan = scenario.plan(&mut Dice::new(3), 30).actions;
             let deleted_from =
-                plan.iter().position(|(_, action)| matches!(action, Action::Wish(_, Wish::Delete(_))));
-            let to_go = |action: &Action| matches!(action, Action::Wish(_, Wish::Use(name)) if name.topic.as_str().ends_with("to-go"));
+                plan.iter().position(|(_, action)| matches!(action, Action::Request(_, Request::Delete(_))));
+            let to_go = |action: &Action| matches!(action, Action::Request(_, Request::Use(name)) if name.topic.as_str().ends_with("to-go"));
             let last_use = plan.iter().rposition(|(_, action)| to_go(action));
             assert!(last_use < deleted_from, "{}", scenario.name);
         }

@@ -88,7 +88,7 @@ impl AuthServer {
                 .map(|endpoint| (HttpServer::plain(endpoint), "/auth".to_owned())),
         };
         let (server, target) = found.ok_or_else(|| {
-            format!("is no authorisation server: {text:?} should be host:port or https://host:port/path")
+            format!("is not an authorisation server: {text:?} should be host:port or https://host:port/path")
         })?;
         Ok(Self { text: redacted(text), server, target })
     }

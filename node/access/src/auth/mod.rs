@@ -74,7 +74,7 @@ pub struct Undecided;
 #[derive(Debug, thiserror::Error)]
 pub enum AuthError {
     /// The file of tokens cannot be used.
-    #[error("{}{problem}; the node does not start without it, for it would not know whom to let in", path.display())]
+    #[error("{}{problem}; the node does not start without it, since it could not authorise clients", path.display())]
     Tokens {
         /// The file.
         path: PathBuf,

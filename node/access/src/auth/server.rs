@@ -159,7 +159,7 @@ impl Question {
             AuthMethod::Get => builder.method("GET"),
             AuthMethod::Post => builder.method("POST").header(CONTENT_TYPE, "application/json"),
         };
-        builder.body(self.body).map_err(|error| format!("the question cannot be put: {error}"))
+        builder.body(self.body).map_err(|error| format!("cannot build the request: {error}"))
     }
 }
 

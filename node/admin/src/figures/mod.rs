@@ -144,7 +144,7 @@ pub(crate) struct Latency {
 }
 
 impl TopicFigures {
-    /// Add what waits of the same topic of a node that is away, for this one hands it out.
+    /// Add the backlog that this node serves for an absent owner.
     fn add_backlog(&mut self, backlog: &Topic) {
         self.stats.depth += backlog.stats().depth;
         for channel in &mut self.channels {

@@ -118,21 +118,21 @@ fn relay(out: &mut Exposition, report: &RelayReport) {
 }
 
 fn copies(out: &mut Exposition, report: &ReplicationReport) {
-    let help = "Nodes that are to keep each message, this one included.";
+    let help = "Nodes that should keep each message, this one included.";
     out.gauge("copies_wanted", help).value(report.wanted);
     let help = "Nodes that keep each new message now, this one included.";
     out.gauge("copies", help).value(report.have);
     let complete = report.holders.iter().filter(|holder| holder.complete).count();
     out.gauge("copies_holders", "Other nodes with copies, by whether they have everything.")
         .by("complete", [("true", complete), ("false", report.holders.len() - complete)]);
-    let help = "Unfinished messages that may lie on fewer nodes than wanted.";
+    let help = "Unfinished messages that may be on fewer nodes than wanted.";
     out.gauge("copies_at_risk", help).value(report.at_risk);
     let owners: Vec<_> = report.owners.iter().map(|owner| (owner.node.to_string(), owner)).collect();
     out.gauge("copies_kept", "Unfinished messages of other nodes that this one keeps, by owner.");
     for (node, owner) in &owners {
         out.sample(&[("owner", node), ("host", &owner.host)], owner.messages);
     }
-    out.gauge("copies_handed_out", "1 while this node hands out an owner's messages, else 0.");
+    out.gauge("copies_handed_out", "1 while this node serves an owner's messages, else 0.");
     for (node, owner) in &owners {
         let is_out = u8::from(owner.handed_out);
         out.sample(&[("owner", node), ("host", &owner.host)], is_out);

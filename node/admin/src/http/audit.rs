@@ -56,7 +56,7 @@ struct AdminAction<'a> {
     via: &'a str,
 }
 
-/// Who changes something: the owner of the token, or whom the request names if nobody had to show one.
+/// Who made a change: the token's owner, or else the name in the request.
 pub(super) fn author(grant: Option<&Grant>, query: &Query) -> String {
     let owner = grant.map(|grant| grant.identity.clone()).filter(|name| !name.is_empty());
     let named =

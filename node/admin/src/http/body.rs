@@ -22,7 +22,7 @@ const BODIES_MAX: usize = 256 * 1024 * 1024;
 /// A body that does not grow for this long is given up.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// A body that is incomplete after this long is given up, however steadily it grows.
-const TAKING_MAX: Duration = Duration::from_secs(60);
+const READ_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Reads request bodies.
 #[derive(Debug, Clone)]
@@ -91,7 +91,7 @@ impl Bodies {
     }
 
     async fn collect(&self, body: &mut Body, limit: usize) -> Result<Received, BodyError> {
-        let deadline = Instant::now() + TAKING_MAX;
+        let deadline = Instant::now() + READ_TIME_MAX;
         let mut room: Option<OwnedSemaphorePermit> = None;
         let mut first = Bytes::new();
         let mut rest = BytesMut::new();

@@ -142,7 +142,7 @@ async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer 
     })
 }
 
-/// Action on this node. Return how many messages were dropped; `None` if the node does not have the name.
+/// Apply the action on this node. Return how many messages were dropped; `None` if the node does not have the name.
 async fn here(state: &HttpState, name: &Name, action: Action) -> Result<Option<u64>, ApiError> {
     let mut dropped = None;
     // This node's own topic comes last: deleting it deletes what absent owners have left, which is counted before.

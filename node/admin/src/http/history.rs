@@ -283,8 +283,9 @@ pub(super) fn selected(
         SelectionInput { id: given("id"), contains: given("contains"), ..SelectionInput::default() };
     if is_from_peer {
         // A peer always sends milliseconds, however few digits they have.
-        let ms =
-            |text: Option<String>| text.map(|text| text.parse().map_err(|_| format!("{text:?} is no time")));
+        let ms = |text: Option<String>| {
+            text.map(|text| text.parse().map_err(|_| format!("{text:?} is not a time")))
+        };
         let (from_ms, to_ms) = (ms(from).transpose()?, ms(to).transpose()?);
         return Ok((Selection { from_ms, to_ms, ..written.read(now_ms, &zone)? }, Period::default()));
     }

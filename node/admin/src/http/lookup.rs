@@ -38,7 +38,7 @@ pub(super) async fn lookup(
     let owners = known.owners(&topic);
     let shown = owners.iter().filter(|owner| !owner.tombstoned);
     let mut nodes: Vec<_> = shown.map(|owner| (owner.member, owner.about)).collect();
-    // If nobody holds the topic any more, consumers go to those who hand out what is left. Otherwise relays bring it.
+    // If nobody holds the topic any more, consumers go to the replicas that serve what is left. Otherwise relays bring it.
     let failover_nodes = if owners.is_empty() { known.view().failover_nodes_of(&topic) } else { Vec::new() };
     nodes.extend(failover_nodes.into_iter().filter_map(|member| Some((member, member.about.as_deref()?))));
     // Other hosts cannot reach a Unix socket, so a node with a port relays for it.

@@ -1,4 +1,4 @@
-//! Requests that other sites' pages make in the browser of somebody who can reach this node.
+//! Protection against cross-site requests and DNS rebinding.
 //!
 //! A browser adds `Origin` to every request that may change something; other clients send none. So a page may only change
 //! what is behind the address it came from, and that has to be an address of this node: a site may let its own name lead here.
@@ -22,7 +22,7 @@ use super::reply;
 pub struct Origins {
     /// Names that the node hands out.
     own: Vec<String>,
-    /// Names of proxies before it.
+    /// Names of proxies in front of it.
     proxies: Vec<String>,
 }
 
@@ -66,7 +66,7 @@ impl Origins {
     }
 }
 
-/// A header that may not be text is one that nobody sends.
+/// A header as text. Invalid UTF-8 is replaced, so it matches no name.
 fn header(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }

@@ -27,7 +27,7 @@ const BUFFER_MAX: usize = 64 * 1024;
 /// Pause after a failed accept. Descriptors may have run out, and retrying at once does not free any.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long requests in progress may take to finish when the node stops.
-const FAREWELL_MAX: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The address that a request came from. Handlers find it among the request's extensions.
 #[derive(Debug, Clone, Copy)]
@@ -82,7 +82,7 @@ pub async fn serve_with<S, F>(
     }
     drop(listener);
     // All slots are free when the last connection has ended.
-    if timeout(FAREWELL_MAX, slots.acquire_many(max)).await.is_err() {
+    if timeout(GRACE_PERIOD, slots.acquire_many(max)).await.is_err() {
         tracing::warn!("HTTP requests are still under way; stopping without them");
     }
 }
@@ -371,6 +371,6 @@ mod tests {
         busy.write_all(b"b").await.unwrap();
         assert!(read_to_close(&mut busy).await.ends_with("\r\n\r\n2"));
         server.ended.await.unwrap();
-        assert!(begun.elapsed() < FAREWELL_MAX);
+        assert!(begun.elapsed() < GRACE_PERIOD);
     }
 }

@@ -24,8 +24,8 @@ async fn told(node: &Fixture) -> Told {
     let json = async |target| serde_json::from_str::<Value>(&node.read(target).await.1).unwrap();
     let list = |of: &Value| of.as_array().unwrap().clone();
     let text = |of: &Value| of.as_str().unwrap_or_default().to_owned();
-    let gathered = json("/ui/data?rows=10&sort=both&fresh=1").await;
-    let findings = list(&gathered["findings"]);
+    let snapshot = json("/ui/data?rows=10&sort=both&fresh=1").await;
+    let findings = list(&snapshot["findings"]);
     let findings = findings.iter().map(|one| format!("{} {}", text(&one["what"]), text(&one["says"])));
     let mut queues = Vec::new();
     for topic in list(&json("/mesh/queues").await["topics"]) {

@@ -255,7 +255,7 @@ impl Watch {
     fn client(&self, client: &ClientStats, topic: &str, channel: &str) -> ClientRow {
         let rates = Arc::clone(&self.rates.lock());
         let finished_per_s = rates.finished.rate(client.id);
-        // Little's law: what it holds, by what it finishes.
+        // Little's law: messages in flight, divided by throughput.
         let takes = client.in_flight_count as f64 / finished_per_s * 1000.0;
         ClientRow {
             id: client.client_id.clone(),

@@ -167,7 +167,7 @@ impl Sums {
 }
 
 impl DeadLetters {
-    /// Add up the letters of each channel, and put those with most in front.
+    /// Sum the dead letters of each channel, the largest first.
     pub(crate) fn merge(all: Vec<Self>, most: usize) -> Vec<Self> {
         let mut merged: BTreeMap<(String, String), Self> = BTreeMap::new();
         for mut letters in all {

@@ -72,7 +72,7 @@ pub enum Severity {
     Warn,
 }
 
-/// The time axis that all series report.
+/// The time axis that all series share.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TimeAxis {
@@ -159,7 +159,7 @@ impl ClientRow {
     }
 }
 
-/// Nodes that report a host are named with their ports.
+/// Nodes that share a host are named with their ports.
 fn disambiguate(nodes: &mut [NodeRow]) {
     let mut hosts: BTreeMap<String, usize> = BTreeMap::new();
     nodes.iter().for_each(|node| *hosts.entry(node.host.clone()).or_default() += 1);

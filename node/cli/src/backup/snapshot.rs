@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::manifest::{LOCK, MANIFEST, Manifest, write_file};
 
-/// Attempts after which the copy is taken to be slower than the node.
+/// After this many passes, assume that the node writes faster than the copy.
 const ATTEMPTS_MAX: usize = 200;
 
 /// Copy the data directory `from` into the empty directory `to`.

@@ -134,9 +134,9 @@ impl Access {
         let config = self.config.get_or_try_init(load).await.context("cannot use TLS")?;
         let host = address.host();
         let Ok(name) = ServerName::try_from(host.to_owned()) else {
-            bail!("{host:?} can be no name in a certificate: write a host name or an address")
+            bail!("{host:?} is not a valid name for a certificate: write a host name or an address")
         };
-        let tls = ClientConnection::new(Arc::clone(config), name).context("TLS cannot begin")?;
+        let tls = ClientConnection::new(Arc::clone(config), name).context("cannot start TLS")?;
         Ok(wrap(conn, Stack::tls(tls)))
     }
 }

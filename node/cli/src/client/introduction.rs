@@ -141,7 +141,7 @@ impl Client {
             Some(Compression::Deflate { .. }) if granted.deflate.is_some() => {
                 granted.deflate.map(|level| Compression::Deflate { level })
             }
-            Some(_) => bail!("the node at {address} does not compress in this way: try without"),
+            Some(_) => bail!("the node at {address} does not support this compression: try without it"),
         };
         if !access.tls && compression.is_none() {
             return Ok(());

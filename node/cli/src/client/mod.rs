@@ -236,7 +236,7 @@ impl Client {
                 (FrameType::Response, b"OK") => Reply::Ok,
                 (FrameType::Response, b"CLOSE_WAIT") => Reply::CloseWait,
                 (FrameType::Response, other) => {
-                    bail!("the node at {} gave an answer to no question: {other:?}", self.address)
+                    bail!("the node at {} sent an unexpected response: {other:?}", self.address)
                 }
                 (FrameType::Error, text) => Reply::Error(String::from_utf8_lossy(text).into_owned()),
                 (FrameType::Message, payload) => {

@@ -69,7 +69,10 @@ impl Options {
             // NSQ's library takes both spellings.
             let name = name.replace('-', "_");
             if !WITH_EFFECT.contains(&name.as_str()) && !WITHOUT_EFFECT.contains(&name.as_str()) {
-                bail!("NSQ's client library has no option {name:?}; known are {}", WITH_EFFECT.join(", "));
+                bail!(
+                    "NSQ's client library has no option {name:?}; the options are {}",
+                    WITH_EFFECT.join(", ")
+                );
             }
             options.insert(name, value.to_owned());
         }
@@ -180,7 +183,7 @@ mod tests {
             });
             outcome.unwrap_err().to_string()
         };
-        assert!(refusal(&["snapy"]).contains("has no option \"snapy\"; known are auth_secret"));
+        assert!(refusal(&["snapy"]).contains("has no option \"snapy\"; the options are auth_secret"));
         assert_eq!(refusal(&["sample_rate,half"]), "option sample_rate: \"half\" is not a number");
         assert!(refusal(&["msg_timeout,soon"]).starts_with("option msg_timeout: \"soon\""));
         assert!(refusal(&["tls_v1,perhaps"]).ends_with("is neither true nor false"));

@@ -58,7 +58,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
     let (answers, mut answered) = mpsc::unbounded_channel();
     let pace = &shared.pace;
     let place = PaceEntry { pace, number: pace.join() };
-    let (mut ready, mut under_way, mut most) = (0, 0_u64, 0);
+    let (mut ready, mut in_flight, mut most) = (0, 0_u64, 0);
     let mut follow = |client: &mut Client, most: &mut u64| {
         let share = pace.share(place.number).min(READY_MAX);
         if share != ready {
@@ -75,8 +75,8 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
         while let Some(reply) = client.take()? {
             match reply {
                 Reply::Message(Delivery { id, body }) => {
-                    under_way += 1;
-                    if under_way > OVERRUN_FACTOR * most {
+                    in_flight += 1;
+                    if in_flight > OVERRUN_FACTOR * most {
                         bail!("the node delivers more than was asked for");
                     }
                     let (topic, answers, pace) = (topic.clone(), answers.clone(), Arc::clone(pace));
@@ -87,7 +87,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
                 // The message timed out, and another consumer has it.
                 Reply::Error(text) if is_harmless(&text) => eprintln!("bruit: {address}: {text}"),
                 Reply::Error(text) => bail!("the node reports {text}"),
-                Reply::Ok | Reply::CloseWait => bail!("the node gave an answer to no question: {reply:?}"),
+                Reply::Ok | Reply::CloseWait => bail!("the node sent an unexpected response: {reply:?}"),
             }
         }
         select! {
@@ -95,9 +95,9 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
             Some(answer) = answered.recv() => {
                 // Lower RDY before finishing a message, or the node would deliver too much.
                 follow(&mut client, &mut most);
-                put(&mut client, answer, &mut under_way);
+                put(&mut client, answer, &mut in_flight);
                 while let Ok(answer) = answered.try_recv() {
-                    put(&mut client, answer, &mut under_way);
+                    put(&mut client, answer, &mut in_flight);
                 }
             }
             () = pace.changed_after(seen) => {}
@@ -120,14 +120,14 @@ async fn close(mut client: Client, mut answered: mpsc::UnboundedReceiver<Answer>
     grace.await.map_err(|_| anyhow!("the node does not confirm that the messages are finished"))?
 }
 
-fn put(client: &mut Client, answer: Answer, under_way: &mut u64) {
+fn put(client: &mut Client, answer: Answer, in_flight: &mut u64) {
     match answer {
         Answer::Finish(id) => nsq::put_finish(client.out(), &id),
         Answer::Requeue(id, delay) => {
             nsq::put_requeue(client.out(), &id, u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
         }
     }
-    *under_way = under_way.saturating_sub(1);
+    *in_flight = in_flight.saturating_sub(1);
 }
 
 fn is_harmless(text: &str) -> bool {

@@ -26,13 +26,13 @@ where
 {
     topics.iter().for_each(|topic| consumer.subscribe(topic.clone()));
     let mut stop = StopSignals::listen()?;
-    let (mut under_way, mut status) = (JoinSet::new(), Status::new(status_every));
+    let (mut in_flight, mut status) = (JoinSet::new(), Status::new(status_every));
     loop {
-        let has_room = under_way.len() < at_once;
+        let has_room = in_flight.len() < at_once;
         select! {
             biased;
             _ = stop.next() => break,
-            Some(done) = under_way.join_next(), if !under_way.is_empty() => {
+            Some(done) = in_flight.join_next(), if !in_flight.is_empty() => {
                 if let Ok(took) = done {
                     status.note(took);
                 }
@@ -40,19 +40,19 @@ where
             message = consumer.next(), if has_room => {
                 let Some(message) = message else { break };
                 let (began, serving) = (Instant::now(), serve(message));
-                under_way.spawn(async move {
+                in_flight.spawn(async move {
                     serving.await;
                     began.elapsed()
                 });
             }
         }
     }
-    while !under_way.is_empty() {
+    while !in_flight.is_empty() {
         select! {
             biased;
             // A second signal means not to wait.
             _ = stop.next() => break,
-            _ = under_way.join_next() => {}
+            _ = in_flight.join_next() => {}
         }
     }
     consumer.close().await.map(|()| ExitCode::SUCCESS)

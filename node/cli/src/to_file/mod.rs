@@ -75,10 +75,10 @@ pub(super) struct ToFileArgs {
     /// Begin a new file after this size, such as 100MiB; 0 means no limit
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = parse_size)]
     rotate_size: u64,
-    /// End a file that is so old; 0s is no limit
+    /// Begin a new file after this long; 0s means no limit
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     rotate_interval: Duration,
-    /// Sync at least so often
+    /// Sync at least this often
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration, hide_short_help = true)]
     sync_interval: Duration,
     #[command(flatten)]

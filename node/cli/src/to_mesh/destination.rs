@@ -20,21 +20,21 @@ const BACKOFF: Backoff = Backoff::millis(100, 10_000);
 const UNSENT_MAX: usize = 4 << 20;
 
 /// A message, and the channel for its outcome.
-struct Wanted {
+struct Request {
     topic: TopicName,
     body: Bytes,
     done: oneshot::Sender<Result<(), String>>,
 }
 
 /// See the module.
-pub(super) struct Destination(mpsc::UnboundedSender<Wanted>);
+pub(super) struct Destination(mpsc::UnboundedSender<Request>);
 
 impl Destination {
     /// Connect to the node at `address`. Call this on a runtime.
     pub(super) fn start(address: &Endpoint, introduction: &Introduction) -> Self {
-        let (wanted, wishes) = mpsc::unbounded_channel();
-        Handle::current().spawn(keep(address.clone(), introduction.clone(), wishes));
-        Self(wanted)
+        let (sender, requests) = mpsc::unbounded_channel();
+        Handle::current().spawn(keep(address.clone(), introduction.clone(), requests));
+        Self(sender)
     }
 
     /// Publish a message, and return once the node has acknowledged it.
@@ -43,7 +43,7 @@ impl Destination {
     /// Why the message was not acknowledged.
     pub(super) async fn publish(&self, topic: TopicName, body: Bytes) -> Result<(), String> {
         let (done, outcome) = oneshot::channel();
-        if self.0.send(Wanted { topic, body, done }).is_err() {
+        if self.0.send(Request { topic, body, done }).is_err() {
             return Err("the command ends".to_owned());
         }
         outcome.await.unwrap_or_else(|_| Err("the connection was lost before the answer".to_owned()))
@@ -51,13 +51,13 @@ impl Destination {
 }
 
 /// Keep a connection until the [`Destination`] is dropped. While there is no connection, messages are refused.
-async fn keep(address: Endpoint, introduction: Introduction, mut wishes: mpsc::UnboundedReceiver<Wanted>) {
+async fn keep(address: Endpoint, introduction: Introduction, mut requests: mpsc::UnboundedReceiver<Request>) {
     let mut pause = BACKOFF.first;
     loop {
         let why = match Client::connect(&address, &introduction).await {
             Ok(client) => {
                 pause = BACKOFF.first;
-                match publish(client, &mut wishes).await {
+                match publish(client, &mut requests).await {
                     Ok(()) => return,
                     Err(error) => error.to_string(),
                 }
@@ -71,9 +71,9 @@ async fn keep(address: Endpoint, introduction: Introduction, mut wishes: mpsc::U
             select! {
                 biased;
                 () = &mut over => break,
-                wish = wishes.recv() => match wish {
+                request = requests.recv() => match request {
                     // The receiver is gone if the command is ending.
-                    Some(wish) => drop(wish.done.send(Err(why.clone()))),
+                    Some(request) => drop(request.done.send(Err(why.clone()))),
                     None => return,
                 },
             }
@@ -82,7 +82,7 @@ async fn keep(address: Endpoint, introduction: Introduction, mut wishes: mpsc::U
 }
 
 /// Publish the wanted messages in order, until the [`Destination`] is dropped.
-async fn publish(mut client: Client, wishes: &mut mpsc::UnboundedReceiver<Wanted>) -> anyhow::Result<()> {
+async fn publish(mut client: Client, requests: &mut mpsc::UnboundedReceiver<Request>) -> anyhow::Result<()> {
     let mut waiting: VecDeque<oneshot::Sender<Result<(), String>>> = VecDeque::new();
     loop {
         while let Some(reply) = client.take()? {
@@ -103,8 +103,8 @@ async fn publish(mut client: Client, wishes: &mut mpsc::UnboundedReceiver<Wanted
         let has_room = client.unsent() < UNSENT_MAX;
         select! {
             biased;
-            wish = wishes.recv(), if has_room => match wish {
-                Some(Wanted { topic, body, done }) => {
+            request = requests.recv(), if has_room => match request {
+                Some(Request { topic, body, done }) => {
                     nsq::put_publish(client.out(), topic.as_str(), &body);
                     waiting.push_back(done);
                 }

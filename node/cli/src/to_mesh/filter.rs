@@ -4,7 +4,7 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::{Map, Value};
 
-/// Flags that choose.
+/// Which messages to pass on, and which of their fields.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Filter {
     /// Only messages that are JSON objects with this field; the others are finished
@@ -13,7 +13,7 @@ pub(super) struct Filter {
     /// And only with this value in it, a text or a number; those without the field are tried again
     #[arg(long, value_name = "VALUE", requires = "require_json_field", hide_short_help = true)]
     require_json_value: Option<String>,
-    /// Only this field goes on; may be given several times
+    /// Pass on only this field; may be given several times
     #[arg(long, value_name = "FIELD", hide_short_help = true)]
     whitelist_json_field: Vec<String>,
 }

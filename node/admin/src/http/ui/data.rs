@@ -62,7 +62,7 @@ const TTL: Duration = Duration::from_secs(2);
 /// Most answers that are kept.
 const KEPT_MAX: usize = 64;
 
-/// SnapshotCache that are shared, so that ten viewers cost what one does.
+/// Snapshots are shared, so that ten viewers cost no more than one.
 #[derive(Debug, Clone, Default)]
 pub(in crate::http) struct SnapshotCache(Arc<Mutex<BTreeMap<String, Kept>>>);
 
@@ -74,7 +74,7 @@ impl SnapshotCache {
         Arc::clone(answer.get_or_init(|| async { Arc::new(gather.await) }).await)
     }
 
-    /// The answer to a question, which may still be gathered.
+    /// The snapshot for a query. It may still be in the making.
     fn find(&self, question: String) -> Arc<OnceCell<Arc<Snapshot>>> {
         let now = Instant::now();
         let mut answers = self.0.lock();

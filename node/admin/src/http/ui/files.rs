@@ -22,7 +22,7 @@ macro_rules! files {
 
 const INDEX: &str = include_str!("page/index.html");
 const STYLE: &str = include_str!("page/ui.css");
-/// Each behind those that it imports.
+/// Each comes after those that it imports.
 static MODULES: [(&str, &str); 21] = files![
     "dom.js",
     "live.js",
@@ -132,7 +132,7 @@ pub fn protect(response: &mut Response) {
     }
 }
 
-/// Lead a browser from the address of the node to the page. The way is relative, for a proxy may serve the node below a path.
+/// Lead a browser from the address of the node to the page. The URL is relative, since a proxy may serve the node below a path.
 pub(in crate::http) fn lead() -> Response {
     (StatusCode::FOUND, [(LOCATION, "ui/")]).into_response()
 }
