@@ -1,6 +1,9 @@
 //! Prometheus' text format, version 0.0.4.
 
-use std::fmt::{Display, Write};
+use std::{
+    borrow::Cow,
+    fmt::{Display, Write},
+};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
@@ -53,8 +56,28 @@ impl Exposition {
     pub(super) fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
         self.text.push_str(&self.name);
         for (at, &(label, text)) in labels.iter().enumerate() {
-            self.text.extend([if at == 0 { "{" } else { "," }, label, "=\"", text, "\""]);
+            self.text.extend([if at == 0 { "{" } else { "," }, label, "=\"", &escaped(text), "\""]);
         }
         let _ = writeln!(self.text, "{} {value}", if labels.is_empty() { "" } else { "}" });
+    }
+}
+
+/// Escape the value of a label. Other nodes choose their own host names.
+fn escaped(text: &str) -> Cow<'_, str> {
+    match text.contains(['\\', '"', '\n']) {
+        true => text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n").into(),
+        false => text.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_name_cannot_break_out_of_its_label() {
+        let mut out = Exposition::default();
+        out.gauge("x", "").by("host", [("a\"b\\c\nd", 1)]);
+        assert_eq!(out.text.lines().last(), Some(r#"bruit_x{host="a\"b\\c\nd"} 1"#));
     }
 }
