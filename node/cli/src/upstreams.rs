@@ -86,7 +86,9 @@ impl Upstreams {
         };
         // If all have failed, any may have recovered.
         let places = if places.is_empty() { (0..count).collect() } else { places };
-        let in_turn = places[(turn % places.len() as u64) as usize];
+        // Count explorations, not messages: every tenth turn would always fall on the first of two destinations.
+        let round = if self.mode == Mode::EpsilonGreedy { turn / EXPLORE_EVERY } else { turn };
+        let in_turn = places[(round % places.len() as u64) as usize];
         if self.mode != Mode::EpsilonGreedy || turn.is_multiple_of(EXPLORE_EVERY) {
             return vec![in_turn];
         }
@@ -115,6 +117,16 @@ mod tests {
 
     fn chosen(upstreams: &Upstreams, times: usize) -> Vec<usize> {
         (0..times).flat_map(|_| upstreams.choose()).collect()
+    }
+
+    #[test]
+    fn epsilon_greedy_explores_every_destination() {
+        for count in 2..=10 {
+            let greedy = Upstreams::new(Mode::EpsilonGreedy, count);
+            (0..count).for_each(|place| greedy.note(place, true, Duration::from_secs(place as u64)));
+            let chosen = chosen(&greedy, 100);
+            assert!((0..count).all(|place| chosen.contains(&place)), "{chosen:?}");
+        }
     }
 
     #[test]
