@@ -1,6 +1,6 @@
 //! `bruit members`: show the members of the mesh, as one of its nodes sees them.
 
-use std::{io::IsTerminal, process::ExitCode, time::Duration};
+use std::{io::IsTerminal, net::Ipv6Addr, process::ExitCode, time::Duration};
 
 use bruit_access::http_client::escaped;
 use bruit_wire::human::age;
@@ -185,7 +185,8 @@ fn row(member: &Value, copies: String, wide: bool, now_ms: u64) -> Vec<String> {
     if wide {
         let told = member["broadcast_addresses"][0].as_str().unwrap_or_default();
         let at = |port: &str| match member[port].as_u64() {
-            Some(port) if port != 0 && !told.is_empty() => format!("{told}:{port}"),
+            Some(port @ 1..) if told.parse::<Ipv6Addr>().is_ok() => format!("[{told}]:{port}"),
+            Some(port @ 1..) if !told.is_empty() => format!("{told}:{port}"),
             _ => String::new(),
         };
         let starts = member["generation"].as_u64().map(|count| count.to_string()).unwrap_or_default();
@@ -207,6 +208,13 @@ mod tests {
             { "id": "0b", "state": "suspect", "gossip_address": "10.0.0.2:4160", "draining": true,
               "rtt_us": 1540, "since_ms": 999_000_000, "self": false },
         ]})
+    }
+
+    #[test]
+    fn an_ipv6_address_is_shown_in_brackets() {
+        let mut members = two();
+        members["members"][0]["broadcast_addresses"][0] = "fd00::1".into();
+        assert!(shown(&members, &Copies::default(), Output::Wide, 0).contains(" [fd00::1]:4150 "));
     }
 
     #[test]
