@@ -1,9 +1,11 @@
 //! The command line and the mesh: queries to any node, settings that open a node to others, and a whole mesh in
 //! one process.
 
+use std::process::Command;
+
 use bruit_tests::{
-    Mesh, Node, Options,
-    command::{Ended, bruit, bruit_started, bruit_with},
+    Mesh, Node, Options, binary,
+    command::{Ended, bruit, bruit_started, bruit_with, run},
     mesh::secret_file,
     wait,
 };
@@ -131,6 +133,18 @@ fn commands_say_when_no_node_is_there() {
         let ended = bruit(&[words, &["--http-address", "127.0.0.1:1"]].concat());
         assert_eq!(ended.code, Some(1), "{ended:?}");
         assert!(ended.stderr.contains("127.0.0.1:1") && ended.stderr.contains("bruit serve"), "{ended:?}");
+    }
+}
+
+#[test]
+fn watching_ends_with_its_reader() {
+    let mesh = Mesh::start(1);
+    for command in ["topics", "members -o table"] {
+        let script = format!("\"$0\" {command} --watch --node {} | head -n 1", mesh[0].http_address());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script]).arg(binary::bruit());
+        let ended = run(shell, b"");
+        assert_eq!((ended.stdout.lines().count(), ended.stderr.as_str()), (1, ""));
     }
 }
 

@@ -77,9 +77,9 @@ pub(super) async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     loop {
         let mesh = read(&ask(&http).await?)?;
-        let done = members::repaint(&screen(&mesh))?;
+        members::repaint(&screen(&mesh))?;
         if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
-            return Ok(done);
+            return Ok(ExitCode::SUCCESS);
         }
         tokio::time::sleep(members::WATCH).await;
     }

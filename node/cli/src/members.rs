@@ -1,6 +1,11 @@
 //! `bruit members`: show the members of the mesh, as one of its nodes sees them.
 
-use std::{io::IsTerminal, net::Ipv6Addr, process::ExitCode, time::Duration};
+use std::{
+    io::{self, IsTerminal, stdout},
+    net::Ipv6Addr,
+    process::ExitCode,
+    time::Duration,
+};
 
 use bruit_access::http_client::escaped;
 use bruit_wire::human::age;
@@ -98,27 +103,25 @@ async fn watch(http: &Http, output: Output) -> anyhow::Result<ExitCode> {
     let mut last = None;
     loop {
         let members = members(http).await?;
-        if output == Output::Json {
+        let is_read = if output == Output::Json {
             // Round trips are measured all the time; a line for each would hide the changes.
             let lasting = without_rtt(&members);
-            if last.as_ref() != Some(&lasting) {
-                table::print(&format!("{members}\n"))?;
-                last = Some(lasting);
-            }
+            last.replace(lasting.clone()) == Some(lasting)
+                || table::write(&mut stdout(), format!("{members}\n"))?
         } else {
-            repaint(&text(http, &members, output).await)?;
+            repaint(&text(http, &members, output).await)?
+        };
+        if !is_read {
+            return Ok(ExitCode::SUCCESS);
         }
         tokio::time::sleep(WATCH).await;
     }
 }
 
-/// Print `text` in place of what the terminal shows.
-///
-/// # Errors
-/// As [`table::print`].
-pub(super) fn repaint(text: &str) -> anyhow::Result<ExitCode> {
-    let clear = if std::io::stdout().is_terminal() { CLEAR } else { "" };
-    table::print(&format!("{clear}{text}"))
+/// Print `text` in place of what the terminal shows. Return `false` if the reader has stopped reading.
+pub(super) fn repaint(text: &str) -> io::Result<bool> {
+    let clear = if stdout().is_terminal() { CLEAR } else { "" };
+    table::write(&mut stdout(), format!("{clear}{text}"))
 }
 
 /// The members, and what those that do not answer were last known to hold.

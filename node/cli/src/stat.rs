@@ -1,11 +1,6 @@
 //! `bruit stat`: show the rates and depths of a channel, line by line.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, Write},
-    process::ExitCode,
-    time::Duration,
-};
+use std::{collections::BTreeSet, io::Write, process::ExitCode, time::Duration};
 
 use anyhow::bail;
 use bruit_access::http_client::HttpServer;
@@ -22,6 +17,7 @@ use super::{
     node::NodeArgs,
     queue_name::QueueName,
     queues::{self, Queues},
+    table,
 };
 
 /// Rows between headers.
@@ -104,9 +100,8 @@ pub(super) async fn watch(args: &StatArgs, output: &mut impl Write) -> anyhow::R
         if let Some(last) = last {
             let header = if lines % HEADER_EVERY == 0 { header() } else { String::new() };
             let line = header + &line(&last, &now, args.interval);
-            match output.write_all(line.as_bytes()).and_then(|()| output.flush()) {
-                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
-                written => written?,
+            if !table::write(output, line)? {
+                return Ok(ExitCode::SUCCESS);
             }
             lines += 1;
             if lines == args.count {

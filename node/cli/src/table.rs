@@ -109,10 +109,15 @@ pub(super) fn printable(text: &str) -> String {
 /// # Errors
 /// Standard output cannot be written.
 pub(super) fn print(text: &str) -> anyhow::Result<ExitCode> {
-    let mut output = io::stdout().lock();
-    match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(ExitCode::SUCCESS),
+    write(&mut io::stdout(), text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Write and flush. Return `false` if the reader has stopped reading.
+pub(super) fn write(output: &mut impl Write, text: impl AsRef<[u8]>) -> io::Result<bool> {
+    match output.write_all(text.as_ref()).and_then(|()| output.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        written => written.map(|()| true),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `bruit topics` and `bruit channels`: show the queues of the mesh, those that need attention first.
 
-use std::{cmp::Reverse, process::ExitCode};
+use std::{cmp::Reverse, io::stdout, process::ExitCode};
 
 use bruit_broker::is_dead_letter_channel;
 use bruit_wire::{
@@ -120,13 +120,13 @@ async fn list(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow:
             queues.keep(topic.as_str(), None);
         }
         let table = || shown(&queues, rows, args.sort, output == Output::Wide);
-        match (output, args.watch) {
-            (Output::Json, true) => table::print(&format!("{document}\n"))?,
-            (Output::Json, false) => table::print(&format!("{document:#}\n"))?,
+        let is_read = match (output, args.watch) {
+            (Output::Json, true) => table::write(&mut stdout(), format!("{document}\n"))?,
+            (Output::Json, false) => table::write(&mut stdout(), format!("{document:#}\n"))?,
             (_, true) => members::repaint(&table())?,
-            (_, false) => table::print(&table())?,
+            (_, false) => table::write(&mut stdout(), table())?,
         };
-        if !args.watch {
+        if !args.watch || !is_read {
             return Ok(queues.exit_code());
         }
         tokio::time::sleep(members::WATCH).await;
@@ -375,7 +375,9 @@ mod tests {
                 { "channel": "e", "depth": 4 }] },
             { "topic": "b", "depth": 7, "channels": [] },
             { "topic": "c", "depth": 2, "paused": true, "channels": [{ "channel": "c", "consumers": 1 }],
-              "nodes": [{ "host": "h1", "paused": true }, { "host": "h2", "paused": false }] },
+              "nodes": [
+                { "node": "000000000000000a", "host": "h1", "paused": true },
+                { "node": "000000000000000b", "host": "h2", "paused": false }] },
         ]));
         let text = shown(&queues, Rows::Topics, Order::Name, false);
         let lines: Vec<&str> = text.lines().collect();

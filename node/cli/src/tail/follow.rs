@@ -1,10 +1,6 @@
 //! Shows messages beside the channels: nothing is taken, and no topic or channel is created.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{collections::BTreeSet, io::Write, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
@@ -71,9 +67,8 @@ pub(super) async fn follow(
             view.shown += (page.len() - before) as u64;
         }
         page.sort_by_key(|(_, message)| message.timestamp);
-        match output.write_all(&text(&page, args.print_topic)?).and_then(|()| output.flush()) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
-            written => written.context("cannot write to standard output")?,
+        if !table::write(output, text(&page, args.print_topic)?).context("cannot write to standard output")? {
+            return Ok(ExitCode::SUCCESS);
         }
         if ends && ((page.is_empty() && !args.wait) || views.iter().all(|view| view.shown == args.count)) {
             return Ok(exit_code(&missing));
