@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use bruit_swarm::cli::{SwarmArgs, swarm};
+use bruit_sweep::{Outcome, Seeds, no_scenario};
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
@@ -14,11 +16,6 @@ use crate::{
     process::bruit,
     run::{Verdict, run},
     scenario::{SCENARIOS, Scenario, regressions::REGRESSIONS},
-    swarm::{
-        self,
-        cli::{SwarmArgs, swarm},
-    },
-    sweep::{Outcome, Seeds, no_scenario},
 };
 
 /// The whole node, sockets, disk and clock included, in a deterministic simulation.
@@ -84,7 +81,7 @@ fn list() -> io::Result<ExitCode> {
         writeln!(io::stdout(), "{:17} {}", scenario.name, scenario.about)?;
     }
     writeln!(io::stdout(), "\nOf `bruit-sim swarm`:")?;
-    for scenario in swarm::scenario::SCENARIOS {
+    for scenario in bruit_swarm::scenario::SCENARIOS {
         writeln!(io::stdout(), "{:17} {}", scenario.name, scenario.about)?;
     }
     Ok(ExitCode::SUCCESS)
@@ -113,7 +110,7 @@ fn run_command(args: &RunArgs) -> io::Result<ExitCode> {
 
 /// Totals over runs of nodes.
 #[derive(Default)]
-pub(crate) struct Sum {
+pub struct Sum {
     acked: usize,
     crashes: usize,
 }

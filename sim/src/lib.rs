@@ -3,7 +3,7 @@
 //! A [`scenario`] draws a [`plan`]: the nodes, their faults and their clients. [`run`] carries it out: [`nodes`]
 //! builds the machines, each with a [`disk`] that forgets and fails, in a [`world`] of turmoil's network, a clock
 //! and randomness; [`nemesis`] and [`cables`] inject the faults; [`clients`] use the nodes and record what they
-//! see in one [`history`]; [`mod@check`] judges it. [`swarm`] simulates the gossip of many nodes, without the rest
+//! see in one [`history`]; [`mod@check`] judges it. [`bruit_swarm`] simulates the gossip of many nodes, without the rest
 //! of the nodes.
 //!
 //! **Invariant:** this is the only crate that names turmoil, and the seed makes every decision in it and under it.
@@ -24,8 +24,6 @@ pub mod process;
 pub mod record;
 pub mod run;
 pub mod scenario;
-pub mod swarm;
-pub mod sweep;
 mod verdict;
 pub mod world;
 

@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
+use bruit_sweep::write_findings;
+
 use crate::{
     check::Finding,
     disk::Wear,
     history::{Down, Event, Record},
-    sweep::write_findings,
 };
 
 /// The result of a run.

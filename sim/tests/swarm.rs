@@ -6,7 +6,7 @@ mod processes;
 use std::{sync::Arc, time::Duration};
 
 use bruit_gossip::{DATAGRAM_MAX, ExchangeError, Input, NodeId, Now, Output, Peer, Setup, View};
-use bruit_sim::swarm::{
+use bruit_swarm::{
     first,
     regressions::REGRESSIONS,
     release::Versions,

@@ -28,7 +28,7 @@ const FIXED: [(&str, &str); 33] = [
     ("bodies in memory, all requests", "body::BODIES_MAX bytes"),
     ("the head of a request", "timeouts::HEAD_MAX"),
     ("a pause in a body", "body::STALL_MAX"),
-    ("a whole body", "body::TAKING_MAX"),
+    ("a whole body", "body::READ_TIME_MAX"),
     ("a pause in reading the reply", "timeouts::WRITE_STALL_MAX"),
     ("histories for charts, each queue has up to two", "charts::SERIES_MAX"),
     ("answers to the web UI that are kept for 2 s", "data::KEPT_MAX"),

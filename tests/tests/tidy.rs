@@ -78,11 +78,14 @@ fn wire_and_gossip_name_neither_runtime_nor_clock_nor_socket() {
     assert_none(&mentions(&["wire/", "gossip/"], &words, fuzz), "take what you need as an argument");
 }
 
+/// The crates that only test bruit.
+const TESTING: [&str; 5] = ["sim", "sim/model", "sim/swarm", "sim/sweep", "tests"];
+
 /// The folders of the crates that make up the binary.
 fn crates() -> Vec<String> {
     let files = tree::files();
     let folders = files.iter().filter_map(|path| path.strip_suffix("/src/lib.rs"));
-    folders.filter(|folder| !["sim", "tests"].contains(folder)).map(str::to_owned).collect()
+    folders.filter(|folder| !TESTING.contains(folder)).map(str::to_owned).collect()
 }
 
 /// The crates of this workspace that the one in `folder` depends on, without their prefix.
@@ -100,7 +103,7 @@ fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTree
 
 #[test]
 fn no_crate_outgrows_its_readers() {
-    for folder in crates().iter().map(String::as_str).chain(["sim"]) {
+    for folder in crates().iter().map(String::as_str).chain(TESTING) {
         let sources = tree::sources(&format!("{folder}/src/"));
         let product = sources.iter().filter(|(path, _)| !path.contains("/tests"));
         let lines: usize =

@@ -8,6 +8,7 @@ use std::{
 };
 
 use bruit_gossip::{About, Command, LocalChange, LocalWhat, Name, NodeId, Now, Peer, View};
+use bruit_machine::dice::mix;
 use bytes::Bytes;
 
 use super::{
@@ -16,7 +17,6 @@ use super::{
     release::Release,
     seals::Seals,
 };
-use crate::dice::mix;
 
 /// Datagrams that a socket keeps for a process that gets no time: as many as fit into 208 KiB, Linux's default.
 const SOCKET_QUEUE: usize = 256;

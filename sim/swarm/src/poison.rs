@@ -1,9 +1,8 @@
 //! What a faulty member sends. It knows the secret, so no node can refuse its packets unread.
 
 use bruit_gossip::{DATAGRAM_MAX, LEG_MAX};
+use bruit_machine::dice::Dice;
 use bytes::Bytes;
-
-use crate::dice::Dice;
 
 /// Spoils what a host sends.
 #[derive(Debug, Clone)]

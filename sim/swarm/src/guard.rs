@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bruit_gossip::{MemberState, Name, NodeId, View};
+use bruit_sweep::Finding;
 
 use super::{net::HostId, software::Software, world::World};
-use crate::check::Finding;
 
 /// The violations and false alarms seen so far.
 #[derive(Debug, Default)]

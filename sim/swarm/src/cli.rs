@@ -2,6 +2,7 @@
 
 use std::{fmt, io, process::ExitCode, time::Duration};
 
+use bruit_sweep::{Outcome, Seeds, no_scenario};
 use clap::Args;
 
 use super::{
@@ -9,7 +10,6 @@ use super::{
     run::{Verdict, run, usual_nodes},
     scenario::{SCENARIOS, Scenario},
 };
-use crate::sweep::{Outcome, Seeds, no_scenario};
 
 /// The arguments of `bruit-sim swarm`.
 #[derive(Debug, Args)]
@@ -49,7 +49,7 @@ pub fn swarm(args: &SwarmArgs) -> io::Result<ExitCode> {
 
 /// Totals over runs of swarms.
 #[derive(Default)]
-pub(crate) struct Sum {
+pub struct Sum {
     nodes: usize,
     datagrams: u64,
     exchanges: u64,

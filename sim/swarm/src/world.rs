@@ -9,6 +9,11 @@ use std::{
 };
 
 use bruit_gossip::{Input, MemberState, NodeId, Peer, Profile, Setup};
+use bruit_machine::{
+    dice::Dice,
+    trace::{SimClock, Trace},
+};
+use bruit_sweep::Finding;
 
 use super::{
     guard::Guard,
@@ -16,11 +21,6 @@ use super::{
     net::{HostId, Net, Weather, gossip_address, host_at},
     seals::Seals,
     software::Software,
-};
-use crate::{
-    check::Finding,
-    dice::Dice,
-    trace::{SimClock, Trace},
 };
 
 /// How far behind the others a clock may be for its stamps to count, milliseconds.
@@ -284,7 +284,7 @@ impl<S: Software> World<S> {
                 self.trace.event(format_args!(
                     "{id} <- {sender} {} {:x}",
                     bytes.len(),
-                    crate::dice::digest(&bytes)
+                    bruit_machine::dice::digest(&bytes)
                 ));
                 let seals = self.hosts[id].process.as_mut().and_then(|process| process.seals.as_mut());
                 let opened = seals.map_or(Some(bytes.clone()), |seals| seals.open(from, &bytes));

@@ -14,7 +14,26 @@ use std::{
 
 use clap::Args;
 
-use crate::check::Finding;
+/// A violation of an invariant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// The invariant.
+    pub invariant: &'static str,
+    /// What happened.
+    pub text: String,
+}
+
+impl Finding {
+    pub fn new(invariant: &'static str, text: impl Into<String>) -> Self {
+        Self { invariant, text: text.into() }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.invariant, self.text)
+    }
+}
 
 /// Which seeds to run, and how.
 #[derive(Debug, Args)]
@@ -34,7 +53,7 @@ pub struct Seeds {
 }
 
 /// The result of a run, as a sweep needs it.
-pub(crate) trait Outcome: fmt::Display {
+pub trait Outcome: fmt::Display {
     /// Totals over several runs, shown after the numbers of passed and failed runs.
     type Sum: Default + Send + fmt::Display;
 
@@ -48,21 +67,21 @@ pub(crate) trait Outcome: fmt::Display {
 }
 
 impl Seeds {
-    pub(crate) fn first(&self) -> u64 {
+    pub fn first(&self) -> u64 {
         self.seed.unwrap_or(1)
     }
 
     /// Return the number of seeds, if the command line gives one.
-    pub(crate) const fn count(&self) -> Option<u64> {
+    pub const fn count(&self) -> Option<u64> {
         self.seeds
     }
 
-    pub(crate) const fn workers(&self) -> u64 {
+    pub const fn workers(&self) -> u64 {
         self.workers
     }
 
     /// Return the default scenario. Many seeds take all scenarios in turn.
-    pub(crate) const fn usual_scenario(&self) -> &'static str {
+    pub const fn usual_scenario(&self) -> &'static str {
         if self.seeds.is_some() { "every" } else { "all" }
     }
 
@@ -71,7 +90,7 @@ impl Seeds {
     ///
     /// # Errors
     /// When standard output cannot be written.
-    pub(crate) fn run<S: Copy + Sync, V: Outcome>(
+    pub fn run<S: Copy + Sync, V: Outcome>(
         &self,
         scenarios: &[S],
         run: impl Fn(u64, &S, bool) -> V + Sync,
@@ -147,7 +166,7 @@ fn exit_code(failed: usize) -> ExitCode {
 }
 
 /// Return the error for a scenario that does not exist.
-pub(crate) fn no_scenario(name: &str) -> io::Error {
+pub fn no_scenario(name: &str) -> io::Error {
     io::Error::other(format!("there is no scenario {name:?}; see `bruit-sim list`"))
 }
 
@@ -155,7 +174,7 @@ pub(crate) fn no_scenario(name: &str) -> io::Error {
 const SHOWN: usize = 8;
 
 /// Write the first of a run's `findings`, and the command that repeats the run.
-pub(crate) fn write_findings(f: &mut fmt::Formatter<'_>, findings: &[Finding], replay: &str) -> fmt::Result {
+pub fn write_findings(f: &mut fmt::Formatter<'_>, findings: &[Finding], replay: &str) -> fmt::Result {
     for finding in findings.iter().take(SHOWN) {
         writeln!(f, "  {finding}")?;
     }

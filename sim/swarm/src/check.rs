@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use bruit_gossip::{MemberState, Name, NodeId, Peer, View};
+use bruit_machine::dice::digest;
+use bruit_sweep::Finding;
 
 use super::{first, guard::was_deleted, host::Host, net::HostId, software::Software, world::World};
-use crate::{check::Finding, dice::digest};
 
 /// Return everything that is wrong now, by I11, I12, I13 and I14 of `INVARIANTS.md`.
 #[must_use]

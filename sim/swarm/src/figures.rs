@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use bruit_gossip::{MemberState, NodeId};
+use bruit_machine::dice::Dice;
 
 use super::{
     check::{Truth, check, disagreement},
@@ -12,7 +13,6 @@ use super::{
     scenario::name,
     world::World,
 };
-use crate::dice::Dice;
 
 /// Anything that takes longer than this counts as never.
 const LONGEST: Duration = Duration::from_secs(180);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bruit_gossip::{Name, Profile};
+use bruit_machine::dice::Dice;
 use bruit_wire::{ChannelName, TopicName};
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     poison::Kind,
     release::Release,
 };
-use crate::dice::Dice;
 
 /// A named kind of trouble.
 #[derive(Debug, Clone, Copy)]

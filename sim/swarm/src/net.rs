@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::dice::{Dice, mix};
+use bruit_machine::dice::{Dice, mix};
 
 /// A host, by its number from 0 on.
 pub type HostId = usize;

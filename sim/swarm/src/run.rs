@@ -3,6 +3,8 @@
 use std::{fmt, time::Duration};
 
 use bruit_gossip::Profile;
+use bruit_machine::{dice::Dice, panics::PanicWatch};
+use bruit_sweep::{Finding, write_findings};
 
 use super::{
     check::{check, unequal_notes},
@@ -13,7 +15,6 @@ use super::{
     software::Software,
     world::World,
 };
-use crate::{check::Finding, dice::Dice, panics::PanicWatch, sweep::write_findings};
 
 /// The result of a run.
 #[derive(Debug)]
@@ -131,7 +132,7 @@ fn settling<S: Software>(world: &World<S>) -> Duration {
 }
 
 /// I14 throughout the run: while the network is whole, no undisturbed node declares another undisturbed node dead.
-fn hearsay<S: Software>(world: &World<S>, scenario: &Scenario) -> Option<Finding> {
+fn false_deaths<S: Software>(world: &World<S>, scenario: &Scenario) -> Option<Finding> {
     let mut wrong = world.guard.false_deaths.iter().filter(|((by, _), _)| !world.hosts[*by].was_hurt);
     let ((by, whom), at) = wrong.next().filter(|_| scenario.is_strict)?;
     let text = format!(

@@ -174,12 +174,11 @@ impl Software for Versions {
 
 #[cfg(test)]
 mod tests {
+    use bruit_machine::dice::Dice;
+    use bruit_sweep::Finding;
+
     use super::*;
-    use crate::{
-        check::Finding,
-        dice::Dice,
-        swarm::{check::check, net::Weather, world::World},
-    };
+    use crate::{check::check, net::Weather, world::World};
 
     /// Upgrade one of three nodes of the first release, and return what is wrong then.
     fn wrong_after(upgrade: Release) -> Vec<Finding> {
