@@ -105,10 +105,8 @@ fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTree
 fn no_crate_outgrows_its_readers() {
     for folder in crates().iter().map(String::as_str).chain(TESTING) {
         let sources = tree::sources(&format!("{folder}/src/"));
-        let product = sources.iter().filter(|(path, _)| !path.contains("/tests"));
-        let lines: usize =
-            product.map(|(_, text)| text.lines().take_while(|line| *line != "mod tests {").count()).sum();
-        assert!(lines <= 15_000, "{folder} has {lines} lines besides its tests: split it");
+        let lines: usize = sources.iter().map(|(_, text)| text.lines().count()).sum();
+        assert!(lines <= 15_000, "{folder} has {lines} lines: split it");
     }
 }
 

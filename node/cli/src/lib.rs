@@ -29,7 +29,6 @@ mod join;
 mod journal;
 mod key;
 mod lines;
-mod log;
 mod lookup;
 mod manual;
 mod members;
@@ -59,6 +58,7 @@ mod version;
 
 use std::{ffi::OsString, io, process::ExitCode};
 
+use bruit_log as log;
 use bruit_settings as settings;
 use bruit_settings::text;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};

@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::Context;
 use bruit_node::{LogControl, LogFormat};
+use bruit_settings::log_level;
 use jiff::Timestamp;
 use tracing::{Event, Level, Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{
@@ -24,20 +25,19 @@ use tracing_subscriber::{
 };
 
 use self::json::JsonFormat;
-pub(super) use self::lines::{flush, latest};
-use super::settings::log_level;
+pub use self::lines::{flush, latest};
 
 /// The format of this process's log, once logging has started.
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
 /// Changes the log level; returns false if there is no such level.
-pub(super) type SetLevel = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+pub type SetLevel = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Start logging as `control` says; text is in NSQ's format if there is a prefix.
 ///
 /// # Errors
 /// The system has no thread left.
-pub(super) fn start(control: &LogControl) -> anyhow::Result<SetLevel> {
+pub fn start(control: &LogControl) -> anyhow::Result<SetLevel> {
     let lines = lines::start().context("cannot start the thread that writes the log")?;
     // Logging starts once per process.
     let _ = FORMAT.set(control.format);
@@ -65,12 +65,12 @@ pub(super) fn start(control: &LogControl) -> anyhow::Result<SetLevel> {
 }
 
 /// Print lines to standard error, after everything logged before. They are never lost.
-pub(super) fn print(text: &str) {
+pub fn print(text: &str) {
     lines::print(&written(Level::INFO, text));
 }
 
 /// Print why the process fails, in one line, as [`print()`] does.
-pub(super) fn complain(why: &str) {
+pub fn complain(why: &str) {
     match FORMAT.get() {
         Some(LogFormat::Json) => lines::print(&written(Level::ERROR, why)),
         _ => lines::print(&format!("bruit: {why}\n")),

@@ -68,14 +68,14 @@ pub(super) fn print(text: &str) {
 }
 
 /// Wait until everything logged is written, but no longer than [`TIMEOUT`].
-pub(crate) fn flush() {
+pub fn flush() {
     if let Some(lines) = LINES.get() {
         lines.flush(TIMEOUT);
     }
 }
 
 /// The last lines of the log, without colours.
-pub(crate) fn latest() -> Vec<String> {
+pub fn latest() -> Vec<String> {
     LINES.get().map(|lines| lines.counts.latest.lock().iter().cloned().collect()).unwrap_or_default()
 }
 
