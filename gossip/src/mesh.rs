@@ -6,6 +6,7 @@
 //!
 //! Time comes in with each call and all timers are kept here, so the same inputs give the same outputs.
 
+mod down;
 mod exchange;
 mod join;
 mod spread;
@@ -318,8 +319,8 @@ impl Mesh {
         self.timers.set(Due::Sweep, now.elapsed + SWEEP);
         self.catalogue.tick(now);
         let old = |entry: &&Entry| {
-            let age = now.elapsed.saturating_sub(entry.since.elapsed);
-            !entry.is_active() && (age > REMEMBERED || self.catalogue.is_gone_for_good(&entry.peer))
+            !entry.is_active()
+                && (entry.age(now) > REMEMBERED || self.catalogue.is_gone_for_good(&entry.peer))
         };
         let forgotten: Vec<Peer> = self.roster.iter().filter(old).map(|entry| entry.peer).collect();
         for peer in forgotten {
@@ -383,6 +384,6 @@ fn shown(entry: &Entry) -> Member {
         state: state(entry),
         about: None,
         rtt: entry.rtt,
-        since_ms: entry.since.wall_ms,
+        since_ms: entry.since.wall_ms.saturating_sub(entry.down_before.as_millis() as u64),
     }
 }

@@ -215,6 +215,8 @@ pub(crate) enum Item<'a> {
     Note(&'a [u8]),
     /// A hash of the sender's notes. Never passed on.
     Notes(u64),
+    /// A member that has been down for this many seconds, for nodes that started since. Never passed on.
+    Down { peer: Peer, seconds: u64 },
     /// News that only newer nodes know.
     Later,
 }
@@ -236,6 +238,7 @@ impl<'a> Item<'a> {
             },
             LATER => Self::Note(rest),
             5 => Self::Notes(u64::from_le_bytes(take(rest)?)),
+            6 => Self::Down { seconds: take_varint(rest)?, peer: take_peer(rest)? },
             _ => Self::Later,
         })
     }
@@ -269,6 +272,11 @@ impl<'a> Item<'a> {
             Self::Notes(hash) => {
                 out.push(5);
                 out.extend_from_slice(&hash.to_le_bytes());
+            }
+            Self::Down { peer, seconds } => {
+                out.push(6);
+                put_varint(&mut out, seconds);
+                put_peer(&mut out, &peer);
             }
             // Never written by this version.
             Self::Later => {}

@@ -24,11 +24,18 @@ pub(crate) struct Entry {
     pub(crate) left: bool,
     /// When it entered this state.
     pub(crate) since: Now,
+    /// How long it had been down when this node heard of that.
+    pub(crate) down_before: Duration,
     /// Smoothed round-trip time.
     pub(crate) rtt: Option<Duration>,
 }
 
 impl Entry {
+    /// How long it has been in this state.
+    pub(crate) fn age(&self, now: Now) -> Duration {
+        now.elapsed.saturating_sub(self.since.elapsed) + self.down_before
+    }
+
     pub(crate) const fn is_active(&self) -> bool {
         !matches!(self.state, State::Down)
     }
@@ -102,6 +109,7 @@ impl Roster {
             state: update.state(),
             left: false,
             since: same.filter(|before| before.state == update.state()).map_or(now, |before| before.since),
+            down_before: Duration::ZERO,
             rtt: same.and_then(|before| before.rtt),
         };
         self.entries.insert(peer.gossip, after);

@@ -201,6 +201,10 @@ impl Mesh {
                     }
                     None
                 }
+                Some(Item::Down { peer, seconds }) => {
+                    self.hear_down(now, sender, &peer, Duration::from_secs(seconds));
+                    None
+                }
                 Some(Item::Later) => None,
             };
             if let Some(id) = news {
@@ -341,7 +345,7 @@ impl Mesh {
     }
 
     /// Send foca's packet, followed by news.
-    pub(super) fn send_packet(&mut self, to: SocketAddr, packet: &[u8]) {
+    pub(super) fn send_packet(&mut self, now: Now, to: SocketAddr, packet: &[u8]) {
         let redirected = self.redirect(to, packet);
         let (to, packet) = redirected.as_ref().map_or((to, packet), |(to, packet)| (*to, packet.as_slice()));
         let mut builder = Builder::swim(packet);
@@ -354,6 +358,7 @@ impl Mesh {
                     builder.push(&Item::Notes(notes).to_bytes());
                 }
                 self.add_news(&mut builder);
+                self.add_down_members(now, &mut builder);
             }
             Some(&codec::TURN_UNDEAD) => {
                 // foca's packet says no more than this. But a node that has another node's former address, or

@@ -241,7 +241,7 @@ impl Mesh {
             self.probe.begin(now.elapsed, peer, number);
         }
         for (to, packet) in std::mem::take(&mut self.effects.sends) {
-            self.send_packet(to, &packet);
+            self.send_packet(now, to, &packet);
         }
         for (peer, incarnation) in std::mem::take(&mut self.effects.failed) {
             let suspect = Member::new(peer, incarnation, State::Suspect);

@@ -38,8 +38,6 @@ impl Errands {
         self.until(elsewhere, "/policies", |policies| policies.to_string().contains(topic)).await?;
         self.post(&format!("/topic/create?topic={topic}"), elsewhere).await?;
         self.post(&format!("/channel/create?topic={topic}&channel={CHANNEL}"), elsewhere).await?;
-        let ask = async || get_json(self.host(node), "/mesh/copies", TIMEOUT).await;
-        let id = self.insist("it does not say who it is", ask).await?["node"].take();
         if dice.chance(500) {
             self.post("/mesh/drain", node).await?;
             self.until(node, "/mesh/drain", |handover| handover["left"] == 0).await?;
@@ -60,18 +58,6 @@ impl Errands {
                 "{topic} had {backlog:?} waiting, the figures said {figures:?}, and {received:?} came"
             );
             return Err(Finding::new("I36", text));
-        }
-        for host in self.hosts() {
-            // A node that has restarted since may not know it.
-            drop(
-                http(
-                    "POST",
-                    host,
-                    &format!("/mesh/forget?node={}", id.as_str().unwrap_or_default()),
-                    TIMEOUT,
-                )
-                .await,
-            );
         }
         let promised =
             self.insist("no replay", async || self.order_replay(topic, elsewhere, 0).await).await?;

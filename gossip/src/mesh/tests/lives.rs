@@ -116,3 +116,35 @@ fn a_second_node_with_this_ones_id_is_noticed() {
     let count = net.events.iter().filter(same).count();
     assert!((1..=2).contains(&count), "once a minute at each of the two, not {count}");
 }
+
+#[test]
+fn a_restarted_node_learns_who_is_down_and_forgets_it_when_the_others_do() {
+    let mut net = Net::of(4);
+    net.nodes.remove(&address(3));
+    net.run(ms(60_000));
+    for node in 0..3 {
+        let now = net.clock();
+        let entry = net.node(node).roster.at_mut(address(3)).unwrap();
+        (entry.since, entry.down_before) = (now, REMEMBERED - ms(30_000));
+    }
+    net.start(2, 2);
+    net.join(2, 0);
+    net.run(ms(5_000));
+    assert_eq!(net.in_state(2, MemberState::Down), [3]);
+    net.run(ms(60_000));
+    for node in 0..3 {
+        assert_eq!(net.in_state(node, MemberState::Down), [0; 0], "node {node}");
+    }
+}
+
+#[test]
+fn a_ping_cannot_declare_a_live_member_down() {
+    let mut net = Net::of(3);
+    let (now, peer) = (net.clock(), net.node(2).me);
+    for peer in [peer, Peer { generation: 9, ..peer }, Peer { id: NodeId::new(7), ..peer }] {
+        for age in [ms(60_000), Duration::MAX] {
+            net.node(0).hear_down(now, NodeId::new(1_001), &peer, age);
+        }
+    }
+    assert_eq!(net.alive(0), [0, 1, 2]);
+}
