@@ -109,7 +109,7 @@ pub struct Catalogue {
     notes: Notes,
     policies: Arc<Policies>,
     /// By node: of whose messages it has copies.
-    failovers: BTreeMap<NodeId, failovers::FailoverNote>,
+    failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
     outbox: Outbox,
     commands: VecDeque<Command>,
     changed: u64,

@@ -147,8 +147,7 @@ impl Mesh {
 
     /// Say of whose messages this node has copies, and tell the others.
     pub(super) fn announce_failovers(&mut self, now: Now, served: &[NodeId], others: &[NodeId]) {
-        if let Some((key, note)) = self.catalogue.announce_failovers(now, self.me.generation, served, others)
-        {
+        for (key, note) in self.catalogue.announce_failovers(now, self.me.generation, served, others) {
             self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
         }
     }

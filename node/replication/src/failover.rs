@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{MemberState, NodeId, View};
+use bruit_gossip::{FAILOVER_OWNERS_MAX, MemberState, NodeId, View};
 use tokio::time::{Instant, sleep};
 
 use super::{Replication, Streams, handover::is_leaving};
@@ -67,14 +67,23 @@ impl Failover {
 
     /// The served owners whose messages should be replicated again. Most nodes come back, so a large backlog waits, unless
     /// the owner has retired, this node is about to, or another node serves it too and has to step down.
-    pub(super) fn pick_rereplicated(&mut self, view: &View) -> BTreeSet<NodeId> {
+    pub(super) fn pick_rereplicated(
+        &mut self,
+        view: &View,
+        has_messages: impl Fn(NodeId) -> bool,
+    ) -> BTreeSet<NodeId> {
         for (owner, (since, is_due)) in &mut self.served {
             *is_due |= since.elapsed() >= REREPLICATE_AFTER
                 || is_leaving(view, view.me())
                 || has_retired(view, *owner)
                 || view.orphaned_replicas(*owner).count() > 1;
         }
-        self.served.iter().filter(|(_, (_, is_due))| *is_due).map(|(owner, _)| *owner).collect()
+        let mut due: Vec<_> = self.served.iter().filter(|(_, (_, is_due))| *is_due).collect();
+        if due.len() > FAILOVER_OWNERS_MAX {
+            // The first frame of a stream has no room for more.
+            due.sort_by_cached_key(|(owner, (since, _))| Reverse((has_messages(**owner), *since)));
+        }
+        due.into_iter().take(FAILOVER_OWNERS_MAX).map(|(owner, _)| *owner).collect()
     }
 }
 
@@ -201,12 +210,12 @@ impl Replication {
     fn announce(&self, view: &View) {
         let generation = view.member(view.me()).map_or(0, |me| me.peer.generation);
         let mut state = self.state.lock();
-        let served: Vec<NodeId> = state.failover.served.keys().copied().collect();
+        let served = state.failover.served.keys().copied();
         // Consumers link only to owners with a backlog. History alone needs no links until it is replayed.
         let has_backlog = |owner: &NodeId| {
             self.broker.replicas_of(owner.bits()).any(|key| self.broker.replica_unfinished(&key) > 0)
         };
-        let (serving, mut others): (Vec<NodeId>, Vec<NodeId>) = served.into_iter().partition(has_backlog);
+        let (serving, mut others): (Vec<NodeId>, Vec<NodeId>) = served.partition(has_backlog);
         // Gossip carries a limited number of owners. The latest ones matter most.
         others.sort_by_key(|owner| Reverse(state.failover.served.get(owner).map(|(since, _)| *since)));
         let long_ago = |since: &Instant| since.elapsed() >= FAILOVER_DELAY;

@@ -85,7 +85,9 @@ impl Replication {
 
     /// Restart all streams if they have to carry other owners than before.
     fn send_on_behalf_of(&self, state: &mut Streams, view: &View) {
-        let owners = state.failover.pick_rereplicated(view);
+        let owners = state.failover.pick_rereplicated(view, |owner| {
+            self.broker.replicas_of(owner.bits()).any(|key| self.broker.replica_messages(&key) > 0)
+        });
         if owners == state.on_behalf_of {
             return;
         }
