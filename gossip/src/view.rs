@@ -257,6 +257,13 @@ impl View {
         mark.is_dead() || (!mark.is_live() && self.was_deleted(topic))
     }
 
+    /// Whether this node has heard neither that the channel was made, nor that it or its topic was deleted.
+    #[must_use]
+    pub fn is_unheard_of(&self, topic: &str, channel: &str) -> bool {
+        self.names.mark_of(topic, Some(channel)) == Mark::NONE
+            && self.names.mark_of(topic, None).gone == Stamp::NEVER
+    }
+
     /// Return the live nodes that hold a topic, by id. A deleted topic has none, whatever the nodes say.
     #[must_use]
     pub fn producers(&self, topic: &str) -> Vec<Producer<'_>> {

@@ -224,3 +224,23 @@ fn a_topic_with_three_copies_survives_the_loss_of_two_nodes() {
     destroy(&mut mesh[full]);
     finish_all(&mut mesh[partial].consumer("t", "c", 20), bodies);
 }
+
+#[test]
+fn a_served_channel_that_gossip_never_announced_is_counted_and_can_be_deleted() {
+    let mut mesh = copying(2, &options());
+    fill(&mesh[0], "t", 7);
+    mesh[0].http().post_ok("/channel/create?topic=t&channel=d", "");
+    mesh[0].client().publish("t", "for both");
+    wait_until_safe(&mesh[0]);
+    mesh[1].kill();
+    mesh[0].kill();
+    // The replica may not even have saved the names yet.
+    drop(std::fs::remove_file(mesh[1].data_path().join("catalogue")));
+    mesh[1].start_again_with("--max-channels=1");
+    mesh[1].wait_for("t", "c", "depth", 8);
+    // The limit leaves no room for it in the replica's own topic.
+    mesh[1].wait_for("t", "d", "depth", 1);
+    mesh[1].wait_for_channel_name("t", "c");
+    run(&mesh[1], "channel delete t c --yes");
+    assert_eq!(mesh[1].channel_stats("t", "c"), None);
+}

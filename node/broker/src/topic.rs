@@ -75,6 +75,8 @@ struct Core {
     redelivered_at: u64,
     /// What consumers have finished at other nodes, on channels that this node has lost or not heard of yet.
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,
+    /// Channels that were made because an absent owner had them, and not by a user.
+    restored: Vec<ChannelName>,
 }
 
 impl Core {
@@ -276,6 +278,7 @@ impl Topic {
         let mut core = self.core.lock();
         core.channels.get(name).filter(|channel| channel.number() == number)?;
         let channel = core.channels.remove(name)?;
+        core.restored.retain(|restored| restored != channel.name());
         self.note_change();
         channel.delete();
         let mark = self.tail.lock().mark();

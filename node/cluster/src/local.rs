@@ -22,6 +22,7 @@ pub(super) struct Local {
 struct Held {
     number: u64,
     is_restored: bool,
+    restored_channels: Vec<ChannelName>,
     channels: BTreeSet<(ChannelName, u64)>,
 }
 
@@ -122,7 +123,12 @@ fn held(broker: &Broker, topic: &TopicName) -> Option<Held> {
     let topic = broker.topic(topic.as_str())?;
     let channels =
         topic.channels().iter().map(|channel| (channel.name().clone(), channel.number())).collect();
-    Some(Held { number: topic.number(), is_restored: topic.is_restored(), channels })
+    Some(Held {
+        number: topic.number(),
+        is_restored: topic.is_restored(),
+        restored_channels: topic.restored_channels(),
+        channels,
+    })
 }
 
 /// The changes that lead from `told` to `held`, removals first.
@@ -151,6 +157,7 @@ fn differences(
         change(Name::topic(topic.clone()), after.number, came);
     }
     for (channel, number) in after.channels.difference(were) {
+        let came = if after.restored_channels.contains(channel) { LocalWhat::Restored } else { came };
         change(channel_name(channel), *number, came);
     }
     changes
@@ -162,7 +169,12 @@ mod tests {
 
     fn held(number: u64, channels: &[(&str, u64)]) -> Held {
         let channels = channels.iter().map(|(name, number)| (ChannelName::new(name).unwrap(), *number));
-        Held { number, is_restored: number == 8, channels: channels.collect() }
+        Held {
+            number,
+            is_restored: number == 8,
+            restored_channels: vec![ChannelName::new("served").unwrap()],
+            channels: channels.collect(),
+        }
     }
 
     fn told(before: Option<Held>, after: Option<Held>) -> Vec<String> {
@@ -190,5 +202,6 @@ mod tests {
         let changes = told(Some(held(1, &[("a", 2)])), Some(held(7, &[("a", 8)])));
         assert_eq!(changes, ["Gone t/a 2", "Gone t 1", "Created t 7", "Created t/a 8"]);
         assert_eq!(told(None, Some(held(8, &[("a", 9)]))), ["Restored t 8", "Created t/a 9"]);
+        assert_eq!(told(Some(held(1, &[])), Some(held(1, &[("served", 2)]))), ["Restored t/served 2"]);
     }
 }

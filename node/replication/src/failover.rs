@@ -177,11 +177,18 @@ impl Replication {
     }
 
     fn serve(&self, owner: NodeId, view: &View) -> usize {
-        self.broker.take_over(
+        let topics = self.broker.take_over(
             owner.bits(),
-            |topic| view.was_deleted(topic),
+            |topic, channel| {
+                channel.map_or(view.was_deleted(topic), |one| view.channel_was_deleted(topic, one))
+            },
             |topic| view.lasting_channels(topic),
-        )
+        );
+        if topics > 0 {
+            self.broker
+                .restore_served_channels(owner.bits(), |topic, channel| view.is_unheard_of(topic, channel));
+        }
+        topics
     }
 
     /// Serve any further topics of the owners that this node has taken over. Return how many there are.

@@ -34,10 +34,8 @@ impl Errands {
     ) -> Result<(), Finding> {
         let history = self.make_history(topic, node).await?;
         let backlog = self.publish_some(topic, node).await;
-        // Policies and names spread by gossip, which may take longer than this node has left.
+        // Policies spread by gossip, which may take longer than this node has left.
         self.until(elsewhere, "/policies", |policies| policies.to_string().contains(topic)).await?;
-        self.post(&format!("/topic/create?topic={topic}"), elsewhere).await?;
-        self.post(&format!("/channel/create?topic={topic}&channel={CHANNEL}"), elsewhere).await?;
         if dice.chance(500) {
             self.post("/mesh/drain", node).await?;
             self.until(node, "/mesh/drain", |handover| handover["left"] == 0).await?;

@@ -144,13 +144,12 @@ pub(crate) struct Latency {
 }
 
 impl TopicFigures {
-    /// Add the backlog that this node serves for an absent owner.
-    fn add_backlog(&mut self, backlog: &Topic) {
+    /// Add the backlog that this node serves for an absent owner. The figures so far are those of `counted`.
+    fn add_backlog(&mut self, backlog: &Topic, counted: &[Arc<Channel>]) {
         self.stats.depth += backlog.stats().depth;
-        for channel in &mut self.channels {
-            let Some(left) = backlog.channel(channel.name.as_str()).map(|left| left.stats()) else {
-                continue;
-            };
+        for (channel, counted) in self.channels.iter_mut().zip(counted) {
+            let left = backlog.channel(channel.name.as_str()).filter(|left| !Arc::ptr_eq(left, counted));
+            let Some(left) = left.map(|left| left.stats()) else { continue };
             channel.stats.depth += left.depth;
             channel.stats.in_flight_count += left.in_flight_count;
             channel.stats.deferred_count += left.deferred_count;
@@ -222,17 +221,18 @@ impl Sources {
         mut has_room: impl FnMut(usize) -> bool,
     ) -> Option<Vec<TopicFigures>> {
         let served = self.watch.served(wanted.topic.as_ref().map(std::slice::from_ref));
-        let (taken_over, own): (Vec<_>, Vec<_>) = served.iter().partition(|topic| topic.key().is_replica());
+        let (mut taken_over, own): (Vec<_>, Vec<_>) =
+            served.into_iter().partition(|topic| topic.key().is_replica());
+        taken_over.sort_by(|one, other| one.name().cmp(other.name()));
         let shown = own.iter().filter(|topic| wanted.ephemeral || !topic.name().is_ephemeral());
-        let mut rows = Vec::from_iter(shown.filter_map(|topic| {
-            let channels = wanted.channels(topic)?;
-            has_room(channels.len()).then(|| self.topic(topic, &channels, wanted))
+        let rows = Vec::from_iter(shown.filter_map(|topic| {
+            let rest = &taken_over[taken_over.partition_point(|other| other.name() < topic.name())..];
+            let backlogs = &rest[..rest.partition_point(|other| other.name() == topic.name())];
+            let channels = wanted.channels(topic, backlogs)?;
+            let mut row = has_room(channels.len()).then(|| self.topic(topic, &channels, wanted))?;
+            backlogs.iter().for_each(|backlog| row.add_backlog(backlog, &channels));
+            Some(row)
         }));
-        for backlog in taken_over {
-            if let Ok(at) = rows.binary_search_by(|row| row.name.cmp(backlog.name())) {
-                rows[at].add_backlog(backlog);
-            }
-        }
         (wanted.topic.is_none() || !own.is_empty()).then_some(rows)
     }
 
@@ -266,12 +266,15 @@ impl Sources {
 }
 
 impl Wanted {
-    /// The wanted channels of a topic. `None` if the topic lacks the requested one.
-    fn channels(&self, topic: &Topic) -> Option<Vec<Arc<Channel>>> {
+    /// The wanted channels of a topic, and those that only its `backlogs` have. `None` if all lack the requested one.
+    fn channels(&self, topic: &Arc<Topic>, backlogs: &[Arc<Topic>]) -> Option<Vec<Arc<Channel>>> {
+        let mut topics = [topic].into_iter().chain(backlogs);
         let mut channels = match &self.channel {
-            None => topic.channels(),
-            Some(name) => vec![topic.channel(name)?],
+            None => topics.flat_map(|topic| topic.channels()).collect(),
+            Some(name) => vec![topics.find_map(|topic| topic.channel(name))?],
         };
+        channels.sort_by(|one, other| one.name().cmp(other.name()));
+        channels.dedup_by(|later, first| later.name() == first.name());
         channels.retain(|channel| self.ephemeral || !channel.name().is_ephemeral());
         Some(channels)
     }

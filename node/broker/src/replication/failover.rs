@@ -12,24 +12,25 @@ use crate::{registry::Broker, topic::Topic};
 impl Broker {
     /// Serve an owner's backlog and history. Return how many topics were not being served yet.
     ///
-    /// Leave out topics for which `is_gone` holds: they were deleted while the owner was away. A topic that never had a
-    /// channel begins with those that `beginnings` names.
+    /// Leave out topics and channels for which `is_gone` holds: they were deleted while the owner was away. A topic that
+    /// never had a channel begins with those that `beginnings` names.
     pub fn take_over(
         &self,
         owner: u64,
-        is_gone: impl Fn(&str) -> bool,
+        is_gone: impl Fn(&str, Option<&str>) -> bool,
         beginnings: impl Fn(&str) -> Vec<ChannelName>,
     ) -> usize {
         let mut served = 0;
         for name in self.replicas_of(owner) {
             let bare = name.name().clone();
             if self.served.get(name.as_str()).is_some()
-                || is_gone(bare.as_str())
+                || is_gone(bare.as_str(), None)
                 || self.replica_messages(&name) == 0
             {
                 continue;
             }
-            let Some(recovered) = self.replicas.lock().recovered(&name) else { continue };
+            let Some(mut recovered) = self.replicas.lock().recovered(&name) else { continue };
+            recovered.state.channels.retain(|channel| !is_gone(bare.as_str(), Some(&channel.name)));
             let topic = Topic::recovered(name, self.shared(), recovered);
             if topic.is_reserved() {
                 topic.make_history();
@@ -48,6 +49,19 @@ impl Broker {
             served += 1;
         }
         served
+    }
+
+    /// Give this node's topics the served channels that the mesh has never heard of, since their owner died too soon.
+    /// Gossip then announces them, so that they can be paused, emptied and deleted.
+    pub fn restore_served_channels(&self, owner: u64, is_unheard_of: impl Fn(&str, &str) -> bool) {
+        for topic in self.served_for(owner) {
+            let Some(own) = self.topic(topic.name().as_str()) else { continue };
+            for channel in topic.channels().iter().map(|channel| channel.name()) {
+                if !channel.is_ephemeral() && is_unheard_of(own.name().as_str(), channel.as_str()) {
+                    own.restore_channel(channel);
+                }
+            }
+        }
     }
 
     /// Serve nothing more of an owner's messages, and take back what consumers have not answered.

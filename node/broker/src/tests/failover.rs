@@ -21,7 +21,7 @@ async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) -> Ar
         let incoming = ReplicaRecords { owner: OWNER, chunk, left_out: Arc::default() };
         replica.broker.settled(replica.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
     }
-    assert_eq!(replica.broker.take_over(OWNER, |_| false, |_| Vec::new()), 1);
+    assert_eq!(replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new()), 1);
     replica.broker.served_for(OWNER).next().unwrap()
 }
 
@@ -159,7 +159,7 @@ async fn two_replicas_with_different_parts_merge_without_cancelling_a_replay() {
     consumer.consume(4).await;
     let serve = |node: &Fixture| {
         node.broker.step_down(OWNER);
-        node.broker.take_over(OWNER, |_| false, |_| Vec::new());
+        node.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
         node.broker.served_for(OWNER).next().unwrap()
     };
     for (replica, part) in [(&first, (1, 3)), (&second, (3, 5))] {
@@ -215,7 +215,7 @@ async fn finished_messages_that_are_fetched_back_do_not_reach_a_channel_that_the
     }
     follow(&replica, &[("t", "keep", "7d")]);
     replicate(&owner, &topic, &replica, (1, 3)).await;
-    replica.broker.take_over(OWNER, |_| false, |_| Vec::new());
+    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
     let served = replica.broker.served_for(OWNER).next().unwrap();
     served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
     replica.broker.settled(replica.broker.barrier()).await.unwrap();
@@ -242,4 +242,16 @@ async fn a_replica_counts_events_as_unfinished_only_once_they_have_a_channel() {
     let _pager = owner.consumer(&topic, "pager");
     replicate(&owner, &topic, &replica, (1, 2)).await;
     assert_eq!(replica.broker.replica_unfinished(&key), 1);
+}
+
+#[tokio::test]
+async fn a_channel_that_was_deleted_after_its_owner_died_is_not_served() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let _consumers = ["stays", "goes"].map(|name| owner.consumer(&topic, name));
+    owner.publish(&topic, &["1"]).await;
+    replicate(&owner, &topic, &replica, (1, 2)).await;
+    replica.broker.take_over(OWNER, |_, channel| channel == Some("goes"), |_| Vec::new());
+    let served = replica.broker.served_for(OWNER).next().unwrap();
+    assert_eq!(["stays", "goes"].map(|name| served.channel(name).is_some()), [true, false]);
 }

@@ -1,6 +1,6 @@
 //! What replication does to a topic.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_journal::{Op, Run, checkpoint::TopicState, ranges::RangeSet, replicas::CHANGES_MAX};
 use bruit_wire::ChannelName;
@@ -66,6 +66,24 @@ impl Topic {
         if self.tail.lock().restore(run) == Some(true) {
             core.channels.values().for_each(|channel| channel.restore(&run, finished.get(channel.name())));
         }
+    }
+
+    /// Create a channel that an absent owner had, unless it exists.
+    pub(crate) fn restore_channel(self: &Arc<Self>, name: &ChannelName) {
+        let mut core = self.core.lock();
+        if core.channels.contains_key(name) {
+            return;
+        }
+        core.restored.push(name.clone());
+        drop(core);
+        if self.channel_or_create(name).is_err() {
+            self.core.lock().restored.retain(|restored| restored != name);
+        }
+    }
+
+    /// The channels that were made because an absent owner had them. They must not outlive an earlier delete.
+    pub fn restored_channels(&self) -> Vec<ChannelName> {
+        self.core.lock().restored.clone()
     }
 
     /// The topic's state for other nodes that keep copies; `None` if they should keep none.
