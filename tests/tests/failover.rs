@@ -244,3 +244,20 @@ fn a_served_channel_that_gossip_never_announced_is_counted_and_can_be_deleted() 
     run(&mesh[1], "channel delete t c --yes");
     assert_eq!(mesh[1].channel_stats("t", "c"), None);
 }
+
+#[test]
+fn a_lost_node_is_a_gap_only_in_the_topics_that_nobody_has() {
+    let mut mesh = copying(2, &options().arg("--topic-copies=metrics=1"));
+    let bodies = fill(&mesh[0], "t", 5);
+    fill(&mesh[0], "metrics", 3);
+    mesh.wait_for_producers("metrics", &[0]);
+    wait_until_safe(&mesh[0]);
+    destroy(&mut mesh[0]);
+    let mut consumer = mesh[1].consumer("t", "c", 5);
+    mesh[1].wait_for("t", "c", "in_flight_count", 5);
+    assert_eq!(asked(&mesh[1], &["channels", "metrics"]).code, Some(4));
+    finish_all(&mut consumer, bodies);
+    // The link ends once gossip says that the backlog is gone.
+    mesh[1].wait_for_links("t", "c", 0);
+    run(&mesh[1], "channels t");
+}

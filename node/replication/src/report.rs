@@ -145,10 +145,13 @@ impl Replication {
     pub fn answers_for(&self, topic: &Topic) -> bool {
         let Some(owner) = topic.key().owner().map(NodeId::new) else { return true };
         let view = self.mesh.view();
-        view.failover_nodes(owner)
-            .chain(view.orphaned_replicas(owner))
-            .next()
-            .is_none_or(|first| first.peer.id == view.me())
+        // An owner that is back answers for itself, even before its stream has ended the failover.
+        view.member(owner).is_none_or(|owner| !owner.is_live())
+            && view
+                .failover_nodes(owner)
+                .chain(view.orphaned_replicas(owner))
+                .next()
+                .is_none_or(|first| first.peer.id == view.me())
     }
 
     /// Say in the log when messages come to be at risk, and when they no longer are.

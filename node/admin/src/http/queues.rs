@@ -55,8 +55,17 @@ pub(super) async fn queues(call: Call) -> Answer {
     let down = view.members().iter().filter(|member| member.state == MemberState::Down);
     let mut missing: Vec<_> = down.map(|member| absent(Missing::away(member, state.env.wall_ms()))).collect();
     // A node whose messages are all served by a replica leaves no gap.
-    missing
-        .retain(|down| !down.topics.is_empty() || view.failover_nodes(down.missing.at.node).next().is_none());
+    missing.retain(|down| {
+        let owner = down.missing.at.node;
+        let is_stranded = |name: &str| {
+            topic.as_ref().is_none_or(|topic| topic == name)
+                && view.missed(owner, name)
+                && !state.broker.replicates(name)
+        };
+        !down.topics.is_empty()
+            || view.orphaned_replicas(owner).next().is_none()
+            || view.topics().iter().any(|name| is_stranded(name.as_str()))
+    });
     missing.extend(late.into_iter().map(absent));
     let is_known = !topics.is_empty() || missing.iter().any(|absent| !absent.topics.is_empty());
     if topic.is_some_and(|topic| !is_known && !view.knows(&topic)) {

@@ -48,7 +48,7 @@ pub(super) struct Neighbour {
 impl LastKnown {
     /// Keep only the topics that no replica serves.
     pub(crate) fn stranded(mut self, view: &View) -> Self {
-        let is_taken_over = view.failover_nodes(self.node).next().is_some();
+        let is_taken_over = view.orphaned_replicas(self.node).next().is_some();
         self.topics.retain(|topic| !(is_taken_over && topic.copied));
         self
     }
