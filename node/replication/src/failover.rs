@@ -37,6 +37,8 @@ pub(super) struct Failover {
     probed: BTreeMap<NodeId, bool>,
     /// Those whose messages this node serves, since when, and whether to replicate them again.
     pub(super) served: BTreeMap<NodeId, (Instant, bool)>,
+    /// Current members, and owners that were members while this process ran.
+    seen: BTreeSet<NodeId>,
     /// Chunks fetched from other replicas, and how many of them the served topics contain.
     pub(super) fetched: u64,
     loaded: u64,
@@ -75,7 +77,7 @@ impl Failover {
         for (owner, (since, is_due)) in &mut self.served {
             *is_due |= since.elapsed() >= REREPLICATE_AFTER
                 || is_leaving(view, view.me())
-                || has_retired(view, *owner)
+                || has_retired(view, &self.seen, *owner)
                 || view.orphaned_replicas(*owner).count() > 1;
         }
         let mut due: Vec<_> = self.served.iter().filter(|(_, (_, is_due))| *is_due).collect();
@@ -87,9 +89,9 @@ impl Failover {
     }
 }
 
-/// Whether a node was drained and has left, so that it will not come back.
-fn has_retired(view: &View, node: NodeId) -> bool {
-    view.member(node).is_some_and(|member| {
+/// Whether a node will not come back: it was drained and has left, or the mesh has dropped it since it was `seen`.
+fn has_retired(view: &View, seen: &BTreeSet<NodeId>, node: NodeId) -> bool {
+    view.member(node).map_or(seen.contains(&node), |member| {
         member.state == MemberState::Left && member.about.as_ref().is_some_and(|about| about.draining)
     })
 }
@@ -136,6 +138,8 @@ impl Replication {
             state.inbound.values().flat_map(|stream| stream.owners.iter().copied()).collect();
         let owners: BTreeSet<NodeId> = self.broker.replica_owners().into_iter().map(NodeId::new).collect();
         let failover = &mut state.failover;
+        failover.seen.retain(|node| owners.contains(node) || view.member(*node).is_some());
+        failover.seen.extend(view.members().iter().map(|member| member.peer.id));
         failover.look(now, owners.difference(&fed).copied().collect(), |owner| {
             view.member(*owner).is_none_or(|member| !member.is_live())
         });
@@ -148,7 +152,7 @@ impl Replication {
             }
         }
         let is_due = |(owner, since): &(&NodeId, &Instant)| {
-            has_retired(view, **owner)
+            has_retired(view, &failover.seen, **owner)
                 || failover.probed.get(owner) == Some(&true)
                 || now - **since >= FAILOVER_DELAY
         };
@@ -287,5 +291,12 @@ mod tests {
         assert_eq!((failover.silent[&owner], failover.away[&owner]), (began, later));
         failover.heard_of(&[owner]);
         assert!(failover.silent.is_empty() && failover.away.is_empty());
+    }
+
+    #[test]
+    fn an_owner_that_the_mesh_has_dropped_has_retired_but_not_one_that_is_unknown_so_far() {
+        let (view, owner) = (View::empty(NodeId::new(2)), NodeId::new(1));
+        assert!(has_retired(&view, &BTreeSet::from([owner]), owner));
+        assert!(!has_retired(&view, &BTreeSet::new(), owner));
     }
 }
