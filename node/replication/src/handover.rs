@@ -81,10 +81,14 @@ impl Replication {
         }
         for owner in self.broker.replica_owners().into_iter().map(NodeId::new) {
             // The sender releases this node once others have everything, if there are enough nodes for that.
-            if followed.contains(&owner) && staying(&view) < self.broker.commits().outbox.config().copies {
+            if self.state.lock().has_merged(owner)
+                && staying(&view) < self.broker.commits().outbox.config().copies
+            {
                 continue;
             }
-            let is_sent = on_behalf_of.contains(&owner) && !followed.contains(&owner);
+            // Another node that has copies may ignore what this one sends. The two have to merge first.
+            let is_only_server = view.orphaned_replicas(owner).all(|other| other.peer.id == view.me());
+            let is_sent = on_behalf_of.contains(&owner) && !followed.contains(&owner) && is_only_server;
             for key in self.broker.replicas_of(owner.bits()) {
                 let unfinished = self.broker.replica_unfinished(&key);
                 if !(is_sent && has_backlog) {
@@ -126,6 +130,11 @@ impl Replication {
 }
 
 impl Streams {
+    /// Whether the node that sends an owner's messages has fetched what only this one had.
+    fn has_merged(&self, owner: NodeId) -> bool {
+        self.inbound.values().any(|stream| stream.has_merged && stream.owners.contains(&owner))
+    }
+
     /// The streams that carry every topic to a node that is staying.
     pub(super) fn full_replicas(&self, view: &View) -> impl Iterator<Item = &StreamProgress> {
         let staying = self.outbound.iter().filter(|(node, _)| !is_leaving(view, **node));

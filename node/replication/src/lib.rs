@@ -149,6 +149,8 @@ impl StreamProgress {
 struct Inbound {
     peer_generation: u64,
     owners: Vec<NodeId>,
+    /// Whether the sender has finished the handshake.
+    has_merged: bool,
     /// Distinguishes it from a later stream of the same node.
     number: u64,
     /// Ends the stream when it is dropped.

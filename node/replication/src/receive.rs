@@ -152,8 +152,13 @@ async fn receive(
 ) -> io::Result<()> {
     let me = replication.mesh.node_id();
     let owner = owners.first().copied().unwrap_or(me);
+    let mut is_first = true;
     loop {
-        match frames.next().await? {
+        let received = frames.next().await?;
+        if std::mem::take(&mut is_first) {
+            replication.state.lock().inbound.entry(owner).and_modify(|stream| stream.has_merged = true);
+        }
+        match received {
             Received::Records(chunk) => {
                 check(&chunk, owners, left_out).map_err(io::Error::other)?;
                 replication.broker.wait_for_room().await;
@@ -278,7 +283,13 @@ impl Replication {
         state.failover.heard_of(owners);
         state.inbound.insert(
             from,
-            Inbound { peer_generation: generation, owners: owners.to_vec(), number, _stop: stop },
+            Inbound {
+                peer_generation: generation,
+                owners: owners.to_vec(),
+                has_merged: false,
+                number,
+                _stop: stop,
+            },
         );
         (number, stopped)
     }
@@ -298,8 +309,13 @@ mod tests {
     #[test]
     fn a_server_too_many_finds_room_once_another_has_gone() {
         let mut state = Streams::default();
-        let stream =
-            || Inbound { peer_generation: 1, owners: Vec::new(), number: 0, _stop: exit::channel().0 };
+        let stream = || Inbound {
+            peer_generation: 1,
+            owners: Vec::new(),
+            has_merged: false,
+            number: 0,
+            _stop: exit::channel().0,
+        };
         state.inbound.extend((0..INBOUND_MAX as u64).map(|server| (NodeId::new(server), stream())));
         let more = NodeId::new(INBOUND_MAX as u64);
         assert!(state.has_room_for(NodeId::new(7)), "it opens its stream anew");
