@@ -206,15 +206,35 @@ fn an_owner_that_returns_in_the_middle_of_a_replay_and_a_redrive_completes_them(
     receive_each_once(&mut mesh[0].consumer("t", "c", 20), &bodies);
 }
 
+/// The unfinished messages that a node keeps for others.
+fn kept(node: &Node) -> u64 {
+    list(&copies(node)["owners"]).iter().filter_map(|owner| owner["messages"].as_u64()).sum()
+}
+
+#[test]
+fn each_topic_has_as_many_copies_as_its_own_policy_says() {
+    let mut mesh = copying(4, &options());
+    run(&mesh[0], "policy set three copies=3");
+    run(&mesh[0], "policy set four copies=4");
+    for (topic, count) in [("two", 100), ("three", 10), ("four", 1)] {
+        fill(&mesh[0], topic, count);
+    }
+    let mut replicas = vec![1, 2, 3];
+    for expected in [&[1, 11, 111][..], &[11, 111]] {
+        wait::until(&format!("the replicas keep {expected:?}"), || {
+            replicas.sort_by_cached_key(|at| kept(&mesh[*at]));
+            replicas.iter().map(|at| kept(&mesh[*at])).eq(expected.iter().copied())
+        });
+        destroy(&mut mesh[replicas.remove(1)]);
+    }
+}
+
 #[test]
 fn a_topic_with_three_copies_survives_the_loss_of_two_nodes() {
     let mut mesh = copying(3, &options());
     set_policy(&mesh, "t", "copies", "3");
     let bodies = fill(&mesh[0], "t", 20);
     fill(&mesh[0], "other", 7);
-    let kept = |node: &Node| {
-        list(&copies(node)["owners"]).iter().filter_map(|owner| owner["messages"].as_u64()).sum()
-    };
     wait::until("one node has both topics, and another has one", || {
         BTreeSet::from([kept(&mesh[1]), kept(&mesh[2])]) == BTreeSet::from([20_u64, 27])
     });

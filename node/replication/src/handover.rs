@@ -140,7 +140,7 @@ impl Streams {
         let staying = self.outbound.iter().filter(|(node, _)| !is_leaving(view, **node));
         staying
             .map(|(_, outbound)| &*outbound.progress)
-            .filter(|progress| !progress.is_partial && !progress.released.load(Ordering::Relaxed))
+            .filter(|progress| !progress.is_partial() && !progress.released.load(Ordering::Relaxed))
     }
 }
 

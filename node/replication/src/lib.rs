@@ -95,8 +95,8 @@ struct Streams {
     on_behalf_of: BTreeSet<NodeId>,
     /// Whether the log says last that enough nodes have every message.
     is_safe: bool,
-    /// Replicas that get only the topics for which a policy wants extra copies.
-    partial: BTreeSet<NodeId>,
+    /// Replicas that get only some topics: those for which a policy wants at least this many extra copies.
+    partial: BTreeMap<NodeId, usize>,
     /// The policies of the current epoch, and whether this node is being drained in it.
     epoch_of: (Arc<Policies>, bool),
     /// The epoch for which streams and served topics were last reviewed.
@@ -120,8 +120,8 @@ struct StreamProgress {
     caught_up: AtomicBool,
     /// It is not wanted any more, and should forget what it has.
     released: AtomicBool,
-    /// See [`Streams::partial`]. Publishers never wait for such a replica.
-    is_partial: bool,
+    /// See [`Streams::partial`]. 0 for a full replica. Publishers never wait for a partial one.
+    tier: usize,
     /// Bytes left of the backlog or history that is being sent.
     bytes_left: AtomicU64,
     /// Retained messages that it lacked at the last audit, and that audit's epoch unless they are being sent.
@@ -129,9 +129,13 @@ struct StreamProgress {
 }
 
 impl StreamProgress {
+    const fn is_partial(&self) -> bool {
+        self.tier > 0
+    }
+
     /// Whether the replica has the backlog of every replicated topic.
     fn is_complete(&self) -> bool {
-        !self.is_partial && self.caught_up.load(Ordering::Relaxed)
+        !self.is_partial() && self.caught_up.load(Ordering::Relaxed)
     }
 
     fn note_history(&self, missing: u64, epoch: Option<u64>) {

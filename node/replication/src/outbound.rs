@@ -51,7 +51,7 @@ impl Replication {
             };
             // Dropping one ends its task.
             state.outbound.retain(|node, outbound| {
-                let restarts = resyncs || (is_new_epoch && outbound.progress.is_partial);
+                let restarts = resyncs || (is_new_epoch && outbound.progress.is_partial());
                 let stays = is_there(outbound) && !late.contains(node) && !has_left && !restarts;
                 if !stays {
                     outbox.leave(node.bits());
@@ -136,9 +136,8 @@ impl Replication {
 
     /// Release a replica that is not needed, once the others have everything, or make it a partial one.
     fn release_surplus(&self, state: &mut Streams, view: &View) {
-        let candidates = |is_partial| -> Vec<placement::Candidate> {
-            let group =
-                state.outbound.iter().filter(|(_, outbound)| outbound.progress.is_partial == is_partial);
+        let candidates = |tier| -> Vec<placement::Candidate> {
+            let group = state.outbound.iter().filter(|(_, outbound)| outbound.progress.tier == tier);
             let group = group.map(|(node, Outbound { progress, .. })| placement::Candidate {
                 node: *node,
                 is_leaving: is_leaving(view, *node),
@@ -148,19 +147,25 @@ impl Replication {
             });
             group.collect()
         };
-        let (full, partial) = (candidates(false), candidates(true));
+        let full = candidates(0);
         if is_leaving(view, view.me()) && full.iter().all(|one| one.has_history != Some(true)) {
             return;
         }
         let surplus = placement::surplus(view.me(), &full, self.others(view));
-        let is_short = partial.iter().filter(|one| !one.is_leaving).count() < self.extra();
-        if let Some(node) = surplus.filter(|node| is_short && !is_leaving(view, *node)) {
-            state.partial.insert(node);
-            return self.restart(state, node);
+        // Each tier has one replica. A vacancy is filled by a spare node, or else from a tier that fewer topics need.
+        let stays = |one: &placement::Candidate| !one.is_leaving && !one.is_released;
+        let top = state.outbound.values().map(|outbound| outbound.progress.tier).max().unwrap_or(0);
+        if let Some(vacant) = (1..=self.extra()).find(|tier| !candidates(*tier).iter().any(stays)) {
+            let higher = || (vacant + 1..=top).rev().flat_map(candidates).find(stays).map(|one| one.node);
+            if let Some(node) = surplus.filter(|node| !is_leaving(view, *node)).or_else(higher) {
+                state.partial.insert(node, vacant);
+                return self.restart(state, node);
+            }
         }
         let is_safe = full.iter().any(|one| one.has_all);
-        let surplus =
-            surplus.or_else(|| placement::surplus(view.me(), &partial, self.extra()).filter(|_| is_safe));
+        let surplus_in =
+            |tier| placement::surplus(view.me(), &candidates(tier), usize::from(tier <= self.extra()));
+        let surplus = surplus.or_else(|| (1..=top).find_map(surplus_in).filter(|_| is_safe));
         if let Some(outbound) = surplus.and_then(|node| state.outbound.get(&node)) {
             outbound.progress.released.store(true, Ordering::Relaxed);
             self.broker.commits().outbox.wake(outbound.peer.id.bits());
@@ -171,7 +176,7 @@ impl Replication {
     fn promote(&self, state: &mut Streams, view: &View) {
         if state.full_replicas(view).count() < self.others(view) {
             // The surplus is demoted again once enough of them have caught up.
-            std::mem::take(&mut state.partial).into_iter().for_each(|node| self.restart(state, node));
+            std::mem::take(&mut state.partial).into_keys().for_each(|node| self.restart(state, node));
         }
     }
 
@@ -195,8 +200,8 @@ impl Replication {
             return;
         }
         let (stop, stopped) = exit::channel();
-        let is_partial = self.state.lock().partial.contains(&peer.id);
-        let progress = Arc::new(StreamProgress { is_partial, ..StreamProgress::default() });
+        let tier = self.state.lock().partial.get(&peer.id).copied().unwrap_or(0);
+        let progress = Arc::new(StreamProgress { tier, ..StreamProgress::default() });
         let outbound = Outbound { peer, _stop: stop, progress: Arc::clone(&progress) };
         let mut state = self.state.lock();
         state.outbound.insert(peer.id, outbound);

@@ -119,7 +119,7 @@ impl Replication {
         let view = self.mesh.view();
         let state = self.state.lock();
         let holders =
-            state.outbound.iter().filter(|(_, outbound)| outbound.progress.is_partial == are_partial).map(
+            state.outbound.iter().filter(|(_, outbound)| outbound.progress.is_partial() == are_partial).map(
                 |(node, outbound)| ReplicaReport {
                     node: *node,
                     host: host(&view, *node),

@@ -149,7 +149,7 @@ impl Sender<'_> {
         audits: mpsc::Receiver<(Inventory, u64)>,
     ) -> io::Result<()> {
         self.describe(&greeting).await?;
-        if !self.progress.is_partial {
+        if !self.progress.is_partial() {
             self.replication.broker.commits().outbox.count(self.peer.id.bits());
         }
         tracing::info!("{} at {} keeps copies of what this node takes", self.peer.id, self.peer.gossip);
@@ -194,7 +194,7 @@ impl Sender<'_> {
         let (outbox, replica) = (&self.replication.broker.commits().outbox, self.peer.id.bits());
         let mut stream = self.stream.lock().await;
         while let Some(mut parcel) = outbox.take(replica).map_err(io::Error::other)? {
-            if self.progress.is_partial {
+            if self.progress.is_partial() {
                 let is_carried = |topic: &str| TopicKey::parse(topic).is_some_and(|key| self.carries(&key));
                 parcel.chunks = parcel.chunks.iter().filter_map(|chunk| chunk.filtered(is_carried)).collect();
             }
@@ -281,12 +281,12 @@ impl Sender<'_> {
         broker.topics().filter(|topic| topic.is_replicated() && self.carries(topic.key())).chain(served)
     }
 
-    /// Of this node's own topics, a partial replica gets only those with more copies than `--copies`.
+    /// Of this node's own topics, a partial replica gets only those with enough extra copies for its tier.
     fn carries(&self, key: &TopicKey) -> bool {
         let broker = &self.replication.broker;
         let usual = broker.commits().outbox.config().copies;
-        !self.progress.is_partial
+        !self.progress.is_partial()
             || key.is_replica()
-            || broker.policies().copies(key.name().as_str(), usual) > Some(usual)
+            || broker.policies().copies(key.name().as_str(), usual) >= Some(usual + self.progress.tier)
     }
 }
