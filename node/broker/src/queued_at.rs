@@ -9,12 +9,14 @@ use crate::dead_letters::Cause;
 pub(crate) const GRAIN: u64 = 8;
 const FAILOVER: u64 = 6;
 const FAILOVER_REQUEUED: u64 = 7;
+/// No code is left for the other causes during a failover. They are told by the grain within a period of this many ms.
+const PERIOD: u64 = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct QueuedAt {
     /// Milliseconds since the epoch, a multiple of [`GRAIN`].
     pub(crate) ms: u64,
-    /// Why the message is a dead letter. Together with `in_failover`, the journal has room for `Requeued` only.
+    /// Why the message is a dead letter.
     pub(crate) cause: Option<Cause>,
     /// Whether a user replayed or redrove the message while its owner was away. Other nodes may still consider it
     /// finished, and are wrong.
@@ -23,8 +25,12 @@ pub(crate) struct QueuedAt {
 
 impl QueuedAt {
     /// A time just before `wall_ms`, which means "at once".
-    pub(crate) const fn before(wall_ms: u64, cause: Option<Cause>, in_failover: bool) -> Self {
-        Self { ms: (wall_ms / GRAIN).saturating_sub(1) * GRAIN, cause, in_failover }
+    pub(crate) fn before(wall_ms: u64, cause: Option<Cause>, in_failover: bool) -> Self {
+        let mut ms = (wall_ms / GRAIN).saturating_sub(1) * GRAIN;
+        while in_failover && cause != Some(Cause::Requeued) && cause_at(ms) != cause && ms > 0 {
+            ms -= GRAIN;
+        }
+        Self { ms, cause, in_failover }
     }
 
     /// The first time that is not before `wall_ms`.
@@ -46,6 +52,7 @@ impl QueuedAt {
     pub(crate) fn decode(due: u64) -> Self {
         let code = due % GRAIN;
         let cause = match code {
+            FAILOVER => cause_at(due),
             FAILOVER_REQUEUED => Some(Cause::Requeued),
             _ => Cause::ALL.into_iter().find(|cause| *cause as u64 + 1 == code),
         };
@@ -56,6 +63,11 @@ impl QueuedAt {
     pub(crate) fn death(self) -> Option<(Cause, u64)> {
         Some((self.cause?, self.ms))
     }
+}
+
+/// The cause that a time with the code [`FAILOVER`] stands for.
+fn cause_at(ms: u64) -> Option<Cause> {
+    Cause::ALL.into_iter().find(|cause| *cause != Cause::Requeued && *cause as u64 == ms % PERIOD / GRAIN)
 }
 
 #[cfg(test)]
@@ -76,6 +88,18 @@ mod tests {
             }
             let later = QueuedAt::after(wall, false).encode();
             assert!(later >= wall && QueuedAt::decode(later).death().is_none());
+        }
+    }
+
+    #[test]
+    fn every_cause_survives_a_failover_and_the_return_of_the_owner() {
+        for wall in (1_800_000_000_000..).take(PERIOD as usize) {
+            for cause in [None].into_iter().chain(Cause::ALL.map(Some)) {
+                let due = QueuedAt::before(wall, cause, true).encode();
+                assert!(due < wall && wall - due <= PERIOD + GRAIN && due % GRAIN >= FAILOVER);
+                let at_owner = QueuedAt { in_failover: false, ..QueuedAt::decode(due) }.encode();
+                assert_eq!([due, at_owner].map(|due| QueuedAt::decode(due).cause), [cause; 2]);
+            }
         }
     }
 }

@@ -255,3 +255,23 @@ async fn a_channel_that_was_deleted_after_its_owner_died_is_not_served() {
     let served = replica.broker.served_for(OWNER).next().unwrap();
     assert_eq!(["stays", "goes"].map(|name| served.channel(name).is_some()), [true, false]);
 }
+
+#[tokio::test]
+async fn a_message_that_is_replayed_during_a_failover_and_expires_says_so() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    owner.publish(&topic, &["1"]).await;
+    let served = take_over(&owner, &topic, &replica).await;
+    consumer.consume(1).await;
+    replica.consumer(&served, "c").consume(1).await;
+    served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
+    follow(&replica, &[("t/c", "expire", "1ms dead")]);
+    wait_for_depth(&served, "c.dead", 1).await;
+    replica.broker.settled(replica.broker.barrier()).await.unwrap();
+    let theirs = Description::parse(&replica.broker.describe_replica(served.key()).unwrap());
+    owner.broker.merge(&topic, &theirs[served.key()], |_| false).await.unwrap();
+    for topic in [served, topic] {
+        assert_eq!(topic.channel("c.dead").unwrap().deaths().0, [crate::dead_letters::Cause::Expired].into());
+    }
+}
