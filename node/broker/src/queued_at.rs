@@ -59,6 +59,11 @@ impl QueuedAt {
         Self { ms: due - code, cause, in_failover: code >= FAILOVER }
     }
 
+    /// Add the mark `in_failover` to the due time of a replay or redrive. `None` for a time that none of them has.
+    pub(crate) fn marked(due: u64) -> Option<u64> {
+        (due >= GRAIN).then(|| Self { in_failover: true, ..Self::decode(due) }.encode())
+    }
+
     /// Why and when the message became a dead letter, if that is known.
     pub(crate) fn death(self) -> Option<(Cause, u64)> {
         Some((self.cause?, self.ms))

@@ -108,11 +108,14 @@ impl Topic {
 
     /// Restore a topic from the journal.
     pub(super) fn recovered(key: TopicKey, shared: &Arc<Shared>, recovered: RecoveredTopic) -> Arc<Self> {
-        let RecoveredTopic { state, runs, lost } = recovered;
+        let RecoveredTopic { mut state, runs, lost } = recovered;
         let mut tail = Tail::new(runs, state.next, state.mark);
         tail.lost = lost;
         tail.message_count = state.message_count;
         tail.message_bytes = state.message_bytes;
+        if key.is_replica() {
+            replication::inherit_redeliveries(&mut state, &tail);
+        }
         let topic = Self::build(key, Arc::clone(shared), state.next, tail, false);
         let mut core = topic.core.lock();
         core.paused = state.paused;

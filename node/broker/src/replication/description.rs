@@ -46,6 +46,8 @@ pub struct ChannelDescription {
     pub(crate) removed: RangeSet,
     /// What is left of replays and redrives that began during a failover, with due times.
     pub(crate) redeliveries: RangeMap<u64>,
+    /// The same for those that the owner began.
+    pub(crate) inherited: RangeMap<u64>,
 }
 
 impl Description {
@@ -96,9 +98,12 @@ impl ChannelDescription {
                 set.extend(spans.iter().map(|span| (span.first, span.end())));
             }
             Record::Redelivered { redeliveries, .. } => {
-                redeliveries
-                    .iter()
-                    .for_each(|one| self.hold(one.span.first, one.span.end(), one.due, holds_dead));
+                for one in redeliveries.iter() {
+                    self.hold(one.span.first, one.span.end(), one.due, holds_dead);
+                    if !holds_dead && !QueuedAt::decode(one.due).in_failover {
+                        self.inherited.set(one.span.first, one.span.end(), one.due);
+                    }
+                }
             }
             Record::Requeued { held, .. } => {
                 held.iter().for_each(|one| {

@@ -19,6 +19,7 @@ use crate::{
     channel::Channel,
     dead_letters::{DeadLetters, is_dead_letter_channel, without},
     log::outbox::Chunk,
+    queued_at::QueuedAt,
     registry::Broker,
     topic::Topic,
 };
@@ -139,12 +140,17 @@ fn resume_redeliveries(
     let mut resumed = None;
     for (name, described) in &theirs.channels {
         let mut here = RangeMap::default();
-        for ((first, end), due) in described.redeliveries.iter().zip(described.redeliveries.values()) {
+        // The owner knows best what is left of its own replays.
+        let lists = [&described.redeliveries]
+            .into_iter()
+            .chain(topic.key().is_replica().then_some(&described.inherited));
+        for ((first, end), due) in lists.flat_map(|list| list.iter().zip(list.values())) {
+            let Some(marked) = QueuedAt::marked(due) else { continue };
             topic.with_tail(|tail| {
                 // The due time of a deferred publish can look like a redelivery's.
                 let existing =
                     tail.existing(first, end).into_iter().filter(|(first, _)| tail.due(*first) != due);
-                existing.for_each(|(first, end)| here.set(first, end, due));
+                existing.for_each(|(first, end)| here.set(first, end, marked));
             });
         }
         if here.is_empty() || is_deleted(name) {

@@ -275,3 +275,27 @@ async fn a_message_that_is_replayed_during_a_failover_and_expires_says_so() {
         assert_eq!(topic.channel("c.dead").unwrap().deaths().0, [crate::dead_letters::Cause::Expired].into());
     }
 }
+
+#[tokio::test]
+async fn a_replica_that_missed_the_owners_replay_does_not_cancel_it_whichever_replica_goes_on() {
+    let start = || Fixture::start(Limits::default());
+    let (owner, stale, fresh) = (start().await, start().await, start().await);
+    let topic = owner.topic("t");
+    let (consumer, key) = (owner.consumer(&topic, "c"), TopicKey::replica(OWNER, topic.name()).unwrap());
+    owner.publish(&topic, &["1", "2"]).await;
+    consumer.consume(2).await;
+    replicate(&owner, &topic, &stale, (1, 3)).await;
+    topic.replay(&consumer.channel, &Selector::default(), 0, false).await.unwrap();
+    replicate(&owner, &topic, &fresh, (1, 3)).await;
+    let [of_stale, of_fresh] = [&stale, &fresh].map(|node| node.broker.describe_replica(&key).unwrap());
+    for (node, described) in [(&fresh, of_stale), (&stale, of_fresh)] {
+        follow(node, &[("t", "keep", "7d")]);
+        node.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
+        let served = node.broker.served_for(OWNER).next().unwrap();
+        node.broker.merge(&served, &Description::parse(&described)[&key], |_| false).await.unwrap();
+        if let Some(news) = node.broker.replica_news(&described, |_, _, _| true) {
+            store(node, news).await;
+        }
+        assert_eq!((served.unfinished(), node.broker.replica_unfinished(&key)), (2, 2));
+    }
+}

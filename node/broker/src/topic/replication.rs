@@ -9,7 +9,17 @@ use super::Topic;
 use crate::{
     channel::Channel,
     dead_letters::{DeadLetters, without},
+    log::tail::Tail,
+    queued_at::QueuedAt,
 };
+
+/// Mark the replays and redrives that an absent owner began, so that a replica that missed them cannot cancel them.
+pub(super) fn inherit_redeliveries(state: &mut TopicState, tail: &Tail) {
+    let following = state.channels.iter_mut().filter(|channel| channel.next < u64::MAX);
+    for held in following.flat_map(|channel| &mut channel.held).filter(|held| tail.is_redelivery(held)) {
+        held.due = QueuedAt::marked(held.due).unwrap_or(held.due);
+    }
+}
 
 impl Topic {
     /// Whether a node that knows the topic's changes up to `change` has heard of every replay and redrive.
