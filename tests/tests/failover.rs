@@ -281,3 +281,22 @@ fn a_lost_node_is_a_gap_only_in_the_topics_that_nobody_has() {
     mesh[1].wait_for_links("t", "c", 0);
     run(&mesh[1], "channels t");
 }
+
+#[test]
+fn history_is_not_transferred_again_when_it_is_finished_or_handed_over() {
+    let mesh = copying(2, &Options::new());
+    set_policy(&mesh, "t", "keep", "7d");
+    let bodies = fill(&mesh[0], "t", 200);
+    wait_until_safe(&mesh[0]);
+    // A replica journals whatever it receives, even if it has it already.
+    let path = mesh[1].data_path().display().to_string();
+    let received = || bruit_tests::command::bruit(&["journal", "dump", "--bodies", &path]).stdout;
+    let live = received();
+    assert_eq!(live.lines().map(str::to_owned).collect::<BTreeSet<_>>(), bodies);
+    let mut consumer = mesh[0].consumer("t", "c", 100);
+    finish_all(&mut consumer, bodies);
+    mesh[0].wait_until_done("t", "c");
+    run(&mesh[0], "drain --wait");
+    wait_for_history(&mesh[1], 200);
+    assert_eq!(received(), live);
+}
