@@ -28,7 +28,7 @@ pub struct Scenario {
 }
 
 /// All scenarios. The first one is the default.
-pub const SCENARIOS: [Scenario; 48] = [
+pub const SCENARIOS: [Scenario; 49] = [
     node("all", "a random mix of everything but flipped bits", all),
     node("calm", "no faults of the machine, only of the clients", |_, _| {}),
     node("backlog", "publishers are fast, and consumers take one message at a time", backlog),
@@ -78,6 +78,7 @@ pub const SCENARIOS: [Scenario; 48] = [
         "a node with history is lost or retired, and its messages are replayed",
         history,
     ),
+    copies("copies-events", "a node is lost or retired, and its events are read", events),
     copies("copies-replay", "an owner returns in the middle of a replay", replay),
     copies("copies-all", "a disk is lost, and much else goes wrong", burn_and_all),
     relay("relay-fair", "ten owners with unequal backlogs, and one consumer", fair),
@@ -426,10 +427,19 @@ fn away(plan: &mut Plan, dice: &mut Dice) {
 }
 
 fn history(plan: &mut Plan, dice: &mut Dice) {
+    lose_one(plan, dice, Errand::Outlive);
+}
+
+fn events(plan: &mut Plan, dice: &mut Dice) {
+    lose_one(plan, dice, Errand::Events);
+}
+
+/// Have an errand throw a node away, among other faults.
+fn lose_one(plan: &mut Plan, dice: &mut Dice, errand: fn([usize; 2]) -> Errand) {
     let node = 1 + dice.index(plan.nodes.members - 1);
     plan.nodes.gone = Some(node);
     plan.clients = Clients::new(plan, dice);
-    plan.clients.errands.push((dice.millis(500, 3_000), Errand::Outlive([node, 0])));
+    plan.clients.errands.push((dice.millis(500, 3_000), errand([node, 0])));
     let parts: [Draw; 5] = [crash, power, stop, split, mute];
     for _ in 0..dice.below(3) {
         parts[dice.index(parts.len())](plan, dice);

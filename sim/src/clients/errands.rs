@@ -142,6 +142,7 @@ impl Errands {
             Errand::DeadLetters(nodes) => self.dead_letters(&format!("letters{number}"), nodes, dice).await,
             Errand::Replay(node) => self.replay(&format!("history{number}"), node, dice).await,
             Errand::Outlive(nodes) => self.outlive(&format!("history{number}"), nodes, dice).await,
+            Errand::Events(nodes) => self.events(&format!("audited{number}"), nodes, dice).await,
             Errand::ReplayInFailover(nodes) => {
                 self.replay_in_failover(&format!("history{number}"), nodes).await
             }
@@ -508,6 +509,11 @@ impl Errands {
 
     pub(super) fn is_healed(&self) -> bool {
         self.healed.is_open()
+    }
+
+    /// Whether the plan has no faults.
+    pub(super) fn is_calm(&self) -> bool {
+        self.plan.faults.cables.is_empty() && self.plan.faults.nodes.iter().all(Vec::is_empty)
     }
 
     /// Whether consumers get messages of all nodes.

@@ -21,7 +21,7 @@ use crate::{
 /// How long after the faults replicas may take to agree on who serves an owner.
 const SETTLED_AFTER: Duration = Duration::from_secs(15);
 /// How long a consumer stays. Links are retried every two seconds.
-const RECEIVING: Duration = Duration::from_secs(4);
+pub(super) const RECEIVING: Duration = Duration::from_secs(4);
 
 impl Errands {
     /// I36 and I37: give `node` a history and a backlog, and throw it away with or without a drain. Once the faults are
@@ -36,19 +36,7 @@ impl Errands {
         let backlog = self.publish_some(topic, node).await;
         // Policies spread by gossip, which may take longer than this node has left.
         self.until(elsewhere, "/policies", |policies| policies.to_string().contains(topic)).await?;
-        if dice.chance(500) {
-            self.post("/mesh/drain", node).await?;
-            self.until(node, "/mesh/drain", |handover| handover["left"] == 0).await?;
-            self.post("/mesh/leave?for_good=1", node).await?;
-        } else {
-            let is_safe = |copies: &Value| copies["at_risk"] == 0 && copies["history_at_risk"] == 0;
-            self.until(node, "/mesh/copies?nodes=here", is_safe).await?;
-        }
-        self.throw_away(node);
-        while !self.is_healed() {
-            sleep(Duration::from_millis(200)).await;
-        }
-        sleep(SETTLED_AFTER).await;
+        self.lose(node, dice.chance(500)).await?;
         let figures = self.insist("no figures", async || self.figures(topic, elsewhere).await).await?;
         let received = self.receive(topic, elsewhere).await?;
         if figures != [received.len() as u64; 4] || !backlog.iter().all(|key| received.contains(key)) {
@@ -68,6 +56,24 @@ impl Errands {
             );
             return Err(Finding::new("I37", text));
         }
+        Ok(())
+    }
+
+    /// Throw `node` away, after a drain or once nothing is at risk, and wait until the mesh has settled.
+    pub(super) async fn lose(&self, node: usize, drains: bool) -> Result<(), Finding> {
+        if drains {
+            self.post("/mesh/drain", node).await?;
+            self.until(node, "/mesh/drain", |handover| handover["left"] == 0).await?;
+            self.post("/mesh/leave?for_good=1", node).await?;
+        } else {
+            let is_safe = |copies: &Value| copies["at_risk"] == 0 && copies["history_at_risk"] == 0;
+            self.until(node, "/mesh/copies?nodes=here", is_safe).await?;
+        }
+        self.throw_away(node);
+        while !self.is_healed() {
+            sleep(Duration::from_millis(200)).await;
+        }
+        sleep(SETTLED_AFTER).await;
         Ok(())
     }
 
@@ -98,7 +104,12 @@ impl Errands {
     }
 
     /// Wait until a node's answer is as wanted.
-    async fn until(&self, node: usize, path: &str, wanted: impl Fn(&Value) -> bool) -> Result<(), Finding> {
+    pub(super) async fn until(
+        &self,
+        node: usize,
+        path: &str,
+        wanted: impl Fn(&Value) -> bool,
+    ) -> Result<(), Finding> {
         let ask = async || {
             let answer = get_json(self.host(node), path, TIMEOUT).await?;
             if wanted(&answer) { Ok(()) } else { Err(io::Error::other(answer.to_string())) }
@@ -146,6 +157,6 @@ impl Errands {
     }
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }

@@ -4,6 +4,7 @@ mod consumer;
 mod dead_letters;
 mod end;
 mod errands;
+mod events;
 mod failover;
 mod keyed;
 mod publisher;

@@ -76,6 +76,8 @@ pub enum Errand {
     Replay(usize),
     /// Throw the first node away with its history, and work with its messages through the second.
     Outlive([usize; 2]),
+    /// Throw the first node away, and read its events through the second.
+    Events([usize; 2]),
     /// Replay messages of the first node through the second, while the first is away.
     ReplayInFailover([usize; 2]),
     /// Publish messages with keys to a node, some of them twice, and consume them there and at the second one.
