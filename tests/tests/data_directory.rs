@@ -174,6 +174,29 @@ fn a_full_disk_refuses_publishes_and_recovers_by_itself() {
 }
 
 #[test]
+fn a_policy_applies_on_a_completely_full_disk_and_is_saved_later() {
+    let Some(mount) = Mount::new("size=16m") else { return };
+    let mut node = Options::new().data_path(mount.path().join("data")).start();
+    let ballast = mount.path().join("ballast");
+    let mut file =
+        OpenOptions::new().create_new(true).write(true).open(&ballast).expect("a file can be created");
+    // The node may free some space after the disk was filled.
+    wait::until("the command warns", || {
+        while file.write_all(&[1; 4096]).is_ok() {}
+        let set = crate::cli_mesh::asked(&node, &["policy", "set", "t", "keep=1h"]);
+        assert_eq!(set.code, Some(0), "{set:?}");
+        set.stderr.contains("not saved on this node yet")
+    });
+    crate::events::wait_for(&node, "keep");
+    file.set_len(0).expect("the file can be emptied");
+    wait::until("it is saved", || {
+        fs::read(node.data_path().join("notes")).is_ok_and(|notes| !notes.is_empty())
+    });
+    node.crash();
+    assert_eq!(node.http().get("/policies").json()["policies"][0]["value"], "1h");
+}
+
+#[test]
 fn a_file_system_without_inodes_is_called_that_and_one_without_a_size_is_not_full() {
     let Some(mount) = Mount::new("size=0,nr_inodes=100") else { return };
     let node = Options::new().data_path(mount.path().join("data")).start();

@@ -320,6 +320,9 @@ impl Step {
         if answer.status != 200 {
             bail!("cannot {}: {}", self.says(), answer.refusal());
         }
+        if matches!(self, Self::Policy { .. }) {
+            answer.print_warning();
+        }
         Ok(())
     }
 

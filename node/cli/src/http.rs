@@ -214,6 +214,13 @@ impl Answer {
         anyhow!("the node at {} refuses with {} {}{hint}", self.from, self.status, self.message())
     }
 
+    /// Print the body of a success that is normally empty.
+    pub(super) fn print_warning(&self) {
+        if !self.body.is_empty() {
+            eprintln!("bruit: {}", self.message());
+        }
+    }
+
     /// The node's message, or else the whole body.
     pub(super) fn message(&self) -> String {
         let json: Option<Value> = serde_json::from_slice(&self.body).ok();

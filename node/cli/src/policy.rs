@@ -171,6 +171,7 @@ async fn set(
             bail!("{}", answer.message());
         }
         answer.ensure_success()?;
+        answer.print_warning();
         table::print(&format!("{key} is {value} for {pattern} on all nodes\n"))?;
         let attempts = value.split(' ').next().and_then(|attempts| attempts.parse::<u64>().ok());
         if key == "max-attempts" && attempts.is_some_and(|attempts| attempts > CLIENTS_GIVE_UP) {
@@ -201,6 +202,7 @@ async fn unset(
             return Ok(ExitCode::from(NOT_FOUND));
         }
         answer.ensure_success()?;
+        answer.print_warning();
         table::print(&format!("{key} is unset for {pattern} on all nodes\n"))?;
     }
     Ok(ExitCode::SUCCESS)

@@ -103,6 +103,8 @@ pub(super) struct Dropped {
 pub(super) struct Saves {
     pub(super) asked: AtomicU64,
     pub(super) saved: Rising,
+    /// How many were attempted, with or without success.
+    pub(super) tried: Rising,
     pub(super) urgent: AtomicBool,
     pub(super) woken: Notify,
 }
@@ -116,10 +118,22 @@ impl Saves {
 
     /// Wait until all changes so far are on disk. Return whether they got there in time.
     pub(super) async fn settled(&self) -> bool {
+        timeout(SAVE_TIMEOUT, self.saved.reaches(self.urge())).await.is_ok()
+    }
+
+    /// The same, but give up as soon as a write fails.
+    pub(super) async fn settled_at_first_try(&self) -> bool {
+        let target = self.urge();
+        let _ = timeout(SAVE_TIMEOUT, self.tried.reaches(target)).await;
+        self.saved.now() >= target
+    }
+
+    /// Ask for a save without delay, and return its number.
+    fn urge(&self) -> u64 {
         let target = self.asked.fetch_add(1, Relaxed) + 1;
         self.urgent.store(true, Relaxed);
         self.woken.notify_one();
-        timeout(SAVE_TIMEOUT, self.saved.reaches(target)).await.is_ok()
+        target
     }
 }
 

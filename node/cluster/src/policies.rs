@@ -85,8 +85,10 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
 }
 
 impl MeshHandle {
-    /// Set a policy in the whole mesh, or unset it.
-    pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) {
-        self.change(Input::Policy { pattern, key, value, by }).await;
+    /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
+    pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
+        self.core.input(Input::Policy { pattern, key, value, by });
+        self.core.show();
+        self.core.saves.settled_at_first_try().await
     }
 }

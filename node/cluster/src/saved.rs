@@ -78,8 +78,9 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: 
                 () = sleep_until(together) => break,
             }
         }
-        let began = Instant::now();
+        let (began, asked) = (Instant::now(), core.saves.asked.load(Relaxed));
         save(&core, &seeds, &mut kept).await;
+        core.saves.tried.raise(asked);
         kept.took = began.elapsed();
         if exiting {
             return;

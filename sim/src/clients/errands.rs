@@ -402,7 +402,8 @@ impl Errands {
 
     pub(super) async fn post(&self, path: &str, node: usize) -> Result<(), Finding> {
         let post = async || match http("POST", self.host(node), path, TIMEOUT).await? {
-            (200, _) => Ok(()),
+            // A policy that is not saved yet comes with a warning.
+            (200, body) if body.is_empty() || !path.starts_with("/policies/") => Ok(()),
             answer => Err(refused(answer)),
         };
         self.insist(&format!("{} does not {path}", self.host(node)), post).await

@@ -16,6 +16,8 @@ use super::{
 
 /// Longest name of a user who sets a policy.
 const BY_MAX: usize = 40;
+const UNSAVED: &str =
+    "The change is not saved on this node yet, so a restart may undo it. Check the node's disk.\n";
 
 #[derive(Serialize)]
 struct PolicyRow<'a> {
@@ -196,8 +198,9 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
         return Err(ApiError::bad("the policy is too long"));
     }
     tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
-    state.mesh.set_policy(pattern, key, value, by).await;
-    Ok(reply::empty())
+    // A policy may be what frees a full disk, so this is no reason to refuse it.
+    let is_saved = state.mesh.set_policy(pattern, key, value, by).await;
+    Ok(if is_saved { reply::empty() } else { reply::text(UNSAVED.to_owned()) })
 }
 
 #[cfg(test)]

@@ -112,8 +112,8 @@ const setting = (tools, { who }, keys, row) => {
       doing: 'Set policy',
       act: async (form) => {
         const { pattern, key, value } = values(form)
-        await post('policies/set', { pattern, key, value, by: who.name })
-        return `${key} is ${value} for ${pattern}.`
+        const warning = await post('policies/set', { pattern, key, value, by: who.name })
+        return `${key} is ${value} for ${pattern}. ${warning}`.trim()
       },
     },
     (form) =>
@@ -139,7 +139,7 @@ const unsetting = (tools, { who }, { pattern, key, value }) =>
     command: `bruit policy unset ${quoted(pattern)} ${key}`,
     doing: 'Unset policy',
     act: async () => {
-      await post('policies/unset', { pattern, key, by: who.name })
-      return `${key} is unset for ${pattern}.`
+      const warning = await post('policies/unset', { pattern, key, by: who.name })
+      return `${key} is unset for ${pattern}. ${warning}`.trim()
     },
   })
