@@ -12,7 +12,7 @@ use crate::{
     world::{Ether, Weather},
 };
 
-/// Carries out a plan's faults of the network, and mends everything in the end.
+/// Carries out a plan's faults of the network, and heals everything in the end.
 #[derive(Debug)]
 pub struct Cables {
     ether: Ether,
@@ -20,19 +20,19 @@ pub struct Cables {
     nodes: Vec<IpAddr>,
     plan: VecDeque<(Duration, Cable)>,
     ends_at: Duration,
-    mended: bool,
+    healed: bool,
 }
 
 impl Cables {
     /// Return a nemesis with the network's part of the `faults`.
     #[must_use]
     pub fn new(ether: Ether, nodes: Vec<IpAddr>, faults: &Faults) -> Self {
-        Self { ether, nodes, plan: faults.cables.clone().into(), ends_at: faults.end, mended: false }
+        Self { ether, nodes, plan: faults.cables.clone().into(), ends_at: faults.end, healed: false }
     }
 
     /// Do what is due now.
     pub fn act(&mut self, sim: &turmoil::Sim<'_>, now: Duration) {
-        if self.mended {
+        if self.healed {
             return;
         }
         while self.plan.front().is_some_and(|(at, _)| *at <= now) {
@@ -42,21 +42,21 @@ impl Cables {
         }
         if now >= self.ends_at {
             self.plan.clear();
-            self.ether.mend_all(sim);
+            self.ether.heal_all(sim);
             self.ether.set_weather(Weather::FAIR);
-            self.mended = true;
+            self.healed = true;
         }
     }
 
-    /// Whether everything is mended for good.
+    /// Whether everything is healed for good.
     #[must_use]
-    pub fn are_mended(&self) -> bool {
-        self.mended
+    pub fn are_healed(&self) -> bool {
+        self.healed
     }
 
     fn perform(&self, sim: &turmoil::Sim<'_>, cable: Cable) {
         match cable {
-            Cable::Mend => self.ether.mend_all(sim),
+            Cable::Heal => self.ether.heal_all(sim),
             Cable::Weather(weather) => self.ether.set_weather(weather),
             Cable::Deafen(from, to) => self.ether.cut(sim, self.nodes[from], self.nodes[to]),
             Cable::Part(one, other) => {

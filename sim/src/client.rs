@@ -33,7 +33,7 @@ pub struct Client {
 
 /// What a client asks for in IDENTIFY.
 #[derive(Debug, Clone, Copy)]
-pub struct Wishes {
+pub struct Identify {
     /// How long a message may stay unanswered, at least 1 s.
     pub msg_timeout: Duration,
     /// How often the node sends a heartbeat, at least 1 s.
@@ -70,18 +70,18 @@ impl Client {
     ///
     /// # Errors
     /// When the node is not there, does not answer within `time_limit`, or refuses.
-    pub async fn connect(host: &str, time_limit: Duration, wishes: Wishes) -> io::Result<Self> {
+    pub async fn connect(host: &str, time_limit: Duration, identify: Identify) -> io::Result<Self> {
         let stream = bounded(time_limit, TcpStream::connect((host, TCP_PORT))).await?;
         let mut client =
-            Self { stream, input: BytesMut::new(), time_limit, granted_msg_timeout: wishes.msg_timeout };
-        let wishes = serde_json::json!({
+            Self { stream, input: BytesMut::new(), time_limit, granted_msg_timeout: identify.msg_timeout };
+        let identify = serde_json::json!({
             "client_id": "sim",
             "feature_negotiation": true,
-            "msg_timeout": wishes.msg_timeout.as_millis(),
-            "heartbeat_interval": wishes.heartbeat.as_millis(),
+            "msg_timeout": identify.msg_timeout.as_millis(),
+            "heartbeat_interval": identify.heartbeat.as_millis(),
         });
         let mut out = nsq::MAGIC_V2.to_vec();
-        nsq::put_identify(&mut out, wishes.to_string().as_bytes());
+        nsq::put_identify(&mut out, identify.to_string().as_bytes());
         client.send(&out).await?;
         let (kind, body) = client.answer().await?;
         let granted: Value = serde_json::from_slice(&body).map_err(|_| refused(kind, &body))?;

@@ -49,7 +49,7 @@ enum NodeStatus {
 }
 
 /// How much longer than planned an orderly stop may take before the node is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long after the last fault the node may take to serve again.
 const UP_AGAIN_WITHIN: Duration = Duration::from_secs(30);
@@ -128,7 +128,7 @@ impl Nemesis {
                 let (how, down) = self.at_freeze.take().unwrap_or((Ending::Crash, pause));
                 self.end(how, now + down);
             }
-            NodeStatus::Ending(until) if now > until + STOP_PATIENCE => {
+            NodeStatus::Ending(until) if now > until + STOP_TIMEOUT => {
                 let why = format!("{} did not stop when it was asked to", self.node.name());
                 self.node.recorder.record(Event::Stuck(why));
                 self.end(Ending::Crash, now);

@@ -136,7 +136,7 @@ impl Stage {
                 let with_number = self.nemeses.iter().zip(0..);
                 with_number.filter(|(_, at)| plan.nodes.gone != Some(*at)).map(|(nemesis, _)| nemesis)
             };
-            if self.cables.are_mended() && staying().all(|nemesis| nemesis.healed().is_open()) {
+            if self.cables.are_healed() && staying().all(|nemesis| nemesis.healed().is_open()) {
                 self.healed.open();
             }
             let despairs = staying().find(|nemesis| nemesis.despairs()).map(|nemesis| {

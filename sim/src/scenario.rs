@@ -43,7 +43,7 @@ pub const SCENARIOS: [Scenario; 49] = [
     node("flip", "bits flip at rest while the node is down", flip),
     node("slow", "the disk is slow, up to seconds a sync", slow),
     node("clock", "the wall clock jumps, and the process is killed", clock),
-    node("letters", "messages fail and grow old, and the process is killed", letters),
+    node("letters", "messages fail and grow old, and the process is killed", dead_letters),
     node("keys", "messages have an order, and are published again, and the process is killed", keys),
     mesh("mesh-all", "a random mix of what can happen to a mesh", all),
     mesh("mesh-calm", "nodes find each other, and nothing goes wrong", |_, _| {}),
@@ -57,7 +57,7 @@ pub const SCENARIOS: [Scenario; 49] = [
     mesh("mesh-clock", "wall clocks jump, each for itself", clock),
     mesh("mesh-stranger", "a node with another secret or cluster name wants to join", stranger),
     mesh("mesh-gone", "a node goes for good", gone),
-    mesh("mesh-letters", "the same, with policies that change while the network falls apart", letters),
+    mesh("mesh-letters", "the same, with policies that change while the network falls apart", dead_letters),
     relay("relay-all", "a random mix of what can happen to nodes and links", all),
     relay("relay-calm", "nothing goes wrong but for what clients do", |_, _| {}),
     relay("relay-backlog", "publishers are fast, and consumers take one message at a time", backlog),
@@ -71,8 +71,8 @@ pub const SCENARIOS: [Scenario; 49] = [
     relay("relay-retire", "a node is drained, crashes meanwhile, and is thrown away", retire),
     copies("copies-calm", "nothing goes wrong but for what clients do", |_, _| {}),
     copies("copies-burn", "a disk is lost for good, under load", burn),
-    copies("copies-away", "owners are away for so long that others hand out their messages", away),
-    copies("copies-letters", "messages fail and grow old while their owners are away", letters_and_away),
+    copies("copies-away", "owners are away for so long that others serve their messages", away),
+    copies("copies-letters", "messages fail and grow old while their owners are away", dead_letters_and_away),
     copies(
         "copies-history",
         "a node with history is lost or retired, and its messages are replayed",
@@ -313,7 +313,7 @@ fn keys(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-fn letters(plan: &mut Plan, dice: &mut Dice) {
+fn dead_letters(plan: &mut Plan, dice: &mut Dice) {
     let (node, through) = (plan.faults.some_node(dice), plan.faults.some_node(dice));
     plan.clients.errands.push((Duration::ZERO, Errand::DeadLetters([node, through])));
     plan.clients.errands.push((dice.millis(0, 3_000), Errand::Replay(through)));
@@ -458,8 +458,8 @@ fn replay(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-fn letters_and_away(plan: &mut Plan, dice: &mut Dice) {
-    letters(plan, dice);
+fn dead_letters_and_away(plan: &mut Plan, dice: &mut Dice) {
+    dead_letters(plan, dice);
     away(plan, dice);
 }
 

@@ -82,7 +82,7 @@ fn policies_for_other_names_change_nothing() {
 }
 
 #[test]
-fn what_was_once_broken_stays_mended() {
+fn what_was_once_broken_stays_fixed() {
     for scenario in REGRESSIONS {
         for seed in 1..=3 {
             let verdict = run(seed, &scenario, false);

@@ -318,7 +318,7 @@ mod tests {
         };
         state.inbound.extend((0..INBOUND_MAX as u64).map(|server| (NodeId::new(server), stream())));
         let more = NodeId::new(INBOUND_MAX as u64);
-        assert!(state.has_room_for(NodeId::new(7)), "it opens its stream anew");
+        assert!(state.has_room_for(NodeId::new(7)), "it opens its stream again");
         assert!(!state.has_room_for(more));
         state.inbound.remove(&NodeId::new(7));
         assert!(state.has_room_for(more));

@@ -13,7 +13,7 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
         // When a segment is freed, the rest of a batch may be copied elsewhere, so a damaged record there costs
         // only part of the batch.
         let is_whole = !owner.flipped && (synced || !owner.power_went_after(operation.sent_at));
-        // What nobody promised lies on one disk alone, and that may burn before all of it was delivered.
+        // What nobody promised is on one disk alone, and that may burn before all of it was delivered.
         let is_kept = owner.burnt.is_empty() || matches!(operation.outcome, Outcome::Published(_));
         operation.keys.len() > 1 && is_whole && is_kept
     };

@@ -54,13 +54,13 @@ fn wrong(ledger: &Ledger<'_>, names: &mut Names, delivery: &Delivery) -> Option<
     }
     let process = operation.incarnation;
     let disk = ledger.lives[owner].disks_before(process);
-    let holder = names.by_number.entry((owner, disk, topic, named.0)).or_insert((key, process));
-    if holder.1 != process && (is_forgotten(ledger, holder.0) || is_forgotten(ledger, key)) {
-        *holder = (key, process);
+    let earliest = names.by_number.entry((owner, disk, topic, named.0)).or_insert((key, process));
+    if earliest.1 != process && (is_forgotten(ledger, earliest.0) || is_forgotten(ledger, key)) {
+        *earliest = (key, process);
     }
-    let holder = holder.0;
-    (holder != key).then(|| {
-        Finding::new("I5", format!("messages {holder} and {key} of node{owner} have the same id {id}"))
+    let earliest = earliest.0;
+    (earliest != key).then(|| {
+        Finding::new("I5", format!("messages {earliest} and {key} of node{owner} have the same id {id}"))
     })
 }
 

@@ -16,7 +16,7 @@ use crate::{
     record::Hit,
 };
 
-/// How long after a cut was mended links may still be lost because of it: a node that was declared dead must be
+/// How long after a cut was healed links may still be lost because of it: a node that was declared dead must be
 /// heard of again first.
 const AFTERMATH: Duration = Duration::from_secs(10);
 /// Others serve the messages of a node that is merely cut off no sooner than this.

@@ -86,7 +86,7 @@ impl Scene {
     /// Cut nodes 0 and 1 off from each other during this time, in milliseconds.
     pub(super) fn cut(&mut self, since: u64, until: u64) {
         let at = Duration::from_millis;
-        self.plan.faults.cables = vec![(at(since), Cable::Part(0, 1)), (at(until), Cable::Mend)];
+        self.plan.faults.cables = vec![(at(since), Cable::Part(0, 1)), (at(until), Cable::Heal)];
     }
 
     /// Record that `node` holds a channel.

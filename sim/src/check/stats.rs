@@ -34,9 +34,9 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
             // record counts until it is read.
             // Others hold the messages of a disk that was lost, and count them as theirs.
             let lost = ledger.lives.iter().enumerate().filter(|(_, life)| !life.burnt.is_empty());
-            let adopted: u64 = lost.map(|(node, _)| taken_of(node, place)).sum();
+            let taken_over: u64 = lost.map(|(node, _)| taken_of(node, place)).sum();
             let is_unclear = !life.burnt.is_empty() || (life.flipped && held.total() > taken);
-            let fits = (taken..=taken + adopted).contains(&held.total()) || is_unclear;
+            let fits = (taken..=taken + taken_over).contains(&held.total()) || is_unclear;
             if !fits && ledger.stuck.is_empty() {
                 wrong(format!(
                     "node{node} said it held {held:?} of {channel}, and then {taken} messages of it came"

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Phase, Site};
 use crate::{
-    client::{Client, Message, Wishes},
+    client::{Client, Identify, Message},
     dice::Dice,
     history::{Conn, Event, Recorder},
     plan,
@@ -59,11 +59,11 @@ struct Consumer<'e> {
 }
 
 async fn connection(site: &Site, of: plan::Consumer, dice: &mut Dice, phase: Phase) -> io::Result<()> {
-    let wishes = Wishes { msg_timeout: dice.millis(1_000, 3_000), heartbeat: dice.millis(1_000, 4_000) };
+    let identify = Identify { msg_timeout: dice.millis(1_000, 3_000), heartbeat: dice.millis(1_000, 4_000) };
     let (topic, channel) = (&site.plan.topic(of.place.topic).name, &site.plan.channel(of.place).name);
     let time_limit = dice.millis(500, 3_000);
     site.look_up(topic, dice).await?;
-    let mut client = Client::connect(site.host(), time_limit, wishes).await?;
+    let mut client = Client::connect(site.host(), time_limit, identify).await?;
     client.subscribe(topic, channel).await?;
     let recorder = &site.node.recorder;
     let (conn, msg_timeout) = (recorder.new_conn(), client.granted_msg_timeout());
@@ -79,7 +79,7 @@ async fn connection(site: &Site, of: plan::Consumer, dice: &mut Dice, phase: Pha
         plans: 0,
         forgotten: None,
         silent: false,
-        given_up_after: wishes.heartbeat * 3,
+        given_up_after: identify.heartbeat * 3,
         heard_at: Instant::now(),
     };
     let result = consumer.consume(site, of.ready, phase).await;

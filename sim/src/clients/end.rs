@@ -9,7 +9,7 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-use super::{Phase, Site, Survey, errands::Errands, publisher};
+use super::{Phase, Site, Snapshot, errands::Errands, publisher};
 use crate::{
     check::Finding,
     dice::Dice,
@@ -148,7 +148,7 @@ impl End {
         loop {
             let mut left = Vec::new();
             for site in &self.sites {
-                match Survey::held(site.host()).await {
+                match Snapshot::held(site.host()).await {
                     Ok(held) => {
                         let tails = held.into_values().flatten().filter(|name| name.ends_with("#ephemeral"));
                         left.extend(tails.map(|channel| format!("{channel} on {}", site.host())));

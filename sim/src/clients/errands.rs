@@ -16,14 +16,14 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{Findings, Survey, TIMEOUT};
+use super::{Findings, Snapshot, TIMEOUT};
 use crate::{
     body::{self, Key},
     check::{
         Finding,
         agreement::{Truth, at_rest, soon},
     },
-    client::{Client, Message, Wishes, http},
+    client::{Client, Identify, Message, http},
     dice::Dice,
     gate::Gate,
     history::{Down, Event},
@@ -37,8 +37,8 @@ const AGREED_WITHIN: Duration = Duration::from_secs(10);
 /// How long after the faults an errand may take, as nodes may take a while to come up.
 const DONE_WITHIN: Duration = Duration::from_secs(40);
 
-pub(super) const WISHES: Wishes =
-    Wishes { msg_timeout: Duration::from_secs(5), heartbeat: Duration::from_secs(1) };
+pub(super) const IDENTIFY: Identify =
+    Identify { msg_timeout: Duration::from_secs(5), heartbeat: Duration::from_secs(1) };
 
 /// A connection without even a heartbeat for this long is lost.
 pub(super) const SILENCE: Duration = Duration::from_secs(4);
@@ -175,7 +175,7 @@ impl Errands {
         self.publish(topic, first).await?;
         // Publish on the second node only once it knows the topic. When two nodes make a topic independently, one
         // may have a clock that is ahead, and then its topic counts as the later one.
-        let knows = async || match Survey::topics(self.host(second)).await?.contains(topic) {
+        let knows = async || match Snapshot::topics(self.host(second)).await?.contains(topic) {
             true => Ok(()),
             false => Err(io::ErrorKind::NotFound.into()),
         };
@@ -300,7 +300,7 @@ impl Errands {
     }
 
     async fn publish_if_known(&self, topic: &str, here: usize, there: usize) -> io::Result<Key> {
-        let known = Survey::channels(self.host(there), topic).await.unwrap_or_default();
+        let known = Snapshot::channels(self.host(there), topic).await.unwrap_or_default();
         if !FRESH.iter().all(|channel| known.contains(*channel)) {
             for channel in FRESH {
                 self.subscribe(topic, channel, here).await?;
@@ -391,7 +391,7 @@ impl Errands {
 
     async fn is_gone(&self, topic: &str, channel: Option<&str>) -> io::Result<bool> {
         for at in &self.staying {
-            let held = Survey::held(self.host(*at)).await?;
+            let held = Snapshot::held(self.host(*at)).await?;
             let channels = held.get(topic);
             if channels.is_some_and(|channels| channel.is_none_or(|channel| channels.contains(channel))) {
                 return Ok(false);
@@ -420,7 +420,7 @@ impl Errands {
 
     pub(super) async fn publish_once(&self, topic: &str, node: usize) -> io::Result<Key> {
         let key = self.nodes[node].recorder.new_key();
-        let mut client = Client::connect(self.host(node), TIMEOUT, WISHES).await?;
+        let mut client = Client::connect(self.host(node), TIMEOUT, IDENTIFY).await?;
         let mut out = Vec::new();
         nsq::put_publish(&mut out, topic, &body::write(key, 40));
         client.send(&out).await?;
@@ -429,7 +429,7 @@ impl Errands {
     }
 
     pub(super) async fn subscribe(&self, topic: &str, channel: &str, node: usize) -> io::Result<Client> {
-        let mut client = Client::connect(self.host(node), TIMEOUT, WISHES).await?;
+        let mut client = Client::connect(self.host(node), TIMEOUT, IDENTIFY).await?;
         client.subscribe(topic, channel).await?;
         let mut out = Vec::new();
         nsq::put_ready(&mut out, 10);
@@ -455,7 +455,7 @@ impl Errands {
     }
 
     /// Ask all nodes until nothing is wrong with their answers, or time is up.
-    async fn agree(&self, judge: fn(&Truth, &BTreeMap<String, Survey>) -> Vec<Finding>) {
+    async fn agree(&self, judge: fn(&Truth, &BTreeMap<String, Snapshot>) -> Vec<Finding>) {
         if self.plan.nodes.members == 1 {
             return;
         }
@@ -463,7 +463,7 @@ impl Errands {
         loop {
             let late = began.elapsed() > AGREED_WITHIN;
             let wrong = match self.ask_everybody(&truth).await {
-                Ok(surveys) => judge(&truth, &surveys),
+                Ok(snapshots) => judge(&truth, &snapshots),
                 Err(error) => vec![Finding::new("I13", format!("not everybody answers: {error}"))],
             };
             if wrong.is_empty() {
@@ -476,22 +476,22 @@ impl Errands {
         }
     }
 
-    async fn ask_everybody(&self, truth: &Truth) -> io::Result<BTreeMap<String, Survey>> {
+    async fn ask_everybody(&self, truth: &Truth) -> io::Result<BTreeMap<String, Snapshot>> {
         let others: BTreeSet<String> =
             truth.deleted_topics.iter().chain(truth.known.keys()).chain(&truth.foreign).cloned().collect();
-        let mut surveys = BTreeMap::new();
+        let mut snapshots = BTreeMap::new();
         for node in self.staying.iter().map(|at| &self.nodes[*at]) {
-            let survey = Survey::take(node.name(), &others).await?;
-            surveys.insert(format!("{} {}", node.name(), node.address), survey);
+            let snapshot = Snapshot::take(node.name(), &others).await?;
+            snapshots.insert(format!("{} {}", node.name(), node.address), snapshot);
         }
-        Ok(surveys)
+        Ok(snapshots)
     }
 
     /// Check that the stranger knows itself, its own topic, and nothing else.
     async fn look_at_the_stranger(&self) {
         let foreign = self.truth.borrow().foreign.clone();
-        let survey = Survey::take(self.host(self.plan.nodes.members), &foreign).await;
-        let knows = survey.map(|survey| (survey.topics, survey.nodes.len(), survey.members.len()));
+        let snapshot = Snapshot::take(self.host(self.plan.nodes.members), &foreign).await;
+        let knows = snapshot.map(|snapshot| (snapshot.topics, snapshot.nodes.len(), snapshot.members.len()));
         if knows.as_ref().ok() != Some(&(foreign, 1, 1)) {
             let text = format!("the stranger knows more, or less, than itself: {knows:?}");
             self.report(Finding::new("I21", text));

@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     TIMEOUT,
-    errands::{Errands, SILENCE, WISHES},
+    errands::{Errands, IDENTIFY, SILENCE},
 };
 use crate::{check::Finding, client::Client, dice::Dice};
 
@@ -112,7 +112,7 @@ impl Errands {
     async fn publish_numbers(&self, topic: &str, numbers: &[u64], node: usize) -> io::Result<()> {
         let body = |number: &u64| json!({ "key": number % KEYS, "number": number }).to_string().into_bytes();
         let bodies: Vec<Vec<u8>> = numbers.iter().map(body).collect();
-        let mut client = Client::connect(self.host(node), TIMEOUT, WISHES).await?;
+        let mut client = Client::connect(self.host(node), TIMEOUT, IDENTIFY).await?;
         let mut out = Vec::new();
         match bodies.as_slice() {
             [one] => nsq::put_publish(&mut out, topic, one),

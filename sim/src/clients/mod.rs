@@ -10,8 +10,8 @@ mod keyed;
 mod publisher;
 mod replay;
 mod retire;
+mod snapshot;
 mod sums;
-mod survey;
 mod watch;
 
 use std::{
@@ -30,7 +30,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub use self::survey::Survey;
+pub use self::snapshot::Snapshot;
 use self::{end::End, errands::Errands};
 use crate::{
     check::Finding,

@@ -8,14 +8,15 @@ use tokio::time::{Instant, sleep};
 use super::{Phase, Site};
 use crate::{
     body,
-    client::{Client, Wishes},
+    client::{Client, Identify},
     dice::Dice,
     history::{Event, Op},
     plan::Publisher,
 };
 
 /// A publisher needs few heartbeats, as it waits for answers anyway.
-const WISHES: Wishes = Wishes { msg_timeout: Duration::from_secs(60), heartbeat: Duration::from_secs(30) };
+const IDENTIFY: Identify =
+    Identify { msg_timeout: Duration::from_secs(60), heartbeat: Duration::from_secs(30) };
 
 /// Publish as long as clients are busy, or publish one backlog. Reconnects whenever necessary.
 pub(super) async fn run(site: Site, publisher: Publisher, mut dice: Dice) {
@@ -23,7 +24,7 @@ pub(super) async fn run(site: Site, publisher: Publisher, mut dice: Dice) {
     while site.phase() == Phase::Busy {
         let active = site.enter();
         let time_limit = dice.millis(300, 4_000);
-        if let Ok(client) = Client::connect(site.host(), time_limit, WISHES).await {
+        if let Ok(client) = Client::connect(site.host(), time_limit, IDENTIFY).await {
             match publisher.backlog {
                 None => connection(&site, &publisher.topics, &mut dice, client).await,
                 Some(count) if backlog(&site, publisher.topics[0], count, &mut dice, client).await => return,
@@ -48,7 +49,7 @@ pub(super) async fn probe(site: &Site, topic: usize, deadline: Instant) -> Resul
     while Instant::now() < deadline {
         let mut out = Vec::new();
         let op = put_one(site, topic, None, 100, &mut out);
-        match Client::connect(site.host(), Duration::from_secs(5), WISHES).await {
+        match Client::connect(site.host(), Duration::from_secs(5), IDENTIFY).await {
             Ok(mut client) => {
                 if client.send(&out).await.is_ok() && settle(site, &mut client, op).await {
                     return Ok(());

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{body::Key, check::Finding, dice::Dice};
 
-pub(super) const CHANNEL: &str = "mended";
+pub(super) const CHANNEL: &str = "replayed";
 const MESSAGES: usize = 30;
 
 impl Errands {

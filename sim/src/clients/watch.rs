@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, time::Duration};
 
 use tokio::time::sleep;
 
-use super::{Phase, Site, Survey};
+use super::{Phase, Site, Snapshot};
 use crate::{history::Event, plan::Place};
 
 /// How often a node is asked.
@@ -34,13 +34,13 @@ pub(super) async fn run(site: Site) {
 /// Return the channels of the run that a node holds (`true`), and those that it only names, of topics that it does
 /// not hold.
 async fn known(site: &Site) -> io::Result<Vec<(Place, bool)>> {
-    let held = Survey::held(site.host()).await?;
+    let held = Snapshot::held(site.host()).await?;
     let mut known = Vec::new();
     for (index, topic) in site.plan.topics.iter().enumerate() {
         let (is_held, channels) = match held.get(&topic.name) {
             Some(channels) => (true, channels.clone()),
             // The topic may not exist anywhere yet.
-            None => (false, Survey::channels(site.host(), &topic.name).await.unwrap_or_default()),
+            None => (false, Snapshot::channels(site.host(), &topic.name).await.unwrap_or_default()),
         };
         for (channel, of) in topic.channels.iter().enumerate() {
             if channels.contains(&of.name) && (is_held || !of.ephemeral) {

@@ -90,8 +90,8 @@ pub enum Cable {
     Deafen(usize, usize),
     /// Lose all QUIC between these two nodes, but not their gossip.
     Mute(usize, usize),
-    /// Mend all cuts.
-    Mend,
+    /// Heal all cuts.
+    Heal,
     /// Change the weather for datagrams.
     Weather(Weather),
 }
@@ -146,11 +146,11 @@ impl Faults {
         self.once(dice, action);
     }
 
-    /// Do something to the network at a random time, and mend it later.
+    /// Do something to the network at a random time, and heal it later.
     pub(crate) fn cut(&mut self, dice: &mut Dice, cable: Cable) {
         let at = self.some_time(dice);
         let until = at + dice.millis(300, 7_000);
-        self.cables.extend([(at, cable), (until, Cable::Mend)]);
+        self.cables.extend([(at, cable), (until, Cable::Heal)]);
     }
 
     /// Sort all faults by time. Faults at the same time keep their order.
@@ -163,15 +163,15 @@ impl Faults {
     #[must_use]
     pub fn cuts(&self, nodes: &Nodes) -> Vec<Cut> {
         let cables = || self.cables.iter().filter(|(since, _)| *since < self.end);
-        let mended = |since: Duration| {
-            let mut mends = cables().filter(|(at, cable)| *at >= since && *cable == Cable::Mend);
-            mends.next().map_or(self.end, |(at, _)| *at)
+        let healed = |since: Duration| {
+            let mut heals = cables().filter(|(at, cable)| *at >= since && *cable == Cable::Heal);
+            heals.next().map_or(self.end, |(at, _)| *at)
         };
         let cut = |(since, cable): &(Duration, Cable)| match cable {
-            Cable::Mend => None,
+            Cable::Heal => None,
             Cable::Weather(_) => Some(Cut { since: *since, until: self.end }),
             Cable::Split(_) | Cable::Part(..) | Cable::Deafen(..) | Cable::Mute(..) => {
-                Some(Cut { since: *since, until: mended(*since) })
+                Some(Cut { since: *since, until: healed(*since) })
             }
         };
         let halves =

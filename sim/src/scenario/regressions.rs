@@ -30,7 +30,7 @@ pub const REGRESSIONS: [Scenario; 8] = [
         delete_then_dark,
     ),
     mesh("slow-clock", "a topic that a node with a slow clock deleted came back", slow_clock),
-    mesh("half-heard", "a topic began without channels of which only the holder was known yet", half_heard),
+    mesh("half-heard", "a topic began without channels of which only the owner was known yet", half_heard),
     copies(
         "burnt-in-a-pause",
         "what a burnt node had in a paused channel stayed paused for ever",
@@ -58,7 +58,7 @@ fn short_cut(plan: &mut Plan, dice: &mut Dice) {
     let cable =
         [Cable::Split(vec![last]), Cable::Deafen(0, last), Cable::Deafen(last, 0)][dice.index(3)].clone();
     let since = dice.millis(2_000, 3_000);
-    plan.faults.cables = vec![(since, cable), (since + dice.millis(1_000, 6_000), Cable::Mend)];
+    plan.faults.cables = vec![(since, cable), (since + dice.millis(1_000, 6_000), Cable::Heal)];
 }
 
 fn delete_then_dark(plan: &mut Plan, dice: &mut Dice) {

@@ -100,9 +100,9 @@ impl Ether {
         sim.partition_oneway(from, to);
     }
 
-    /// Mend the connection from one host to another.
-    pub fn mend(&self, sim: &turmoil::Sim<'_>, from: IpAddr, to: IpAddr) {
-        self.trace.event(format_args!("net mend {from} {to}"));
+    /// Heal the connection from one host to another.
+    pub fn heal(&self, sim: &turmoil::Sim<'_>, from: IpAddr, to: IpAddr) {
+        self.trace.event(format_args!("net heal {from} {to}"));
         let mut state = self.state.lock();
         state.cut.remove(&(from, to));
         if state.hosts.get(&from) != Some(&Host::Dark) && state.hosts.get(&to) != Some(&Host::Dark) {
@@ -110,14 +110,14 @@ impl Ether {
         }
     }
 
-    /// Mend everything that was cut or muted.
-    pub fn mend_all(&self, sim: &turmoil::Sim<'_>) {
+    /// Heal everything that was cut or muted.
+    pub fn heal_all(&self, sim: &turmoil::Sim<'_>) {
         let mut state = self.state.lock();
         let cut = state.cut.clone();
         state.mute.clear();
         drop(state);
         for (from, to) in cut {
-            self.mend(sim, from, to);
+            self.heal(sim, from, to);
         }
     }
 

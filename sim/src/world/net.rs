@@ -194,11 +194,11 @@ mod tests {
             match stage {
                 1 => cut.cut(&sim, here, there),
                 2 => {
-                    cut.mend(&sim, here, there);
+                    cut.heal(&sim, here, there);
                     cut.cut(&sim, there, here);
                 }
                 _ => {
-                    cut.mend_all(&sim);
+                    cut.heal_all(&sim);
                     cut.lighten(&sim, there, Host::Idle);
                 }
             }

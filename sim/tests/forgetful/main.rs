@@ -182,8 +182,8 @@ impl Session {
         let id = |id| MessageId::from_hex(id).unwrap_or(MessageId::new(0, 0));
         match command {
             Command::Identify { body } => {
-                let wishes: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-                self.msg_timeout = Duration::from_millis(wishes["msg_timeout"].as_u64().unwrap_or(60_000));
+                let identify: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+                self.msg_timeout = Duration::from_millis(identify["msg_timeout"].as_u64().unwrap_or(60_000));
                 return nsq::put_frame(&mut self.out, FrameType::Response, b"{}");
             }
             Command::Publish { topic, body } => queue.publish(topic, body, now, Duration::ZERO),

@@ -22,7 +22,7 @@ pub(crate) struct Age {
     /// The number that waited first, and the first one from there on that came late enough.
     pub(crate) first: u64,
     pub(crate) end: u64,
-    /// Whether the stamps of the first messages lie in the future, and nothing says that they are too old.
+    /// Whether the stamps of the first messages are in the future, and nothing says that they are too old.
     pub(crate) is_ahead: bool,
 }
 

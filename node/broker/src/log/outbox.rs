@@ -26,7 +26,7 @@ const CHUNK_SOFT_MAX: usize = 1024 * 1024;
 /// Ranges of batches to remember that too few nodes have confirmed.
 const MISSED_MAX: usize = 1024;
 
-/// Records with one stamp, as they lie in the journal.
+/// Records with one stamp, as they are in the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     /// The stamp that the records carry.
@@ -377,7 +377,7 @@ mod tests {
         assert_eq!(outbox.copied(), u64::MAX, "there is nobody to wait for");
         outbox.join(8);
         post(&outbox, 2);
-        assert_eq!(outbox.copied(), u64::MAX, "the holder does not count yet");
+        assert_eq!(outbox.copied(), u64::MAX, "the replica does not count yet");
         outbox.count(8);
         post(&outbox, 3);
         assert_eq!(outbox.copied(), 2);
@@ -385,7 +385,7 @@ mod tests {
         outbox.count(9);
         post(&outbox, 4);
         outbox.confirm(9, 4);
-        assert_eq!(outbox.copied(), 2, "a new holder knows nothing of batch 3");
+        assert_eq!(outbox.copied(), 2, "a new replica knows nothing of batch 3");
         outbox.confirm(8, 3);
         assert_eq!(outbox.copied(), 4, "the quicker of two is enough");
         assert_eq!(outbox.overdue(40), [8]);

@@ -70,7 +70,7 @@ impl Retention {
     }
 }
 
-/// The parts of `held`, which is sorted, that lie in `first..end`.
+/// The parts of `held`, which is sorted, that are in `first..end`.
 fn overlap(held: &[HeldRange], first: u64, end: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
     let from = held.partition_point(|range| range.first + range.count <= first);
     let within = held[from..].iter().take_while(move |range| range.first < end);

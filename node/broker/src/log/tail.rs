@@ -139,7 +139,7 @@ impl Tail {
         (from, to)
     }
 
-    /// Drop what no channel sees yet and lies below `end`, but no part of a record. Return where the mark was and is.
+    /// Drop what no channel sees yet and is below `end`, but no part of a record. Return where the mark was and is.
     pub(crate) fn drop_backlog_below(&mut self, end: u64) -> (u64, u64) {
         if end >= self.end {
             return self.drop_backlog();
@@ -539,7 +539,7 @@ mod tests {
         let after = Tail::new(before.runs.clone(), before.end(), before.mark());
         assert_eq!((after.seen(), after.unseen()), (before.seen(), before.unseen()));
         assert_eq!((before.seen(), before.unseen()), (5, (2, 4)));
-        assert_eq!(before.count(10, 8), 0, "a cursor of an older version may lie behind the mark");
+        assert_eq!(before.count(10, 8), 0, "a cursor of an older version may be behind the mark");
     }
 
     #[test]

@@ -271,7 +271,7 @@ impl World {
 
     fn finish_ranges(&mut self, ranges: &[(u64, u64)]) {
         let mut set = RangeSet::default();
-        // Half of them lie where there are messages.
+        // Half of them are where there are messages.
         ranges.iter().for_each(|&(back, len)| {
             let first = self.next.saturating_sub(back % 60);
             set.insert(first, first + len);

@@ -94,7 +94,7 @@ impl Queue {
         }
     }
 
-    /// Keep messages of a topic in memory that wait for the cursor, and have them delivered without it. They lie in one
+    /// Keep messages of a topic in memory that wait for the cursor, and have them delivered without it. They are in one
     /// record.
     fn keep_aside(&mut self, first: u64, end: u64, tail: &Tail) {
         self.requeued.put(FRONT, first, end - first, 0);

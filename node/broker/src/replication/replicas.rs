@@ -101,7 +101,7 @@ impl Broker {
         self.commits().next_change()
     }
 
-    /// Where the messages of a replica lie.
+    /// Where the messages of a replica are.
     pub fn replica_runs(&self, key: &TopicKey) -> Vec<Run> {
         self.replicas.lock().runs(key)
     }

@@ -24,7 +24,7 @@ const RECHECK_MAX: Duration = Duration::from_secs(60);
 /// Most topics, and most messages and bytes of each, on which a policy `only` is tried.
 const SIFTED: (usize, u64, usize) = (100, 1000, 4 << 20);
 
-/// What is known of messages whose stamps lie in the future.
+/// What is known of messages whose stamps are in the future.
 #[derive(Debug, Clone, Copy)]
 struct Ahead {
     /// The first one that waits in the channel.

@@ -73,7 +73,7 @@ struct Written {
     syncs: bool,
 }
 
-/// A record of another node: the name of the replica, and where it lies: segment, offset and length.
+/// A record of another node: the name of the replica, and where it is: segment, offset and length.
 pub(crate) type Appended<'a> = (TopicKey, (u64, u32, u32), Record<'a>);
 
 /// A topic's staged messages, and the parts of them appended so far.

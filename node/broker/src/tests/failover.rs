@@ -83,7 +83,7 @@ async fn what_is_delivered_again_is_not_finished_by_a_node_that_has_not_heard_of
     let (consumer, _other) = (owner.consumer(&topic, "c"), owner.consumer(&topic, "d"));
     owner.publish(&topic, &["1", "2", "3"]).await;
     let served = take_over(&owner, &topic, &replica).await;
-    // The heir has made many more changes than the owner ever will.
+    // The replica has made many more changes than the owner ever will.
     for _ in 0..100 {
         replica.broker.reserve_changes();
     }

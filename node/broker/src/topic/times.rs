@@ -13,7 +13,7 @@ use crate::log::tail::Tail;
 const PLACES: usize = 128;
 
 impl Topic {
-    /// The messages on disk whose stamps lie before `time_ms`.
+    /// The messages on disk whose stamps are before `time_ms`.
     pub(crate) async fn stamped_before(&self, time_ms: u64) -> RangeSet {
         let mut found = RangeSet::default();
         let mut last: Option<(Run, bool)> = None;
@@ -95,7 +95,7 @@ impl Topic {
         (low, high)
     }
 
-    /// Add the messages of `run` whose stamps lie before `time_ms`.
+    /// Add the messages of `run` whose stamps are before `time_ms`.
     async fn add_before(&self, run: &Run, time_ms: u64, found: &mut RangeSet) {
         // What cannot be read is left alone.
         for (span, frames) in self.read_run(run).await.unwrap_or_default() {

@@ -12,7 +12,7 @@ use crate::client::{get_json, http};
 
 /// The answers of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct Snapshot {
     /// The state of each member, by gossip address.
     pub members: BTreeMap<String, String>,
     /// Every topic that the node names.
@@ -29,7 +29,7 @@ pub struct Survey {
     pub paused: BTreeSet<(String, String)>,
 }
 
-impl Survey {
+impl Snapshot {
     /// Ask `host` for everything, including the producers of every topic that it names and of `others`.
     ///
     /// # Errors
@@ -71,7 +71,7 @@ impl Survey {
     /// Return the topics that the node names.
     ///
     /// # Errors
-    /// As [`Survey::take`].
+    /// As [`Snapshot::take`].
     pub async fn topics(host: &str) -> io::Result<BTreeSet<String>> {
         texts(&get_json(host, "/topics", TIMEOUT).await?, "topics")
     }
@@ -79,7 +79,7 @@ impl Survey {
     /// Return the topics that the node holds itself, with their channels.
     ///
     /// # Errors
-    /// As [`Survey::take`].
+    /// As [`Snapshot::take`].
     pub async fn held(host: &str) -> io::Result<BTreeMap<String, BTreeSet<String>>> {
         let stats = get_json(host, "/stats?format=json&include_clients=false", TIMEOUT).await?;
         let held = entries(&stats, "topics")?.map(|topic| {
@@ -104,7 +104,7 @@ impl Survey {
     /// Return the channels that the node names for `topic`.
     ///
     /// # Errors
-    /// As [`Survey::take`], and when there is no such topic.
+    /// As [`Snapshot::take`], and when there is no such topic.
     pub async fn channels(host: &str, topic: &str) -> io::Result<BTreeSet<String>> {
         let path = format!("/channels?topic={}", topic.replace('#', "%23"));
         texts(&get_json(host, &path, TIMEOUT).await?, "channels")
