@@ -149,6 +149,19 @@ async fn evict_replica_history(broker: &Broker, segments: &BTreeSet<u64>) {
     }
 }
 
+/// While space is short: some segments whose history was evicted, and that a few other messages keep on disk.
+async fn pinned(broker: &Broker, used: &[SealedSegment], live: &BTreeMap<u64, u64>) -> Vec<u64> {
+    let evicted_below = broker.replica_history_from.load(Ordering::Relaxed);
+    if evicted_below == 0 || broker.room_for_history().await > 0 {
+        return Vec::new();
+    }
+    let is_sparse = |segment: &&SealedSegment| {
+        live.get(&segment.number).is_some_and(|bytes| bytes * LIVE_PART < segment.end)
+    };
+    let numbers = used.iter().filter(is_sparse).map(|segment| segment.number);
+    numbers.filter(|number| *number < evicted_below).take(ROOM as usize).collect()
+}
+
 /// Give up the oldest history before the disk is so full that publishes are refused.
 async fn make_room(broker: &Broker, sealed: &[SealedSegment]) {
     let shared = broker.shared();
@@ -184,12 +197,15 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     for key in broker.replica_keys() {
         reclaim_replica(broker, &key, &mut live, &mut replica_history).await;
     }
-    evict_replica_history(broker, &replica_history).await;
     broker.live_bytes.store(live.values().sum(), Ordering::Relaxed);
     let (dead, used): (Vec<_>, Vec<_>) =
         sealed.into_iter().partition(|sealed| !live.contains_key(&sealed.number));
     for segment in dead {
         drop_segment(broker, segment.number).await;
+    }
+    evict_replica_history(broker, &replica_history).await;
+    for number in pinned(broker, &used, &live).await {
+        clean(broker, number).await;
     }
     if let Some(number) = worst(&used, &live, shared.store.segment_size) {
         clean(broker, number).await;
