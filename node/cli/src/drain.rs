@@ -59,6 +59,8 @@ struct Handover {
     history: u64,
     /// Bytes still to send.
     bytes_left: u64,
+    /// Whether replicas have yet to confirm the history.
+    auditing: bool,
     /// How many replicas have caught up, and how many are needed.
     complete: u64,
     wanted: u64,
@@ -113,14 +115,14 @@ async fn wait(http: &Http, timeout: Option<Duration>) -> anyhow::Result<Option<H
         } else {
             left(&queues::all(http).await?)
         };
+        let is_late = timeout.is_some_and(|timeout| began.elapsed() >= timeout);
         if is_terminal {
             eprint!("\r\x1b[K{left}");
             stderr().flush()?;
-        } else if !is_empty && said.is_none_or(|at: Instant| at.elapsed() >= REPORT_INTERVAL) {
+        } else if !is_empty && said.is_none_or(|at: Instant| is_late || at.elapsed() >= REPORT_INTERVAL) {
             eprintln!("{left}");
             said = Some(Instant::now());
         }
-        let is_late = timeout.is_some_and(|timeout| began.elapsed() >= timeout);
         if is_terminal && (is_empty || is_late) {
             eprintln!();
         }
@@ -163,14 +165,14 @@ impl Transfer {
 
 impl Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { left, history, bytes_left, complete, wanted } = *self;
+        let Self { left, history, bytes_left, auditing, complete, wanted } = *self;
         match (left, complete < wanted) {
             (0, _) => f.write_str("no messages are left that only this node has"),
             (_, true) => {
                 let left = counted(left, "message");
                 write!(f, "{left} to hand over; {complete} of {wanted} other nodes have everything")
             }
-            (_, false) if bytes_left > 0 => {
+            (_, false) if bytes_left > 0 || (auditing && left == history) => {
                 write!(f, "{} of history to hand over", counted(history, "message"))
             }
             (_, false) if left == history => write!(

@@ -24,6 +24,8 @@ pub struct Handover {
     pub history: u64,
     /// Bytes still to send to the slowest replica.
     pub bytes_left: u64,
+    /// Whether a replica has yet to say which history it has.
+    pub auditing: bool,
     /// Other nodes that have all messages of copied topics.
     pub complete: usize,
     /// How many should have them.
@@ -106,6 +108,7 @@ impl Replication {
                 }
             }
         }
+        handover.auditing = is_sending_events || events > 0;
         // They count last, so that the figures are those of the user's messages.
         if handover.left + handover.history == 0 {
             handover.history = events;
