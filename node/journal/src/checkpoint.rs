@@ -12,7 +12,7 @@ const MAGIC: [u8; 8] = *b"bruitchk";
 const HEADER_LEN: usize = 24;
 
 /// The state from which replay starts.
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
 pub struct Checkpoint {
     /// Replay starts at the front of this segment.
     pub replay_from: u64,
@@ -24,6 +24,29 @@ pub struct Checkpoint {
     pub segments: Vec<SealedSegment>,
     /// Every topic that is kept.
     pub topics: Vec<TopicState>,
+    /// Further topics to write. Decoding puts them into `topics`.
+    #[serde(skip)]
+    pub encoded: EncodedTopics,
+}
+
+/// Topics that are encoded one by one, so that many of them take little memory.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct EncodedTopics {
+    count: usize,
+    bytes: Vec<u8>,
+}
+
+impl EncodedTopics {
+    /// Add a topic.
+    pub fn push(&mut self, topic: &TopicState) {
+        self.count += 1;
+        self.bytes = extended(std::mem::take(&mut self.bytes), topic);
+    }
+}
+
+/// Append a value in postcard's format.
+pub(crate) fn extended(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, bytes).expect("writing to memory cannot fail")
 }
 
 /// A segment that is no longer written.
@@ -108,8 +131,10 @@ pub enum CheckpointError {
 impl Checkpoint {
     /// Encode the file's content.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![0; HEADER_LEN];
-        bytes = postcard::to_extend(self, bytes).expect("writing to memory cannot fail");
+        let Self { replay_from, control, sequence_floor, segments, topics, encoded } = self;
+        let head = (replay_from, control, sequence_floor, segments, topics.len() + encoded.count);
+        let mut bytes = topics.iter().fold(extended(vec![0; HEADER_LEN], &head), extended);
+        bytes.extend_from_slice(&encoded.bytes);
         let len = (bytes.len() - HEADER_LEN) as u64;
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&FORMAT.to_le_bytes());
@@ -173,6 +198,7 @@ mod tests {
             replay_from: 9,
             control: 4,
             sequence_floor: 77,
+            encoded: EncodedTopics::default(),
             segments: vec![SealedSegment { number: 8, stamp: 0xabcd, end: 65_536, index: 60_000 }],
             topics: vec![TopicState {
                 name: "t".into(),
@@ -192,6 +218,14 @@ mod tests {
                 }],
             }],
         }
+    }
+
+    #[test]
+    fn topics_that_are_encoded_early_give_the_same_file() {
+        let (mut plain, mut early) = (sample(), sample());
+        plain.topics.extend(sample().topics);
+        sample().topics.iter().for_each(|topic| early.encoded.push(topic));
+        assert_eq!(Checkpoint::decode(&early.encode()), Ok(plain));
     }
 
     #[test]

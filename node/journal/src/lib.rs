@@ -18,6 +18,7 @@ pub mod record;
 pub mod replay;
 pub mod replicas;
 pub mod segment;
+mod segment_index;
 pub mod store;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use bruit_env::AlignedBuf;
 use bruit_wire::{TopicKey, nsq::MESSAGE_OVERHEAD};
 
 use super::{
-    checkpoint::{ChannelState, HeldRange, TopicState},
+    checkpoint::{ChannelState, HeldRange, TopicState, extended},
     index::Run,
     ranges::RangeSet,
     record::{Held, NewRecord, Op, Record, Redelivery, Span},
@@ -68,7 +68,9 @@ impl Replicas {
         self.replay.topics.retain(|key, topic| {
             let is_large = topic.entries() > PACKED_ENTRIES_MAX;
             if !is_large {
-                let bytes = postcard::to_extend(topic, Vec::new()).expect("writing to memory cannot fail");
+                // The key says the same.
+                topic.state.name.clear();
+                let bytes = extended(Vec::new(), topic);
                 self.packed.insert(key.as_str().into(), bytes.as_slice().into());
             }
             is_large
@@ -79,8 +81,8 @@ impl Replicas {
     /// Make a replica ready to be changed.
     fn unpack(&mut self, key: &str) -> Option<&mut TopicReplay> {
         self.pack();
-        if let Some((key, bytes)) = self.packed.remove_entry(key) {
-            self.replay.topics.insert(key.into(), unpacked(&bytes));
+        if let Some(bytes) = self.packed.remove(key) {
+            self.replay.topics.insert(key.into(), unpacked(key, &bytes));
         }
         self.replay.topics.get_mut(key)
     }
@@ -111,7 +113,8 @@ impl Replicas {
     }
 
     fn get(&self, name: &TopicKey) -> Option<Cow<'_, TopicReplay>> {
-        let packed = || self.packed.get(name.as_str()).map(|bytes| Cow::Owned(unpacked(bytes)));
+        let packed =
+            || self.packed.get(name.as_str()).map(|bytes| Cow::Owned(unpacked(name.as_str(), bytes)));
         self.replay.topics.get(name.as_str()).map(Cow::Borrowed).or_else(packed)
     }
 
@@ -190,8 +193,10 @@ fn unfinished(topic: &TopicReplay, first: u64, end: u64) -> RangeSet {
     needed
 }
 
-fn unpacked(bytes: &[u8]) -> TopicReplay {
-    postcard::from_bytes(bytes).expect("this process packed it")
+fn unpacked(key: &str, bytes: &[u8]) -> TopicReplay {
+    let mut topic: TopicReplay = postcard::from_bytes(bytes).expect("this process packed it");
+    key.clone_into(&mut topic.state.name);
+    topic
 }
 
 /// Append the records that tell another node the state of a topic, its messages left out. The changes among them
@@ -341,7 +346,7 @@ mod tests {
             }
         }
         assert!(replicas.replay.topics.len() <= UNPACKED_MAX + 1);
-        assert!(replicas.packed.values().all(|bytes| bytes.len() < 100));
+        assert!(replicas.packed.values().all(|bytes| bytes.len() < 50));
         assert_eq!(replicas.keys_after("", usize::MAX), keys);
         for key in &keys {
             assert_eq!((replicas.present(key).count(), replicas.unfinished(key, 0, 5).count()), (4, 3));

@@ -7,7 +7,10 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
-use bruit_journal::{checkpoint::Checkpoint, upkeep};
+use bruit_journal::{
+    checkpoint::{Checkpoint, EncodedTopics},
+    upkeep,
+};
 
 use crate::registry::Broker;
 
@@ -48,8 +51,11 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
             tokio::task::yield_now().await;
         }
     }
+    let mut encoded = EncodedTopics::default();
     for name in broker.replica_keys() {
-        topics.extend(broker.replicas.lock().state(&name));
+        if let Some(state) = broker.replica_state(&name) {
+            encoded.push(&state);
+        }
         tokio::task::yield_now().await;
     }
     Checkpoint {
@@ -59,6 +65,7 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
         sequence_floor: broker.sequence_floor(),
         segments: shared.store.sealed_below(replay_from),
         topics,
+        encoded,
     }
 }
 

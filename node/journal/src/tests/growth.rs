@@ -283,7 +283,7 @@ prop_compose! {
         let name = "orders".to_owned();
         let topic = TopicState { name, next, mark, paused, control, message_count, message_bytes, channels };
         let segments = vec![SealedSegment { number, stamp, end, index }];
-        Checkpoint { replay_from, control, sequence_floor, segments, topics: vec![topic] }
+        Checkpoint { replay_from, control, sequence_floor, segments, topics: vec![topic], ..Checkpoint::default() }
     }
 }
 

@@ -119,6 +119,7 @@ async fn write_log(clean: bool) -> Files {
                 sequence_floor: journal.recovered.sequence_floor,
                 segments: journal.store.sealed_below(journal.writer.segment()),
                 topics: Vec::new(),
+                ..Checkpoint::default()
             };
             checkpoint.topics.extend(journal.recovered.topics.iter().map(|topic| topic.state.clone()));
             upkeep::write_checkpoint(&journal.store, &checkpoint).await.unwrap();
