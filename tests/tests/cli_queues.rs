@@ -53,8 +53,11 @@ fn a_node_that_refuses_publishes_is_ill_wherever_one_asks() {
     let (_, health) = ping();
     let why = health.strip_prefix("NOK - ").expect("a reason");
     let doctor = asked(&node, &["doctor", "-o", "table"]);
+    // Other tests change the free space between the two answers.
+    let words = |text: &str| text.replace(char::is_numeric, "");
     assert!(
-        doctor.code == Some(5) && doctor.stdout.contains(&format!("refuses publishes: {why}.")),
+        doctor.code == Some(5)
+            && words(&doctor.stdout).contains(&format!("refuses publishes: {}.", words(why))),
         "{doctor:?}"
     );
     assert!(node.http().get("/metrics").text().contains("\nbruit_healthy 0\n"));
