@@ -45,7 +45,7 @@ enum Step {
     Restart,
     Empty,
     FinishRanges(Vec<(u64, u64)>),
-    Give { back: u64, len: u64, per_second: Option<u64> },
+    Redeliver { back: u64, len: u64, per_second: Option<u64> },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -64,7 +64,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => prop::collection::vec((0_u64..400, prop_oneof![0_u64..30, Just(u64::MAX / 2)]), 1..4)
             .prop_map(Step::FinishRanges),
         2 => (0_u64..60, 1_u64..40, prop::option::of(1_u64..10))
-            .prop_map(|(back, len, per_second)| Step::Give { back, len, per_second }),
+            .prop_map(|(back, len, per_second)| Step::Redeliver { back, len, per_second }),
     ]
 }
 
@@ -85,6 +85,8 @@ struct World {
     places: BTreeMap<u64, Status>,
     /// Messages that wait for their first delivery.
     line: BTreeSet<u64>,
+    /// Messages published with a delay. They can be finished ahead of the cursor.
+    delayed: BTreeSet<u64>,
     attempts: BTreeMap<u64, u16>,
     /// Messages delivered since the last restart. Later ones of their key wait.
     delivered: BTreeSet<u64>,
@@ -104,6 +106,7 @@ impl World {
             next: 1,
             places: BTreeMap::new(),
             line: BTreeSet::new(),
+            delayed: BTreeSet::new(),
             attempts: BTreeMap::new(),
             delivered: BTreeSet::new(),
         };
@@ -142,6 +145,8 @@ impl World {
         }
         if delay == 0 {
             self.line.extend(span.first..span.end());
+        } else {
+            self.delayed.extend(span.first..span.end());
         }
         // What waits behind another of its key has left the line.
         let line: Vec<u64> = self.line.range(before..).copied().collect();
@@ -264,8 +269,8 @@ impl World {
             }
             Step::FinishRanges(ref ranges) => self.finish_ranges(ranges),
             // A topic in memory has nothing to redeliver.
-            Step::Give { .. } if self.queue.storage.in_memory => {}
-            Step::Give { back, len, per_second } => self.redeliver(back, len, per_second),
+            Step::Redeliver { .. } if self.queue.storage.in_memory => {}
+            Step::Redeliver { back, len, per_second } => self.redeliver(back, len, per_second),
         }
     }
 
@@ -294,9 +299,9 @@ impl World {
         let first = self.next.saturating_sub(back).max(1);
         let mut range = RangeSet::default();
         range.insert(first, first + len);
-        let reached = self.queue.cursor.next.min(first + len);
-        let redeliveries =
-            (first..reached).filter(|sequence| !self.places.contains_key(sequence)).collect::<Vec<_>>();
+        let reached = (first..first + len)
+            .filter(|sequence| *sequence < self.queue.cursor.next || self.delayed.contains(sequence));
+        let redeliveries = reached.filter(|sequence| !self.places.contains_key(sequence)).collect::<Vec<_>>();
         let ranges = self.queue.redeliverable(&range, &self.tail);
         let numbers: Vec<u64> = ranges.iter().flat_map(|&(first, end)| first..end).collect();
         assert_eq!(numbers, redeliveries, "all that the channel is done with, and nothing else");
@@ -374,6 +379,17 @@ proptest! {
             world.check();
         }
     }
+}
+
+#[test]
+fn a_deferred_message_that_was_finished_ahead_of_the_cursor_can_be_redelivered() {
+    let mut world = World::new(false, false);
+    world.publish(6, 1);
+    world.pass(1);
+    world.take(1, 1, 1);
+    world.apply(&Step::Finish { nth: 0, client: 1 });
+    world.redeliver(6, 1, None);
+    assert_eq!(world.queue.depth(&world.tail), 6);
 }
 
 #[test]
