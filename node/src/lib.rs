@@ -224,7 +224,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         watch: Watch::start(&env, &config, &broker, &mesh, &copies, exiting.clone()),
         config,
         broker: Arc::clone(&broker),
-        mesh,
+        mesh: mesh.clone(),
         relays: Arc::clone(&relays),
         copies,
         auth,
@@ -235,7 +235,8 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let peers = http::answer_peers(&state);
     let served = http.serve(&state, &exiting);
     if let Some(tcp) = tcp {
-        let clients = bruit_clients::serve(tcp, Arc::clone(&broker), relays, facts, env.clone(), exiting);
+        let clients =
+            bruit_clients::serve(tcp, Arc::clone(&broker), relays, mesh, facts, env.clone(), exiting);
         env.spawn.spawn(Box::pin(clients));
     }
     let says = Ready {

@@ -48,6 +48,7 @@ mod size;
 mod text;
 mod tls;
 mod topic_key;
+pub mod trunk;
 
 pub use duration::{InvalidDuration, parse_duration, show_duration};
 pub use endpoint::{Endpoint, InvalidEndpoint, InvalidListening, Listening};

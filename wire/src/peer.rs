@@ -45,6 +45,8 @@ pub enum Purpose {
     Ask = 6,
     /// Keep copies of the caller's messages; see [`replication`](crate::replication).
     Copy = 7,
+    /// Get a pass for a [`trunk`](crate::trunk).
+    Trunk = 8,
 }
 
 /// The caller's first message.
@@ -116,8 +118,17 @@ impl Hello {
 }
 
 impl Purpose {
-    fn of(code: u8) -> Option<Self> {
-        let all = [Self::Exchange, Self::Keys, Self::Relay, Self::Ping, Self::Hide, Self::Ask, Self::Copy];
+    pub(crate) fn of(code: u8) -> Option<Self> {
+        let all = [
+            Self::Exchange,
+            Self::Keys,
+            Self::Relay,
+            Self::Ping,
+            Self::Hide,
+            Self::Ask,
+            Self::Copy,
+            Self::Trunk,
+        ];
         all.into_iter().find(|purpose| *purpose as u8 == code)
     }
 }
@@ -183,11 +194,12 @@ mod tests {
             Purpose::Hide,
             Purpose::Ask,
             Purpose::Copy,
+            Purpose::Trunk,
         ];
         for (code, purpose) in (1..).zip(purposes) {
             assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));
         }
-        assert!((8..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
+        assert!((9..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::{
 };
 
 use bruit_env::{Env, Listener};
-use tokio::sync::oneshot;
 
 /// Where to listen.
 #[derive(Debug, Clone)]
@@ -75,12 +74,7 @@ pub async fn listen_in_background(
     flag: &'static str,
 ) -> Result<Option<Box<dyn Listener>>, ListenError> {
     let Some(address) = address.map(Into::into) else { return Ok(None) };
-    let (bound, binding) = oneshot::channel();
     let (there, wanted) = (env.clone(), address.clone());
-    env.background.spawn(Box::pin(async move {
-        // The receiver is gone if the start was given up.
-        let _ = bound.send(listen(&there, wanted, flag).await);
-    }));
-    let gone = |_| ListenError { address, flag, error: io::Error::other("the background runtime has ended") };
-    binding.await.map_err(gone)?.map(Some)
+    let listening = env.background.run(async move { listen(&there, wanted, flag).await });
+    listening.await.map_err(|error| ListenError { address, flag, error })?.map(Some)
 }

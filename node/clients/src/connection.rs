@@ -23,7 +23,10 @@ use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_env::Conn;
 use bruit_layers::Layered;
 use bruit_relay::Relays;
-use bruit_wire::nsq::{self, ClientError, Decoder, FrameType, Need};
+use bruit_wire::{
+    nsq::{self, ClientError, Decoder, FrameType, Need},
+    trunk,
+};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf},
@@ -70,6 +73,8 @@ enum End {
     Close,
     /// An error frame was sent: give the client time to read it.
     Linger,
+    /// The caller is another node, which opens a trunk.
+    Trunk,
 }
 
 struct Connection {
@@ -106,7 +111,7 @@ struct Connection {
     ending: bool,
 }
 
-/// Serve a connection until it ends.
+/// Serve a connection until it ends. If the caller turns out to be another node, return the connection instead.
 pub(super) async fn run(
     broker: Arc<Broker>,
     relays: Arc<Relays>,
@@ -114,7 +119,7 @@ pub(super) async fn run(
     facts: Arc<ServerFacts>,
     seed: u64,
     conn: Conn,
-) {
+) -> Option<Conn> {
     let session = Session::new(Arc::clone(&facts));
     let authorization = Authorization::new(facts.auth.clone());
     client.msg_timeout.store(clamp(session.msg_timeout), Ordering::Relaxed);
@@ -149,10 +154,12 @@ pub(super) async fn run(
         ending: false,
     };
     let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
+    let trunk = (end == Ok(End::Trunk)).then(|| connection.take_trunk());
     connection.leave();
     if end == Ok(End::Linger) {
         connection.linger().await;
     }
+    trunk
 }
 
 impl Connection {
@@ -170,6 +177,9 @@ impl Connection {
             let mut progressed = self.hear(cx);
             if !self.ending {
                 let Ok(read) = self.read(cx) else { return Poll::Ready(Err(())) };
+                if !self.opened && self.input.starts_with(&trunk::MAGIC) {
+                    return Poll::Ready(Ok(End::Trunk));
+                }
                 progressed |= read;
                 reads += usize::from(read);
             }
@@ -193,6 +203,13 @@ impl Connection {
             return Poll::Ready(Ok(End::Linger));
         }
         self.check_time(cx)
+    }
+
+    /// Take the socket, with whatever was read after the magic.
+    fn take_trunk(&mut self) -> Conn {
+        let Conn { reader, writer } = std::mem::take(&mut self.conn);
+        let read_ahead = io::Cursor::new(self.input.split_off(trunk::MAGIC.len()));
+        Conn { reader: Box::new(AsyncReadExt::chain(read_ahead, reader)), writer }
     }
 
     /// Whether the client has the answers to everything that it published.

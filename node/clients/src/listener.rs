@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_broker::Broker;
+use bruit_cluster::MeshHandle;
 use bruit_env::{Conn, Env, Listener, LogThrottle, exit::Exiting};
 use bruit_relay::Relays;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -17,13 +18,30 @@ pub async fn serve(
     mut listener: Box<dyn Listener>,
     broker: Arc<Broker>,
     relays: Arc<Relays>,
+    mesh: MeshHandle,
     facts: Arc<ServerFacts>,
     env: Env,
     exit: Exiting,
 ) {
-    // One permit for each open socket. Consumers of other nodes come through links and need none.
+    // One permit for each open socket. Another node returns its permit after the handshake.
     let places = Arc::new(Semaphore::new(facts.limits.max_connections.min(Semaphore::MAX_PERMITS)));
     let refusals = LogThrottle::default();
+    let start = |conn: Conn, peer: SocketAddr, place: OwnedSemaphorePermit| {
+        let client = broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
+        let mut seed = [0; 8];
+        env.entropy.fill(&mut seed);
+        let (broker, relays, facts, mesh) =
+            (Arc::clone(&broker), Arc::clone(&relays), Arc::clone(&facts), mesh.clone());
+        env.spawn.spawn(Box::pin(async move {
+            let trunk = connection::run(broker, relays, client, facts, u64::from_le_bytes(seed), conn).await;
+            if let Some(conn) = trunk
+                && let Err(error) = mesh.accept_trunk(conn).await
+            {
+                tracing::debug!("refused a trunk from {peer}: {error}");
+            }
+            drop(place);
+        }));
+    };
     loop {
         let accepted = tokio::select! {
             biased;
@@ -32,7 +50,7 @@ pub async fn serve(
         };
         match accepted {
             Ok((conn, peer)) => match Arc::clone(&places).try_acquire_owned() {
-                Ok(place) => start(&broker, &relays, &facts, &env, conn, peer, place),
+                Ok(place) => start(conn, peer, place),
                 Err(_) => {
                     if let Some(count) = refusals.due() {
                         tracing::warn!(
@@ -48,23 +66,4 @@ pub async fn serve(
             Err(_) => {}
         }
     }
-}
-
-fn start(
-    broker: &Arc<Broker>,
-    relays: &Arc<Relays>,
-    facts: &Arc<ServerFacts>,
-    env: &Env,
-    conn: Conn,
-    peer: SocketAddr,
-    place: OwnedSemaphorePermit,
-) {
-    let client = broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
-    let mut seed = [0; 8];
-    env.entropy.fill(&mut seed);
-    let (broker, relays, facts) = (Arc::clone(broker), Arc::clone(relays), Arc::clone(facts));
-    env.spawn.spawn(Box::pin(async move {
-        connection::run(broker, relays, client, facts, u64::from_le_bytes(seed), conn).await;
-        drop(place);
-    }));
 }

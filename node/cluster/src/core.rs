@@ -15,6 +15,7 @@ use bruit_broker::Broker;
 use bruit_config::MeshConfig;
 use bruit_env::{BoxFut, Env, Rising};
 use bruit_gossip::{Input, Keyring, Mesh, NodeId, Now, Peer, SealError, Sealer, View};
+use bruit_wire::peer::Purpose;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
@@ -22,7 +23,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::quic::{PeerStream, Pool};
+use super::{bulk::ServeStream, quic::Pool, trunk::Trunks};
 
 /// Log the senders of refused packets at most this often.
 const NAMED_EVERY: Duration = Duration::from_secs(60);
@@ -34,9 +35,6 @@ pub(crate) type Answer = (u16, Bytes);
 
 /// Answers a peer's request: its method, and its path with the query.
 pub(crate) type Answerer = Arc<dyn Fn(String, String) -> BoxFut<'static, Answer> + Send + Sync>;
-
-/// Handler for streams of one kind that peers open.
-pub(crate) type ServeStream = Arc<dyn Fn(NodeId, PeerStream) + Send + Sync>;
 
 pub(super) struct Core {
     pub(super) env: Env,
@@ -58,10 +56,9 @@ pub(super) struct Core {
     pub(super) own_changes: Rising,
     /// The number of the latest change of this node's topics that readers of the view see.
     pub(super) shown_changes: Rising,
-    /// Set once the node serves links.
-    pub(super) relays: OnceLock<ServeStream>,
-    /// Keeps copies for peers.
-    pub(super) copies: OnceLock<ServeStream>,
+    /// Who serves the links and copies of peers.
+    pub(super) bulk_handlers: Mutex<Vec<(Purpose, ServeStream)>>,
+    pub(super) trunks: Trunks,
     /// Answers the questions of peers.
     pub(super) answerer: OnceLock<Answerer>,
     /// Peers that were late with an answer, and have given none since.
@@ -165,8 +162,8 @@ impl Core {
             saves: Saves::default(),
             own_changes: Rising::default(),
             shown_changes: Rising::default(),
-            relays: OnceLock::new(),
-            copies: OnceLock::new(),
+            bulk_handlers: Mutex::default(),
+            trunks: Trunks::default(),
             answerer: OnceLock::new(),
             silent: Mutex::default(),
             left: AtomicBool::new(false),
@@ -198,6 +195,10 @@ impl Core {
         let outcome = act(&mut self.state.lock().mesh, now);
         self.woken.notify_one();
         outcome
+    }
+
+    pub(super) fn pool(&self) -> std::io::Result<&Pool> {
+        self.pool.as_deref().ok_or_else(|| std::io::Error::other("the mesh is off"))
     }
 
     pub(super) fn view(&self) -> Arc<View> {

@@ -3,12 +3,14 @@
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
 //! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] tells a node what
 //! cannot wait for gossip; [`local`] connects the machine to the broker; [`saved`] keeps names and peers on disk;
-//! [`tls`] and [`keys`] hold the cluster's secrets. The rest of the node uses a [`MeshHandle`].
+//! [`tls`] and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
+//! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
 
 mod address;
 pub mod ask;
+mod bulk;
 mod core;
 mod discovery;
 mod exchange;
@@ -24,6 +26,7 @@ mod seeds;
 mod socket;
 mod tls;
 mod tombstone;
+mod trunk;
 
 use std::{
     io,
@@ -45,8 +48,8 @@ use tokio::{
 };
 
 pub use self::address::choose_address;
+pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
 pub use self::keys::KeysError;
-pub use self::quic::{PeerStream, read_more};
 pub use self::seeds::GOSSIP_PORT;
 use self::{
     core::{Core, Dropped, Machine},
@@ -283,12 +286,9 @@ async fn serve(core: Arc<Core>, incoming: Incoming) {
         Purpose::Hide => tombstone::serve(&core, stream).await,
         Purpose::Ask => ask::serve(&core, stream).await,
         Purpose::Ping => Ok(()),
+        Purpose::Trunk => trunk::grant(&core, from, stream).await,
         Purpose::Relay | Purpose::Copy => {
-            let serve = if purpose == Purpose::Relay { &core.relays } else { &core.copies };
-            // No handler is set until the node serves. The peer tries again.
-            if let Some(serve) = serve.get() {
-                serve(from, stream);
-            }
+            core.serve_bulk(from, purpose, stream.into());
             Ok(())
         }
     };
@@ -345,14 +345,8 @@ async fn bind_one(
     flag: &'static str,
     address: SocketAddr,
 ) -> Result<(Arc<dyn quinn::AsyncUdpSocket>, u16), MeshError> {
-    let (bound, binding) = oneshot::channel();
     let net = Arc::clone(&env.net);
-    env.background.spawn(Box::pin(async move {
-        // The receiver is gone if the start was abandoned.
-        let _ = bound.send(net.bind_udp(address).await);
-    }));
-    let gone = || io::Error::other("the background runtime has ended");
-    let socket = binding.await.unwrap_or_else(|_| Err(gone()));
+    let socket = env.background.run(async move { net.bind_udp(address).await }).await.flatten();
     let named = socket.and_then(|socket| Ok((socket.local_addr()?.port(), socket)));
     let (port, socket) = named.map_err(|error| MeshError::Bind { flag, address, error })?;
     Ok((socket, port))
@@ -469,48 +463,9 @@ impl MeshHandle {
         self.core.show();
     }
 
-    /// Hand every link that a peer opens to `serve`. Call this once.
-    pub fn serve_relays(&self, serve: core::ServeStream) {
-        // A second call has no effect.
-        let _ = self.core.relays.set(serve);
-    }
-
-    /// Open a link to a peer.
-    ///
-    /// # Errors
-    /// The mesh is off, or the peer cannot be reached, refuses, or takes longer than a few seconds.
-    pub async fn open_relay(&self, peer: &Peer) -> io::Result<PeerStream> {
-        let pool = self.core.pool.as_ref().ok_or_else(|| io::Error::other("the mesh is off"))?;
-        pool.open(peer, Purpose::Relay).await
-    }
-
-    /// Hand every stream of copies that a peer opens to `serve`. Call this once.
-    pub fn serve_replication(&self, serve: core::ServeStream) {
-        // A second call has no effect.
-        let _ = self.core.copies.set(serve);
-    }
-
-    /// Open a stream of copies to a peer.
-    ///
-    /// # Errors
-    /// As [`open_relay`](Self::open_relay); [`io::ErrorKind::Unsupported`] if the peer knows no copies.
-    pub async fn open_replication(&self, peer: &Peer) -> io::Result<PeerStream> {
-        let pool = self.core.pool.as_ref().ok_or_else(|| io::Error::other("the mesh is off"))?;
-        pool.open(peer, Purpose::Copy).await
-    }
-
     /// Tell the mesh of whose messages this node has copies without hearing of them, first those that it hands out.
     pub fn announce_failovers(&self, served: Vec<NodeId>, others: Vec<NodeId>) {
         self.core.input(Input::FailedOver { served, others });
-    }
-
-    /// Ping the peer at the other end of a connection.
-    ///
-    /// # Errors
-    /// The peer does not answer within a few seconds.
-    pub async fn ping(&self, connection: &quinn::Connection) -> io::Result<()> {
-        let pool = self.core.pool.as_ref().ok_or_else(|| io::Error::other("the mesh is off"))?;
-        pool.ping(connection).await
     }
 
     pub fn node_id(&self) -> NodeId {

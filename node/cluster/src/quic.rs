@@ -24,7 +24,7 @@ use std::{
 use bruit_env::{Entropy, Env, QuicRuntime, Rising, WallClock};
 use bruit_gossip::{NodeId, Peer};
 use bruit_wire::peer::{Answer, HELLO_HEAD, Hello, Purpose};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{
     AckFrequencyConfig, AsyncUdpSocket, ClientConfig, Connection, ConnectionError, ConnectionId,
@@ -34,22 +34,20 @@ use quinn::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{select, sync::mpsc, time::timeout};
 
-use super::tls;
+use super::tls::{self, Certificates, TcpTls};
 
 /// Close a connection after this long without use. Opening it again costs a handshake.
-const IDLE: Duration = Duration::from_secs(10 * 60);
+pub(super) const IDLE: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of streams that a peer may have open, nearly all of them links. More wait at the peer.
-const STREAMS_MAX: u32 = 4_096;
+pub(super) const STREAMS_MAX: u32 = 4_096;
 /// Maximum number of peers with connections. Further incoming connections are refused.
 const CONNECTIONS_MAX: usize = 8_192;
 /// Maximum number of dialled connections waiting to be served. Further ones are used in one direction only.
 const DIALLED_MAX: usize = 1_024;
 /// Acknowledge after this many packets, or when no more come.
 const ACK_EVERY: u32 = 8;
-/// Maximum bytes per read of a stream that does not use blobs.
-const READ: usize = 64 * 1024;
 /// Time limit for a handshake, and for each step of a conversation.
-const STEP: Duration = Duration::from_secs(5);
+pub(super) const STEP: Duration = Duration::from_secs(5);
 
 /// A node's QUIC endpoint and its connections.
 pub(crate) struct Pool {
@@ -58,6 +56,7 @@ pub(crate) struct Pool {
     cluster: String,
     me: NodeId,
     dial: Mutex<ClientConfig>,
+    tcp: Mutex<TcpTls>,
     ids: Arc<Mutex<StdRng>>,
     /// Connections by peer. A peer has two when both sides dialled at once, and streams may be on either.
     connections: Mutex<BTreeMap<SocketAddr, Vec<Connection>>>,
@@ -78,10 +77,10 @@ pub(crate) struct Pool {
 type Dialled = (Connection, u64);
 
 /// A stream to or from a peer.
-pub struct PeerStream {
-    connection: Connection,
-    send: SendStream,
-    recv: RecvStream,
+pub(crate) struct PeerStream {
+    pub(super) connection: Connection,
+    pub(super) send: SendStream,
+    pub(super) recv: RecvStream,
 }
 
 /// A stream that a peer has opened.
@@ -101,7 +100,7 @@ impl Pool {
         socket: Arc<dyn AsyncUdpSocket>,
         cluster: String,
         me: NodeId,
-        (server, client): (ServerConfig, ClientConfig),
+        Certificates { server, client, tcp }: Certificates,
     ) -> io::Result<Self> {
         let seeded = |entropy: &Arc<dyn Entropy>| {
             let mut seed = [0; 32];
@@ -125,6 +124,7 @@ impl Pool {
             cluster,
             me,
             dial,
+            tcp: Mutex::new(tcp),
             ids,
             connections: Mutex::default(),
             dialled,
@@ -137,11 +137,17 @@ impl Pool {
     }
 
     /// Use other certificates in handshakes from now on. Open connections stay.
-    pub(super) fn set_certificates(&self, (server, client): (ServerConfig, ClientConfig)) {
+    pub(super) fn set_certificates(&self, Certificates { server, client, tcp }: Certificates) {
         let mut key = [0; 32];
         self.env.entropy.fill(&mut key);
         self.endpoint.set_server_config(Some(prepare_server(server, &self.env, &key)));
         *self.dial.lock() = prepare_client(client, &self.ids);
+        *self.tcp.lock() = tcp;
+    }
+
+    /// The current certificates, for a trunk.
+    pub(super) fn certificates(&self) -> TcpTls {
+        self.tcp.lock().clone()
     }
 
     /// Mark connections made from now on as newer than the open ones. Call this after the certificates have
@@ -384,16 +390,11 @@ impl Pool {
 }
 
 impl PeerStream {
-    /// Split the stream into its two directions and their connection, for a conversation that does not use blobs.
-    pub fn into_halves(self) -> (SendStream, RecvStream, Connection) {
-        (self.send, self.recv, self.connection)
-    }
-
     /// Send a blob.
     ///
     /// # Errors
     /// The connection is lost, or the peer does not read.
-    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let len = u32::try_from(bytes.len()).map_err(|_| io::Error::other("a blob beyond 4 GiB"))?;
         let write = async {
             self.send.write_all(&len.to_le_bytes()).await?;
@@ -406,7 +407,7 @@ impl PeerStream {
     ///
     /// # Errors
     /// The connection is lost, or the blob is too long or takes longer than a few seconds.
-    pub async fn recv(&mut self, max: usize) -> io::Result<Bytes> {
+    pub(crate) async fn recv(&mut self, max: usize) -> io::Result<Bytes> {
         let read = async {
             let mut len = [0; 4];
             self.recv.read_exact(&mut len).await.map_err(io::Error::other)?;
@@ -427,22 +428,11 @@ impl PeerStream {
     }
 
     /// End the stream and wait until the peer has everything, so that dropping the stream cuts nothing off.
-    pub async fn finish(mut self) {
+    pub(crate) async fn finish(mut self) {
         // The peer may be gone. Then there is nothing to wait for.
         let _ = self.send.finish();
         let _ = timeout(STEP, self.send.stopped()).await;
     }
-}
-
-/// Read once. Memory grows with the bytes received, not with the length announced.
-pub async fn read_more(recv: &mut RecvStream, input: &mut BytesMut) -> io::Result<()> {
-    let chunk = recv.read_chunk(READ, true).await.map_err(io::Error::other)?;
-    let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
-    if input.capacity() - input.len() < chunk.bytes.len() {
-        input.reserve(READ.max(chunk.bytes.len()));
-    }
-    input.extend_from_slice(&chunk.bytes);
-    Ok(())
 }
 
 /// A connection for the accepting task to serve.

@@ -29,6 +29,8 @@ pub struct MeshReport {
     pub dropped_packets: BTreeMap<&'static str, u64>,
     /// Open QUIC connections.
     pub quic_connections: u64,
+    /// Open trunks, dialled or accepted.
+    pub tcp_connections: u64,
     /// QUIC handshakes that failed, in either direction.
     pub(crate) handshakes_failed: u64,
     /// Streams opened by other clusters.
@@ -54,6 +56,7 @@ impl Core {
             packets_unsent: traffic.unsent.load(Relaxed),
             dropped_packets,
             quic_connections: count(|pool| pool.connections() as u64),
+            tcp_connections: self.trunks.open.load(Relaxed),
             handshakes_failed: count(|pool| pool.handshakes_failed.load(Relaxed)),
             other_cluster: count(|pool| pool.other_cluster.load(Relaxed)),
         }

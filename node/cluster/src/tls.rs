@@ -1,4 +1,4 @@
-//! Certificates for QUIC between nodes: who may connect, and how a node proves its id.
+//! Certificates for connections between nodes: who may connect, and how a node proves its id.
 //!
 //! Each secret of the cluster defines an authority: an Ed25519 key that HKDF derives from the secret and the
 //! cluster's name. Any holder of the secret can issue a certificate, and every node issues its own when it starts,
@@ -13,7 +13,7 @@
 //! removed key could live on. Nodes of other clusters already fail in the handshake, since ALPN names the cluster
 //! and the protocol versions that a node speaks.
 
-use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use bruit_config::{MeshConfig, Pki};
 use bruit_env::Env;
@@ -46,6 +46,31 @@ const ED25519_PKCS8: [u8; 16] =
 /// The time at which derived certificates are checked. Any time will do, as they never expire.
 const ANY_TIME: Duration = Duration::from_secs(1_700_000_000);
 
+/// A node's certificate and the rules for those of others, for each transport.
+pub(super) struct Certificates {
+    pub(super) server: quinn::ServerConfig,
+    pub(super) client: quinn::ClientConfig,
+    pub(super) tcp: TcpTls,
+}
+
+/// Begins the handshakes of trunks.
+#[derive(Clone)]
+pub(super) struct TcpTls {
+    server: Arc<rustls::ServerConfig>,
+    client: Arc<rustls::ClientConfig>,
+}
+
+impl TcpTls {
+    pub(super) fn dial(self, peer: NodeId) -> io::Result<rustls::ClientConnection> {
+        let name = server_name(peer).try_into().map_err(io::Error::other)?;
+        rustls::ClientConnection::new(self.client, name).map_err(io::Error::other)
+    }
+
+    pub(super) fn accept(self) -> io::Result<rustls::ServerConnection> {
+        rustls::ServerConnection::new(self.server).map_err(io::Error::other)
+    }
+}
+
 /// What a node needs to authenticate itself and others.
 struct Material {
     authorities: Vec<CertificateDer<'static>>,
@@ -65,7 +90,7 @@ pub(super) async fn build(
     keyring: &Keyring,
     me: NodeId,
     env: &Env,
-) -> Result<(quinn::ServerConfig, quinn::ClientConfig), TlsError> {
+) -> Result<Certificates, TlsError> {
     match &config.pki {
         None => derived(&config.cluster_name, keyring, me, env),
         Some(pki) => {
@@ -85,7 +110,7 @@ pub(super) fn derived(
     keyring: &Keyring,
     me: NodeId,
     env: &Env,
-) -> Result<(quinn::ServerConfig, quinn::ClientConfig), TlsError> {
+) -> Result<Certificates, TlsError> {
     let mut seed = [0; 32];
     env.entropy.fill(&mut seed);
     let material = Material::derive(cluster_name, keyring, me, &seed);
@@ -176,12 +201,9 @@ impl Material {
         as_client.map(drop).map_err(|error| unaccepted(&error, "when this one connects to them"))
     }
 
-    fn configs(
-        self,
-        cluster_name: &str,
-        env: &Env,
-    ) -> Result<(quinn::ServerConfig, quinn::ClientConfig), TlsError> {
+    fn configs(self, cluster_name: &str, env: &Env) -> Result<Certificates, TlsError> {
         let (server, client) = self.rustls(cluster_name, &env.crypto)?;
+        let tcp = TcpTls { server: Arc::new(server.clone()), client: Arc::new(client.clone()) };
         let none = |_| TlsError::Setup { reason: "QUIC needs TLS13_AES_128_GCM_SHA256".to_owned() };
         let server: QuicServerConfig = server.try_into().map_err(none)?;
         let client: QuicClientConfig = client.try_into().map_err(none)?;
@@ -190,7 +212,7 @@ impl Material {
         env.entropy.fill(&mut token_key);
         let token_key = ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&token_key);
         let server = quinn::ServerConfig::new(Arc::new(server), Arc::new(token_key));
-        Ok((server, quinn::ClientConfig::new(Arc::new(client))))
+        Ok(Certificates { server, client: quinn::ClientConfig::new(Arc::new(client)), tcp })
     }
 
     fn rustls(

@@ -268,6 +268,8 @@ pub struct MeshConfig {
     pub any_port: bool,
     /// Where QUIC connections are accepted; port 0 picks a free one.
     pub mesh_address: SocketAddr,
+    /// Whether copies and links use TCP where they can, and not QUIC.
+    pub tcp: bool,
     /// Only nodes with the same cluster name talk to each other.
     pub cluster_name: String,
     /// The secret shared by all nodes of the cluster. Without one, peers are on loopback only.
@@ -293,6 +295,7 @@ impl Default for MeshConfig {
             announced_ip: None,
             any_port: false,
             mesh_address: SocketAddr::from(([127, 0, 0, 1], 4161)),
+            tcp: true,
             cluster_name: "bruit".to_owned(),
             secret: None,
             join: Vec::new(),

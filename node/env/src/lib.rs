@@ -10,6 +10,7 @@
 mod backoff;
 mod buffer;
 mod connect;
+mod elsewhere;
 pub mod exit;
 mod files;
 pub mod memory;
@@ -56,6 +57,8 @@ pub struct Env {
     pub spawn: Arc<dyn Spawn>,
     /// Tasks that may be slow without slowing messages: HTTP, segment preparation, reclaim.
     pub background: Arc<dyn Spawn>,
+    /// Threads that encrypt and compress for clients. Without them, the data plane does.
+    pub client_threads: Option<Arc<dyn Spawn>>,
 }
 
 impl Debug for Env {
@@ -159,6 +162,13 @@ pub struct Conn {
     pub reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     /// Bytes to the peer. Vectored writes are passed through.
     pub writer: Box<dyn AsyncWrite + Send + Sync + Unpin>,
+}
+
+/// A closed connection, to leave behind when one is taken.
+impl Default for Conn {
+    fn default() -> Self {
+        Self { reader: Box::new(tokio::io::empty()), writer: Box::new(tokio::io::sink()) }
+    }
 }
 
 impl Debug for Conn {

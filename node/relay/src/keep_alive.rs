@@ -1,4 +1,4 @@
-//! Detects when a connection that links use has gone dead. SWIM detects nodes that are gone, but not a path that
+//! Detects when a QUIC connection that links use has gone dead. SWIM detects nodes that are gone, but not a path that
 //! is cut for QUIC alone, nor a connection that the peer has closed unheard.
 
 use std::time::Duration;

@@ -33,7 +33,7 @@ use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Relay};
 use bruit_env::{Backoff, Env, exit::Exiting};
 use bruit_gossip::{NodeId, Peer, View, rank};
-use bruit_wire::{ChannelName, TopicKey, TopicName};
+use bruit_wire::{ChannelName, TopicKey, TopicName, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -157,16 +157,19 @@ impl Relays {
         // The relays keep the mesh alive, so the mesh must not keep them alive: a node that has ended releases its
         // sockets.
         let serving = Arc::downgrade(&relays);
-        relays.mesh.serve_relays(Arc::new(move |from, stream| {
-            let Some(relays) = serving.upgrade() else { return };
-            // Serve the link on the channels' thread.
-            let spawn = Arc::clone(&relays.env.spawn);
-            spawn.spawn(Box::pin(async move {
-                if let Err(error) = owner::serve(&relays, from, stream).await {
-                    tracing::debug!("a link of {from} has ended: {error}");
-                }
-            }));
-        }));
+        relays.mesh.serve_bulk(
+            Purpose::Relay,
+            Arc::new(move |from, stream| {
+                let Some(relays) = serving.upgrade() else { return };
+                // Serve the link on the channels' thread.
+                let spawn = Arc::clone(&relays.env.spawn);
+                spawn.spawn(Box::pin(async move {
+                    if let Err(error) = owner::serve(&relays, from, stream).await {
+                        tracing::debug!("a link of {from} has ended: {error}");
+                    }
+                }));
+            }),
+        );
         // In the background, because a look takes a while with many channels in a large mesh.
         relays.env.background.spawn(Box::pin(Arc::clone(&relays).run(exit)));
         relays

@@ -14,11 +14,13 @@ use std::{
 };
 
 use bruit_broker::Signal;
-use bruit_cluster::read_more;
+use bruit_cluster::{BulkStream, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
-use bruit_wire::relay::{Open, Tell};
+use bruit_wire::{
+    peer::Purpose,
+    relay::{Open, Tell},
+};
 use bytes::{Buf, BytesMut};
-use quinn::{RecvStream, SendStream};
 use tokio::{
     select,
     time::{sleep_until, timeout},
@@ -26,8 +28,8 @@ use tokio::{
 
 use super::{Origin, Relays, feed::Feed, keep_alive::KeepAliveGuard};
 
-/// How long the owner may take to say whether it has the channel.
-const STEP: Duration = Duration::from_secs(5);
+/// How long either end may take for its first message.
+pub(super) const STEP: Duration = Duration::from_secs(5);
 
 /// How a link ended.
 #[derive(Debug)]
@@ -101,10 +103,10 @@ pub(super) async fn run(
     }
 }
 
-type Opened<'r> = (SendStream, RecvStream, u16, BytesMut, KeepAliveGuard<'r>);
+type Opened<'r> = (SendHalf, RecvHalf, u16, BytesMut, Option<KeepAliveGuard<'r>>);
 
 async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Result<Option<Opened<'r>>> {
-    let mut stream = relays.mesh.open_relay(&origin.at).await?;
+    let BulkStream { mut send, mut recv, quic } = relays.mesh.open_bulk(&origin.at, Purpose::Relay).await?;
     let open = Open {
         generation: relays.generation(),
         topic: origin.name_of(&feed.topic),
@@ -113,9 +115,9 @@ async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Resul
         region: relays.place.region.clone(),
         zone: relays.place.zone.clone(),
     };
-    stream.send(&open.to_bytes()).await?;
-    let (send, mut recv, connection) = stream.into_halves();
-    let watch = relays.keep_alives.watch(&connection);
+    let open = open.to_bytes();
+    timeout(STEP, send.write([&(open.len() as u32).to_le_bytes(), &open[..]].concat())).await??;
+    let watch = quic.map(|connection| relays.keep_alives.watch(&connection));
     let mut input = BytesMut::new();
     let answer = async {
         loop {
@@ -123,7 +125,7 @@ async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Resul
                 input.advance(len);
                 return Ok(tell);
             }
-            read_more(&mut recv, &mut input).await?;
+            recv.read_more(&mut input).await?;
         }
     };
     let answer: io::Result<Tell> = timeout(STEP, answer).await.map_err(|_| io::ErrorKind::TimedOut)?;
@@ -139,7 +141,7 @@ async fn hear(
     relays: &Relays,
     feed: &Feed,
     link: NodeId,
-    mut recv: RecvStream,
+    mut recv: RecvHalf,
     mut input: BytesMut,
 ) -> io::Result<()> {
     loop {
@@ -157,7 +159,7 @@ async fn hear(
             feed.arrive(link, frames, count).map_err(io::Error::other)?;
             relays.count_in(link, u64::from(count));
         }
-        read_more(&mut recv, &mut input).await?;
+        recv.read_more(&mut input).await?;
     }
 }
 
@@ -166,14 +168,14 @@ async fn speak(
     relays: &Relays,
     feed: &Feed,
     link: NodeId,
-    send: &mut SendStream,
+    send: &mut SendHalf,
     stop: &Stop,
 ) -> io::Result<()> {
     let clock = relays.broker.clock();
     loop {
         let (asks, next) = feed.take_asks(clock.now(), link);
         if let Some(asks) = asks {
-            send.write_all(&asks).await?;
+            send.write(asks).await?;
             continue;
         }
         if stop.is_asked() {

@@ -4,7 +4,7 @@
 use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use bruit_broker::{Channel, Client, Output, SubscribeError, Topic, Want, millis};
-use bruit_cluster::{PeerStream, read_more};
+use bruit_cluster::{BulkStream, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName,
@@ -12,10 +12,9 @@ use bruit_wire::{
 };
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
-use quinn::{RecvStream, SendStream};
 use tokio::{select, time::timeout};
 
-use super::{Relays, RemoteConsumer};
+use super::{Relays, RemoteConsumer, link::STEP};
 
 /// Maximum bytes of messages taken from the channel at once.
 const BATCH: usize = 256 * 1024;
@@ -53,12 +52,12 @@ struct Guest<'a> {
 ///
 /// # Errors
 /// The link broke, or the peer sent something invalid.
-pub(super) async fn serve(relays: &Relays, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
-    let open = Open::parse(&stream.recv(OPEN_MAX).await?).map_err(io::Error::other)?;
-    let (mut send, recv, connection) = stream.into_halves();
-    let _watch = relays.keep_alives.watch(&connection);
+pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> io::Result<()> {
+    let BulkStream { mut send, mut recv, quic } = stream;
+    let open = timeout(STEP, read_open(&mut recv)).await??;
+    let _watch = quic.map(|connection| relays.keep_alives.watch(&connection));
     let Some(guest) = Guest::admit(relays, from, &open) else {
-        send.write_all(&bytes_of(Tell::Absent)).await?;
+        send.write(bytes_of(Tell::Absent)).await?;
         // Dropping the stream ends it. What was written is still sent.
         return Ok(());
     };
@@ -68,7 +67,7 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, mut stream: PeerStream)
     let owner = guest.topic.key().owner().map(|owner| NodeId::new(owner).tag());
     let opened = bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) });
     let outcome = async {
-        send.write_all(&opened).await?;
+        send.write(opened).await?;
         let mut hearing = pin!(guest.hear(recv));
         let spoken = select! {
             biased;
@@ -85,6 +84,20 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, mut stream: PeerStream)
     relays.guests.lock().remove(&guest.client.id);
     guest.leave();
     outcome
+}
+
+/// Read what the peer wants. It sends nothing more until it has an answer.
+async fn read_open(recv: &mut RecvHalf) -> io::Result<Open> {
+    let mut input = BytesMut::new();
+    loop {
+        recv.read_more(&mut input).await?;
+        let Some((len, body)) = input.split_first_chunk() else { continue };
+        match u32::from_le_bytes(*len) as usize {
+            len if len > OPEN_MAX || body.len() > len => return Err(io::ErrorKind::InvalidData.into()),
+            len if body.len() == len => return Open::parse(body).map_err(io::Error::other),
+            _ => {}
+        }
+    }
 }
 
 fn bytes_of(tell: Tell) -> Vec<u8> {
@@ -127,11 +140,11 @@ impl<'a> Guest<'a> {
     }
 
     /// Receive and carry out the peer's requests.
-    async fn hear(&self, mut recv: RecvStream) -> io::Result<()> {
+    async fn hear(&self, mut recv: RecvHalf) -> io::Result<()> {
         let mut input = BytesMut::new();
         let mut finished = Vec::new();
         loop {
-            read_more(&mut recv, &mut input).await?;
+            recv.read_more(&mut input).await?;
             while let Some((ask, len)) = Ask::decode(&input).map_err(io::Error::other)? {
                 input.advance(len);
                 match ask {
@@ -186,7 +199,7 @@ impl<'a> Guest<'a> {
     }
 
     /// Send messages while there is credit. When there is none, say how many wait.
-    async fn speak(&self, from: NodeId, send: &mut SendStream) -> io::Result<()> {
+    async fn speak(&self, from: NodeId, send: &mut SendHalf) -> io::Result<()> {
         let mut frames = Output::new();
         loop {
             let next = poll_fn(|cx| {
@@ -210,7 +223,7 @@ impl<'a> Guest<'a> {
                 self.relays.count_out(from, u64::from(count));
             }
             chunks.extend(state.map(|state| bytes_of(state).into()));
-            send.write_all_chunks(&mut chunks).await?;
+            send.write_pieces(chunks).await?;
         }
     }
 

@@ -3,14 +3,15 @@
 use std::io;
 
 use bruit_broker::Chunk;
-use bruit_cluster::read_more;
+use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_wire::replication::Frame;
 use bytes::{Buf, Bytes, BytesMut};
-use quinn::{RecvStream, SendStream};
 
 /// Longest stretch of records that is accepted, bytes. Servers send about a megabyte at once, unless one publish is
 /// larger.
 const RECORDS_MAX: u32 = 512 * 1024 * 1024;
+/// Most memory that is reserved for records which have not arrived yet, bytes.
+const RESERVED_MAX: usize = 2 * 1024 * 1024;
 
 /// What has come.
 #[derive(Debug)]
@@ -21,12 +22,12 @@ pub(super) enum Received {
 
 /// The incoming half of a stream.
 pub(super) struct Frames {
-    recv: RecvStream,
+    recv: RecvHalf,
     input: BytesMut,
 }
 
 impl Frames {
-    pub(super) fn new(recv: RecvStream) -> Self {
+    pub(super) fn new(recv: RecvHalf) -> Self {
         Self { recv, input: BytesMut::new() }
     }
 
@@ -46,8 +47,9 @@ impl Frames {
                     let records = self.input.split_to(len as usize).freeze();
                     return Ok(Received::Records(Chunk { stamp, records }));
                 }
+                self.input.reserve((head + len as usize).min(RESERVED_MAX).saturating_sub(self.input.len()));
             }
-            read_more(&mut self.recv, &mut self.input).await?;
+            self.recv.read_more(&mut self.input).await?;
         }
     }
 }
@@ -56,10 +58,10 @@ impl Frames {
 ///
 /// # Errors
 /// The stream has ended.
-pub(super) async fn put(send: &mut SendStream, frames: &[Frame]) -> io::Result<()> {
+pub(super) async fn put(send: &mut SendHalf, frames: &[Frame]) -> io::Result<()> {
     let mut bytes = Vec::new();
     frames.iter().for_each(|frame| frame.put(&mut bytes));
-    send.write_all(&bytes).await.map_err(io::Error::other)
+    send.write(bytes).await
 }
 
 /// Send records, and a mark behind them.
@@ -67,7 +69,7 @@ pub(super) async fn put(send: &mut SendStream, frames: &[Frame]) -> io::Result<(
 /// # Errors
 /// The stream has ended.
 pub(super) async fn put_records(
-    send: &mut SendStream,
+    send: &mut SendHalf,
     chunks: impl IntoIterator<Item = Chunk>,
     mark: Option<u64>,
 ) -> io::Result<()> {
@@ -83,7 +85,7 @@ pub(super) async fn put_records(
         Frame::Mark(number).put(&mut bytes);
         pieces.push(bytes.into());
     }
-    send.write_all_chunks(&mut pieces).await.map_err(io::Error::other)
+    send.write_pieces(pieces).await
 }
 
 /// Descriptions that are collected to be sent together.

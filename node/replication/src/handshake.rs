@@ -9,10 +9,10 @@ use std::{
 };
 
 use bruit_broker::{Chunk, Description, Inventory, ReplicaRecords, Ticket};
+use bruit_cluster::SendHalf;
 use bruit_gossip::NodeId;
 use bruit_journal::ranges::RangeSet;
 use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
-use quinn::SendStream;
 use tokio::time::timeout;
 
 use super::{
@@ -37,7 +37,7 @@ impl Replication {
     pub(super) async fn handshake(
         &self,
         owners: &[NodeId],
-        send: &mut SendStream,
+        send: &mut SendHalf,
         frames: &mut Frames,
     ) -> Result<Greeting, Ended> {
         // An earlier stream may have been dropped in the middle of a fetch.

@@ -40,6 +40,7 @@ use bruit_env::{
     exit::{Exit, Exiting},
 };
 use bruit_gossip::{NodeId, Peer};
+use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -186,16 +187,19 @@ impl Replication {
         });
         // As with relays: a node that has ended releases its sockets.
         let serving = Arc::downgrade(&replication);
-        mesh.serve_replication(Arc::new(move |from, stream| {
-            let Some(replication) = serving.upgrade() else { return };
-            let spawn = Arc::clone(&replication.env.background);
-            spawn.spawn(Box::pin(async move {
-                if let Err(error) = receive::serve(&replication, from, stream).await {
-                    tracing::debug!("{from} copies nothing more to this node: {error}");
-                }
-                replication.woken.notify_one();
-            }));
-        }));
+        mesh.serve_bulk(
+            Purpose::Copy,
+            Arc::new(move |from, stream| {
+                let Some(replication) = serving.upgrade() else { return };
+                let spawn = Arc::clone(&replication.env.background);
+                spawn.spawn(Box::pin(async move {
+                    if let Err(error) = receive::serve(&replication, from, stream).await {
+                        tracing::debug!("{from} copies nothing more to this node: {error}");
+                    }
+                    replication.woken.notify_one();
+                }));
+            }),
+        );
         broker.hold_back(replication.is_returning());
         env.background.spawn(Box::pin(Arc::clone(&replication).run(exit)));
         Ok(replication)

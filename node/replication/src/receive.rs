@@ -1,4 +1,6 @@
 //! The other end of a stream: keep what a server sends, and confirm it once it is synced.
+//!
+//! Records and confirmations are handled on the data plane. Whatever walks over all topics stays in the background.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -10,12 +12,11 @@ use std::{
 };
 
 use bruit_broker::{Inventory, ReplicaRecords, Signal, Ticket};
-use bruit_cluster::PeerStream;
+use bruit_cluster::{BulkStream, SendHalf};
 use bruit_env::exit::{self, Exiting};
 use bruit_gossip::{NodeId, rank};
 use bruit_wire::replication::Frame;
 use parking_lot::Mutex;
-use quinn::SendStream;
 use tokio::{select, time::timeout};
 
 use super::{
@@ -30,7 +31,16 @@ const STEP: Duration = Duration::from_secs(5);
 /// Most servers whose messages a node keeps.
 const INBOUND_MAX: usize = 256;
 
-type SharedStream<'a> = tokio::sync::Mutex<&'a mut SendStream>;
+struct Receiver {
+    replication: Arc<Replication>,
+    /// The sender, and the absent owners whose messages this node takes from it.
+    owners: Vec<NodeId>,
+    /// The other owners on whose behalf it sends.
+    left_out: Arc<BTreeSet<u64>>,
+    send: tokio::sync::Mutex<SendHalf>,
+    owed: Mutex<Owed>,
+    signal: Arc<Signal>,
+}
 
 /// What is to be confirmed.
 #[derive(Default)]
@@ -44,8 +54,12 @@ struct Owed {
 ///
 /// # Errors
 /// The stream broke, the server sent something invalid, or the disk failed.
-pub(super) async fn serve(replication: &Replication, from: NodeId, stream: PeerStream) -> io::Result<()> {
-    let (mut send, recv, _connection) = stream.into_halves();
+pub(super) async fn serve(
+    replication: &Arc<Replication>,
+    from: NodeId,
+    stream: BulkStream,
+) -> io::Result<()> {
+    let BulkStream { mut send, recv, .. } = stream;
     let mut frames = Frames::new(recv);
     let opened = timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let Received::Frame(Frame::Open { generation, owners }) = opened else {
@@ -56,49 +70,34 @@ pub(super) async fn serve(replication: &Replication, from: NodeId, stream: PeerS
         return Err(io::Error::other("it speaks for another node"));
     }
     if let Some(why) = replication.refusal(from).await {
-        put(&mut send, &[Frame::Refuse(why)]).await?;
-        drop(send.finish());
-        let _ = timeout(STEP, send.stopped()).await;
-        return Ok(());
+        return put(&mut send, &[Frame::Refuse(why)]).await;
     }
     let (taken, left_out) = replication.divide(from, owners);
     let (number, stop) = replication.begin_inbound(from, generation, &taken);
+    let receiver = Arc::new(Receiver {
+        replication: Arc::clone(replication),
+        owners: taken,
+        left_out,
+        send: send.into(),
+        owed: Mutex::default(),
+        signal: Arc::default(),
+    });
     let outcome = select! {
         biased;
         () = stop.told() => Err(io::Error::other("the server is gone, or has opened another stream")),
-        outcome = keep(replication, from, &taken, left_out, &mut send, frames) => outcome,
+        outcome = receiver.keep(from, frames) => outcome,
     };
     replication.end_inbound(from, number);
     if let Err(error) = &outcome {
         // The server may still be there, and then tells its operator.
+        let mut send = receiver.send.lock().await;
         let _ = timeout(STEP, put(&mut send, &[Frame::Refuse(error.to_string())])).await;
     }
     outcome
 }
 
-async fn keep(
-    replication: &Replication,
-    from: NodeId,
-    owners: &[NodeId],
-    left_out: Arc<BTreeSet<u64>>,
-    send: &mut SendStream,
-    mut frames: Frames,
-) -> io::Result<()> {
-    for owner in owners {
-        replication.yield_to(*owner, from).await;
-    }
-    describe(replication, owners, send).await?;
-    send_requested(replication, send, &mut frames).await?;
-    let (owed, signal, send) = (Mutex::default(), Arc::default(), SharedStream::new(send));
-    select! {
-        biased;
-        outcome = receive(replication, owners, &left_out, frames, &send, &owed, &signal) => outcome,
-        outcome = confirm(replication, &send, &owed, &signal) => outcome,
-    }
-}
-
 /// Say what this node has of the owners' messages.
-async fn describe(replication: &Replication, owners: &[NodeId], send: &mut SendStream) -> io::Result<()> {
+async fn describe(replication: &Replication, owners: &[NodeId], send: &mut SendHalf) -> io::Result<()> {
     put(send, &[Frame::Room(replication.broker.room_for_history().await)]).await?;
     let mut pieces = Pieces::default();
     for owner in owners {
@@ -117,7 +116,7 @@ async fn describe(replication: &Replication, owners: &[NodeId], send: &mut SendS
 /// Send the messages that the server asks for: it serves what an absent owner has left, and lacks them.
 async fn send_requested(
     replication: &Replication,
-    send: &mut SendStream,
+    send: &mut SendHalf,
     frames: &mut Frames,
 ) -> io::Result<()> {
     let mut wanted = Inventory::default();
@@ -140,90 +139,113 @@ async fn send_requested(
     put(send, &[Frame::Mark(0)]).await
 }
 
-/// Hand what comes to the commit loop.
-async fn receive(
-    replication: &Replication,
-    owners: &[NodeId],
-    left_out: &Arc<BTreeSet<u64>>,
-    mut frames: Frames,
-    send: &SharedStream<'_>,
-    owed: &Mutex<Owed>,
-    signal: &Arc<Signal>,
-) -> io::Result<()> {
-    let me = replication.mesh.node_id();
-    let owner = owners.first().copied().unwrap_or(me);
-    let mut is_first = true;
-    loop {
-        let received = frames.next().await?;
-        if std::mem::take(&mut is_first) {
-            replication.state.lock().inbound.entry(owner).and_modify(|stream| stream.has_merged = true);
+impl Receiver {
+    async fn keep(self: &Arc<Self>, from: NodeId, mut frames: Frames) -> io::Result<()> {
+        let Self { replication, owners, send, .. } = &**self;
+        for owner in owners {
+            replication.yield_to(*owner, from).await;
         }
-        match received {
-            Received::Records(chunk) => {
-                check(&chunk, owners, left_out).map_err(io::Error::other)?;
-                replication.broker.wait_for_room().await;
-                let ticket = replication.broker.keep(
-                    ReplicaRecords { owner: owner.bits(), chunk, left_out: Arc::clone(left_out) },
-                    signal,
-                );
-                let mut owed = owed.lock();
-                // A mark covers every batch since the last mark, and any of them may fail.
-                if std::mem::replace(&mut owed.latest, ticket) != ticket {
-                    owed.marks.push_back((ticket, None));
+        describe(replication, owners, &mut *send.lock().await).await?;
+        send_requested(replication, &mut *send.lock().await, &mut frames).await?;
+        let receiver = Arc::clone(self);
+        let following = async move {
+            select! {
+                biased;
+                outcome = receiver.confirm() => outcome,
+                outcome = receiver.receive(frames) => outcome,
+            }
+        };
+        replication.env.spawn.run(following).await?
+    }
+
+    /// Hand what comes to the commit loop.
+    async fn receive(self: &Arc<Self>, mut frames: Frames) -> io::Result<()> {
+        let Self { replication, owners, left_out, owed, signal, .. } = &**self;
+        let background = &replication.env.background;
+        let me = replication.mesh.node_id();
+        let owner = owners.first().copied().unwrap_or(me);
+        let mut is_first = true;
+        loop {
+            let received = frames.next().await?;
+            if std::mem::take(&mut is_first) {
+                replication.state.lock().inbound.entry(owner).and_modify(|stream| stream.has_merged = true);
+            }
+            match received {
+                Received::Records(chunk) => {
+                    check(&chunk, owners, left_out).map_err(io::Error::other)?;
+                    replication.broker.wait_for_room().await;
+                    let ticket = replication.broker.keep(
+                        ReplicaRecords { owner: owner.bits(), chunk, left_out: Arc::clone(left_out) },
+                        signal,
+                    );
+                    let mut owed = owed.lock();
+                    // A mark covers every batch since the last mark, and any of them may fail.
+                    if std::mem::replace(&mut owed.latest, ticket) != ticket {
+                        owed.marks.push_back((ticket, None));
+                    }
                 }
+                Received::Frame(Frame::Mark(mark)) => {
+                    let mut owed = owed.lock();
+                    let latest = owed.latest;
+                    owed.marks.push_back((latest, Some(mark)));
+                    drop(owed);
+                    signal.wake();
+                }
+                Received::Frame(Frame::Audit) => background.run(Arc::clone(self).answer_audit()).await??,
+                Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
+                    background.run(Arc::clone(self).release(released)).await??;
+                }
+                Received::Frame(_) => {}
             }
-            Received::Frame(Frame::Mark(mark)) => {
-                let mut owed = owed.lock();
-                let latest = owed.latest;
-                owed.marks.push_back((latest, Some(mark)));
-                drop(owed);
-                signal.wake();
-            }
-            Received::Frame(Frame::Audit) => {
-                let latest = owed.lock().latest;
-                replication.broker.settled(latest).await.map_err(io::Error::other)?;
-                let room = replication.broker.room_for_history().await;
-                let inventory = replication.broker.history_inventory(owners.iter().map(|owner| owner.bits()));
-                let mut send = send.lock().await;
-                put_records(&mut send, [inventory.encode()], None).await?;
-                put(&mut send, &[Frame::Room(room)]).await?;
-            }
-            Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
-                // What the server has said of its topics comes first: it would make the copies again.
-                let latest = owed.lock().latest;
-                replication.broker.settled(latest).await.map_err(io::Error::other)?;
-                let deleted = replication.broker.release_replicas(released);
-                replication.broker.settled(deleted).await.map_err(io::Error::other)?;
-                tracing::info!("{} needs no copies here any more", NodeId::new(released));
-            }
-            Received::Frame(_) => {}
         }
     }
-}
 
-/// Confirm marks once everything before them is synced.
-async fn confirm(
-    replication: &Replication,
-    send: &SharedStream<'_>,
-    owed: &Mutex<Owed>,
-    signal: &Arc<Signal>,
-) -> io::Result<()> {
-    let commits = replication.broker.commits();
-    loop {
-        let reached = poll_fn(|cx| {
-            signal.register(cx);
-            let settled = commits.settled();
-            let mut owed = owed.lock();
-            let until = owed.marks.partition_point(|(ticket, _)| settled.covers(*ticket));
-            let reached: Vec<_> = owed.marks.drain(..until).collect();
-            if reached.is_empty() { Poll::Pending } else { Poll::Ready(reached) }
-        })
-        .await;
-        for (ticket, _) in &reached {
-            commits.outcome(*ticket).map_err(io::Error::other)?;
-        }
-        if let Some(mark) = reached.iter().rev().find_map(|(_, mark)| mark.as_ref()) {
-            put(*send.lock().await, &[Frame::Mark(*mark)]).await?;
+    /// Wait until everything received so far is in the journal.
+    async fn written(&self) -> io::Result<()> {
+        let latest = self.owed.lock().latest;
+        self.replication.broker.settled(latest).await.map_err(io::Error::other)
+    }
+
+    async fn answer_audit(self: Arc<Self>) -> io::Result<()> {
+        self.written().await?;
+        let broker = &self.replication.broker;
+        let room = broker.room_for_history().await;
+        let inventory = broker.history_inventory(self.owners.iter().map(|owner| owner.bits()));
+        let mut send = self.send.lock().await;
+        put_records(&mut send, [inventory.encode()], None).await?;
+        put(&mut send, &[Frame::Room(room)]).await
+    }
+
+    /// Delete the copies of an owner's topics.
+    async fn release(self: Arc<Self>, owner: u64) -> io::Result<()> {
+        // Records that are still on their way to the journal would create the copies again.
+        self.written().await?;
+        let broker = &self.replication.broker;
+        broker.settled(broker.release_replicas(owner)).await.map_err(io::Error::other)?;
+        tracing::info!("{} needs no copies here any more", NodeId::new(owner));
+        Ok(())
+    }
+
+    /// Confirm marks once everything before them is synced.
+    async fn confirm(&self) -> io::Result<()> {
+        let Self { replication, send, owed, signal, .. } = self;
+        let commits = replication.broker.commits();
+        loop {
+            let reached = poll_fn(|cx| {
+                signal.register(cx);
+                let settled = commits.settled();
+                let mut owed = owed.lock();
+                let until = owed.marks.partition_point(|(ticket, _)| settled.covers(*ticket));
+                let reached: Vec<_> = owed.marks.drain(..until).collect();
+                if reached.is_empty() { Poll::Pending } else { Poll::Ready(reached) }
+            })
+            .await;
+            for (ticket, _) in &reached {
+                commits.outcome(*ticket).map_err(io::Error::other)?;
+            }
+            if let Some(mark) = reached.iter().rev().find_map(|(_, mark)| mark.as_ref()) {
+                put(&mut *send.lock().await, &[Frame::Mark(*mark)]).await?;
+            }
         }
     }
 }

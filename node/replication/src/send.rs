@@ -1,5 +1,7 @@
 //! The sending end of a stream to a replica. After the handshake it sends the state of all topics, then every commit, and
 //! between commits the backlog and the history that the replica lacks.
+//!
+//! Commits and confirmations are handled on the data plane. Whatever walks over all topics stays in the background.
 
 mod history;
 
@@ -12,11 +14,11 @@ use std::{
 };
 
 use bruit_broker::{CatchUp, Inventory, Topic};
+use bruit_cluster::{BulkStream, SendHalf};
 use bruit_env::exit::Exiting;
 use bruit_gossip::{NodeId, Peer};
-use bruit_wire::{TopicKey, replication::Frame};
+use bruit_wire::{TopicKey, peer::Purpose, replication::Frame};
 use parking_lot::Mutex;
-use quinn::SendStream;
 use tokio::{
     select,
     sync::{MutexGuard, Notify, mpsc},
@@ -47,14 +49,14 @@ struct Marks {
     open: VecDeque<(u64, Milestone)>,
 }
 
-struct Sender<'a> {
-    replication: &'a Replication,
-    peer: &'a Peer,
+struct Sender {
+    replication: Arc<Replication>,
+    peer: Peer,
     /// This node, and the absent owners on whose behalf it sends.
-    owners: &'a [NodeId],
-    progress: &'a StreamProgress,
+    owners: Vec<NodeId>,
+    progress: Arc<StreamProgress>,
     stamp: u64,
-    stream: tokio::sync::Mutex<SendStream>,
+    stream: tokio::sync::Mutex<SendHalf>,
     marks: Mutex<Marks>,
 }
 
@@ -63,10 +65,10 @@ struct Sender<'a> {
 /// # Errors
 /// The node refuses to be a replica, or the stream broke.
 pub(super) async fn run(
-    replication: &Replication,
+    replication: &Arc<Replication>,
     peer: &Peer,
     owners: &[NodeId],
-    progress: &StreamProgress,
+    progress: &Arc<StreamProgress>,
     stop: &Exiting,
 ) -> Result<(), Ended> {
     select! {
@@ -77,17 +79,16 @@ pub(super) async fn run(
 }
 
 async fn serve(
-    replication: &Replication,
+    replication: &Arc<Replication>,
     peer: &Peer,
     owners: &[NodeId],
-    progress: &StreamProgress,
+    progress: &Arc<StreamProgress>,
 ) -> Result<(), Ended> {
-    let opened = replication.mesh.open_replication(peer).await;
-    let stream = opened.map_err(|error| match error.kind() {
+    let opened = replication.mesh.open_bulk(peer, Purpose::Copy).await;
+    let BulkStream { mut send, recv, .. } = opened.map_err(|error| match error.kind() {
         io::ErrorKind::Unsupported => Ended::Refused("it runs a version that keeps no copies".to_owned()),
         _ => Ended::Lost(error),
     })?;
-    let (mut send, recv, _connection) = stream.into_halves();
     let ids = owners.iter().map(|owner| owner.bits()).collect();
     put(&mut send, &[Frame::Open { generation: replication.generation(), owners: ids }]).await?;
     let mut frames = Frames::new(recv);
@@ -100,19 +101,30 @@ async fn serve(
     let mut stamp = [0; 8];
     replication.env.entropy.fill(&mut stamp);
     let stamp = u64::from_le_bytes(stamp).max(1);
-    let sender =
-        Sender { replication, peer, owners, progress, stamp, stream: send.into(), marks: Mutex::default() };
+    let sender = Arc::new(Sender {
+        replication: Arc::clone(replication),
+        peer: *peer,
+        owners: owners.to_vec(),
+        progress: Arc::clone(progress),
+        stamp,
+        stream: send.into(),
+        marks: Mutex::default(),
+    });
     let (audited, audits) = mpsc::channel(1);
     select! {
         biased;
-        ended = sender.listen(frames, audited) => ended,
-        ended = sender.replicate(greeting, &woken, audits) => Ok(ended?),
+        ended = replication.env.spawn.run(Arc::clone(&sender).listen(frames, audited)) => ended?,
+        ended = sender.replicate(greeting, woken, audits) => Ok(ended?),
     }
 }
 
-impl Sender<'_> {
+impl Sender {
     /// Read the replica's confirmations, and its answers to audits.
-    async fn listen(&self, mut frames: Frames, audited: mpsc::Sender<(Inventory, u64)>) -> Result<(), Ended> {
+    async fn listen(
+        self: Arc<Self>,
+        mut frames: Frames,
+        audited: mpsc::Sender<(Inventory, u64)>,
+    ) -> Result<(), Ended> {
         let mut inventory = Inventory::default();
         loop {
             match frames.next().await? {
@@ -143,9 +155,9 @@ impl Sender<'_> {
     }
 
     async fn replicate(
-        &self,
+        self: &Arc<Self>,
         greeting: Greeting,
-        woken: &Notify,
+        woken: Arc<Notify>,
         audits: mpsc::Receiver<(Inventory, u64)>,
     ) -> io::Result<()> {
         self.describe(&greeting).await?;
@@ -168,12 +180,12 @@ impl Sender<'_> {
         };
         select! {
             biased;
-            ended = self.send_commits(woken) => ended,
+            ended = self.replication.env.spawn.run(Arc::clone(self).send_commits(woken)) => ended?,
             ended = catch_up => ended,
         }
     }
 
-    async fn send_commits(&self, woken: &Notify) -> io::Result<()> {
+    async fn send_commits(self: Arc<Self>, woken: Arc<Notify>) -> io::Result<()> {
         loop {
             let mut stream = self.flush().await?;
             if self.progress.released.load(Ordering::Relaxed) {
@@ -190,7 +202,7 @@ impl Sender<'_> {
     }
 
     /// Lock the stream, and send the commits that are waiting. Publishers wait for those, so they always go first.
-    async fn flush(&self) -> io::Result<MutexGuard<'_, SendStream>> {
+    async fn flush(&self) -> io::Result<MutexGuard<'_, SendHalf>> {
         let (outbox, replica) = (&self.replication.broker.commits().outbox, self.peer.id.bits());
         let mut stream = self.stream.lock().await;
         while let Some(mut parcel) = outbox.take(replica).map_err(io::Error::other)? {

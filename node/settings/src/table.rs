@@ -206,6 +206,8 @@ pub(super) static SETTINGS: &[Setting] = &[
         effect: Effect::Secret { read: mesh::read_secret, show: str::to_owned } },
     Setting { name: "cluster-secret", value_name: "", help: "", file_key: None, shape: Shape::Hidden,
         effect: Effect::Secret { read: mesh::parse_secret, show: |_| "(hidden)".to_owned() } },
+    applied!("mesh-tcp", "BOOL", Word, Switch, mesh.tcp,
+        "Messages between nodes use the TCP port for clients where it can be reached. If false, they use QUIC"),
     applied!("gossip-profile", "NAME", Word, One, mesh.profile,
         "How quick the network is: lan, wan, or local for nodes on one machine"),
     applied!("relay", "MODE", Word, One, relay,

@@ -70,6 +70,7 @@ impl Machine {
         let dice = self.dice.fork(u64::from(incarnation));
         let spawn = Arc::new(SimSpawn(self.tasks.clone()));
         Env {
+            client_threads: None,
             net: Arc::new(SimNet::new(self.host.clone(), dice.fork(1), self.ether.clone())),
             disk: Arc::new(self.disk.mount()),
             entropy: Arc::new(SimEntropy {

@@ -84,6 +84,7 @@ fn mesh(out: &mut Exposition, report: &MeshReport) {
         .by("outcome", [("done", mesh.exchanges), ("failed", mesh.exchanges_failed)]);
     out.gauge("mesh_quic_connections", "Open QUIC connections to other nodes.")
         .value(report.quic_connections);
+    out.gauge("mesh_tcp_connections", "Open TCP connections to other nodes.").value(report.tcp_connections);
     out.gauge("mesh_catalogue_names", "Topics and channels that the mesh knows.").value(mesh.names);
     let tombstones = mesh.name_tombstones;
     out.gauge("mesh_catalogue_tombstones", "Deleted topics and channels that the mesh remembers.")

@@ -84,6 +84,10 @@ impl RecordBuffer {
         }
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
     pub(crate) fn chunks(self) -> Vec<Chunk> {
         self.chunks.into_iter().map(|(stamp, records)| Chunk { stamp, records: records.freeze() }).collect()
     }

@@ -225,7 +225,12 @@ impl Committer {
         // Before the write, so that others write at the same time. Of a batch that fails, they keep nothing.
         if let Some(outgoing) = self.outgoing.take() {
             let outgoing = if result.is_ok() { outgoing } else { RecordBuffer::default() };
+            let is_sent = !outgoing.is_empty();
             outbox.post(number, outgoing, shared.clock.now());
+            if is_sent {
+                // The streams to replicas share this thread, which may be about to wait for the disk.
+                tokio::task::yield_now().await;
+            }
         }
         let overdue = self.sync_at.is_some_and(|at| at <= Instant::now());
         let result = match result {

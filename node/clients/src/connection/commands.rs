@@ -6,6 +6,7 @@ use bruit_broker::{NotYours, Refused, RequeueError, SubscribeError, Ticket, Topi
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
     nsq::{self, ClientError, Command, Decoded, FrameType, MAGIC_V2},
+    trunk,
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -67,9 +68,9 @@ impl Connection {
         at
     }
 
-    /// Check the first four bytes, and return their number. `None` if they are wrong or not all there.
+    /// Check the first four bytes, and return their number. `None` if they are incomplete or not a client's.
     fn open(&mut self, bytes: &[u8]) -> Option<usize> {
-        let magic = bytes.first_chunk()?;
+        let magic = bytes.first_chunk().filter(|magic| **magic != trunk::MAGIC)?;
         if *magic != MAGIC_V2 {
             self.fail(&ClientError::bad_protocol());
             return None;

@@ -128,7 +128,7 @@ async fn certificates_change_while_connections_stay() {
 }
 
 /// Build certificates for a node of the cluster `c` from another secret.
-async fn certificates(node: &Node, secret: u8) -> (ServerConfig, ClientConfig) {
+async fn certificates(node: &Node, secret: u8) -> Certificates {
     let env = real::env(Handle::current(), Handle::current());
     let config = MeshConfig { cluster_name: "c".to_owned(), ..MeshConfig::default() };
     let keyring = Keyring::new(Secret::new([secret; 32]));

@@ -36,9 +36,16 @@ pub fn env(data_plane: Handle, background: Handle) -> Env {
         entropy: Arc::new(SystemEntropy),
         crypto: Arc::new(rustls::crypto::ring::default_provider()),
         wall: Arc::new(SystemClock),
-        spawn: Arc::new(TokioSpawn(data_plane)),
-        background: Arc::new(TokioSpawn(background)),
+        spawn: spawn(data_plane),
+        background: spawn(background),
+        client_threads: None,
     }
+}
+
+/// Starts tasks on `runtime`.
+#[must_use]
+pub fn spawn(runtime: Handle) -> Arc<dyn Spawn> {
+    Arc::new(TokioSpawn(runtime))
 }
 
 struct SystemEntropy;

@@ -26,7 +26,7 @@ struct Audit {
     to_send: Vec<CatchUp>,
 }
 
-impl Sender<'_> {
+impl Sender {
     /// Audit the replica until the stream ends. `answers` is `None` if it retains no history.
     pub(super) async fn replicate_history(
         &self,

@@ -1,0 +1,134 @@
+//! The streams that carry messages between nodes: copies and links. They use a [trunk](crate::trunk) where one can be
+//! had, and QUIC otherwise. Their bytes are the same either way.
+
+use std::{io, sync::Arc};
+
+use bruit_gossip::{NodeId, Peer};
+use bruit_wire::peer::Purpose;
+use bytes::{Bytes, BytesMut};
+use quinn::{Connection, RecvStream, SendStream};
+
+use crate::{
+    MeshHandle,
+    core::Core,
+    quic::PeerStream,
+    trunk::{self, mux},
+};
+
+/// Most bytes per read from QUIC.
+const READ: usize = 64 * 1024;
+
+/// Handles the streams of one kind that peers open.
+pub(crate) type ServeStream = Arc<dyn Fn(NodeId, BulkStream) + Send + Sync>;
+
+/// A stream to or from a peer. Dropping both halves ends it; what was written is still sent.
+pub struct BulkStream {
+    pub send: SendHalf,
+    pub recv: RecvHalf,
+    /// Set if the stream uses QUIC, which, unlike a trunk, does not notice a dead path by itself.
+    pub quic: Option<Connection>,
+}
+
+/// The sending half of a stream.
+pub struct SendHalf(Over<mux::Outgoing, SendStream>);
+
+/// The receiving half of a stream.
+pub struct RecvHalf(Over<mux::Incoming, RecvStream>);
+
+enum Over<T, Q> {
+    Trunk(T),
+    Quic(Q),
+}
+
+impl From<mux::Stream> for BulkStream {
+    fn from((send, recv): mux::Stream) -> Self {
+        Self { send: SendHalf(Over::Trunk(send)), recv: RecvHalf(Over::Trunk(recv)), quic: None }
+    }
+}
+
+impl From<PeerStream> for BulkStream {
+    fn from(PeerStream { connection, send, recv }: PeerStream) -> Self {
+        Self { send: SendHalf(Over::Quic(send)), recv: RecvHalf(Over::Quic(recv)), quic: Some(connection) }
+    }
+}
+
+impl SendHalf {
+    /// Send `bytes`.
+    ///
+    /// # Errors
+    /// The stream has ended.
+    pub async fn write(&mut self, bytes: Vec<u8>) -> io::Result<()> {
+        self.write_pieces(vec![bytes.into()]).await
+    }
+
+    /// Send `pieces` one after the other, without joining them first.
+    ///
+    /// # Errors
+    /// The stream has ended.
+    pub async fn write_pieces(&mut self, mut pieces: Vec<Bytes>) -> io::Result<()> {
+        match &mut self.0 {
+            Over::Trunk(send) => send.write(pieces).await,
+            Over::Quic(send) => Ok(send.write_all_chunks(&mut pieces).await?),
+        }
+    }
+}
+
+impl RecvHalf {
+    /// Read once, and append the bytes to `input`. Safe to cancel.
+    ///
+    /// # Errors
+    /// The stream has ended.
+    pub async fn read_more(&mut self, input: &mut BytesMut) -> io::Result<()> {
+        let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "the stream has ended");
+        match &mut self.0 {
+            // This copies nothing if `input` is empty.
+            Over::Trunk(recv) => input.unsplit(recv.read().await.ok_or_else(ended)?),
+            Over::Quic(recv) => {
+                let chunk = recv.read_chunk(READ, true).await?.ok_or_else(ended)?;
+                if input.capacity() - input.len() < chunk.bytes.len() {
+                    input.reserve(READ);
+                }
+                input.extend_from_slice(&chunk.bytes);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Core {
+    /// Hand a stream to its handler. There is none until the node serves, and the peer then tries again.
+    pub(super) fn serve_bulk(&self, from: NodeId, purpose: Purpose, stream: BulkStream) {
+        let handlers = self.bulk_handlers.lock();
+        if let Some((_, serve)) = handlers.iter().find(|(served, _)| *served == purpose) {
+            serve(from, stream);
+        }
+    }
+}
+
+impl MeshHandle {
+    /// Hand every stream with this purpose that a peer opens to `serve`.
+    pub fn serve_bulk(&self, purpose: Purpose, serve: ServeStream) {
+        self.core.bulk_handlers.lock().push((purpose, serve));
+    }
+
+    /// Open a stream to a peer.
+    ///
+    /// # Errors
+    /// The mesh is off, or the peer cannot be reached, refuses, or takes longer than a few seconds.
+    /// [`io::ErrorKind::Unsupported`] means that the peer does not know the purpose.
+    pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
+        // Boxed, or every link would keep the memory of a handshake.
+        match Box::pin(trunk::open(&self.core, peer, purpose)).await? {
+            Some(stream) => Ok(stream.into()),
+            None => Ok(self.core.pool()?.open(peer, purpose).await?.into()),
+        }
+    }
+
+    /// Ping the peer at the other end of a connection.
+    ///
+    /// # Errors
+    /// The peer does not answer within a few seconds.
+    pub async fn ping(&self, connection: &Connection) -> io::Result<()> {
+        self.core.pool()?.ping(connection).await
+    }
+}

@@ -1,0 +1,221 @@
+//! Trunks carry copies and links over TLS on TCP, which costs a third of the CPU that QUIC does. `bruit_wire::trunk` has
+//! the protocol, and [`mux`] the streams.
+//!
+//! **Invariant:** a trunk is granted over a QUIC connection, and ends with it. So whatever shuts a peer out of QUIC,
+//! such as a removed key, shuts it out of trunks too.
+
+pub(crate) mod mux;
+
+use std::{
+    collections::BTreeMap,
+    io::{self, ErrorKind},
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_env::{Conn, Env};
+use bruit_gossip::{NodeId, Peer};
+use bruit_layers::{Stack, wrap};
+use bruit_wire::{
+    peer::Purpose,
+    trunk::{MAGIC, Pass},
+};
+use parking_lot::Mutex;
+use quinn::Connection;
+use rustls::ClientConnection;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::{Instant, timeout},
+};
+
+use self::mux::Mux;
+use crate::{
+    MeshHandle,
+    core::Core,
+    quic::{IDLE, PeerStream, STEP},
+};
+
+/// How long TCP may take to connect, beyond two round trips. Behind a firewall, a stream opens this much later.
+const CONNECT: Duration = Duration::from_millis(300);
+/// How long new streams use QUIC after a peer could not be reached over TCP.
+const RETRY: Duration = Duration::from_secs(60);
+/// Most bytes of a pass.
+const PASS_MAX: usize = 1_024;
+/// With this many trunks, a node grants no more. Further peers use QUIC.
+const TRUNKS_MAX: u64 = 1_024;
+
+/// A node's trunks in both directions.
+#[derive(Default)]
+pub(super) struct Trunks {
+    /// By peer and generation. Whoever dials holds the inner lock, so that the others wait for the same trunk.
+    routes: Mutex<BTreeMap<(NodeId, u64), SharedRoute>>,
+    /// Passes that were granted and not used yet, by id.
+    passes: Mutex<BTreeMap<[u8; 16], Granted>>,
+    pub(super) open: AtomicU64,
+}
+
+type SharedRoute = Arc<tokio::sync::Mutex<Option<Route>>>;
+
+/// Which way new streams to a peer take.
+enum Route {
+    Trunk(Arc<Mux>),
+    Quic { until: Instant },
+}
+
+impl Route {
+    fn is_current(&self) -> bool {
+        match self {
+            Self::Trunk(mux) => mux.is_open(),
+            Self::Quic { until } => Instant::now() < *until,
+        }
+    }
+}
+
+struct Granted {
+    secret: [u8; 16],
+    to: NodeId,
+    over: Connection,
+}
+
+impl Trunks {
+    fn route(&self, peer: &Peer) -> SharedRoute {
+        let (mut routes, key) = (self.routes.lock(), (peer.id, peer.generation));
+        if !routes.contains_key(&key) {
+            // A route that is shared is in use.
+            routes.retain(|_, route| {
+                Arc::get_mut(route)
+                    .is_none_or(|route| route.get_mut().as_ref().is_some_and(Route::is_current))
+            });
+        }
+        Arc::clone(routes.entry(key).or_default())
+    }
+}
+
+/// Open a stream on the trunk to a peer, and dial first if need be. `None` means that the stream should use QUIC.
+///
+/// # Errors
+/// The peer cannot be reached over QUIC either.
+pub(super) async fn open(core: &Arc<Core>, peer: &Peer, purpose: Purpose) -> io::Result<Option<mux::Stream>> {
+    if !core.config.tcp {
+        return Ok(None);
+    }
+    let mut route = timeout(2 * STEP, core.trunks.route(peer).lock_owned()).await?;
+    if !route.as_ref().is_some_and(Route::is_current) {
+        let trunk = dial(core, peer).await?;
+        *route = Some(trunk.map_or(Route::Quic { until: Instant::now() + RETRY }, Route::Trunk));
+    }
+    let Some(Route::Trunk(mux)) = &*route else { return Ok(None) };
+    Ok(mux.open(purpose))
+}
+
+async fn dial(core: &Arc<Core>, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
+    let pool = core.pool()?;
+    let mut granting = match pool.open(peer, Purpose::Trunk).await {
+        Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(None),
+        opened => opened?,
+    };
+    let Some(pass) = Pass::parse(&granting.recv(PASS_MAX).await?) else { return Ok(None) };
+    let (address, quic) = (SocketAddr::new(peer.gossip.ip(), pass.port), granting.connection.clone());
+    let tls = pool.certificates().dial(peer.id)?;
+    // A socket belongs to the runtime that opens it.
+    match core.env.spawn.run(connect(core.env.clone(), address, quic.rtt(), pass, tls)).await? {
+        Ok(conn) => Ok(Some(start(core, conn, peer.id, quic))),
+        Err(error) => {
+            // If the whole network has just failed, that is no reason to avoid TCP later.
+            pool.ping(&quic).await?;
+            tracing::info!(
+                "cannot reach node {} at TCP {address}: {error}; using QUIC, which takes more CPU",
+                peer.id
+            );
+            Ok(None)
+        }
+    }
+}
+
+async fn connect(
+    env: Env,
+    address: SocketAddr,
+    rtt: Duration,
+    pass: Pass,
+    tls: ClientConnection,
+) -> io::Result<Conn> {
+    let mut conn = timeout(CONNECT + 2 * rtt, env.net.connect(address)).await??;
+    let handshake = async {
+        conn.writer.write_all(&[&MAGIC[..], &pass.id].concat()).await?;
+        let (mut conn, _) = wrap(conn, Stack::tls(tls));
+        conn.writer.write_all(&pass.secret).await?;
+        conn.writer.flush().await?;
+        conn.reader.read_u8().await?;
+        Ok(conn)
+    };
+    timeout(STEP, handshake).await?
+}
+
+/// Give a peer a pass, which is valid until the peer ends the stream or a few seconds have passed.
+pub(super) async fn grant(core: &Core, to: NodeId, mut stream: PeerStream) -> io::Result<()> {
+    let Trunks { passes, open, .. } = &core.trunks;
+    let about = core.view().member(core.id()).and_then(|me| me.about.clone());
+    let is_willing = core.config.tcp && open.load(Relaxed) < TRUNKS_MAX;
+    let Some(about) = about.filter(|about| about.tcp_at_gossip && is_willing) else {
+        return stream.send(&[]).await;
+    };
+    let mut pass = Pass { port: about.tcp_port, id: [0; 16], secret: [0; 16] };
+    core.env.entropy.fill(&mut pass.id);
+    core.env.entropy.fill(&mut pass.secret);
+    passes.lock().insert(pass.id, Granted { secret: pass.secret, to, over: stream.connection.clone() });
+    let sent = stream.send(&pass.to_bytes()).await;
+    let _ = stream.recv(0).await;
+    passes.lock().remove(&pass.id);
+    sent
+}
+
+impl MeshHandle {
+    /// Take over a connection to the port for clients that began with [`MAGIC`].
+    ///
+    /// # Errors
+    /// The caller has no valid pass or certificate, or takes longer than a few seconds.
+    pub async fn accept_trunk(&self, mut conn: Conn) -> io::Result<()> {
+        let handshake = async {
+            let mut shown = [0; 16];
+            conn.reader.read_exact(&mut shown).await?;
+            let granted = self.core.trunks.passes.lock().remove(&shown).ok_or(ErrorKind::PermissionDenied)?;
+            let (mut conn, _) = wrap(conn, Stack::tls(self.core.pool()?.certificates().accept()?));
+            conn.reader.read_exact(&mut shown).await?;
+            // There is only one try, so the time that this takes gives nothing away.
+            if shown != granted.secret {
+                return Err(ErrorKind::PermissionDenied.into());
+            }
+            conn.writer.write_u8(0).await?;
+            conn.writer.flush().await?;
+            start(&self.core, conn, granted.to, granted.over);
+            Ok(())
+        };
+        timeout(STEP, handshake).await?
+    }
+}
+
+/// Start a trunk's task on the data plane, where the messages are.
+fn start(core: &Arc<Core>, conn: Conn, peer: NodeId, quic: Connection) -> Arc<Mux> {
+    let (spawn, core, mux) = (&core.env.spawn, Arc::clone(core), Mux::new());
+    let started = Arc::clone(&mux);
+    core.trunks.open.fetch_add(1, Relaxed);
+    spawn.spawn(Box::pin(async move {
+        let serve = |purpose, stream: mux::Stream| core.serve_bulk(peer, purpose, stream.into());
+        if let Err(error) = mux.run(conn, serve, keep_until_closed(&core, &quic)).await {
+            tracing::debug!("a trunk with node {peer} has ended: {error}");
+        }
+        core.trunks.open.fetch_sub(1, Relaxed);
+    }));
+    started
+}
+
+/// Keep a QUIC connection from timing out for lack of use, and return once it is closed.
+async fn keep_until_closed(core: &Core, quic: &Connection) {
+    while let (Err(_), Ok(pool)) = (timeout(IDLE / 4, quic.closed()).await, core.pool()) {
+        let _ = pool.ping(quic).await;
+    }
+}

@@ -1,0 +1,307 @@
+//! Many streams on one connection.
+//!
+//! Each stream has its own credit, so one that is not read holds up no other. Writers take turns, a frame at a time.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io::{self, ErrorKind},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_env::Conn;
+use bruit_wire::{
+    peer::Purpose,
+    trunk::{DATA_MAX, Frame, HEAD, WINDOW, cost},
+};
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    select,
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
+    time::sleep,
+};
+
+use crate::quic::STREAMS_MAX;
+
+/// How often each end sends a heartbeat.
+const BEAT: Duration = Duration::from_secs(2);
+/// After this many beats without a frame, the connection counts as dead. TCP would take minutes to notice.
+const SILENT_MAX: u32 = 3;
+/// After this many beats without a stream, the connection is closed.
+const UNUSED_MAX: u32 = 30;
+/// Bytes that may wait for the socket, and bytes that are read before other tasks get a turn.
+const BURST: usize = 512 * 1024;
+/// Frames that may wait for the socket. Only a peer that sends without reading can cause more.
+const QUEUED_MAX: usize = 64 * 1024;
+
+/// One end of a connection.
+pub(crate) struct Mux {
+    /// `None` once the connection has ended.
+    streams: Mutex<Option<BTreeMap<u64, Inlet>>>,
+    last_stream: AtomicU64,
+    queue: Mutex<VecDeque<Queued>>,
+    queued: Notify,
+    room: Arc<Semaphore>,
+    /// Beats since the last frame arrived.
+    silent: AtomicU32,
+}
+
+/// A frame that waits for the socket.
+struct Queued {
+    head: [u8; HEAD],
+    data: Vec<Bytes>,
+    _room: Option<OwnedSemaphorePermit>,
+}
+
+/// Where the frames for a stream go. Dropping it ends both directions.
+struct Inlet {
+    data: mpsc::UnboundedSender<BytesMut>,
+    own_credit: Arc<Semaphore>,
+    /// This is what bounds `data`.
+    peer_credit: u32,
+}
+
+/// Closes a stream once both halves are gone.
+struct Handle {
+    mux: Arc<Mux>,
+    number: u64,
+}
+
+/// The sending half of a stream.
+pub(crate) struct Outgoing {
+    stream: Arc<Handle>,
+    credit: Arc<Semaphore>,
+}
+
+/// The receiving half of a stream.
+pub(crate) struct Incoming {
+    stream: Arc<Handle>,
+    data: mpsc::UnboundedReceiver<BytesMut>,
+    /// Credit for what has been read, not yet returned to the peer.
+    owed: u32,
+}
+
+pub(crate) type Stream = (Outgoing, Incoming);
+
+impl Mux {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            streams: Mutex::new(Some(BTreeMap::new())),
+            last_stream: AtomicU64::new(0),
+            queue: Mutex::default(),
+            queued: Notify::new(),
+            room: Arc::new(Semaphore::new(BURST)),
+            silent: AtomicU32::new(0),
+        })
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.streams.lock().is_some()
+    }
+
+    /// Open a stream. `None` if the connection has ended or has too many.
+    pub(super) fn open(self: &Arc<Self>, purpose: Purpose) -> Option<Stream> {
+        let number = self.last_stream.fetch_add(1, Relaxed) + 1;
+        let stream = self.add(number)?;
+        self.send(Frame::Open(purpose), number);
+        Some(stream)
+    }
+
+    /// Carry the streams until the connection fails, goes unused, or `revoked` resolves. `serve` gets the streams that
+    /// the peer opens.
+    pub(super) async fn run(
+        self: &Arc<Self>,
+        Conn { reader, writer }: Conn,
+        serve: impl Fn(Purpose, Stream),
+        revoked: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        // The reader comes last: it can use up the task's whole turn.
+        let outcome = select! {
+            biased;
+            outcome = self.beat() => outcome,
+            outcome = self.write(writer) => outcome,
+            () = revoked => Ok(()),
+            outcome = self.read(reader, serve) => outcome,
+        };
+        self.streams.lock().take();
+        self.room.close();
+        self.queue.lock().clear();
+        outcome
+    }
+
+    fn add(self: &Arc<Self>, number: u64) -> Option<Stream> {
+        let mut streams = self.streams.lock();
+        let streams =
+            streams.as_mut().filter(|all| all.len() < STREAMS_MAX as usize && !all.contains_key(&number))?;
+        let (sender, data) = mpsc::unbounded_channel();
+        let credit = Arc::new(Semaphore::new(WINDOW as usize));
+        streams.insert(number, Inlet { data: sender, own_credit: Arc::clone(&credit), peer_credit: WINDOW });
+        let stream = Arc::new(Handle { mux: Arc::clone(self), number });
+        Some((Outgoing { stream: Arc::clone(&stream), credit }, Incoming { stream, data, owed: 0 }))
+    }
+
+    fn remove(&self, number: u64) -> Option<Inlet> {
+        self.streams.lock().as_mut()?.remove(&number)
+    }
+
+    /// `None` if the stream is closed. Frames for it may still have been on their way.
+    fn with<T>(&self, number: u64, act: impl FnOnce(&mut Inlet) -> T) -> Option<T> {
+        self.streams.lock().as_mut()?.get_mut(&number).map(act)
+    }
+
+    fn send(&self, frame: Frame, number: u64) {
+        self.enqueue(Queued { head: frame.encode(number), data: Vec::new(), _room: None });
+    }
+
+    fn enqueue(&self, frame: Queued) {
+        self.queue.lock().push_back(frame);
+        self.queued.notify_one();
+    }
+
+    async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let next = || self.queue.lock().pop_front();
+        loop {
+            self.queued.notified().await;
+            while let Some(frame) = next() {
+                writer.write_all(&frame.head).await?;
+                for bytes in &frame.data {
+                    writer.write_all(bytes).await?;
+                }
+            }
+            writer.flush().await?;
+        }
+    }
+
+    async fn read(
+        self: &Arc<Self>,
+        mut reader: impl AsyncRead + Unpin,
+        serve: impl Fn(Purpose, Stream),
+    ) -> io::Result<()> {
+        let (mut head, mut burst) = ([0; HEAD], 0);
+        while self.queue.lock().len() <= QUEUED_MAX {
+            reader.read_exact(&mut head).await?;
+            self.silent.store(0, Relaxed);
+            let (frame, number) = Frame::decode(head).ok_or_else(|| invalid("an invalid frame"))?;
+            match frame {
+                Frame::Heartbeat => {}
+                Frame::Open(purpose) => match self.add(number) {
+                    Some(stream) => serve(purpose, stream),
+                    None => self.send(Frame::Close, number),
+                },
+                Frame::Data(len) => {
+                    let mut data = BytesMut::zeroed(len as usize);
+                    burst += reader.read_exact(&mut data).await?;
+                    self.with(number, |inlet| inlet.receive(data, cost(len))).transpose()?;
+                }
+                Frame::Credit(credit) => self.with(number, |inlet| inlet.credit(credit)).unwrap_or(Ok(()))?,
+                Frame::Close => drop(self.remove(number)),
+            }
+            if burst >= BURST {
+                burst = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+        Err(invalid("frames without reading the answers"))
+    }
+
+    /// Count beats and not time, so that a pause of this process is not held against the peer.
+    async fn beat(&self) -> io::Result<()> {
+        let mut unused = 0;
+        while unused < UNUSED_MAX {
+            sleep(BEAT).await;
+            if self.silent.fetch_add(1, Relaxed) >= SILENT_MAX {
+                return Err(io::Error::new(ErrorKind::TimedOut, "the peer has gone silent"));
+            }
+            self.send(Frame::Heartbeat, 0);
+            unused = if self.streams.lock().as_ref().is_none_or(BTreeMap::is_empty) { unused + 1 } else { 0 };
+        }
+        Ok(())
+    }
+}
+
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("the peer sent {what}"))
+}
+
+impl Inlet {
+    fn receive(&mut self, data: BytesMut, cost: u32) -> io::Result<()> {
+        self.peer_credit =
+            self.peer_credit.checked_sub(cost).ok_or_else(|| invalid("data beyond its credit"))?;
+        // The receiving half may be gone already.
+        let _ = self.data.send(data);
+        Ok(())
+    }
+
+    fn credit(&self, credit: u32) -> io::Result<()> {
+        if self.own_credit.available_permits() + credit as usize > WINDOW as usize {
+            return Err(invalid("more credit than was used"));
+        }
+        self.own_credit.add_permits(credit as usize);
+        Ok(())
+    }
+}
+
+impl Drop for Inlet {
+    fn drop(&mut self) {
+        self.own_credit.close();
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if self.mux.remove(self.number).is_some() {
+            self.mux.send(Frame::Close, self.number);
+        }
+    }
+}
+
+impl Outgoing {
+    /// Queue `pieces`, as fast as the peer reads them.
+    pub(crate) async fn write(&mut self, pieces: Vec<Bytes>) -> io::Result<()> {
+        let (mut data, mut len) = (Vec::new(), 0);
+        for mut piece in pieces {
+            while !piece.is_empty() {
+                let part = piece.split_to(piece.len().min((DATA_MAX - len) as usize));
+                len += part.len() as u32;
+                data.push(part);
+                if len == DATA_MAX {
+                    self.write_frame(std::mem::take(&mut data), std::mem::take(&mut len)).await?;
+                }
+            }
+        }
+        if len > 0 { self.write_frame(data, len).await } else { Ok(()) }
+    }
+
+    async fn write_frame(&self, data: Vec<Bytes>, len: u32) -> io::Result<()> {
+        let Handle { mux, number } = &*self.stream;
+        let closed = |_| ErrorKind::BrokenPipe;
+        let credit = self.credit.acquire_many(cost(len)).await.map_err(closed)?;
+        let room = Arc::clone(&mux.room).acquire_many_owned(cost(len)).await.map_err(closed)?;
+        credit.forget();
+        mux.enqueue(Queued { head: Frame::Data(len).encode(*number), data, _room: Some(room) });
+        Ok(())
+    }
+}
+
+impl Incoming {
+    /// The data of the next frame, or `None` at the end of the stream. Safe to cancel.
+    pub(crate) async fn read(&mut self) -> Option<BytesMut> {
+        let data = self.data.recv().await?;
+        self.owed += cost(data.len() as u32);
+        if self.owed >= WINDOW / 4 {
+            let (Handle { mux, number }, credit) = (&*self.stream, std::mem::take(&mut self.owed));
+            if mux.with(*number, |inlet| inlet.peer_credit += credit).is_some() {
+                mux.send(Frame::Credit(credit), *number);
+            }
+        }
+        Some(data)
+    }
+}
+
+#[cfg(test)]
+mod tests;
