@@ -1,4 +1,5 @@
-//! Files of the operating system. Where the caller promises whole blocks, they bypass the page cache.
+//! Files of the operating system. Where the caller promises whole blocks, they bypass the page cache, except
+//! for runs of small writes that nobody syncs.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -8,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -27,6 +28,11 @@ const FILE_MODE: u32 = 0o600;
 /// Largest write that runs inline, bytes. A larger one takes so long that a hop hardly matters, and says little
 /// about how fast a sync is.
 const INLINE_MAX: usize = 512 * 1024;
+/// Largest unsynced write that goes through the page cache, bytes. Copying more costs more than waiting for the disk.
+const CACHED_MAX: usize = 64 * 1024;
+/// How many such writes must come in a row before the cache is used. A direct write has to wait for the cached pages
+/// that it overlaps, so alternating would be slower than either way.
+const CACHED_AFTER: u64 = 4;
 
 pub(super) struct RealDisk {
     blocking: Handle,
@@ -77,8 +83,12 @@ impl Disk for RealDisk {
         Box::pin(async move {
             // Opening takes microseconds and happens once per segment: not worth a hop.
             let (file, uncached) = self.open_now(path, how).map_err(|error| explained(path, error))?;
+            // Without a second descriptor, writes are only slower.
+            let cached = (uncached && how.writes()).then(|| self.open_now(path, Open::Write).ok()).flatten();
             let file: Arc<dyn DiskFile> = Arc::new(RealFile {
                 file: Arc::new(file),
+                cached: cached.map(|(file, _)| file),
+                small_unsynced: AtomicU64::new(0),
                 whole_blocks: how == Open::Direct,
                 uncached,
                 blocking: self.blocking.clone(),
@@ -152,6 +162,11 @@ impl DirLock for RealLock {}
 
 struct RealFile {
     file: Arc<File>,
+    /// The same file through the page cache, if `file` writes past it. Linux keeps the two coherent, and syncing one
+    /// syncs both.
+    cached: Option<File>,
+    /// How many writes in a row were small and not synced.
+    small_unsynced: AtomicU64,
     /// The caller promised to write whole blocks. Checked on every file system, so that tests find a breach.
     whole_blocks: bool,
     /// The page cache is bypassed, so reads must cover whole blocks too.
@@ -159,6 +174,17 @@ struct RealFile {
     blocking: Handle,
     pace: Arc<Pace>,
     pool: Arc<ReadPool>,
+}
+
+impl RealFile {
+    /// Count a write, and return the file to use if it should go through the page cache.
+    fn pick_cache(&self, len: usize, sync: bool) -> Option<&File> {
+        if sync || len > CACHED_MAX {
+            self.small_unsynced.store(0, Ordering::Relaxed);
+            return None;
+        }
+        self.cached.as_ref().filter(|_| self.small_unsynced.fetch_add(1, Ordering::Relaxed) >= CACHED_AFTER)
+    }
 }
 
 impl DiskFile for RealFile {
@@ -172,6 +198,10 @@ impl DiskFile for RealFile {
             if self.whole_blocks && !(is_aligned(offset) && is_aligned(data.len() as u64)) {
                 let error = io::Error::new(io::ErrorKind::InvalidInput, "a direct write of partial blocks");
                 return (data, Err(error));
+            }
+            if let Some(cached) = self.pick_cache(data.len(), sync) {
+                let outcome = cached.write_all_at(data.as_slice(), offset);
+                return (data, outcome);
             }
             let small = data.len() <= INLINE_MAX;
             // Writes into the page cache are not measured: they would make a slow disk look quick.
@@ -332,6 +362,18 @@ mod tests {
         assert_eq!(across, [1, 1, 1, 2, 2].as_slice());
         assert_eq!(file.read_at(0, 3 * ALIGNMENT).await.unwrap().len(), 3 * ALIGNMENT);
         assert_eq!(file.size().await.unwrap(), 3 * ALIGNMENT as u64);
+    }
+
+    #[tokio::test]
+    async fn cached_and_direct_writes_to_one_block_are_read_back_in_order() {
+        let dir = TempDir::new().unwrap();
+        let (writer, reader) = (file(&dir, Open::Direct).await, file(&dir, Open::ReadDirect).await);
+        for round in 1..=40 {
+            writer.write_at(0, blocks(round, 1), round % 10 == 0).await.1.unwrap();
+            if round % 2 == 0 {
+                assert_eq!(reader.read_at(0, 1).await.unwrap(), [round].as_slice());
+            }
+        }
     }
 
     #[tokio::test]
