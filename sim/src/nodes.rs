@@ -150,6 +150,8 @@ fn config(plan: &Plan, at: usize, name: &str) -> Config {
     config.journal.rules = vec![DurabilityRule { pattern: "os-*".to_owned(), durability: Durability::Os }];
     config.mesh.gossip_address = (plan.nodes.members > 1).then_some(any(GOSSIP_PORT));
     config.mesh.mesh_address = any(MESH_PORT);
+    // One node takes messages over QUIC, as older releases do, so that faults hit both transports.
+    config.mesh.tcp = at != 2;
     config.mesh.profile = Profile::Lan;
     config.mesh.secret = Some(Secret::new([1; 32]));
     let half = plan.nodes.half();

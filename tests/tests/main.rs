@@ -66,6 +66,7 @@ mod tools;
 mod tools_access;
 mod tools_mesh;
 mod traps;
+mod trunks;
 mod ui;
 mod unix_sockets;
 mod world;

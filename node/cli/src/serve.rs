@@ -58,8 +58,7 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
         tracing::warn!("{warning}");
     }
 
-    let listeners = descriptors::http_listeners(&settings.config);
-    descriptors::reserve(&mut settings.config.limits, listeners);
+    descriptors::reserve(&mut settings.config);
     let background = background()?;
     let data_plane =
         Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;

@@ -149,6 +149,7 @@ impl Core {
         let view = watch::Sender::new(Arc::new(View::empty(me.id)));
         Self {
             changing_keys: tokio::sync::Mutex::default(),
+            trunks: Trunks::new(&config),
             env,
             config,
             dir,
@@ -163,7 +164,6 @@ impl Core {
             own_changes: Rising::default(),
             shown_changes: Rising::default(),
             bulk_handlers: Mutex::default(),
-            trunks: Trunks::default(),
             answerer: OnceLock::new(),
             silent: Mutex::default(),
             left: AtomicBool::new(false),

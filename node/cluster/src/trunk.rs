@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_config::MeshConfig;
 use bruit_env::{Conn, Env};
 use bruit_gossip::{NodeId, Peer};
 use bruit_layers::{Stack, wrap};
@@ -29,6 +30,7 @@ use quinn::Connection;
 use rustls::ClientConnection;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout},
 };
 
@@ -45,16 +47,15 @@ const CONNECT: Duration = Duration::from_millis(300);
 const RETRY: Duration = Duration::from_secs(60);
 /// Most bytes of a pass.
 const PASS_MAX: usize = 1_024;
-/// With this many trunks, a node grants no more. Further peers use QUIC.
-const TRUNKS_MAX: u64 = 1_024;
 
 /// A node's trunks in both directions.
-#[derive(Default)]
 pub(super) struct Trunks {
     /// By peer and generation. Whoever dials holds the inner lock, so that the others wait for the same trunk.
     routes: Mutex<BTreeMap<(NodeId, u64), SharedRoute>>,
     /// Passes that were granted and not used yet, by id.
     passes: Mutex<BTreeMap<[u8; 16], Granted>>,
+    /// One permit for each socket.
+    places: Arc<Semaphore>,
     pub(super) open: AtomicU64,
 }
 
@@ -79,9 +80,19 @@ struct Granted {
     secret: [u8; 16],
     to: NodeId,
     over: Connection,
+    place: OwnedSemaphorePermit,
 }
 
 impl Trunks {
+    pub(super) fn new(config: &MeshConfig) -> Self {
+        let places = Arc::new(Semaphore::new(if config.tcp { config.max_trunks } else { 0 }));
+        Self { routes: Mutex::default(), passes: Mutex::default(), places, open: AtomicU64::new(0) }
+    }
+
+    fn place(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.places).try_acquire_owned().ok()
+    }
+
     fn route(&self, peer: &Peer) -> SharedRoute {
         let (mut routes, key) = (self.routes.lock(), (peer.id, peer.generation));
         if !routes.contains_key(&key) {
@@ -100,9 +111,6 @@ impl Trunks {
 /// # Errors
 /// The peer cannot be reached over QUIC either.
 pub(super) async fn open(core: &Arc<Core>, peer: &Peer, purpose: Purpose) -> io::Result<Option<mux::Stream>> {
-    if !core.config.tcp {
-        return Ok(None);
-    }
     let mut route = timeout(2 * STEP, core.trunks.route(peer).lock_owned()).await?;
     if !route.as_ref().is_some_and(Route::is_current) {
         let trunk = dial(core, peer).await?;
@@ -114,6 +122,7 @@ pub(super) async fn open(core: &Arc<Core>, peer: &Peer, purpose: Purpose) -> io:
 
 async fn dial(core: &Arc<Core>, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
     let pool = core.pool()?;
+    let Some(place) = core.trunks.place() else { return Ok(None) };
     let mut granting = match pool.open(peer, Purpose::Trunk).await {
         Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(None),
         opened => opened?,
@@ -123,7 +132,7 @@ async fn dial(core: &Arc<Core>, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
     let tls = pool.certificates().dial(peer.id)?;
     // A socket belongs to the runtime that opens it.
     match core.env.spawn.run(connect(core.env.clone(), address, quic.rtt(), pass, tls)).await? {
-        Ok(conn) => Ok(Some(start(core, conn, peer.id, quic))),
+        Ok(conn) => Ok(Some(start(core, conn, peer.id, quic, place))),
         Err(error) => {
             // If the whole network has just failed, that is no reason to avoid TCP later.
             pool.ping(&quic).await?;
@@ -157,16 +166,17 @@ async fn connect(
 
 /// Give a peer a pass, which is valid until the peer ends the stream or a few seconds have passed.
 pub(super) async fn grant(core: &Core, to: NodeId, mut stream: PeerStream) -> io::Result<()> {
-    let Trunks { passes, open, .. } = &core.trunks;
+    let passes = &core.trunks.passes;
     let about = core.view().member(core.id()).and_then(|me| me.about.clone());
-    let is_willing = core.config.tcp && open.load(Relaxed) < TRUNKS_MAX;
-    let Some(about) = about.filter(|about| about.tcp_at_gossip && is_willing) else {
+    let Some((about, place)) = about.filter(|about| about.tcp_at_gossip).zip(core.trunks.place()) else {
         return stream.send(&[]).await;
     };
     let mut pass = Pass { port: about.tcp_port, id: [0; 16], secret: [0; 16] };
     core.env.entropy.fill(&mut pass.id);
     core.env.entropy.fill(&mut pass.secret);
-    passes.lock().insert(pass.id, Granted { secret: pass.secret, to, over: stream.connection.clone() });
+    passes
+        .lock()
+        .insert(pass.id, Granted { secret: pass.secret, to, over: stream.connection.clone(), place });
     let sent = stream.send(&pass.to_bytes()).await;
     let _ = stream.recv(0).await;
     passes.lock().remove(&pass.id);
@@ -191,7 +201,7 @@ impl MeshHandle {
             }
             conn.writer.write_u8(0).await?;
             conn.writer.flush().await?;
-            start(&self.core, conn, granted.to, granted.over);
+            start(&self.core, conn, granted.to, granted.over, granted.place);
             Ok(())
         };
         timeout(STEP, handshake).await?
@@ -199,7 +209,13 @@ impl MeshHandle {
 }
 
 /// Start a trunk's task on the data plane, where the messages are.
-fn start(core: &Arc<Core>, conn: Conn, peer: NodeId, quic: Connection) -> Arc<Mux> {
+fn start(
+    core: &Arc<Core>,
+    conn: Conn,
+    peer: NodeId,
+    quic: Connection,
+    place: OwnedSemaphorePermit,
+) -> Arc<Mux> {
     let (spawn, core, mux) = (&core.env.spawn, Arc::clone(core), Mux::new());
     let started = Arc::clone(&mux);
     core.trunks.open.fetch_add(1, Relaxed);
@@ -209,6 +225,7 @@ fn start(core: &Arc<Core>, conn: Conn, peer: NodeId, quic: Connection) -> Arc<Mu
             tracing::debug!("a trunk with node {peer} has ended: {error}");
         }
         core.trunks.open.fetch_sub(1, Relaxed);
+        drop(place);
     }));
     started
 }

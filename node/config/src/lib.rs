@@ -270,6 +270,8 @@ pub struct MeshConfig {
     pub mesh_address: SocketAddr,
     /// Whether copies and links use TCP where they can, and not QUIC.
     pub tcp: bool,
+    /// Most TCP connections with other nodes. Further peers use QUIC.
+    pub max_trunks: usize,
     /// Only nodes with the same cluster name talk to each other.
     pub cluster_name: String,
     /// The secret shared by all nodes of the cluster. Without one, peers are on loopback only.
@@ -296,6 +298,7 @@ impl Default for MeshConfig {
             any_port: false,
             mesh_address: SocketAddr::from(([127, 0, 0, 1], 4161)),
             tcp: true,
+            max_trunks: 1_024,
             cluster_name: "bruit".to_owned(),
             secret: None,
             join: Vec::new(),

@@ -212,7 +212,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "How quick the network is: lan, wan, or local for nodes on one machine"),
     applied!("relay", "MODE", Word, One, relay,
         "auto: consumers here get what every node of the mesh holds; off: what this node holds, as from nsqd"),
-    pki!("mesh-ca-file", ca, "Authorities of your own for QUIC, PEM, instead of certificates from the secret"),
+    pki!("mesh-ca-file", ca, "Your own authorities for connections between nodes, PEM, instead of certificates from the secret"),
     pki!("mesh-cert-file", cert, "This node's certificate from such an authority, PEM, with its chain"),
     pki!("mesh-key-file", key, "The key to --mesh-cert-file, PEM"),
     applied!("lookupd-http-address", "ADDR", AddressOrOff, One, mesh.lookupd_http_address,

@@ -7,7 +7,6 @@ mod nodes;
 use std::{io::Write as _, path::PathBuf, process::ExitCode};
 
 use anyhow::{Context, anyhow};
-use bruit_broker::Limits;
 use bruit_node::{LogControl, Ready};
 use clap::Args;
 use tokio::{runtime::Builder, select};
@@ -50,8 +49,9 @@ pub(super) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
         level: args.log_level.as_deref().unwrap_or(usual).to_owned(),
         ..LogControl::default()
     })?;
-    let mut limits = Limits::default();
-    crate::descriptors::reserve(&mut limits, 1);
+    let mut budget = bruit_node::Config::default();
+    crate::descriptors::reserve(&mut budget);
+    let mut limits = budget.limits;
     limits.max_connections = (limits.max_connections / usize::from(args.nodes)).max(1);
     let background = serve::background()?;
     let stopping = serve::watch_signals(&background)?;

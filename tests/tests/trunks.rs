@@ -1,0 +1,59 @@
+//! Copies and links use the TCP port for clients where they can, and QUIC where they cannot.
+
+use bruit_tests::{Mesh, Node, Options, wait};
+
+use crate::copies::{copies, copying, fill, finish_all, wait_until_safe};
+
+fn trunks(node: &Node) -> u64 {
+    node.mesh_stats()["tcp_connections"].as_u64().expect("a count")
+}
+
+/// Publish at one node, and check that the messages are copied and relayed to the other.
+fn copy_and_relay(owner: &Node, other: &Node, topic: &str) {
+    let bodies = fill(owner, topic, 100);
+    wait_until_safe(owner);
+    finish_all(&mut other.consumer(topic, "c", 100), bodies);
+}
+
+#[test]
+fn all_streams_of_a_node_share_one_connection_which_ends_with_the_peer() {
+    let mut mesh = copying(2, &Options::new());
+    for topic in ["a", "b", "c"] {
+        copy_and_relay(&mesh[0], &mesh[1], topic);
+    }
+    wait::until("each node has dialled the other", || mesh.iter().all(|node| trunks(node) == 2));
+    mesh[1].signal("STOP");
+    wait::until("the connections are closed", || trunks(&mesh[0]) == 0);
+    mesh[1].crash();
+    wait::until("they are back", || trunks(&mesh[0]) >= 2);
+}
+
+#[test]
+fn a_node_that_takes_no_tcp_from_peers_uses_quic_in_both_directions() {
+    let mut mesh = Mesh::start(1);
+    mesh.push(Options::new().arg("--mesh-tcp=false").join(&mesh[0]).start());
+    mesh.wait_until_whole();
+    copy_and_relay(&mesh[0], &mesh[1], "there");
+    copy_and_relay(&mesh[1], &mesh[0], "back");
+    assert_eq!(trunks(&mesh[1]), 0);
+}
+
+#[test]
+fn a_peer_whose_port_refuses_is_reached_over_quic() {
+    let full = Options::new().arg("--max-connections=1").start();
+    let mut only_client = full.consumer("t", "c", 10);
+    let owner = Options::new().join(&full).start();
+    wait::until("the full node keeps copies", || copies(&owner)["holders"][0]["complete"] == true);
+    wait::until("the log says why", || owner.log().contains("using QUIC, which takes more CPU"));
+    finish_all(&mut only_client, fill(&owner, "t", 10));
+}
+
+#[test]
+fn a_caller_without_a_pass_gets_no_handshake() {
+    let node = Node::start();
+    let mut stranger = node.silent_client();
+    stranger.send("  B10123456789abcdef");
+    assert_eq!(stranger.raw_rest(), b"");
+    assert_eq!(trunks(&node), 0);
+    node.client().publish("t", "still serving");
+}
