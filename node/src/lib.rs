@@ -215,7 +215,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     if let Some(acceptor) = acceptor.clone() {
         env.background.spawn(Box::pin(reload_on_request(acceptor, config.reload.clone(), exiting.clone())));
     }
-    let facts = server_facts(&config, auth.clone(), acceptor);
+    let facts = server_facts(&config, &env, auth.clone(), acceptor);
     let config = Arc::new(config);
     let figures = Sources {
         started: env.wall.now(),
@@ -310,6 +310,7 @@ async fn follow_policies(
 /// What clients are told, and what they may do.
 fn server_facts(
     config: &Config,
+    env: &Env,
     auth: Option<Arc<Auth>>,
     acceptor: Option<Arc<TlsAcceptor>>,
 ) -> Arc<ServerFacts> {
@@ -319,6 +320,7 @@ fn server_facts(
         place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
         auth,
         acceptor,
+        threads: env.client_threads.clone(),
         tls_required: config.tls.required != TlsRequired::No,
     })
 }

@@ -70,7 +70,19 @@ fn deflate_is_raw_and_ends_each_flush_with_a_sync_marker() {
 
 #[test]
 fn messages_of_all_sizes_pass_through() {
-    let node = Node::start();
+    pass_all_sizes(&Node::start());
+}
+
+#[test]
+fn client_threads_compress_the_same_messages() {
+    let mut node = Options::new().arg("--client-threads=3").start();
+    pass_all_sizes(&node);
+    assert!(node.terminate().success());
+    let (status, log) = Options::new().arg("--client-threads=0").start_refused();
+    assert!(status.code() == Some(2) && log.contains("--client-threads"), "{log}");
+}
+
+fn pass_all_sizes(node: &Node) {
     for packing in [Packing::Snappy, Packing::Deflate] {
         let topic = format!("{packing:?}");
         let (mut producer, mut consumer) = (node.client(), node.client());

@@ -76,6 +76,8 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     }
 
     let mut env = real::env(data_plane.handle().clone(), background.handle().clone());
+    let client_threads = client_threads(settings.config.client_threads)?;
+    env.client_threads = client_threads.as_ref().map(|threads| real::spawn(threads.handle().clone()));
     if settings.config.role == Role::Lookup {
         env.disk = Arc::new(MemoryDisk::default());
     }
@@ -100,11 +102,19 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
         systemd::ready();
     };
     let outcome = data_plane.block_on(bruit_node::run(settings.config, env, shutdown, greet));
-    drop(data_plane);
+    drop((client_threads, data_plane));
     background.shutdown_timeout(LAST_OPERATIONS);
     outcome?;
     tracing::info!("stopped");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Create the runtime for TLS and compression, unless the data plane is to do them.
+fn client_threads(count: usize) -> anyhow::Result<Option<Runtime>> {
+    let build = || {
+        Builder::new_multi_thread().worker_threads(count).thread_name("bruit-clients").enable_time().build()
+    };
+    (count > 1).then(build).transpose().context("cannot start the threads of --client-threads")
 }
 
 /// Create the runtime for slow work.

@@ -20,7 +20,7 @@ use std::{
 };
 
 use bruit_broker::{Broker, Client, Topic, Want, millis};
-use bruit_env::Conn;
+use bruit_env::{Conn, exit::Exit};
 use bruit_layers::Layered;
 use bruit_relay::Relays;
 use bruit_wire::{
@@ -88,6 +88,8 @@ struct Connection {
     upgrade: Upgrade,
     /// The layers between this connection and the socket.
     layers: Option<Layered>,
+    /// Set instead once other threads run the layers. They stop when it is dropped.
+    offloaded: Option<Exit>,
     decoder: Decoder,
     opened: bool,
     /// The incomplete command received so far, or commands that wait for room.
@@ -136,6 +138,7 @@ pub(super) async fn run(
         conn,
         upgrade: Upgrade::None,
         layers: None,
+        offloaded: None,
         decoder: Decoder::new(),
         opened: false,
         input: BytesMut::new(),
@@ -174,6 +177,7 @@ impl Connection {
         }
         let mut reads = 0;
         loop {
+            self.offload_layers();
             let mut progressed = self.hear(cx);
             if !self.ending {
                 let Ok(read) = self.read(cx) else { return Poll::Ready(Err(())) };

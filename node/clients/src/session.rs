@@ -21,6 +21,8 @@ pub struct ServerFacts {
     pub place: Location,
     /// Starts TLS handshakes, if TLS is offered.
     pub acceptor: Option<Arc<TlsAcceptor>>,
+    /// Where TLS and compression run, if not on the data plane.
+    pub threads: Option<Arc<dyn bruit_env::Spawn>>,
     /// Whether clients must use TLS.
     pub tls_required: bool,
     /// Decides what clients may do; `None` lets everybody do everything.
@@ -242,6 +244,7 @@ mod tests {
 
     fn session() -> Session {
         Session::new(Arc::new(ServerFacts {
+            threads: None,
             limits: Limits::default(),
             version: "1.3.0",
             place: Location::default(),

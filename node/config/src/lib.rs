@@ -45,6 +45,8 @@ pub struct Config {
     pub https_address: Option<SocketAddr>,
     /// How connections are encrypted.
     pub tls: TlsConfig,
+    /// Threads that encrypt and compress for clients. With 1, the data plane does.
+    pub client_threads: usize,
     /// Directory of the journal, the checkpoints, the lock and the node's identity.
     pub data_path: PathBuf,
     /// Names or addresses that `/info` and discovery hand out. `/lookup` answers with the one that suits the
@@ -211,6 +213,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             role: Role::Node,
+            client_threads: 1,
             tcp_address: SocketAddr::from(([0, 0, 0, 0], 4150)),
             http_address: Some(SocketAddr::from(([0, 0, 0, 0], 4151))),
             https_address: Some(SocketAddr::from(([0, 0, 0, 0], 4152))),

@@ -11,6 +11,7 @@
 mod acceptor;
 pub mod certificates;
 mod config;
+mod offload;
 mod shell;
 mod stack;
 mod verifier;
@@ -18,6 +19,7 @@ mod verifier;
 pub use self::{
     acceptor::{TlsAcceptor, reload_on_request},
     config::{ClientAuth, TlsConfig, TlsRequired, TlsVersion},
+    offload::offload,
     shell::{Handshake, Layered, wrap},
     stack::Stack,
     verifier::Verifier,

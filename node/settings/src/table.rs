@@ -269,6 +269,8 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("deflate", "BOOL", Word, Switch, limits.deflate, "Allow clients to use deflate"),
     applied!("max-deflate-level", "N", Count, One, limits.max_deflate_level,
         "Highest compression level of deflate, 1 to 9"),
+    applied!("client-threads", "N", Count, One, client_threads,
+        "Threads that encrypt and compress for clients, 1 to 256. With 1, the thread that serves them does"),
     applied!("max-connections", "N", Count, One, limits.max_connections,
         "Most client connections; further ones are closed at once"),
     applied!("max-http-connections", "N", Count, One, limits.max_http_connections,

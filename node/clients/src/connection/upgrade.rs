@@ -1,13 +1,12 @@
 //! Adding the layers that an IDENTIFY was granted. Its answer is sent as before. Then TLS and compression take
 //! over, and each sends `OK` through itself (PROTOCOL.md, "TLS and compression").
 
-use std::{pin::Pin, task::Context, time::Duration};
+use std::{pin::Pin, sync::atomic::Ordering, task::Context, time::Duration};
 
-use bruit_env::Conn;
-use bruit_layers::{Handshake, Layered, Stack, wrap};
+use bruit_env::exit;
+use bruit_layers::{Handshake, Layered, Stack, offload, wrap};
 use bruit_wire::compress::Compression;
 use bruit_wire::nsq::{self, ClientError};
-use tokio::io::{empty, sink};
 use tokio::time::{Sleep, sleep};
 
 use super::Connection;
@@ -98,10 +97,8 @@ impl Connection {
             Ok(tls) => tls,
             Err(why) => return self.fail(&ClientError::identify_failed(&why)),
         };
-        let nothing = Conn { reader: Box::new(empty()), writer: Box::new(sink()) };
-        let conn = std::mem::replace(&mut self.conn, nothing);
         let stack = Stack::negotiated(tls, compression, &nsq::OK_FRAME);
-        let (conn, layered) = wrap(conn, stack);
+        let (conn, layered) = wrap(std::mem::take(&mut self.conn), stack);
         self.conn = conn;
         self.client.packed(compression);
         if matches!(compression, Some(Compression::Deflate { .. })) {
@@ -110,6 +107,18 @@ impl Connection {
         self.outbox.flush();
         self.layers = Some(layered.clone());
         self.upgrade = Upgrade::Handshake(layered);
+    }
+
+    /// Move the layers to the client threads, if there are any. This waits for the first message, so that handshakes and
+    /// their answers are written in the same pieces either way.
+    pub(super) fn offload_layers(&mut self) {
+        let Some(threads) = &self.facts.threads else { return };
+        let carries_messages = self.topic.is_some() || self.client.in_flight.load(Ordering::Relaxed) > 0;
+        if carries_messages && self.layers.is_some() && !self.upgrade.is_some() && self.output() == 0 {
+            let (in_use, unused) = exit::channel();
+            self.conn = offload(std::mem::take(&mut self.conn), &**threads, unused);
+            (self.layers, self.offloaded) = (None, Some(in_use));
+        }
     }
 
     /// Handle a read error. A client whose handshake failed is told so. Otherwise, the client is gone or sends
