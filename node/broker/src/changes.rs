@@ -1,10 +1,13 @@
 //! Which topics have changed on this node, for the mesh.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_wire::TopicName;
+use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+/// Topics that have changed, each with those of its channels that were created or deleted.
+pub type ChangedNames = BTreeMap<TopicName, BTreeSet<ChannelName>>;
 
 /// Topics that were created or deleted, or whose channels changed, since the mesh last asked. A name is listed
 /// once however often its topic changes, so repeated changes do not grow the list.
@@ -18,12 +21,12 @@ pub struct Changes {
 struct Changed {
     /// Counts changes over the node's life.
     latest: u64,
-    topics: BTreeSet<TopicName>,
+    topics: ChangedNames,
 }
 
 impl Changes {
     /// Wait for a change. Return the changed topics, and the number of the latest change among them.
-    pub async fn next(&self) -> (u64, BTreeSet<TopicName>) {
+    pub async fn next(&self) -> (u64, ChangedNames) {
         loop {
             match self.take() {
                 (_, topics) if topics.is_empty() => self.woken.notified().await,
@@ -32,7 +35,7 @@ impl Changes {
         }
     }
 
-    fn take(&self) -> (u64, BTreeSet<TopicName>) {
+    fn take(&self) -> (u64, ChangedNames) {
         let mut noted = self.noted.lock();
         (noted.latest, std::mem::take(&mut noted.topics))
     }
@@ -42,13 +45,12 @@ impl Changes {
         self.noted.lock().latest
     }
 
-    /// Note that `topic` was created or deleted, or that its channels changed.
-    pub(super) fn note(&self, topic: &TopicName) {
+    /// Note that a topic or one of its channels was created or deleted.
+    pub(super) fn note(&self, topic: &TopicName, channel: Option<&ChannelName>) {
         let mut noted = self.noted.lock();
         noted.latest += 1;
-        if noted.topics.insert(topic.clone()) {
-            self.woken.notify_one();
-        }
+        noted.topics.entry(topic.clone()).or_default().extend(channel.cloned());
+        self.woken.notify_one();
     }
 }
 
@@ -59,10 +61,10 @@ mod tests {
     #[tokio::test]
     async fn a_topic_is_listed_once_and_every_change_counts() {
         let (changes, topic) = (Changes::default(), TopicName::new("t").unwrap());
-        changes.note(&topic);
-        changes.note(&topic);
-        assert_eq!(changes.next().await, (2, BTreeSet::from([topic.clone()])));
-        changes.note(&topic);
+        changes.note(&topic, None);
+        changes.note(&topic, None);
+        assert_eq!(changes.next().await, (2, [(topic.clone(), BTreeSet::new())].into()));
+        changes.note(&topic, None);
         assert_eq!((changes.latest(), changes.next().await.0), (3, 3));
     }
 }

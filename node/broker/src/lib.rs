@@ -38,7 +38,7 @@ pub use bruit_journal::admission::Refused;
 pub use bruit_policy::{EVENTS, KEYS, Policies, Policy, glob_for, span};
 
 pub use self::{
-    changes::Changes,
+    changes::{ChangedNames, Changes},
     channel::{
         Channel, SubscribeError,
         figures::ChannelStats,

@@ -224,7 +224,7 @@ impl Broker {
             topic.release();
         }
         self.topics.insert(Arc::clone(&topic));
-        self.shared.changes.note(name);
+        self.shared.changes.note(name, None);
         Ok(topic)
     }
 
@@ -233,7 +233,7 @@ impl Broker {
     pub fn delete_topic(&self, name: &str, number: u64) -> Option<Ticket> {
         let mut floors = self.floors.lock();
         let topic = self.topics.remove(name, number)?;
-        self.shared.changes.note(topic.name());
+        self.shared.changes.note(topic.name(), None);
         let (ticket, next) = topic.delete();
         let floor = if topic.name().is_ephemeral() { &mut floors.ephemeral } else { &mut floors.journalled };
         *floor = next.max(*floor);

@@ -260,7 +260,7 @@ impl Topic {
             channel.finish_ranges(&finished);
         }
         drop(core);
-        self.note_change();
+        self.note_change(name);
         self.begin_in_the_past(&channel, start);
         Ok(channel)
     }
@@ -282,7 +282,7 @@ impl Topic {
         core.channels.get(name).filter(|channel| channel.number() == number)?;
         let channel = core.channels.remove(name)?;
         core.restored.retain(|restored| restored != channel.name());
-        self.note_change();
+        self.note_change(channel.name());
         channel.delete();
         let mark = self.tail.lock().mark();
         Some(self.change(&mut core, Some(channel.name()), Op::ChannelDeleted { mark }))
@@ -481,10 +481,10 @@ impl Topic {
         self.release();
     }
 
-    /// Tell the mesh that the topic's channels have changed, unless the topic is another node's.
-    fn note_change(&self) {
+    /// Tell the mesh that a channel was created or deleted, unless the topic is another node's.
+    fn note_change(&self, channel: &ChannelName) {
         if !self.key.is_replica() {
-            self.shared.changes.note(self.name());
+            self.shared.changes.note(self.name(), Some(channel));
         }
     }
 }

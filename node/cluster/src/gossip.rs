@@ -1,15 +1,14 @@
 //! The gossip task: it owns the socket and does what the machine asks for.
 
 use std::{
-    collections::BTreeSet,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
+use bruit_broker::ChangedNames;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{Event, Input, Output, Peer};
-use bruit_wire::TopicName;
 use tokio::{
     select,
     time::{Instant, sleep_until, timeout},
@@ -26,7 +25,7 @@ const IDLE: Duration = Duration::from_secs(3600);
 
 enum Woken {
     Exit,
-    Local(u64, BTreeSet<TopicName>),
+    Local(u64, ChangedNames),
     Datagrams,
     Time,
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_broker::{Broker, Topic};
+use bruit_broker::{Broker, ChangedNames, Topic};
 use bruit_gossip::{Command, Input, LocalChange, LocalWhat, Name, Order};
 use bruit_wire::{ChannelName, TopicName};
 
@@ -26,6 +26,30 @@ struct Held {
     channels: BTreeSet<(ChannelName, u64)>,
 }
 
+impl Held {
+    /// Report how one channel differs from its last report. The topic may have thousands of others.
+    fn compare_channel(&mut self, core: &Core, topic: &Topic, channel: &ChannelName) {
+        let entry = |number| (channel.clone(), number);
+        let before = self.channels.range(entry(0)..=entry(u64::MAX)).next().map(|(_, number)| *number);
+        let after = topic.channel(channel.as_str()).map(|channel| channel.number());
+        if before == after {
+            return;
+        }
+        let report = |number, what| {
+            let name = Name::channel(topic.name().clone(), channel.clone());
+            core.input(Input::Local(LocalChange { name, number, what }));
+        };
+        if let Some(number) = before {
+            self.channels.remove(&entry(number));
+            report(number, LocalWhat::Gone);
+        }
+        if let Some(number) = after {
+            self.channels.insert(entry(number));
+            report(number, LocalWhat::Created);
+        }
+    }
+}
+
 impl Local {
     /// Report the topics recovered from the journal.
     pub(super) fn recovered(&mut self, core: &Core) {
@@ -35,9 +59,14 @@ impl Local {
     }
 
     /// Report what has changed in these topics.
-    pub(super) fn changed(&mut self, core: &Core, changed: BTreeSet<TopicName>) {
-        for topic in changed {
-            self.compare(core, &topic, LocalWhat::Created);
+    pub(super) fn changed(&mut self, core: &Core, changed: ChangedNames) {
+        for (name, channels) in changed {
+            match core.broker.topic(name.as_str()).zip(self.told.get_mut(&name)) {
+                Some((topic, told)) if topic.number() == told.number => {
+                    channels.iter().for_each(|channel| told.compare_channel(core, &topic, channel));
+                }
+                _ => self.compare(core, &name, LocalWhat::Created),
+            }
         }
         core.own_changes.raise(core.own_changes.now() + 1);
     }
