@@ -17,12 +17,15 @@ BRUIT = os.environ.get("BRUIT_BIN", str(TARGET / "release" / "bruit"))
 class Node:
     """A running node."""
 
-    def __init__(self, directory, seed=None, *extra):
-        command = [BRUIT, "--tcp-address=127.0.0.1:0", "--http-address=127.0.0.1:0",
-                   "--gossip-address=127.0.0.1:0", f"--data-path={directory}", *extra]
+    def __init__(self, directory, seed=None, *extra, binary=BRUIT):
+        self.command = [binary, "--tcp-address=127.0.0.1:0", "--http-address=127.0.0.1:0",
+                        "--gossip-address=127.0.0.1:0", f"--data-path={directory}", *extra]
         if seed:
-            command.append(f"--join={seed.gossip}")
-        self.process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+            self.command.append(f"--join={seed.gossip}")
+        self.start()
+
+    def start(self):
+        self.process = subprocess.Popen(self.command, stderr=subprocess.PIPE, text=True)
         found = {}
         for line in self.process.stderr:
             name, _, rest = line.partition(": listening on ")
@@ -31,6 +34,14 @@ class Node:
             if line.startswith("data:"):
                 break
         self.tcp, self.http, self.gossip = found["TCP"], found["HTTP"], found["gossip"]
+
+    def cpu(self):
+        """Seconds of CPU time of each running thread, by the scheduler's own count. The data plane comes first."""
+        tasks = sorted(Path(f"/proc/{self.process.pid}/task").iterdir(), key=lambda task: int(task.name) != self.process.pid)
+        return {task.name: int((task / "schedstat").read_text().split()[0]) / 1e9 for task in tasks}
+
+    def cpu_since(self, before):
+        return [seconds - before.get(thread, 0) for thread, seconds in self.cpu().items()]
 
     def get(self, path):
         with urllib.request.urlopen(f"http://{self.http}{path}", timeout=10) as answer:
@@ -49,13 +60,13 @@ class Node:
 class Mesh:
     """Nodes that know each other; stopped at the end of a `with`."""
 
-    def __init__(self, count, *extra, fill=None):
+    def __init__(self, count, *extra, fill=None, binary=BRUIT):
         """With `fill`, nodes join after that was called with them: many names cost less when they spread all at once."""
         self.directory = tempfile.TemporaryDirectory(prefix="bruit-bench-")
         self.nodes = []
         for number in range(count):
             seed = self.nodes[0] if self.nodes and not fill else None
-            self.nodes.append(Node(f"{self.directory.name}/{number}", seed, *extra))
+            self.nodes.append(Node(f"{self.directory.name}/{number}", seed, *extra, binary=binary))
         if fill:
             fill(self.nodes)
             for node in self.nodes[1:]:
@@ -68,6 +79,11 @@ class Mesh:
                 sys.exit("the nodes do not find each other")
             time.sleep(0.05)
         return self
+
+    def bench(self, what, *args):
+        """Runs `bruit bench` against the first node, and counts the CPU time of all."""
+        pids = [f"--pid={node.process.pid}" for node in self.nodes]
+        return bench(what, f"--nsqd-tcp-address={self.nodes[0].tcp}", *pids, *args)
 
     @staticmethod
     def alive(node):
