@@ -78,7 +78,7 @@ fn client_threads_compress_the_same_messages() {
     let mut node = Options::new().arg("--client-threads=3").start();
     pass_all_sizes(&node);
     assert!(node.terminate().success());
-    let (status, log) = Options::new().arg("--client-threads=0").start_refused();
+    let (status, log) = Options::new().arg("--client-threads=0").data_path(node.data_path()).start_refused();
     assert!(status.code() == Some(2) && log.contains("--client-threads"), "{log}");
 }
 

@@ -92,6 +92,7 @@ const TESTS: &[(&str, &str)] = &[
     ("a gossip datagram", "gossip/src/seal/tests.rs::the_largest_datagram_fits"),
     ("links to other nodes", "node/cli/src/dev/nodes.rs::links_beyond_the_limit"),
     ("links from other nodes", "node/cli/src/dev/nodes.rs::links_beyond_the_limit"),
+    ("TCP connections with other nodes", "trunks::a_node_that_takes_no_tcp"),
     ("old nsqds that register at a node", "registration::noise_ends_its_own_connection"),
     ("names that they register", "registration::an_nsqd_registers_as_many_names"),
     (

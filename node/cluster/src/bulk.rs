@@ -10,7 +10,6 @@ use quinn::{Connection, RecvStream, SendStream};
 
 use crate::{
     MeshHandle,
-    core::Core,
     quic::PeerStream,
     trunk::{self, mux},
 };
@@ -77,14 +76,13 @@ impl RecvHalf {
     /// Read once, and append the bytes to `input`. Safe to cancel.
     ///
     /// # Errors
-    /// The stream has ended.
+    /// The stream has ended. [`io::ErrorKind::ConnectionReset`] means that its whole trunk has.
     pub async fn read_more(&mut self, input: &mut BytesMut) -> io::Result<()> {
-        let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "the stream has ended");
         match &mut self.0 {
             // This copies nothing if `input` is empty.
-            Over::Trunk(recv) => input.unsplit(recv.read().await.ok_or_else(ended)?),
+            Over::Trunk(recv) => input.unsplit(recv.read().await?),
             Over::Quic(recv) => {
-                let chunk = recv.read_chunk(READ, true).await?.ok_or_else(ended)?;
+                let chunk = recv.read_chunk(READ, true).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
                 if input.capacity() - input.len() < chunk.bytes.len() {
                     input.reserve(READ);
                 }
@@ -95,20 +93,18 @@ impl RecvHalf {
     }
 }
 
-impl Core {
+impl MeshHandle {
     /// Hand a stream to its handler. There is none until the node serves, and the peer then tries again.
-    pub(super) fn serve_bulk(&self, from: NodeId, purpose: Purpose, stream: BulkStream) {
-        let handlers = self.bulk_handlers.lock();
+    pub(super) fn dispatch(&self, from: NodeId, purpose: Purpose, stream: BulkStream) {
+        let handlers = self.handlers.lock();
         if let Some((_, serve)) = handlers.iter().find(|(served, _)| *served == purpose) {
             serve(from, stream);
         }
     }
-}
 
-impl MeshHandle {
     /// Hand every stream with this purpose that a peer opens to `serve`.
     pub fn serve_bulk(&self, purpose: Purpose, serve: ServeStream) {
-        self.core.bulk_handlers.lock().push((purpose, serve));
+        self.handlers.lock().push((purpose, serve));
     }
 
     /// Open a stream to a peer.
@@ -118,7 +114,7 @@ impl MeshHandle {
     /// [`io::ErrorKind::Unsupported`] means that the peer does not know the purpose.
     pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
         // Boxed, or every link would keep the memory of a handshake.
-        match Box::pin(trunk::open(&self.core, peer, purpose)).await? {
+        match Box::pin(trunk::open(self, peer, purpose)).await? {
             Some(stream) => Ok(stream.into()),
             None => Ok(self.core.pool()?.open(peer, purpose).await?.into()),
         }

@@ -15,7 +15,6 @@ use bruit_broker::Broker;
 use bruit_config::MeshConfig;
 use bruit_env::{BoxFut, Env, Rising};
 use bruit_gossip::{Input, Keyring, Mesh, NodeId, Now, Peer, SealError, Sealer, View};
-use bruit_wire::peer::Purpose;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
@@ -23,7 +22,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{bulk::ServeStream, quic::Pool, trunk::Trunks};
+use super::quic::Pool;
 
 /// Log the senders of refused packets at most this often.
 const NAMED_EVERY: Duration = Duration::from_secs(60);
@@ -56,9 +55,6 @@ pub(super) struct Core {
     pub(super) own_changes: Rising,
     /// The number of the latest change of this node's topics that readers of the view see.
     pub(super) shown_changes: Rising,
-    /// Who serves the links and copies of peers.
-    pub(super) bulk_handlers: Mutex<Vec<(Purpose, ServeStream)>>,
-    pub(super) trunks: Trunks,
     /// Answers the questions of peers.
     pub(super) answerer: OnceLock<Answerer>,
     /// Peers that were late with an answer, and have given none since.
@@ -149,7 +145,6 @@ impl Core {
         let view = watch::Sender::new(Arc::new(View::empty(me.id)));
         Self {
             changing_keys: tokio::sync::Mutex::default(),
-            trunks: Trunks::new(&config),
             env,
             config,
             dir,
@@ -163,7 +158,6 @@ impl Core {
             saves: Saves::default(),
             own_changes: Rising::default(),
             shown_changes: Rising::default(),
-            bulk_handlers: Mutex::default(),
             answerer: OnceLock::new(),
             silent: Mutex::default(),
             left: AtomicBool::new(false),

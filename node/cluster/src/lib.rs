@@ -52,6 +52,7 @@ pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
 pub use self::keys::KeysError;
 pub use self::seeds::GOSSIP_PORT;
 use self::{
+    bulk::ServeStream,
     core::{Core, Dropped, Machine},
     keys::Challenges,
     local::Local,
@@ -59,6 +60,7 @@ use self::{
     saved::Peers,
     seeds::Seeds,
     socket::Datagrams,
+    trunk::Trunks,
 };
 pub use self::{reach::Vantage, report::MeshReport, seeds::JoinError};
 
@@ -67,6 +69,9 @@ pub use self::{reach::Vantage, report::MeshReport, seeds::JoinError};
 pub struct MeshHandle {
     core: Arc<Core>,
     seeds: Arc<Seeds>,
+    trunks: Arc<Trunks>,
+    /// Who serves the links and copies of peers.
+    handlers: Arc<Mutex<Vec<(Purpose, ServeStream)>>>,
     /// Challenges that a tool must answer before it may change keys.
     challenges: Arc<Mutex<Challenges>>,
 }
@@ -230,6 +235,8 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
     let handle = MeshHandle {
         core: Arc::new(core),
         seeds: Arc::new(Seeds::new(&config.mesh.join, remembered.awaited.clone())),
+        trunks: Arc::new(Trunks::new(&config.mesh)),
+        handlers: Arc::default(),
         challenges: Arc::new(Mutex::new(Challenges::of(env))),
     };
     if opening.retired {
@@ -255,9 +262,8 @@ fn spawn(
     gossip::act(core, None, &mut local, &mut Vec::new());
     core.show();
     if let Some(pool) = &core.pool {
-        let (pool, core) = (Arc::clone(pool), Arc::clone(core));
-        let spawn = Arc::clone(&core.env.background);
-        spawn.spawn(Box::pin(pool.accept(move |incoming| serve(Arc::clone(&core), incoming))));
+        let (pool, mesh) = (Arc::clone(pool), handle.clone());
+        core.env.background.spawn(Box::pin(pool.accept(move |incoming| serve(mesh.clone(), incoming))));
     }
     let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
     [
@@ -278,17 +284,18 @@ fn watched(env: &Env, task: impl Future<Output = ()> + Send + 'static) -> onesho
 }
 
 /// Serve a stream that a peer opened.
-async fn serve(core: Arc<Core>, incoming: Incoming) {
+async fn serve(mesh: MeshHandle, incoming: Incoming) {
+    let core = &mesh.core;
     let Incoming { from, purpose, stream } = incoming;
     let outcome = match purpose {
-        Purpose::Exchange => exchange::follow(&core, from, stream).await,
-        Purpose::Keys => keys::serve(&core, from, stream).await,
-        Purpose::Hide => tombstone::serve(&core, stream).await,
-        Purpose::Ask => ask::serve(&core, stream).await,
+        Purpose::Exchange => exchange::follow(core, from, stream).await,
+        Purpose::Keys => keys::serve(core, from, stream).await,
+        Purpose::Hide => tombstone::serve(core, stream).await,
+        Purpose::Ask => ask::serve(core, stream).await,
         Purpose::Ping => Ok(()),
-        Purpose::Trunk => trunk::grant(&core, from, stream).await,
+        Purpose::Trunk => trunk::grant(&mesh, from, stream).await,
         Purpose::Relay | Purpose::Copy => {
-            core.serve_bulk(from, purpose, stream.into());
+            mesh.dispatch(from, purpose, stream.into());
             Ok(())
         }
     };
@@ -473,7 +480,7 @@ impl MeshHandle {
     }
 
     pub fn stats(&self) -> MeshReport {
-        self.core.report()
+        self.core.report(self.trunks.open.load(Relaxed))
     }
 
     /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk,

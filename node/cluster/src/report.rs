@@ -38,7 +38,7 @@ pub struct MeshReport {
 }
 
 impl Core {
-    pub(super) fn report(&self) -> MeshReport {
+    pub(super) fn report(&self, tcp_connections: u64) -> MeshReport {
         let now = self.now();
         let state = self.state.lock();
         let (mesh, dropped_packets) = (state.mesh.stats(now), state.dropped.counts.clone());
@@ -56,7 +56,7 @@ impl Core {
             packets_unsent: traffic.unsent.load(Relaxed),
             dropped_packets,
             quic_connections: count(|pool| pool.connections() as u64),
-            tcp_connections: self.trunks.open.load(Relaxed),
+            tcp_connections,
             handshakes_failed: count(|pool| pool.handshakes_failed.load(Relaxed)),
             other_cluster: count(|pool| pool.other_cluster.load(Relaxed)),
         }

@@ -37,7 +37,6 @@ use tokio::{
 use self::mux::Mux;
 use crate::{
     MeshHandle,
-    core::Core,
     quic::{IDLE, PeerStream, STEP},
 };
 
@@ -110,19 +109,23 @@ impl Trunks {
 ///
 /// # Errors
 /// The peer cannot be reached over QUIC either.
-pub(super) async fn open(core: &Arc<Core>, peer: &Peer, purpose: Purpose) -> io::Result<Option<mux::Stream>> {
-    let mut route = timeout(2 * STEP, core.trunks.route(peer).lock_owned()).await?;
+pub(super) async fn open(
+    mesh: &MeshHandle,
+    peer: &Peer,
+    purpose: Purpose,
+) -> io::Result<Option<mux::Stream>> {
+    let mut route = timeout(2 * STEP, mesh.trunks.route(peer).lock_owned()).await?;
     if !route.as_ref().is_some_and(Route::is_current) {
-        let trunk = dial(core, peer).await?;
+        let trunk = dial(mesh, peer).await?;
         *route = Some(trunk.map_or(Route::Quic { until: Instant::now() + RETRY }, Route::Trunk));
     }
     let Some(Route::Trunk(mux)) = &*route else { return Ok(None) };
     Ok(mux.open(purpose))
 }
 
-async fn dial(core: &Arc<Core>, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
-    let pool = core.pool()?;
-    let Some(place) = core.trunks.place() else { return Ok(None) };
+async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
+    let (env, pool) = (&mesh.core.env, mesh.core.pool()?);
+    let Some(place) = mesh.trunks.place() else { return Ok(None) };
     let mut granting = match pool.open(peer, Purpose::Trunk).await {
         Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(None),
         opened => opened?,
@@ -131,8 +134,8 @@ async fn dial(core: &Arc<Core>, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
     let (address, quic) = (SocketAddr::new(peer.gossip.ip(), pass.port), granting.connection.clone());
     let tls = pool.certificates().dial(peer.id)?;
     // A socket belongs to the runtime that opens it.
-    match core.env.spawn.run(connect(core.env.clone(), address, quic.rtt(), pass, tls)).await? {
-        Ok(conn) => Ok(Some(start(core, conn, peer.id, quic, place))),
+    match env.spawn.run(connect(env.clone(), address, quic.rtt(), pass, tls)).await? {
+        Ok(conn) => Ok(Some(start(mesh, conn, peer.id, quic, place))),
         Err(error) => {
             // If the whole network has just failed, that is no reason to avoid TCP later.
             pool.ping(&quic).await?;
@@ -165,10 +168,10 @@ async fn connect(
 }
 
 /// Give a peer a pass, which is valid until the peer ends the stream or a few seconds have passed.
-pub(super) async fn grant(core: &Core, to: NodeId, mut stream: PeerStream) -> io::Result<()> {
-    let passes = &core.trunks.passes;
+pub(super) async fn grant(mesh: &MeshHandle, to: NodeId, mut stream: PeerStream) -> io::Result<()> {
+    let (core, passes) = (&mesh.core, &mesh.trunks.passes);
     let about = core.view().member(core.id()).and_then(|me| me.about.clone());
-    let Some((about, place)) = about.filter(|about| about.tcp_at_gossip).zip(core.trunks.place()) else {
+    let Some((about, place)) = about.filter(|about| about.tcp_at_gossip).zip(mesh.trunks.place()) else {
         return stream.send(&[]).await;
     };
     let mut pass = Pass { port: about.tcp_port, id: [0; 16], secret: [0; 16] };
@@ -192,7 +195,7 @@ impl MeshHandle {
         let handshake = async {
             let mut shown = [0; 16];
             conn.reader.read_exact(&mut shown).await?;
-            let granted = self.core.trunks.passes.lock().remove(&shown).ok_or(ErrorKind::PermissionDenied)?;
+            let granted = self.trunks.passes.lock().remove(&shown).ok_or(ErrorKind::PermissionDenied)?;
             let (mut conn, _) = wrap(conn, Stack::tls(self.core.pool()?.certificates().accept()?));
             conn.reader.read_exact(&mut shown).await?;
             // There is only one try, so the time that this takes gives nothing away.
@@ -201,7 +204,7 @@ impl MeshHandle {
             }
             conn.writer.write_u8(0).await?;
             conn.writer.flush().await?;
-            start(&self.core, conn, granted.to, granted.over, granted.place);
+            start(self, conn, granted.to, granted.over, granted.place);
             Ok(())
         };
         timeout(STEP, handshake).await?
@@ -210,29 +213,29 @@ impl MeshHandle {
 
 /// Start a trunk's task on the data plane, where the messages are.
 fn start(
-    core: &Arc<Core>,
+    mesh: &MeshHandle,
     conn: Conn,
     peer: NodeId,
     quic: Connection,
     place: OwnedSemaphorePermit,
 ) -> Arc<Mux> {
-    let (spawn, core, mux) = (&core.env.spawn, Arc::clone(core), Mux::new());
+    let (spawn, mesh, mux) = (&mesh.core.env.spawn, mesh.clone(), Mux::new());
     let started = Arc::clone(&mux);
-    core.trunks.open.fetch_add(1, Relaxed);
+    mesh.trunks.open.fetch_add(1, Relaxed);
     spawn.spawn(Box::pin(async move {
-        let serve = |purpose, stream: mux::Stream| core.serve_bulk(peer, purpose, stream.into());
-        if let Err(error) = mux.run(conn, serve, keep_until_closed(&core, &quic)).await {
+        let serve = |purpose, stream: mux::Stream| mesh.dispatch(peer, purpose, stream.into());
+        if let Err(error) = mux.run(conn, serve, keep_until_closed(&mesh, &quic)).await {
             tracing::debug!("a trunk with node {peer} has ended: {error}");
         }
-        core.trunks.open.fetch_sub(1, Relaxed);
+        mesh.trunks.open.fetch_sub(1, Relaxed);
         drop(place);
     }));
     started
 }
 
 /// Keep a QUIC connection from timing out for lack of use, and return once it is closed.
-async fn keep_until_closed(core: &Core, quic: &Connection) {
-    while let (Err(_), Ok(pool)) = (timeout(IDLE / 4, quic.closed()).await, core.pool()) {
-        let _ = pool.ping(quic).await;
+async fn keep_until_closed(mesh: &MeshHandle, quic: &Connection) {
+    while timeout(IDLE / 4, quic.closed()).await.is_err() {
+        let _ = mesh.ping(quic).await;
     }
 }

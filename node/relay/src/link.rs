@@ -30,6 +30,9 @@ use super::{Origin, Relays, feed::Feed, keep_alive::KeepAliveGuard};
 
 /// How long either end may take for its first message.
 pub(super) const STEP: Duration = Duration::from_secs(5);
+/// How long consumers may still answer for a broken trunk's messages, unless gossip reports the owner gone sooner. TCP
+/// reports a killed owner at once, and every busy consumer would get `E_FIN_FAILED`, which some clients treat as fatal.
+const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 /// How a link ended.
 #[derive(Debug)]
@@ -96,6 +99,9 @@ pub(super) async fn run(
         outcome = hear(relays, feed, link, recv, input) => outcome,
         outcome = speak(relays, feed, link, &mut send, stop) => outcome,
     };
+    if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
+        let _ = timeout(LAST_ANSWERS, stop.asked()).await;
+    }
     feed.close(link);
     match outcome {
         Ok(()) => Ended::Unwanted,

@@ -289,9 +289,12 @@ impl Outgoing {
 }
 
 impl Incoming {
-    /// The data of the next frame, or `None` at the end of the stream. Safe to cancel.
-    pub(crate) async fn read(&mut self) -> Option<BytesMut> {
-        let data = self.data.recv().await?;
+    /// The data of the next frame. Safe to cancel.
+    pub(crate) async fn read(&mut self) -> io::Result<BytesMut> {
+        let data = self.data.recv().await.ok_or_else(|| match self.stream.mux.is_open() {
+            true => ErrorKind::UnexpectedEof,
+            false => ErrorKind::ConnectionReset,
+        })?;
         self.owed += cost(data.len() as u32);
         if self.owed >= WINDOW / 4 {
             let (Handle { mux, number }, credit) = (&*self.stream, std::mem::take(&mut self.owed));
@@ -299,7 +302,7 @@ impl Incoming {
                 mux.send(Frame::Credit(credit), *number);
             }
         }
-        Some(data)
+        Ok(data)
     }
 }
 

@@ -31,7 +31,7 @@ fn pair() -> (End, End) {
 
 async fn read_all(mut incoming: Incoming) -> Vec<u8> {
     let mut all = Vec::new();
-    while let Some(data) = incoming.read().await {
+    while let Ok(data) = incoming.read().await {
         all.extend_from_slice(&data);
     }
     all
@@ -62,7 +62,7 @@ async fn a_silent_peer_is_given_up_with_all_its_streams() {
     let caller = end(socket);
     let (mut outgoing, mut incoming) = caller.mux.open(Purpose::Copy).unwrap();
     assert!(outgoing.write(vec![vec![0; 2 * BURST].into()]).await.is_err());
-    assert!(incoming.read().await.is_none());
+    assert_eq!(incoming.read().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     assert_eq!(caller.task.await.unwrap().unwrap_err().kind(), ErrorKind::TimedOut);
     assert!(caller.mux.open(Purpose::Copy).is_none());
 }
