@@ -45,7 +45,8 @@ impl Held {
         }
         if let Some(number) = after {
             self.channels.insert(entry(number));
-            report(number, LocalWhat::Created);
+            let is_restored = topic.restored_channels().contains(channel);
+            report(number, if is_restored { LocalWhat::Restored } else { LocalWhat::Created });
         }
     }
 }

@@ -108,6 +108,7 @@ impl SimHost {
             entropy: process.clone(),
             spawn: process.clone(),
             background: process,
+            client_threads: None,
         }
     }
 }
