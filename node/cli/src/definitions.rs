@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     IN_PART, consent,
     http::Http,
+    live_plan,
     node::NodeArgs,
     policy::{self, Confirmation},
     queues::{self, Queues},
-    survey, table, text,
+    table, text,
 };
 
 /// Longest file to import, bytes.
@@ -110,7 +111,7 @@ pub(super) async fn export(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let mut text = toml::to_string(&definitions)?;
     if args.plan {
         let channels = definitions.topics.iter().map(|(name, topic)| (name.as_str(), &topic.channels));
-        text = survey::plan(&args.node.http(), &channels.collect(), &text).await?;
+        text = live_plan::plan(&args.node.http(), &channels.collect(), &text).await?;
     }
     table::print(&format!("{HEAD}\n{text}{END}\n"))?;
     for missing in &queues.missing {
