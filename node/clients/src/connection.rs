@@ -46,6 +46,8 @@ use super::{
 
 /// Size of the read buffer shared by all connections of a thread, bytes.
 const SCRATCH: usize = 256 * 1024;
+/// Most bytes of an incomplete command that are moved into that buffer.
+const BEGUN_MAX: usize = 64 * 1024;
 /// Reads per turn, before other connections get theirs.
 const READS_PER_TURN: usize = 4;
 /// No messages are taken while this many bytes wait for the socket.
@@ -239,7 +241,9 @@ impl Connection {
         // All connections of a thread share the read buffer, so that idle connections hold none.
         READ.with_borrow_mut(|scratch| {
             scratch.resize(SCRATCH, 0);
-            let mut buffer = ReadBuf::new(scratch);
+            // Leave room for the start of an incomplete command: it is cheaper to move than everything that follows.
+            let begun = if self.input.len() <= BEGUN_MAX { self.input.len() } else { 0 };
+            let mut buffer = ReadBuf::new(&mut scratch[begun..]);
             match Pin::new(&mut self.conn.reader).poll_read(cx, &mut buffer) {
                 Poll::Pending => {
                     // Commands that waited for room have been taken in the meantime.
@@ -256,9 +260,11 @@ impl Connection {
                 // Readable data shows that the handshake has ended.
                 self.advance_upgrade();
             }
-            if self.input.is_empty() {
-                let taken = self.take_commands(buffer.filled());
-                self.input.extend_from_slice(&buffer.filled()[taken..]);
+            if self.input.len() == begun && buffer.filled().len() >= begun {
+                let end = begun + buffer.filled().len();
+                scratch[..begun].copy_from_slice(&std::mem::take(&mut self.input));
+                let taken = self.take_commands(&scratch[..end]);
+                self.input.extend_from_slice(&scratch[taken..end]);
             } else {
                 self.input.extend_from_slice(buffer.filled());
                 self.take_input();

@@ -1,6 +1,6 @@
 //! TLS and compression without a socket.
 
-use std::io::{BufRead, ErrorKind, Read, Write};
+use std::io::{BufRead, ErrorKind, IoSlice, Read, Write};
 
 use bruit_wire::TlsSession;
 use bruit_wire::compress::{Compression, Packer, Unpacker};
@@ -194,8 +194,15 @@ impl Stack {
 
     /// Take plain bytes to send. They may wait for a [`Stack::flush`].
     pub(crate) fn put(&mut self, plain: &[u8]) {
-        match (&mut self.packing, &self.tls) {
+        match (&mut self.packing, &mut self.tls) {
             (None, None) => self.out.extend_from_slice(plain),
+            // Whole records are encrypted where they are.
+            (None, Some(tls)) if plain.len() >= RECORD && !tls.is_handshaking() => {
+                let written = tls.writer().write_vectored(&[IoSlice::new(&self.record), IoSlice::new(plain)]);
+                debug_assert_eq!(written.ok(), Some(self.record.len() + plain.len()));
+                self.record.clear();
+                self.collect();
+            }
             (None, Some(_)) => self.record.extend_from_slice(plain),
             (Some((packer, _)), _) => packer.put(plain, &mut self.record),
         }

@@ -4,7 +4,7 @@ use std::io;
 
 use bruit_broker::Chunk;
 use bruit_cluster::{RecvHalf, SendHalf};
-use bruit_wire::replication::Frame;
+use bruit_wire::{replication::Frame, trunk::DATA_MAX};
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Longest stretch of records that is accepted, bytes. Servers send about a megabyte at once, unless one publish is
@@ -47,7 +47,9 @@ impl Frames {
                     let records = self.input.split_to(len as usize).freeze();
                     return Ok(Received::Records(Chunk { stamp, records }));
                 }
-                self.input.reserve((head + len as usize).min(RESERVED_MAX).saturating_sub(self.input.len()));
+                // The last read may bring the next frame's beginning too.
+                let whole = (len as usize).min(RESERVED_MAX) + DATA_MAX as usize + head;
+                self.input.reserve(whole.saturating_sub(self.input.len()));
             }
             self.recv.read_more(&mut self.input).await?;
         }

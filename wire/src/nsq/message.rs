@@ -24,12 +24,15 @@ const ATTEMPTS_OFFSET: usize = 16;
 pub fn put_message(out: &mut BytesMut, timestamp: i64, attempts: u16, id: MessageId, body: &[u8]) {
     debug_assert!(body.len() <= i32::MAX as usize - MESSAGE_OVERHEAD);
     out.reserve(MESSAGE_OVERHEAD + body.len());
-    out.put_u32((body.len() + MESSAGE_OVERHEAD - 4) as u32);
-    out.put_u32(FrameType::Message as u32);
-    out.put_i64(timestamp);
-    out.put_u16(attempts);
-    out.put_slice(&id.to_hex());
-    out.put_slice(body);
+    let mut head = [0; MESSAGE_OVERHEAD];
+    let mut fields = head.as_mut_slice();
+    fields.put_u32((body.len() + MESSAGE_OVERHEAD - 4) as u32);
+    fields.put_u32(FrameType::Message as u32);
+    fields.put_i64(timestamp);
+    fields.put_u16(attempts);
+    fields.put_slice(&id.to_hex());
+    out.extend_from_slice(&head);
+    out.extend_from_slice(body);
 }
 
 /// The length in bytes of the first message frame in `frames`, or `None` if it is incomplete or its size cannot be

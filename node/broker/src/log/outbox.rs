@@ -21,8 +21,8 @@ use crate::config::ReplicationConfig;
 
 /// Bytes that may wait for one replica. One that falls further behind is given up, and catches up from the journal.
 const WAITING_MAX: usize = 64 * 1024 * 1024;
-/// A chunk takes no further record once it holds this many bytes.
-const CHUNK_SOFT_MAX: usize = 1024 * 1024;
+/// A chunk takes no further record once it holds this many bytes. Growing a larger one would copy it again.
+const CHUNK_SOFT_MAX: usize = 128 * 1024;
 /// Ranges of batches to remember that too few nodes have confirmed.
 const MISSED_MAX: usize = 1024;
 
