@@ -194,7 +194,7 @@ impl<C: Consumer> WaitQueue<C> {
 
     pub fn join(&mut self, consumer: &Arc<C>) {
         let rank = consumer.waiter().rank();
-        self.ranked |= self.all.iter().any(|other| other.waiter().rank() != rank);
+        self.ranked |= self.all.first().is_some_and(|other| other.waiter().rank() != rank);
         self.all.push(Arc::clone(consumer));
     }
 
