@@ -33,7 +33,7 @@ pub(super) fn check(config: &Config) -> Vec<String> {
     let mut problems = Vec::new();
     addresses(config, &mut problems);
     mesh::check(&config.mesh, &mut problems);
-    threads(config.client_threads, &mut problems);
+    problems.extend(within(Count, "client-threads", config.client_threads, 1..=256));
     sizes(&config.limits, &mut problems);
     times(&config.limits, &mut problems);
     let silence = config.classic.inactive_producer_timeout;
@@ -89,12 +89,6 @@ fn copies(copies: &ReplicationConfig, problems: &mut Vec<String>) {
     problems.extend(within(Count, "copies", copies, 1..=COPIES_MAX));
     if synced != ReplicationConfig::default().synced {
         problems.extend(within(Count, "copies-synced", synced, 1..=copies));
-    }
-}
-
-fn threads(count: usize, problems: &mut Vec<String>) {
-    if !(1..=256).contains(&count) {
-        problems.push(out_of_range("client-threads", count.to_string(), 1, "256".to_owned()));
     }
 }
 
