@@ -1,4 +1,5 @@
 //! Two ends in memory, on a paused clock.
+#![expect(clippy::disallowed_methods, reason = "the tests wait for their tasks")]
 
 use std::future::pending;
 
