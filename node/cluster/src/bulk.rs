@@ -1,4 +1,4 @@
-//! The streams that carry messages between nodes: copies and links. They use a [trunk](crate::trunk) where one can be
+//! The streams that carry messages between nodes: copies and links. They use a [`trunk`] where one can be
 //! had, and QUIC otherwise. Their bytes are the same either way.
 
 use std::{io, sync::Arc};
