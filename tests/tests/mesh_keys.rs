@@ -172,3 +172,30 @@ fn a_key_in_use_stays_and_strangers_change_nothing() {
     assert!(!listing.contains(content(&used).trim()) && !listing.contains(&fingerprint), "{listing}");
     assert_eq!(held(&mesh[1], &used), BTreeSet::from([(fingerprint, true)]));
 }
+
+/// Who is connected to a node's port for clients, as the kernel writes their addresses.
+fn callers(node: &Node) -> BTreeSet<String> {
+    let (port, established) = (format!(":{:04X}", node.tcp_address().port()), "01");
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("a Linux system");
+    let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    rows.filter(|row| row[1].ends_with(&port) && row[3] == established).map(|row| row[2].to_owned()).collect()
+}
+
+#[test]
+fn no_tcp_connection_between_nodes_outlives_its_key() {
+    let ((_old, old), (_new, new)) = (secret_file('1'), secret_file('2'));
+    let mesh = Mesh::start_with(2, &Options::new().secret(&old));
+    let mut before = BTreeSet::new();
+    wait::until("the other node has connected", || {
+        before = callers(&mesh[0]);
+        !before.is_empty()
+    });
+    let (removed, _) = held(&mesh[0], &old).pop_first().expect("one key");
+    let installed = key_on_all(&mesh[0], &old, &["install", "-"], &content(&new), 2);
+    key_on_all(&mesh[0], &old, &["use", &installed], "", 2);
+    key_on_all(&mesh[0], &new, &["remove", &removed], "", 2);
+    wait::until("it has connected again", || {
+        let now = callers(&mesh[0]);
+        !now.is_empty() && now.is_disjoint(&before)
+    });
+}
