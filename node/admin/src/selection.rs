@@ -191,7 +191,8 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_understood_is_what_was_meant(
-            now in 1_000_000_000..4_000_000_000_u64,
+            // Late enough that a month ago has ten digits too.
+            now in 1_003_000_000..4_000_000_000_u64,
             offset in -14..=14_i8,
             (ago, long) in (0..30 * 1440_u64, 1..1440_u64),
             (one, other) in (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
