@@ -58,8 +58,17 @@ pub(crate) struct Client {
     /// Its `topic/channel`.
     pub(crate) consumes: Option<String>,
     pub(crate) publishes: BTreeSet<String>,
-    /// Whether a `disconnect` is waiting for the worst moment to close it.
-    pub(crate) doomed: bool,
+    /// The moment for which a `disconnect` is waiting to close it.
+    pub(crate) cut: Option<Cut>,
+}
+
+/// The two worst moments for a consumer to lose its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cut {
+    /// The work is done, and the node never hears of it.
+    AtFin,
+    /// The work has just begun, and another consumer gets the same message.
+    AtDelivery,
 }
 
 impl Board {

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    board::Board,
+    board::{Board, Cut},
     fault::{Fault, Kind, Target},
     host::{Host, Node},
     judge,
@@ -117,7 +117,9 @@ impl Nemesis {
             now.faults.insert(position, fault.clone());
             let mut hit = 0;
             for client in now.clients.values_mut().filter(|client| client.is_hit_by(fault)) {
-                client.doomed |= fault.kind == Kind::Disconnect;
+                if fault.kind == Kind::Disconnect {
+                    client.cut = Some(if hit % 2 == 0 { Cut::AtFin } else { Cut::AtDelivery });
+                }
                 hit += 1;
             }
             let whom = match (hit, &fault.target) {

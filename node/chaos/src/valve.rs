@@ -11,14 +11,14 @@ use tokio::{
 };
 
 use crate::{
-    board::{Board, Client, Conditions},
+    board::{Board, Client, Conditions, Cut},
     ledger::Party,
     link::{CHUNK, pipe},
     tap::Tap,
 };
 
-/// How long a `disconnect` waits for a FIN that it can swallow.
-const FIN_WAIT: Duration = Duration::from_secs(1);
+/// How long a `disconnect` waits for its moment.
+const CUT_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Valve {
@@ -80,8 +80,8 @@ impl Valve {
         let Some(address) = self.inside() else { return Ok(()) };
         let node = self.board.env.net.connect(address).await?;
         let doom = async {
-            self.board.until(|now| now.clients[&number].doomed).await;
-            sleep(FIN_WAIT).await;
+            self.board.until(|now| now.clients[&number].cut.is_some()).await;
+            sleep(CUT_WAIT).await;
         };
         select! {
             biased;
@@ -104,7 +104,7 @@ impl Valve {
             let read = from.read_buf(&mut chunk).await;
             self.unblocked(number).await;
             let has_fin = tap.lock().commands(&chunk);
-            if has_fin && self.board.now.lock().clients[&number].doomed {
+            if has_fin && self.board.now.lock().clients[&number].cut == Some(Cut::AtFin) {
                 return Ok(());
             }
             if read? == 0 || to.write_all(&chunk).await.is_err() {
@@ -136,6 +136,9 @@ impl Valve {
             }
             tap.lock().frames(&chunk);
             to.write_all(&chunk).await?;
+            if self.board.now.lock().clients[&number].cut == Some(Cut::AtDelivery) {
+                return Ok(());
+            }
         }
     }
 
