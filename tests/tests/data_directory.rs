@@ -204,8 +204,11 @@ fn a_file_system_without_inodes_is_called_that_and_one_without_a_size_is_not_ful
     let files = || (0..100).map(|at| mount.path().join(at.to_string()));
     assert!(files().any(|file| fs::write(file, "").is_err()), "more than 100 files found room");
     fill(&node);
-    let (status, health) = node.http().get("/ping").outcome();
-    assert!(status == 500 && health.contains("no inodes left in "), "{health}");
+    // The failed commit gives the cause. Upkeep adds the directory when it next tries to make a file.
+    wait::until("the node says why it is ill", || {
+        let (status, health) = node.http().get("/ping").outcome();
+        status == 500 && health.contains("no inodes left in ")
+    });
     files().for_each(|file| drop(fs::remove_file(file)));
     wait::until("it is well again", || node.http().get("/ping").status == 200);
 }
