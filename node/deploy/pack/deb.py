@@ -21,10 +21,12 @@ def package(fields, files, scripts):
         "md5sums": "".join(f"{hashlib.md5(content).hexdigest()}  {path}\n" for path, content in regular.items()),
     }
     control = {name: text.encode() for name, text in texts.items() if text} | scripts
+    # xz has a filter that makes x86 code compress better.
+    filters = [{"id": lzma.FILTER_X86}] if fields["Architecture"] == "amd64" else []
     members = {
         "debian-binary": b"2.0\n",
         "control.tar.xz": lzma.compress(tar(control, "./")),
-        "data.tar.xz": lzma.compress(tar(files, "./")),
+        "data.tar.xz": lzma.compress(tar(files, "./"), filters=[*filters, {"id": lzma.FILTER_LZMA2}]),
     }
     archive = b"!<arch>\n"
     for name, content in members.items():
