@@ -172,6 +172,7 @@ impl Replication {
         let runs = self.broker.replicas_of(owner.bits()).flat_map(|key| self.broker.replica_runs(&key));
         let is_small = runs.map(|run| u64::from(run.len)).sum::<u64>() < SMALL;
         self.state.lock().failover.served.insert(owner, (Instant::now(), is_small));
+        self.state.lock().reconsider(owner, view.me());
         let topics = self.serve(owner, view);
         if topics > 0 {
             tracing::warn!("{owner} is away: this node serves its messages, in {topics} topics");

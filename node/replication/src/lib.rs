@@ -154,6 +154,8 @@ impl StreamProgress {
 struct Inbound {
     peer_generation: u64,
     owners: Vec<NodeId>,
+    /// Owners whose messages the sender offers, and this node does not take from it.
+    left_out: Arc<BTreeSet<u64>>,
     /// Whether the sender has finished the handshake.
     has_merged: bool,
     /// Distinguishes it from a later stream of the same node.

@@ -73,7 +73,7 @@ pub(super) async fn serve(
         return put(&mut send, &[Frame::Refuse(why)]).await;
     }
     let (taken, left_out) = replication.divide(from, owners);
-    let (number, stop) = replication.begin_inbound(from, generation, &taken);
+    let (number, stop) = replication.begin_inbound(from, generation, &taken, Arc::clone(&left_out));
     let receiver = Arc::new(Receiver {
         replication: Arc::clone(replication),
         owners: taken,
@@ -251,6 +251,14 @@ impl Receiver {
 }
 
 impl Streams {
+    /// End the streams of nodes that come before `me` in serving `owner`, and were turned down because the owner's own
+    /// stream was still open. They offer its messages again, and this node steps down. Otherwise both would serve for good.
+    pub(super) fn reconsider(&mut self, owner: NodeId, me: NodeId) {
+        self.inbound.retain(|server, stream| {
+            !stream.left_out.contains(&owner.bits()) || rank(owner, *server) < rank(owner, me)
+        });
+    }
+
     fn has_room_for(&self, server: NodeId) -> bool {
         self.inbound.len() < INBOUND_MAX || self.inbound.contains_key(&server)
     }
@@ -297,7 +305,13 @@ impl Replication {
     }
 
     /// Note that a server feeds this node. An earlier stream of the same server ends.
-    fn begin_inbound(&self, from: NodeId, generation: u64, owners: &[NodeId]) -> (u64, Exiting) {
+    fn begin_inbound(
+        &self,
+        from: NodeId,
+        generation: u64,
+        owners: &[NodeId],
+        left_out: Arc<BTreeSet<u64>>,
+    ) -> (u64, Exiting) {
         let (stop, stopped) = exit::channel();
         let mut state = self.state.lock();
         let number = state.inbound.get(&from).map_or(0, |stream| stream.number + 1);
@@ -308,6 +322,7 @@ impl Replication {
             Inbound {
                 peer_generation: generation,
                 owners: owners.to_vec(),
+                left_out,
                 has_merged: false,
                 number,
                 _stop: stop,
@@ -328,16 +343,32 @@ impl Replication {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_server_too_many_finds_room_once_another_has_gone() {
-        let mut state = Streams::default();
-        let stream = || Inbound {
+    fn stream() -> Inbound {
+        Inbound {
             peer_generation: 1,
             owners: Vec::new(),
+            left_out: Arc::default(),
             has_merged: false,
             number: 0,
             _stop: exit::channel().0,
-        };
+        }
+    }
+
+    #[test]
+    fn a_preferred_server_that_was_turned_down_is_heard_again() {
+        let (owner, mut nodes) = (NodeId::new(9), [1, 2, 3, 4].map(NodeId::new));
+        nodes.sort_by_key(|node| rank(owner, *node));
+        let [after, me, before, unrelated] = nodes;
+        let turned_down = || Inbound { left_out: Arc::new([owner.bits()].into()), ..stream() };
+        let mut state = Streams::default();
+        state.inbound.extend([(after, turned_down()), (before, turned_down()), (unrelated, stream())]);
+        state.reconsider(owner, me);
+        assert_eq!(state.inbound.into_keys().collect::<BTreeSet<_>>(), BTreeSet::from([after, unrelated]));
+    }
+
+    #[test]
+    fn a_server_too_many_finds_room_once_another_has_gone() {
+        let mut state = Streams::default();
         state.inbound.extend((0..INBOUND_MAX as u64).map(|server| (NodeId::new(server), stream())));
         let more = NodeId::new(INBOUND_MAX as u64);
         assert!(state.has_room_for(NodeId::new(7)), "it opens its stream again");
