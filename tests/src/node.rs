@@ -11,6 +11,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -25,6 +26,22 @@ pub struct Options {
     open_files_max: Option<u32>,
     program: Option<String>,
     variables: Vec<(&'static str, String)>,
+}
+
+/// A free UDP port that no node of this run has had. The kernel would reuse that of a node which another test has
+/// killed. Its peers still send to it, and the two meshes would merge.
+fn gossip_port() -> u32 {
+    static GIVEN: AtomicU32 = AtomicU32::new(0);
+    let bound = ["/proc/net/udp", "/proc/net/udp6"]
+        .map(|table| std::fs::read_to_string(table).unwrap_or_default())
+        .concat();
+    loop {
+        // Below the kernel's own range, and at another place for each process.
+        let port = 12_000 + (std::process::id() * 97 + GIVEN.fetch_add(1, Ordering::Relaxed)) % 20_000;
+        if !bound.contains(&format!(":{port:04X} ")) {
+            return port;
+        }
+    }
 }
 
 impl Options {
@@ -107,7 +124,7 @@ impl Options {
             "--tcp-address=127.0.0.1:0",
             "--http-address=127.0.0.1:0",
             "--broadcast-address=127.0.0.1",
-            "--gossip-address=127.0.0.1:0",
+            &format!("--gossip-address=127.0.0.1:{}", gossip_port()),
             "--mesh-address=127.0.0.1:0",
             "--segment-size=1MiB",
             "--min-free-disk=0",
