@@ -23,10 +23,11 @@ def package(fields, files, scripts):
     control = {name: text.encode() for name, text in texts.items() if text} | scripts
     # xz has a filter that makes x86 code compress better.
     filters = [{"id": lzma.FILTER_X86}] if fields["Architecture"] == "amd64" else []
+    filters.append({"id": lzma.FILTER_LZMA2, "preset": 8 | lzma.PRESET_EXTREME, "pb": 0, "lc": 4})
     members = {
         "debian-binary": b"2.0\n",
         "control.tar.xz": lzma.compress(tar(control, "./")),
-        "data.tar.xz": lzma.compress(tar(files, "./"), filters=[*filters, {"id": lzma.FILTER_LZMA2}]),
+        "data.tar.xz": lzma.compress(tar(files, "./"), filters=filters),
     }
     archive = b"!<arch>\n"
     for name, content in members.items():
