@@ -91,8 +91,8 @@ pub enum Event {
     DiskFull(bool),
     /// The disk is slow, or back at its usual speed.
     DiskSlow(bool),
-    /// The wall clock jumped.
-    ClockJumped,
+    /// The wall clock jumped by this many milliseconds.
+    ClockJumped(i64),
     /// A bit was flipped at rest.
     Flipped(Hit),
     /// All faults are over and publishers have stopped; the node reports these counts for a channel.

@@ -172,7 +172,7 @@ impl Nemesis {
             }
             Action::ClockJump(millis) => {
                 self.node.machine.jump_clock(millis);
-                self.node.recorder.record(Event::ClockJumped);
+                self.node.recorder.record(Event::ClockJumped(millis));
             }
         }
     }

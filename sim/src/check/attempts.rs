@@ -45,11 +45,24 @@ fn early_defer(ledger: &Ledger<'_>, delivery: &Delivery) -> Option<Finding> {
         !owner.lasted(operation.incarnation, delivery.at) || !ledger.exists(delivery.place, operation);
     let committed = operation.ended_at.map_or(delivery.at, |ended| ended + TICK);
     let until = if by_wall_clock { delivery.at } else { committed };
-    let jumped = owner.jumps.iter().any(|at| (sent_at..=until).contains(at));
+    let jumped = owner.jumps.iter().any(|(at, _)| (sent_at..=until).contains(at));
     let (key, at, owner) = (delivery.key, delivery.at, delivery.owner);
-    (at + TICK < due && !jumped).then(|| {
+    (at + TICK + replica_lead(ledger, delivery, sent_at) < due && !jumped).then(|| {
         Finding::new("I9", format!("message {key:?} of node{owner} was due at {due:?} and came at {at:?}"))
     })
+}
+
+/// The owner stores a due time by its wall clock, and a replica reads it by its own. Return how far ahead the latter
+/// may have been.
+fn replica_lead(ledger: &Ledger<'_>, delivery: &Delivery, sent_at: Duration) -> Duration {
+    if !ledger.may_come_from_replica(delivery, sent_at) {
+        return Duration::ZERO;
+    }
+    let skews = ledger.lives.iter().flat_map(|life| {
+        let jumps = life.jumps.iter().map(|(at, _)| *at).filter(|at| (sent_at..=delivery.at).contains(at));
+        jumps.chain([sent_at]).map(|at| life.skew(at))
+    });
+    Duration::from_millis(skews.max().unwrap_or(0).abs_diff(ledger.lives[delivery.owner].skew(sent_at)))
 }
 
 fn early_requeue(ledger: &Ledger<'_>, first: &Delivery, again: &Delivery) -> Option<Finding> {
@@ -125,6 +138,29 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_may_be_early_by_as_much_as_its_clock_is_ahead_of_the_owners() {
+        for (node, jump, burns, is_early) in [
+            (1, -40, true, false),
+            (0, 40, true, false),
+            (1, -20, true, true),
+            (1, 40, true, true),
+            (1, -40, false, true),
+        ] {
+            let mut scene = Scene::new();
+            scene.event(node, Event::ClockJumped(jump));
+            scene.wait(100);
+            scene.defer(1, 1, 500);
+            if burns {
+                scene.event(1, Event::Burnt);
+            }
+            scene.wait(465);
+            let conn = scene.subscribe(0, ORDERS);
+            scene.deliver(conn, 1, 1);
+            assert_eq!(scene.found(check) == ["I9"], is_early, "{node} {jump} {burns}");
+        }
+    }
+
+    #[test]
     fn a_clock_that_jumped_excuses_an_early_message_after_a_restart_of_its_owner_only() {
         for (jumped, restarted, expected) in
             [(1, None, &["I9"][..]), (1, Some(1), &[]), (1, Some(0), &["I9"]), (0, Some(1), &["I9"])]
@@ -135,7 +171,7 @@ mod tests {
             scene.wait(5);
             scene.event(1, Event::Published(op));
             scene.wait(50);
-            scene.event(jumped, Event::ClockJumped);
+            scene.event(jumped, Event::ClockJumped(700));
             if let Some(node) = restarted {
                 scene.down(node, Down::Crash);
             }

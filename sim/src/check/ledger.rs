@@ -156,6 +156,11 @@ pub enum AnswerKind {
     Touch,
 }
 
+/// Whether replicas may serve an owner's messages at `time` because of `cut`.
+fn fails_over(cut: &Cut, time: Duration) -> bool {
+    (cut.since + FAILOVER_AFTER_CUT..cut.until + RETURNING).contains(&time)
+}
+
 impl<'p> Ledger<'p> {
     /// Sort `records`, which are in order of time.
     #[must_use]
@@ -277,10 +282,20 @@ impl<'p> Ledger<'p> {
     /// since before it heard that this one was finished `at` that time.
     #[must_use]
     pub fn missed_a_finish(&self, at: Duration, again: &Delivery) -> bool {
-        let hands_out =
-            |cut: &Cut| (cut.since + FAILOVER_AFTER_CUT..cut.until + RETURNING).contains(&again.at);
         again.node != again.owner
-            && self.cuts.iter().any(|cut| cut.since < at + COPIED && at < cut.until && hands_out(cut))
+            && self
+                .cuts
+                .iter()
+                .any(|cut| cut.since < at + COPIED && at < cut.until && fails_over(cut, again.at))
+    }
+
+    /// Whether a replica may have served a message that was published at `sent_at`.
+    #[must_use]
+    pub fn may_come_from_replica(&self, delivery: &Delivery, sent_at: Duration) -> bool {
+        let owner = &self.lives[delivery.owner];
+        owner.may_be_failed_over(delivery.at)
+            || owner.burnt.iter().any(|(at, _)| (sent_at..=delivery.at).contains(at))
+            || self.cuts.iter().any(|cut| fails_over(cut, delivery.at))
     }
 
     /// Return each delivery of a message on a channel, paired with the next one.

@@ -37,8 +37,8 @@ pub struct Life {
     pub disk_slow: Vec<(Duration, bool)>,
     /// When its publishers gave up waiting for an answer, to which command, and after how long.
     pub silences: Vec<(Duration, Op, Duration)>,
-    /// When its wall clock jumped.
-    pub jumps: Vec<Duration>,
+    /// When its wall clock jumped, and by how many milliseconds.
+    pub jumps: Vec<(Duration, i64)>,
     /// When its disk was lost, with the number of the last process that used it.
     pub burnt: Vec<(Duration, u32)>,
     /// Whether any bit of its files was flipped.
@@ -128,6 +128,12 @@ impl Life {
         !self.ran(time) || recent.any(|up| self.was_away(just_before(up)))
     }
 
+    /// How many milliseconds its wall clock was ahead at `time`.
+    #[must_use]
+    pub fn skew(&self, time: Duration) -> i64 {
+        self.jumps.iter().filter(|(at, _)| *at <= time).map(|(_, millis)| millis).sum()
+    }
+
     /// How many disks the node had lost when `process` began.
     #[must_use]
     pub fn disks_before(&self, process: u32) -> usize {
@@ -192,7 +198,7 @@ impl Life {
             Event::DiskFull(full) => self.disk_full.push((at, process, *full)),
             Event::DiskSlow(slow) => self.disk_slow.push((at, *slow)),
             Event::Silence(op, waited) => self.silences.push((at, *op, *waited)),
-            Event::ClockJumped => self.jumps.push(at),
+            Event::ClockJumped(millis) => self.jumps.push((at, *millis)),
             Event::Flipped(hit) => {
                 self.flipped = true;
                 self.amnesia |= *hit == Hit::Other;

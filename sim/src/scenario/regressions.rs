@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// All regressions, oldest first.
-pub const REGRESSIONS: [Scenario; 8] = [
+pub const REGRESSIONS: [Scenario; 9] = [
     node(
         "sync-at-seal",
         "a sync that failed while a segment was sealed refused publishes for ever",
@@ -41,6 +41,11 @@ pub const REGRESSIONS: [Scenario; 8] = [
         "refused-pause",
         "a node whose disk refused a pause never paused, if it lost power then",
         refused_pause,
+    ),
+    copies(
+        "slow-clock-burnt",
+        "the checker expected a replica to know that a burnt owner's clock was behind",
+        slow_clock_burnt,
     ),
 ];
 
@@ -112,4 +117,10 @@ fn refused_pause(plan: &mut Plan, dice: &mut Dice) {
         plan.faults.nodes[2]
             .extend([(fails, Action::Sync(Failing::Once)), (fails + dice.millis(30, 90), dark)]);
     }
+}
+
+/// Replicas take over while deferred messages are waiting, whose due times come from a clock that is behind.
+fn slow_clock_burnt(plan: &mut Plan, dice: &mut Dice) {
+    let burn = (dice.millis(4_000, 5_000), Action::Burn { down: dice.millis(20, 200) });
+    plan.faults.nodes[1] = vec![(Duration::from_millis(1), Action::ClockJump(-700)), burn];
 }
