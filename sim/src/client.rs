@@ -1,6 +1,6 @@
 //! A client of the simulated node: the NSQ protocol and single HTTP requests, over turmoil's sockets.
 
-use std::{io, time::Duration};
+use std::{fmt, io, time::Duration};
 
 use bruit_wire::{
     MessageId,
@@ -14,15 +14,18 @@ use tokio::{
 };
 use turmoil::net::TcpStream;
 
-use crate::{
-    body::{self, Key},
-    world::{HTTP_PORT, TCP_PORT},
-};
+use crate::world::{HTTP_PORT, TCP_PORT};
 
 /// Largest frame or HTTP answer that a client takes, bytes.
 const ANSWER_LEN_MAX: usize = 1 << 20;
 
-/// One connection. Its time limit bounds every wait except [`Client::frame`]'s.
+/// How long one request may take.
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection without even a heartbeat for this long is lost.
+const SILENCE: Duration = Duration::from_secs(4);
+
+/// One connection. Its time limit bounds every wait for an answer.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
@@ -41,7 +44,7 @@ pub struct Identify {
 }
 
 /// A message as a consumer receives it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub struct Message {
     /// Its id.
     pub id: MessageId,
@@ -49,8 +52,8 @@ pub struct Message {
     pub attempts: u16,
     /// Its time stamp, nanoseconds since 1970.
     pub timestamp: i64,
-    /// The key in its body, `None` if the body is damaged.
-    pub key: Option<Key>,
+    /// Its body.
+    pub body: Vec<u8>,
 }
 
 impl Message {
@@ -61,7 +64,7 @@ impl Message {
     pub fn read(payload: &[u8]) -> io::Result<Self> {
         let view = MessageView::parse_payload(payload).ok_or(io::ErrorKind::InvalidData)?;
         let id = MessageId::from_hex(view.id).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Self { id, attempts: view.attempts, timestamp: view.timestamp, key: body::read(view.body) })
+        Ok(Self { id, attempts: view.attempts, timestamp: view.timestamp, body: view.body.to_vec() })
     }
 }
 
@@ -111,26 +114,35 @@ impl Client {
         bounded(self.time_limit, self.stream.write_all(commands)).await
     }
 
-    /// Subscribe, and wait for the answer.
-    ///
-    /// # Errors
-    /// As [`Client::send`] and [`Client::answer`], and when the node refuses.
-    pub async fn subscribe(&mut self, topic: &str, channel: &str) -> io::Result<()> {
+    /// Send the commands that `put` writes.
+    pub(crate) async fn tell(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let mut out = Vec::new();
-        nsq::put_subscribe(&mut out, topic, channel);
-        self.send(&out).await?;
-        self.ok().await
+        put(&mut out);
+        self.send(&out).await
     }
 
-    /// Wait for `OK`.
-    ///
-    /// # Errors
-    /// As [`Client::answer`], and when the answer is not `OK`.
-    pub async fn ok(&mut self) -> io::Result<()> {
+    /// Send the command that `put` writes. Fails unless the answer is `OK`.
+    pub(crate) async fn ask(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+        self.tell(put).await?;
         match self.answer().await? {
             (FrameType::Response, body) if body == b"OK" => Ok(()),
             (kind, body) => Err(refused(kind, &body)),
         }
+    }
+
+    /// Wait for the next frame, and return it if it is a message. Any other frame is answered like a heartbeat.
+    pub(crate) async fn message(&mut self) -> io::Result<Option<Message>> {
+        match bounded(SILENCE, self.frame()).await? {
+            (FrameType::Message, payload) => Message::read(&payload).map(Some),
+            _ => self.tell(nsq::put_nop).await.map(|()| None),
+        }
+    }
+
+    /// Wait for the next frame. If it is a message, finish it and return its body.
+    pub(crate) async fn take(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some(message) = self.message().await? else { return Ok(None) };
+        self.tell(|out| nsq::put_finish(out, &message.id.to_hex())).await?;
+        Ok(Some(message.body))
     }
 
     /// Wait for the next frame that is not a heartbeat. Heartbeats are answered.
@@ -172,20 +184,20 @@ impl Client {
 /// Return the JSON that `host` answers to `GET path`.
 ///
 /// # Errors
-/// When the node is not there, does not answer within `time_limit`, or answers anything but JSON.
-pub async fn get_json(host: &str, path: &str, time_limit: Duration) -> io::Result<Value> {
-    match http("GET", host, path, time_limit).await? {
+/// When the node is not there, does not answer in time, or answers anything but JSON.
+pub async fn get_json(host: &str, path: &str) -> io::Result<Value> {
+    match http("GET", host, path).await? {
         (200, body) => serde_json::from_slice(&body).map_err(io::Error::from),
-        (_, body) => Err(refused(FrameType::Error, &body)),
+        (status, body) => Err(refused(status, &body)),
     }
 }
 
 /// Return the status and the body that `host` answers to a request without a body.
 ///
 /// # Errors
-/// When the node is not there, does not answer within `time_limit`, or answers anything but HTTP.
-pub async fn http(method: &str, host: &str, path: &str, time_limit: Duration) -> io::Result<(u16, Vec<u8>)> {
-    let answer = bounded(time_limit, async {
+/// When the node is not there, does not answer in time, or answers anything but HTTP.
+pub async fn http(method: &str, host: &str, path: &str) -> io::Result<(u16, Vec<u8>)> {
+    let answer = bounded(TIMEOUT, async {
         let mut stream = TcpStream::connect((host, HTTP_PORT)).await?;
         let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
@@ -209,6 +221,7 @@ async fn bounded<T>(time_limit: Duration, wait: impl Future<Output = io::Result<
     timeout(time_limit, wait).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-fn refused(kind: FrameType, body: &[u8]) -> io::Error {
+/// Describe an answer by its status or frame type, and its body.
+pub(crate) fn refused(kind: impl fmt::Debug, body: &[u8]) -> io::Error {
     io::Error::other(format!("{kind:?} {}", String::from_utf8_lossy(body)))
 }

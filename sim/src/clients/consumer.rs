@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Phase, Site};
 use crate::{
+    body,
     client::{Client, Identify, Message},
     dice::Dice,
     history::{Conn, Event, Recorder},
@@ -64,7 +65,7 @@ async fn connection(site: &Site, of: plan::Consumer, dice: &mut Dice, phase: Pha
     let time_limit = dice.millis(500, 3_000);
     site.look_up(topic, dice).await?;
     let mut client = Client::connect(site.host(), time_limit, identify).await?;
-    client.subscribe(topic, channel).await?;
+    client.ask(|out| nsq::put_subscribe(out, topic, channel)).await?;
     let recorder = &site.node.recorder;
     let (conn, msg_timeout) = (recorder.new_conn(), client.granted_msg_timeout());
     recorder.record(Event::Subscribed { conn, place: of.place, msg_timeout });
@@ -123,7 +124,9 @@ impl Consumer<'_> {
     async fn take(&mut self, kind: FrameType, body: &[u8]) -> io::Result<()> {
         match kind {
             FrameType::Message => self.message(body).await,
-            FrameType::Response if body == b"_heartbeat_" && !self.silent => self.send(nsq::put_nop).await,
+            FrameType::Response if body == b"_heartbeat_" && !self.silent => {
+                self.client.tell(nsq::put_nop).await
+            }
             FrameType::Response => Ok(()),
             FrameType::Error => {
                 let text = String::from_utf8_lossy(body).into_owned();
@@ -134,7 +137,8 @@ impl Consumer<'_> {
     }
 
     async fn message(&mut self, payload: &[u8]) -> io::Result<()> {
-        let Message { id, attempts, timestamp, key } = Message::read(payload)?;
+        let Message { id, attempts, timestamp, body } = Message::read(payload)?;
+        let key = body::read(&body);
         self.recorder.record(Event::Delivered { conn: self.conn, id, attempts, timestamp, key });
         if self.silent {
             return Ok(());
@@ -158,7 +162,7 @@ impl Consumer<'_> {
             }
             65..75 => {
                 self.recorder.record(Event::Touch(self.conn, id));
-                self.send(|out| nsq::put_touch(out, &id.to_hex())).await?;
+                self.client.tell(|out| nsq::put_touch(out, &id.to_hex())).await?;
                 let delay = self.dice.millis(5, 900);
                 self.plan(delay, Later::Finish(id));
             }
@@ -212,23 +216,17 @@ impl Consumer<'_> {
             self.plan(Duration::from_millis(1), Later::Finish(forgotten));
         }
         self.recorder.record(Event::Finish(self.conn, id));
-        self.send(|out| nsq::put_finish(out, &id.to_hex())).await
+        self.client.tell(|out| nsq::put_finish(out, &id.to_hex())).await
     }
 
     async fn requeue(&mut self, id: MessageId, delay: Duration) -> io::Result<()> {
         self.recorder.record(Event::Requeue(self.conn, id, delay));
         let millis = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
-        self.send(|out| nsq::put_requeue(out, &id.to_hex(), millis)).await
+        self.client.tell(|out| nsq::put_requeue(out, &id.to_hex(), millis)).await
     }
 
     async fn ready(&mut self, count: u64) -> io::Result<()> {
         self.recorder.record(Event::Ready(self.conn, count));
-        self.send(|out| nsq::put_ready(out, count)).await
-    }
-
-    async fn send(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
-        let mut out = Vec::new();
-        put(&mut out);
-        self.client.send(&out).await
+        self.client.tell(|out| nsq::put_ready(out, count)).await
     }
 }

@@ -4,26 +4,22 @@ use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     io,
-    rc::Rc,
     time::Duration,
 };
 
-use bruit_wire::nsq::{self, FrameType};
-use serde_json::Value;
-use tokio::{
-    task::spawn_local,
-    time::{Instant, sleep, timeout},
-};
+use bruit_wire::nsq;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    TIMEOUT,
-    errands::{Errands, take},
+    alongside,
+    errands::{Acknowledged, Errands},
+    retry,
     sums::Sums,
 };
 use crate::{
-    body::Key,
+    body::{self, Key},
     check::Finding,
-    client::{Client, Message, get_json},
+    client::{Client, get_json},
     dice::Dice,
 };
 
@@ -39,19 +35,17 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(20);
 /// What became of the messages.
 #[derive(Default)]
 struct Fates {
-    /// When each was acknowledged.
-    acknowledged: RefCell<BTreeMap<Key, Instant>>,
-    /// Those that a consumer finished, or found among the dead letters.
-    ended: RefCell<BTreeSet<Key>>,
+    acknowledged: Acknowledged,
+    /// Those that a consumer finished.
+    finished: RefCell<BTreeSet<Key>>,
     /// One that was delivered although it was too old, and how old it was.
     too_old: Cell<Option<(Key, Duration)>>,
-    over: Cell<bool>,
 }
 
 impl Errands {
     /// I28, I32, I33 and I35: set policies through one node, and have a consumer of another fail while messages come in.
     pub(super) async fn dead_letters(
-        self: &Rc<Self>,
+        &self,
         topic: &str,
         [node, through]: [usize; 2],
         mut dice: Dice,
@@ -59,46 +53,37 @@ impl Errands {
         for policy in ["max-attempts&value=2", "expire&value=2s+dead"] {
             self.post(&format!("/policies/set?pattern={topic}/{WORK}&key={policy}"), through).await?;
         }
-        let knows = async || match policies(self.host(node)).await?.matches(topic).count() {
-            2 => Ok(()),
-            _ => Err(io::ErrorKind::NotFound.into()),
-        };
-        self.insist(&format!("{} does not hear of the policies", self.host(node)), knows).await?;
-        self.post(&format!("/topic/create?topic={topic}"), node).await?;
-        self.post(&format!("/channel/create?topic={topic}&channel={WORK}"), node).await?;
-        let fates = Rc::new(Fates::default());
-        let (errands, name, of_task) = (self.clone(), topic.to_owned(), fates.clone());
-        spawn_local(async move { errands.write_until(&name, node, &of_task).await });
-        let (errands, name, of_task, own) = (self.clone(), topic.to_owned(), fates.clone(), dice.fork(1));
+        self.until(node, "/policies", |known| known["policies"].to_string().matches(topic).count() == 2)
+            .await?;
+        self.create(topic, WORK, node).await?;
+        let (fates, own, mut sums) = (Fates::default(), dice.fork(1), Sums::default());
         // Where nodes have links, a consumer may be anywhere.
         let places = if self.has_relays() { [node, through] } else { [node; 2] };
-        spawn_local(async move { errands.fail_until(&name, places, &of_task, own).await });
-        let mut sums = Sums::default();
-        while !self.is_healed() {
-            sums.look(self, topic, node).await?;
-            // Others change meanwhile, also while the nodes cannot reach each other.
-            let value = dice.between(1, 9);
-            let _ =
-                self.post(&format!("/policies/set?pattern={topic}&key=keep&value={value}h"), through).await;
-            sleep(dice.millis(100, 1_500)).await;
-        }
-        self.agree_on_policies().await?;
-        fates.over.set(true);
-        self.read_dead_letters(topic, node, &fates).await?;
+        let producer = self.produce(topic, node, 30, &fates.acknowledged);
+        let clients = alongside(producer, self.keep_failing(topic, places, &fates, own));
+        let operator = async {
+            while !self.is_healed() {
+                sums.look(self, topic, node).await?;
+                // Others change meanwhile, also while the nodes cannot reach each other.
+                let keep = format!("/policies/set?pattern={topic}&key=keep&value={}h", dice.between(1, 9));
+                let _ = self.post(&keep, through).await;
+                sleep(dice.millis(100, 1_500)).await;
+            }
+            self.agree_on_policies().await
+        };
+        alongside(clients, operator).await?;
+        let acknowledged: BTreeSet<Key> = fates.acknowledged.take().into_keys().collect();
+        self.note(format!("{topic} had {} messages", acknowledged.len()));
+        let too_old = fates.too_old.get();
+        ensure!(too_old.is_none(), "I33", "a message came to {topic}/{WORK} too old: {too_old:?}");
+        // What was left in the channel dies of age.
+        let unfinished = &acknowledged - &fates.finished.take();
+        self.expect("I28", [topic, DEAD_LETTERS], node, unfinished, SETTLED_WITHIN).await?;
         sums.look(self, topic, node).await
     }
 
-    async fn write_until(&self, topic: &str, node: usize, fates: &Fates) {
-        while !fates.over.get() {
-            if let Ok(key) = self.publish_once(topic, node).await {
-                fates.acknowledged.borrow_mut().insert(key, Instant::now());
-            }
-            sleep(Duration::from_millis(30)).await;
-        }
-    }
-
-    async fn fail_until(&self, topic: &str, places: [usize; 2], fates: &Fates, mut dice: Dice) {
-        while !fates.over.get() {
+    async fn keep_failing(&self, topic: &str, places: [usize; 2], fates: &Fates, mut dice: Dice) {
+        loop {
             let node = places[dice.index(2)];
             if let Ok(mut client) = self.subscribe(topic, WORK, node).await {
                 let until = Instant::now() + dice.millis(50, 5_000);
@@ -111,85 +96,36 @@ impl Errands {
         }
     }
 
-    /// Finish all dead letters until none is missing. What was left in the channel dies of age.
-    async fn read_dead_letters(&self, topic: &str, node: usize, fates: &Fates) -> Result<(), Finding> {
-        let deadline = Instant::now() + SETTLED_WITHIN;
-        let missing = || -> Vec<Key> {
-            let ended = fates.ended.borrow();
-            fates.acknowledged.borrow().keys().filter(|key| !ended.contains(key)).copied().collect()
-        };
-        while !missing().is_empty() && Instant::now() < deadline {
-            if let Ok(mut client) = self.subscribe(topic, DEAD_LETTERS, node).await {
-                while !missing().is_empty()
-                    && Instant::now() < deadline
-                    && let Ok(key) = take(&mut client).await
-                {
-                    fates.ended.borrow_mut().extend(key);
-                }
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-        let count = fates.acknowledged.borrow().len();
-        self.note(format!("{topic} had {count} messages"));
-        if let Some((key, age)) = fates.too_old.get() {
-            let text = format!("message {key} came to {topic}/{WORK} when it was {age:?} old");
-            return Err(Finding::new("I33", text));
-        }
-        let missing = missing();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        let text = format!("{missing:?} of {topic} were neither finished nor are they dead letters");
-        Err(Finding::new("I28", text))
-    }
-
     async fn agree_on_policies(&self) -> Result<(), Finding> {
-        let deadline = Instant::now() + SETTLED_WITHIN;
-        loop {
+        let compare = async || {
             let mut found = BTreeMap::new();
             for host in self.hosts() {
-                found.insert(host, policies(host).await.unwrap_or_else(|error| error.to_string()));
+                let policies = get_json(host, "/policies").await.map(|known| known["policies"].to_string());
+                found.insert(host, policies.unwrap_or_else(|error| error.to_string()));
             }
             let distinct: BTreeSet<&String> = found.values().collect();
-            if distinct.len() == 1 {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                return Err(Finding::new("I32", format!("nodes have different policies: {found:?}")));
-            }
-            sleep(Duration::from_millis(200)).await;
-        }
+            ensure!(distinct.len() == 1, "I32", "nodes have different policies: {found:?}");
+            Ok(())
+        };
+        retry(Instant::now() + SETTLED_WITHIN, 200, compare).await
     }
 }
 
 /// Take a message, and finish it, requeue it, or leave it unanswered.
 async fn fail(client: &mut Client, fates: &Fates, is_direct: bool, dice: &mut Dice) -> io::Result<()> {
-    let Ok(frame) = timeout(Duration::from_secs(1), client.frame()).await else { return Ok(()) };
-    let (kind, payload) = frame?;
-    let mut out = Vec::new();
-    if kind != FrameType::Message {
-        nsq::put_nop(&mut out);
-        return client.send(&out).await;
-    }
-    let message = Message::read(&payload)?;
-    let key = message.key.ok_or(io::ErrorKind::InvalidData)?;
+    let next = timeout(Duration::from_secs(1), client.message()).await.unwrap_or(Ok(None));
+    let Some(message) = next? else { return Ok(()) };
+    let key = body::read(&message.body).ok_or(io::ErrorKind::InvalidData)?;
     let age = fates.acknowledged.borrow().get(&key).map(Instant::elapsed);
     if let Some(age) = age.filter(|age| is_direct && *age > EXPIRE + LATE) {
         fates.too_old.set(Some((key, age)));
     }
     match dice.below(10) {
         0..4 => {
-            nsq::put_finish(&mut out, &message.id.to_hex());
-            fates.ended.borrow_mut().insert(key);
+            fates.finished.borrow_mut().insert(key);
+            client.tell(|out| nsq::put_finish(out, &message.id.to_hex())).await
         }
-        4..8 => nsq::put_requeue(&mut out, &message.id.to_hex(), 0),
-        _ => return Ok(()),
+        4..8 => client.tell(|out| nsq::put_requeue(out, &message.id.to_hex(), 0)).await,
+        _ => Ok(()),
     }
-    client.send(&out).await
-}
-
-/// The policies as a node tells them.
-pub(super) async fn policies(host: &str) -> io::Result<String> {
-    let document: Value = get_json(host, "/policies", TIMEOUT).await?;
-    Ok(document["policies"].to_string())
 }

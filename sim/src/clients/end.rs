@@ -9,7 +9,7 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-use super::{Phase, Site, Snapshot, errands::Errands, publisher};
+use super::{Phase, Site, Snapshot, errands::Errands, publisher, retry};
 use crate::{
     check::Finding,
     dice::Dice,
@@ -145,7 +145,7 @@ impl End {
     /// Wait until no node has an ephemeral channel any more, as all consumers have left.
     async fn forgotten(&self) -> Result<(), String> {
         let deadline = Instant::now() + LET_GO_WITHIN;
-        loop {
+        let look = async || {
             let mut left = Vec::new();
             for site in &self.sites {
                 match Snapshot::held(site.host()).await {
@@ -159,13 +159,9 @@ impl End {
             if left.is_empty() {
                 return Ok(());
             }
-            if Instant::now() > deadline {
-                return Err(format!(
-                    "nobody has consumed for {LET_GO_WITHIN:?}, and there is still {left:?}"
-                ));
-            }
-            sleep(Duration::from_millis(200)).await;
-        }
+            Err(format!("nobody has consumed for {LET_GO_WITHIN:?}, and there is still {left:?}"))
+        };
+        retry(deadline, 200, look).await
     }
 }
 

@@ -10,20 +10,20 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::nsq::{self, FrameType};
+use bruit_wire::nsq;
 use tokio::{
-    task::spawn_local,
-    time::{Instant, sleep, timeout, timeout_at},
+    task::{JoinSet, spawn_local},
+    time::{Instant, sleep, timeout},
 };
 
-use super::{Findings, Snapshot, TIMEOUT};
+use super::{Findings, Snapshot, list, retry};
 use crate::{
     body::{self, Key},
     check::{
         Finding,
         agreement::{Truth, at_rest, soon},
     },
-    client::{Client, Identify, Message, http},
+    client::{Client, Identify, TIMEOUT, http, refused},
     dice::Dice,
     gate::Gate,
     history::{Down, Event},
@@ -37,11 +37,8 @@ const AGREED_WITHIN: Duration = Duration::from_secs(10);
 /// How long after the faults an errand may take, as nodes may take a while to come up.
 const DONE_WITHIN: Duration = Duration::from_secs(40);
 
-pub(super) const IDENTIFY: Identify =
+const IDENTIFY: Identify =
     Identify { msg_timeout: Duration::from_secs(5), heartbeat: Duration::from_secs(1) };
-
-/// A connection without even a heartbeat for this long is lost.
-pub(super) const SILENCE: Duration = Duration::from_secs(4);
 
 /// A topic that only the stranger has.
 const INTRUDER: &str = "intruder";
@@ -51,6 +48,9 @@ const FRESH: [&str; 2] = ["one", "two"];
 
 /// Two channels of a topic. The second one is deleted.
 const DOOMED: [&str; 2] = ["stays", "goes"];
+
+/// When each message was acknowledged.
+pub(super) type Acknowledged = RefCell<BTreeMap<Key, Instant>>;
 
 /// All errands of a run.
 pub(super) struct Errands {
@@ -62,15 +62,6 @@ pub(super) struct Errands {
     findings: Findings,
     /// What all nodes must agree on in the end.
     truth: RefCell<Truth>,
-}
-
-/// A consumer of a channel that is deleted.
-#[derive(Default)]
-struct Doomed {
-    /// Whether it is about to subscribe.
-    connecting: Cell<bool>,
-    /// Whether it has left for good.
-    gone: Cell<bool>,
 }
 
 impl Errands {
@@ -175,11 +166,8 @@ impl Errands {
         self.publish(topic, first).await?;
         // Publish on the second node only once it knows the topic. When two nodes make a topic independently, one
         // may have a clock that is ahead, and then its topic counts as the later one.
-        let knows = async || match Snapshot::topics(self.host(second)).await?.contains(topic) {
-            true => Ok(()),
-            false => Err(io::ErrorKind::NotFound.into()),
-        };
-        if let Ok(Ok(())) = timeout(Duration::from_secs(5), self.insist("it does not know it", knows)).await {
+        let knows = self.until(second, "/topics", |known| list(&known["topics"]).any(|name| name == topic));
+        if let Ok(Ok(())) = timeout(Duration::from_secs(5), knows).await {
             self.publish(topic, second).await?;
             // The node that deletes the topic has to hear of that one too, for the same reason.
             sleep(Duration::from_millis(200)).await;
@@ -201,16 +189,17 @@ impl Errands {
         mut dice: Dice,
     ) -> Result<(), Finding> {
         let [stays, goes] = DOOMED;
-        self.post(&format!("/topic/create?topic={topic}"), first).await?;
-        self.post(&format!("/channel/create?topic={topic}&channel={stays}"), first).await?;
-        let deleting = Gate::default();
-        let consumers = [first, second].map(|node| {
-            let consumer = Rc::new(Doomed { connecting: Cell::new(true), gone: Cell::new(false) });
-            let (errands, topic, deleting) = (self.clone(), topic.to_owned(), deleting.clone());
-            let of_task = consumer.clone();
-            spawn_local(async move { errands.consume_until(&topic, node, &of_task, &deleting).await });
-            consumer
-        });
+        self.create(topic, stays, first).await?;
+        let (deleting, connecting) = (Gate::default(), Rc::new(Cell::new(0)));
+        // They end with this errand, if not before.
+        let mut consumers = JoinSet::new();
+        for node in [first, second] {
+            let (errands, topic) = (self.clone(), topic.to_owned());
+            let (connecting, deleting) = (connecting.clone(), deleting.clone());
+            consumers.spawn_local(async move {
+                errands.consume_doomed(&topic, node, &connecting, &deleting).await
+            });
+        }
         while self.now() < at {
             // A node that does not take the message is going down.
             let node = self.staying[dice.index(self.staying.len())];
@@ -218,11 +207,10 @@ impl Errands {
             sleep(dice.millis(20, 400)).await;
         }
         deleting.open();
-        while consumers.iter().any(|consumer| consumer.connecting.get()) {
+        while connecting.get() > 0 {
             sleep(Duration::from_millis(5)).await;
         }
         if !self.delete(topic, Some(goes), through).await? {
-            consumers.iter().for_each(|consumer| consumer.gone.set(true));
             return Ok(());
         }
         self.truth.borrow_mut().deleted_channels.insert((topic.to_owned(), goes.to_owned()));
@@ -232,31 +220,22 @@ impl Errands {
         self.post(&format!("/channel/pause?topic={topic}&channel={stays}"), through).await?;
         self.truth.borrow_mut().paused.insert((topic.to_owned(), stays.to_owned()));
         self.healed.pass().await;
-        let deadline = Instant::now() + DONE_WITHIN;
-        while !consumers.iter().all(|consumer| consumer.gone.get()) {
-            if Instant::now() > deadline {
-                consumers.iter().for_each(|consumer| consumer.gone.set(true));
-                let text = format!("{topic}/{goes} was deleted, and still has a consumer");
-                return Err(Finding::new("I11", text));
-            }
-            sleep(Duration::from_millis(200)).await;
-        }
+        let gone = timeout(DONE_WITHIN, consumers.join_all()).await.is_ok();
+        ensure!(gone, "I11", "{topic}/{goes} was deleted, and still has a consumer");
         Ok(())
     }
 
     /// Consume the doomed channel of `topic`, reconnecting until the channel is about to be deleted.
-    async fn consume_until(&self, topic: &str, node: usize, consumer: &Doomed, deleting: &Gate) {
+    async fn consume_doomed(&self, topic: &str, node: usize, connecting: &Cell<usize>, deleting: &Gate) {
         while !deleting.is_open() {
-            consumer.connecting.set(true);
+            connecting.update(|count| count + 1);
             let client = self.subscribe(topic, DOOMED[1], node).await;
-            consumer.connecting.set(false);
+            connecting.update(|count| count - 1);
             if let Ok(mut client) = client {
-                while !consumer.gone.get() && take(&mut client).await.is_ok() {}
+                while client.take().await.is_ok() {}
             }
             sleep(Duration::from_millis(50)).await;
         }
-        consumer.connecting.set(false);
-        consumer.gone.set(true);
     }
 
     /// I12: make channels on one node. Once another node knows them, messages published there belong to them.
@@ -275,26 +254,7 @@ impl Errands {
         self.truth.borrow_mut().known.insert(topic.to_owned(), FRESH.map(str::to_owned).into());
         self.healed.pass().await;
         for channel in FRESH {
-            let mut left = keys.clone();
-            let deadline = Instant::now() + AGREED_WITHIN;
-            let taken = timeout_at(deadline, async {
-                while !left.is_empty() {
-                    // Make a lost connection again.
-                    if let Ok(mut client) = self.subscribe(topic, channel, there).await {
-                        while !left.is_empty() {
-                            let Ok(key) = take(&mut client).await else { break };
-                            left.retain(|left| Some(*left) != key);
-                        }
-                    }
-                    sleep(Duration::from_millis(100)).await;
-                }
-            });
-            if taken.await.is_err() {
-                let name = self.host(there);
-                let text =
-                    format!("{name} knew {topic}/{channel} when it took {left:?}, which never came there");
-                return Err(Finding::new("I12", text));
-            }
+            self.expect("I12", [topic, channel], there, keys.clone(), AGREED_WITHIN).await?;
         }
         Ok(())
     }
@@ -319,18 +279,16 @@ impl Errands {
         self.publish(topic, there).await?;
         let published_at = self.now();
         loop {
-            match take(&mut client).await {
+            match client.take().await {
                 Ok(Some(_)) => break,
                 Ok(None) => {}
                 Err(_) => client = self.insist(&what, subscribe).await?,
             }
-            if self.is_late() {
-                let (here, there) = (self.host(here), self.host(there));
-                return Err(Finding::new(
-                    "I24",
-                    format!("what {there} took for {topic} at {published_at:?} never came to {here}"),
-                ));
-            }
+            ensure!(
+                !self.is_late(),
+                "I24",
+                "node{here} never got {topic} from node{there} ({published_at:?})"
+            );
         }
         self.note(format!("{topic} was heard of elsewhere after {:?}", self.now() - published_at));
         Ok(())
@@ -342,7 +300,7 @@ impl Errands {
         let query = format!("topic={topic}&channel={channel}&nodes=here");
         for node in self.staying.iter().map(|at| &self.nodes[*at]) {
             let path = format!("/channel/pause?{query}");
-            if let Ok((200, _)) = http("POST", node.name(), &path, TIMEOUT).await {
+            if let Ok((200, _)) = http("POST", node.name(), &path).await {
                 node.recorder.record(Event::Paused(place, true));
             }
         }
@@ -351,11 +309,9 @@ impl Errands {
         for at in &self.staying {
             self.nodes[*at].recorder.record(Event::Paused(place, false));
             let resume =
-                async || match http("POST", self.host(*at), &format!("/channel/unpause?{query}"), TIMEOUT)
-                    .await?
-                {
+                async || match http("POST", self.host(*at), &format!("/channel/unpause?{query}")).await? {
                     (200 | 404, _) => Ok(()),
-                    answer => Err(refused(answer)),
+                    (status, body) => Err(refused(status, &body)),
                 };
             self.insist(&format!("{} does not resume {query}", self.host(*at)), resume).await?;
         }
@@ -370,10 +326,10 @@ impl Errands {
             None => format!("/topic/delete?topic={topic}"),
             Some(channel) => format!("/channel/delete?topic={topic}&channel={channel}"),
         };
-        let delete = async || match http("POST", self.host(node), &path, TIMEOUT).await? {
+        let delete = async || match http("POST", self.host(node), &path).await? {
             (200, _) => Ok(true),
             (404, _) if self.is_gone(topic, channel).await? => Ok(false),
-            answer => Err(refused(answer)),
+            (status, body) => Err(refused(status, &body)),
         };
         let is_confirmed = self.insist(&format!("{} does not {path}", self.host(node)), delete).await?;
         self.note(format!("{path} done by {}", self.host(node)));
@@ -400,11 +356,16 @@ impl Errands {
         Ok(true)
     }
 
+    pub(super) async fn create(&self, topic: &str, channel: &str, node: usize) -> Result<(), Finding> {
+        self.post(&format!("/topic/create?topic={topic}"), node).await?;
+        self.post(&format!("/channel/create?topic={topic}&channel={channel}"), node).await
+    }
+
     pub(super) async fn post(&self, path: &str, node: usize) -> Result<(), Finding> {
-        let post = async || match http("POST", self.host(node), path, TIMEOUT).await? {
+        let post = async || match http("POST", self.host(node), path).await? {
             // A policy that is not saved yet comes with a warning.
             (200, body) if body.is_empty() || !path.starts_with("/policies/") => Ok(()),
-            answer => Err(refused(answer)),
+            (status, body) => Err(refused(status, &body)),
         };
         self.insist(&format!("{} does not {path}", self.host(node)), post).await
     }
@@ -420,21 +381,64 @@ impl Errands {
 
     pub(super) async fn publish_once(&self, topic: &str, node: usize) -> io::Result<Key> {
         let key = self.nodes[node].recorder.new_key();
-        let mut client = Client::connect(self.host(node), TIMEOUT, IDENTIFY).await?;
-        let mut out = Vec::new();
-        nsq::put_publish(&mut out, topic, &body::write(key, 40));
-        client.send(&out).await?;
-        client.ok().await?;
+        self.ask(node, |out| nsq::put_publish(out, topic, &body::write(key, 40))).await?;
         Ok(key)
     }
 
-    pub(super) async fn subscribe(&self, topic: &str, channel: &str, node: usize) -> io::Result<Client> {
+    /// Publish without end, and note when each message was acknowledged.
+    pub(super) async fn produce(&self, topic: &str, node: usize, pause_ms: u64, acknowledged: &Acknowledged) {
+        loop {
+            if let Ok(key) = self.publish_once(topic, node).await {
+                acknowledged.borrow_mut().insert(key, Instant::now());
+            }
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+    }
+
+    /// Connect to `node`, and have it accept the command that `put` writes.
+    pub(super) async fn ask(&self, node: usize, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<Client> {
         let mut client = Client::connect(self.host(node), TIMEOUT, IDENTIFY).await?;
-        client.subscribe(topic, channel).await?;
-        let mut out = Vec::new();
-        nsq::put_ready(&mut out, 10);
-        client.send(&out).await?;
+        client.ask(put).await?;
         Ok(client)
+    }
+
+    pub(super) async fn subscribe(&self, topic: &str, channel: &str, node: usize) -> io::Result<Client> {
+        let mut client = self.ask(node, |out| nsq::put_subscribe(out, topic, channel)).await?;
+        client.tell(|out| nsq::put_ready(out, 10)).await?;
+        Ok(client)
+    }
+
+    /// Subscribe and run `session`, again and again until a session ends without an error.
+    pub(super) async fn consume(
+        &self,
+        [topic, channel]: [&str; 2],
+        node: usize,
+        mut session: impl AsyncFnMut(Client) -> io::Result<()>,
+    ) {
+        while async { session(self.subscribe(topic, channel, node).await?).await }.await.is_err() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Consume until all that are `left` have come. If they do not come in time, the `invariant` is broken.
+    pub(super) async fn expect(
+        &self,
+        invariant: &'static str,
+        queue: [&str; 2],
+        node: usize,
+        mut left: BTreeSet<Key>,
+        within: Duration,
+    ) -> Result<(), Finding> {
+        let session = async |mut client: Client| {
+            while !left.is_empty() {
+                let key = client.take().await?.as_deref().and_then(body::read);
+                left.retain(|left| Some(*left) != key);
+            }
+            Ok(())
+        };
+        let _ = timeout(within, self.consume(queue, node, session)).await;
+        ensure!(left.is_empty(), invariant, "{left:?} never came to {} at node{node}", queue.join("/"));
+        Ok(())
     }
 
     /// Repeat `attempt` until it succeeds or it is too late. `what` describes the failure.
@@ -443,15 +447,8 @@ impl Errands {
         what: &str,
         attempt: impl AsyncFn() -> io::Result<T>,
     ) -> Result<T, Finding> {
-        loop {
-            match attempt().await {
-                Ok(done) => return Ok(done),
-                Err(error) if self.is_late() => {
-                    return Err(Finding::new("I24", format!("{what}: {error}")));
-                }
-                Err(_) => sleep(Duration::from_millis(100)).await,
-            }
-        }
+        let result = retry(Instant::now() + self.time_left(), 100, attempt).await;
+        result.map_err(|error| Finding::new("I24", format!("{what}: {error}")))
     }
 
     /// Ask all nodes until nothing is wrong with their answers, or time is up.
@@ -460,19 +457,16 @@ impl Errands {
             return;
         }
         let (truth, began) = (self.truth.borrow().clone(), Instant::now());
-        loop {
-            let late = began.elapsed() > AGREED_WITHIN;
+        let ask = async || {
             let wrong = match self.ask_everybody(&truth).await {
                 Ok(snapshots) => judge(&truth, &snapshots),
                 Err(error) => vec![Finding::new("I13", format!("not everybody answers: {error}"))],
             };
-            if wrong.is_empty() {
-                return self.note(format!("all agree after {:?}", began.elapsed()));
-            }
-            if late {
-                return wrong.into_iter().for_each(|finding| self.report(finding));
-            }
-            sleep(Duration::from_millis(200)).await;
+            if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+        };
+        match retry(began + AGREED_WITHIN, 200, ask).await {
+            Ok(()) => self.note(format!("all agree after {:?}", began.elapsed())),
+            Err(wrong) => wrong.into_iter().for_each(|finding| self.report(finding)),
         }
     }
 
@@ -548,27 +542,11 @@ impl Errands {
         sleep(at.saturating_sub(self.now())).await;
     }
 
+    pub(super) fn time_left(&self) -> Duration {
+        (self.plan.faults.end + DONE_WITHIN).saturating_sub(self.now())
+    }
+
     pub(super) fn is_late(&self) -> bool {
-        self.now() > self.plan.faults.end + DONE_WITHIN
+        self.time_left().is_zero()
     }
-}
-
-/// Take the next frame. If it is a message, finish it and return its key.
-pub(super) async fn take(client: &mut Client) -> io::Result<Option<Key>> {
-    let (kind, payload) =
-        timeout(SILENCE, client.frame()).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))?;
-    let mut out = Vec::new();
-    if kind != FrameType::Message {
-        nsq::put_nop(&mut out);
-        client.send(&out).await?;
-        return Ok(None);
-    }
-    let message = Message::read(&payload)?;
-    nsq::put_finish(&mut out, &message.id.to_hex());
-    client.send(&out).await?;
-    Ok(message.key)
-}
-
-fn refused((status, body): (u16, Vec<u8>)) -> io::Error {
-    io::Error::other(format!("{status} {}", String::from_utf8_lossy(&body)))
 }

@@ -1,26 +1,14 @@
 //! An errand about the mesh's own events: they outlive the node that recorded them.
 
-use std::{collections::BTreeSet, io};
+use std::io;
 
-use bruit_wire::nsq::{self, FrameType};
 use serde_json::Value;
-use tokio::time::timeout;
 
-use super::{
-    TIMEOUT,
-    errands::Errands,
-    failover::{RECEIVING, list},
-};
-use crate::{
-    check::Finding,
-    client::{Client, Message, get_json},
-    dice::Dice,
-};
+use super::{errands::Errands, list};
+use crate::{check::Finding, client::get_json, dice::Dice};
 
 const TOPIC: &str = "bruit.events";
 const PAGER: &str = "pager";
-/// Bytes of a message before its body: time stamp, attempts and id.
-const HEADER: usize = 26;
 
 impl Errands {
     /// I38: make changes on `node` and throw it away. Every other node then lists the events once, and a pager gets them.
@@ -32,17 +20,14 @@ impl Errands {
     ) -> Result<(), Finding> {
         let (has_pager, drains) = (dice.chance(500), dice.chance(500));
         if has_pager {
-            self.post(&format!("/topic/create?topic={TOPIC}"), node).await?;
-            self.post(&format!("/channel/create?topic={TOPIC}&channel={PAGER}"), node).await?;
+            self.create(TOPIC, PAGER, node).await?;
         }
         let mut written = Vec::new();
         while written.len() < 3 {
             // A crash may take an event that is not written yet.
             self.post(&format!("/topic/create?topic={topic}"), node).await?;
             written = self.insist("no peek", async || changes(self.host(node), topic).await).await?;
-            if self.is_late() {
-                return Err(Finding::new("I38", format!("{} records no changes", self.host(node))));
-            }
+            ensure!(!self.is_late(), "I38", "node{node} records no changes");
         }
         // Nobody waits for events to be replicated, but they travel ahead of these messages.
         self.publish_some(topic, node).await;
@@ -50,8 +35,7 @@ impl Errands {
         self.until(node, "/mesh/copies?nodes=here", is_replicated).await?;
         self.lose(node, drains).await?;
         for host in self.hosts() {
-            let answer =
-                self.insist("no events", async || get_json(host, "/events?n=10000", TIMEOUT).await).await?;
+            let answer = self.insist("no events", async || get_json(host, "/events?n=10000").await).await?;
             let listed: Vec<Value> = list(&answer["events"]).cloned().collect();
             let peeked = self.insist("no peek", async || changes(host, topic).await).await?;
             let has_each_once =
@@ -76,41 +60,18 @@ impl Errands {
     }
 
     async fn page(&self, events: &[Value], node: usize) -> Result<(), Finding> {
-        let mut client =
-            self.insist("cannot subscribe", async || self.subscribe(TOPIC, PAGER, node).await).await?;
-        let mut left: BTreeSet<String> = events.iter().map(|event| event["id"].to_string()).collect();
-        let receiving = async {
-            while let Ok(event) = next_event(&mut client).await {
-                left.remove(&event["id"].to_string());
-            }
-        };
-        let _ = timeout(RECEIVING, receiving).await;
-        if left.is_empty() {
-            Ok(())
-        } else {
-            Err(Finding::new("I38", format!("{left:?} never reached the pager")))
-        }
+        let id = |body: &[u8]| Some(serde_json::from_slice::<Value>(body).ok()?["id"].take());
+        let paged = self.receive([TOPIC, PAGER], node, id).await?;
+        let left: Vec<_> = events.iter().map(|event| &event["id"]).filter(|id| !paged.contains(id)).collect();
+        ensure!(left.is_empty(), "I38", "{left:?} never reached the pager");
+        Ok(())
     }
 }
 
 /// The events about changes of `topic` that are messages.
 async fn changes(host: &str, topic: &str) -> io::Result<Vec<Value>> {
-    let answer = get_json(host, &format!("/messages?topic={TOPIC}&n=1000&contains={topic}"), TIMEOUT).await?;
+    let answer = get_json(host, &format!("/messages?topic={TOPIC}&n=1000&contains={topic}")).await?;
     let events =
         list(&answer["messages"]).filter_map(|message| serde_json::from_str(message["body"].as_str()?).ok());
     Ok(events.filter(|event: &Value| event["event"] == "change").collect())
-}
-
-/// Take the next message and finish it.
-async fn next_event(client: &mut Client) -> io::Result<Value> {
-    loop {
-        let ((kind, payload), mut out) = (client.frame().await?, Vec::new());
-        if kind == FrameType::Message {
-            nsq::put_finish(&mut out, &Message::read(&payload)?.id.to_hex());
-            client.send(&out).await?;
-            return Ok(serde_json::from_slice(&payload[HEADER..])?);
-        }
-        nsq::put_nop(&mut out);
-        client.send(&out).await?;
-    }
 }

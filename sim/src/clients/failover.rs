@@ -5,14 +5,9 @@ use std::{collections::BTreeSet, io, time::Duration};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{
-    TIMEOUT,
-    dead_letters::policies,
-    errands::{Errands, take},
-    replay::CHANNEL,
-};
+use super::{errands::Errands, list, replay::CHANNEL};
 use crate::{
-    body::Key,
+    body,
     check::Finding,
     client::{get_json, http},
     dice::Dice,
@@ -21,7 +16,7 @@ use crate::{
 /// How long after the faults replicas may take to agree on who serves an owner.
 const SETTLED_AFTER: Duration = Duration::from_secs(15);
 /// How long a consumer stays. Links are retried every two seconds.
-pub(super) const RECEIVING: Duration = Duration::from_secs(4);
+const RECEIVING: Duration = Duration::from_secs(4);
 
 impl Errands {
     /// I36 and I37: give `node` a history and a backlog, and throw it away with or without a drain. Once the faults are
@@ -38,24 +33,21 @@ impl Errands {
         self.until(elsewhere, "/policies", |policies| policies.to_string().contains(topic)).await?;
         self.lose(node, dice.chance(500)).await?;
         let figures = self.insist("no figures", async || self.figures(topic, elsewhere).await).await?;
-        let received = self.receive(topic, elsewhere).await?;
-        if figures != [received.len() as u64; 4] || !backlog.iter().all(|key| received.contains(key)) {
-            let text = format!(
-                "{topic} had {backlog:?} waiting, the figures said {figures:?}, and {received:?} came"
-            );
-            return Err(Finding::new("I36", text));
-        }
+        let received = self.receive([topic, CHANNEL], elsewhere, body::read).await?;
+        let is_right =
+            figures == [received.len() as u64; 4] && backlog.iter().all(|key| received.contains(key));
+        ensure!(
+            is_right,
+            "I36",
+            "{topic} had {backlog:?} waiting, showed {figures:?}, and gave {received:?}"
+        );
         let promised =
             self.insist("no replay", async || self.order_replay(topic, elsewhere, 0).await).await?;
-        let received = self.receive(topic, elsewhere).await?;
+        let received = self.receive([topic, CHANNEL], elsewhere, body::read).await?;
         let distinct = BTreeSet::from_iter(received.iter().copied());
-        if [received.len(), distinct.len()] != [promised; 2] || !distinct.is_superset(&(&history | &backlog))
-        {
-            let text = format!(
-                "{topic} kept {history:?} and {backlog:?}; a replay of {promised} brought {received:?}"
-            );
-            return Err(Finding::new("I37", text));
-        }
+        let kept = &history | &backlog;
+        let is_right = [received.len(), distinct.len()] == [promised; 2] && distinct.is_superset(&kept);
+        ensure!(is_right, "I37", "{topic} kept {kept:?}; a replay of {promised} brought {received:?}");
         Ok(())
     }
 
@@ -84,7 +76,7 @@ impl Errands {
         [node, elsewhere]: [usize; 2],
     ) -> Result<(), Finding> {
         let keys = self.make_history(topic, node).await?;
-        while !self.is_healed() && policies(self.host(node)).await.is_ok() {
+        while !self.is_healed() && get_json(self.host(node), "/policies").await.is_ok() {
             sleep(Duration::from_millis(200)).await;
         }
         // Until a replica takes over there is nothing to replay, and the answer says so.
@@ -100,7 +92,7 @@ impl Errands {
         if promised < keys.len() {
             return Ok(());
         }
-        self.take_all(topic, elsewhere, &keys, "I27").await
+        self.expect("I27", [topic, CHANNEL], elsewhere, keys, self.time_left()).await
     }
 
     /// Wait until a node's answer is as wanted.
@@ -111,7 +103,7 @@ impl Errands {
         wanted: impl Fn(&Value) -> bool,
     ) -> Result<(), Finding> {
         let ask = async || {
-            let answer = get_json(self.host(node), path, TIMEOUT).await?;
+            let answer = get_json(self.host(node), path).await?;
             if wanted(&answer) { Ok(()) } else { Err(io::Error::other(answer.to_string())) }
         };
         self.insist(&format!("{} still answers {path} with", self.host(node)), ask).await
@@ -120,7 +112,7 @@ impl Errands {
     /// Replay everything. Return how many messages that is.
     async fn order_replay(&self, topic: &str, node: usize, rate: u64) -> io::Result<usize> {
         let path = format!("/messages/give?topic={topic}&channel={CHANNEL}&from=-1h&rate={rate}");
-        let answer: Value = serde_json::from_slice(&http("POST", self.host(node), &path, TIMEOUT).await?.1)?;
+        let answer: Value = serde_json::from_slice(&http("POST", self.host(node), &path).await?.1)?;
         Ok(list(&answer["done"]).filter_map(|part| part["messages"].as_u64()).sum::<u64>() as usize)
     }
 
@@ -134,29 +126,29 @@ impl Errands {
         };
         let mut stats = 0;
         for host in self.hosts() {
-            stats += depth(get_json(host, &format!("/stats?format=json&topic={topic}"), TIMEOUT).await?);
+            stats += depth(get_json(host, &format!("/stats?format=json&topic={topic}")).await?);
         }
-        let get =
-            async |path: &str| get_json(self.host(node), &format!("{path}topic={topic}"), TIMEOUT).await;
+        let get = async |path: &str| get_json(self.host(node), &format!("{path}topic={topic}")).await;
         let peeked = list(&get(&format!("/messages?n=1000&channel={CHANNEL}&")).await?["messages"]).count();
         Ok([stats, depth(get("/mesh/queues?").await?), depth(get("/ui/data?fresh=1&").await?), peeked as u64])
     }
 
-    /// Finish all messages that come within a few seconds.
-    async fn receive(&self, topic: &str, node: usize) -> Result<Vec<Key>, Finding> {
+    /// Finish all messages that come within a few seconds, and `read` their bodies.
+    pub(super) async fn receive<T>(
+        &self,
+        [topic, channel]: [&str; 2],
+        node: usize,
+        read: fn(&[u8]) -> Option<T>,
+    ) -> Result<Vec<T>, Finding> {
         let mut client =
-            self.insist("cannot subscribe", async || self.subscribe(topic, CHANNEL, node).await).await?;
+            self.insist("cannot subscribe", async || self.subscribe(topic, channel, node).await).await?;
         let mut received = Vec::new();
         let receiving = async {
-            while let Ok(key) = take(&mut client).await {
-                received.extend(key);
+            while let Ok(body) = client.take().await {
+                received.extend(body.as_deref().and_then(read));
             }
         };
         let _ = timeout(RECEIVING, receiving).await;
         Ok(received)
     }
-}
-
-pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }

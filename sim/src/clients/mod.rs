@@ -1,5 +1,14 @@
 //! The clients of the nodes, and the phases of a run as they see them.
 
+/// End an errand with a finding unless the condition holds.
+macro_rules! ensure {
+    ($holds:expr, $invariant:expr, $($text:tt)+) => {
+        if !$holds {
+            return Err(Finding::new($invariant, format!($($text)+)));
+        }
+    };
+}
+
 mod consumer;
 mod dead_letters;
 mod end;
@@ -24,6 +33,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::{
     sync::Notify,
     task::spawn_local,
@@ -45,9 +55,6 @@ use crate::{
 
 /// Findings that clients report themselves, beside those from the history.
 pub type Findings = Arc<Mutex<Vec<Finding>>>;
-
-/// How long one request may take.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The phases of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,15 +169,11 @@ impl Site {
         let staying = self.plan.nodes.staying();
         let asked = &self.plan.nodes.names()[staying[dice.index(staying.len())]];
         let path = format!("/lookup?topic={}", topic.replace('#', "%23"));
-        let found = get_json(asked, &path, TIMEOUT).await;
-        let is_named = found.as_ref().is_ok_and(|found| {
-            let here = |producer: &serde_json::Value| {
-                producer["broadcast_address"] == self.node.address.to_string()
-                    && producer["tcp_port"] == TCP_PORT
-            };
-            found["producers"].as_array().is_some_and(|producers| producers.iter().any(here))
-        });
-        if is_named {
+        let found = get_json(asked, &path).await;
+        let is_here = |producer: &Value| {
+            producer["broadcast_address"] == self.node.address.to_string() && producer["tcp_port"] == TCP_PORT
+        };
+        if found.is_ok_and(|found| list(&found["producers"]).any(is_here)) {
             return Ok(());
         }
         // Real clients ask once a minute. The run has no time for that.
@@ -180,21 +183,9 @@ impl Site {
 
     /// Return the node's counts for the channels whose messages are promised to be kept.
     async fn counts(&self, deadline: Instant) -> Result<Vec<(Place, Counts)>, String> {
-        loop {
-            match get_json(self.host(), "/stats?format=json&include_clients=false", TIMEOUT).await {
-                Ok(stats) => return Ok(self.read_counts(&stats)),
-                Err(error) if Instant::now() > deadline => {
-                    return Err(format!("{} gives no statistics: {error}", self.host()));
-                }
-                Err(_) => sleep(Duration::from_millis(50)).await,
-            }
-        }
-    }
-
-    fn read_counts(&self, stats: &serde_json::Value) -> Vec<(Place, Counts)> {
-        let named = |list: &serde_json::Value, key: &str, name: &str| {
-            list.as_array().and_then(|list| list.iter().find(|entry| entry[key] == name).cloned())
-        };
+        let stats = retry(deadline, 50, async || Snapshot::stats(self.host()).await).await;
+        let stats = stats.map_err(|error| format!("{} gives no statistics: {error}", self.host()))?;
+        let named = |all: &Value, key: &str, name: &str| list(all).find(|entry| entry[key] == name).cloned();
         let of = |place: Place| {
             let topic = named(&stats["topics"], "topic_name", &self.plan.topic(place.topic).name)?;
             let channel = named(&topic["channels"], "channel_name", &self.plan.channel(place).name)?;
@@ -202,8 +193,36 @@ impl Site {
             let (depth, in_flight) = (count("depth"), count("in_flight_count"));
             Some((place, Counts { depth, in_flight, deferred: count("deferred_count") }))
         };
-        self.plan.kept_places().filter_map(of).collect()
+        Ok(self.plan.kept_places().filter_map(of).collect())
     }
+}
+
+/// Repeat `attempt` until it succeeds, or fails although it began after the `deadline`.
+async fn retry<T, E>(
+    deadline: Instant,
+    pause_ms: u64,
+    attempt: impl AsyncFn() -> Result<T, E>,
+) -> Result<T, E> {
+    loop {
+        let is_last = Instant::now() >= deadline;
+        match attempt().await {
+            Err(_) if !is_last => sleep(Duration::from_millis(pause_ms)).await,
+            result => return result,
+        }
+    }
+}
+
+/// Run the endless `background` until `work` is done.
+async fn alongside<T>(background: impl Future, work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        done = work => done,
+        _ = background => unreachable!("background clients never end"),
+    }
+}
+
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
 }
 
 struct Active(Arc<AtomicUsize>);

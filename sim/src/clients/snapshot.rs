@@ -7,7 +7,6 @@ use std::{
 
 use serde_json::Value;
 
-use super::TIMEOUT;
 use crate::client::{get_json, http};
 
 /// The answers of one node.
@@ -35,17 +34,17 @@ impl Snapshot {
     /// # Errors
     /// When the node does not answer, or not in NSQ's form.
     pub async fn take(host: &str, others: &BTreeSet<String>) -> io::Result<Self> {
-        let members = get_json(host, "/mesh/members", TIMEOUT).await?;
+        let members = get_json(host, "/mesh/members").await?;
         let members = entries(&members, "members")?
             .map(|member| (text(&member["gossip_address"]), text(&member["state"])));
         // A machine in the place of one that burnt has its address. The last entry counts.
         let mut members: Vec<(String, String)> = members.collect();
         members.sort_by_key(|(_, state)| state == "alive");
-        let topics: BTreeSet<String> = texts(&get_json(host, "/topics", TIMEOUT).await?, "topics")?;
+        let topics: BTreeSet<String> = texts(&get_json(host, "/topics").await?, "topics")?;
         let (mut channels, mut producers) = (BTreeMap::new(), BTreeMap::new());
         for topic in topics.union(others) {
             let query = topic.replace('#', "%23");
-            let (status, body) = http("GET", host, &format!("/lookup?topic={query}"), TIMEOUT).await?;
+            let (status, body) = http("GET", host, &format!("/lookup?topic={query}")).await?;
             if status == 404 {
                 continue;
             }
@@ -53,7 +52,7 @@ impl Snapshot {
             producers.insert(topic.clone(), entries(&found, "producers")?.map(address).collect());
             channels.insert(topic.clone(), Self::channels(host, topic).await?);
         }
-        let nodes = get_json(host, "/nodes", TIMEOUT).await?;
+        let nodes = get_json(host, "/nodes").await?;
         let nodes = entries(&nodes, "producers")?;
         let nodes: io::Result<_> = nodes.map(|node| Ok((address(node), texts(node, "topics")?))).collect();
         let (held, paused) = (Self::held(host).await?, Self::paused(host).await?);
@@ -68,12 +67,8 @@ impl Snapshot {
         })
     }
 
-    /// Return the topics that the node names.
-    ///
-    /// # Errors
-    /// As [`Snapshot::take`].
-    pub async fn topics(host: &str) -> io::Result<BTreeSet<String>> {
-        texts(&get_json(host, "/topics", TIMEOUT).await?, "topics")
+    pub(super) async fn stats(host: &str) -> io::Result<Value> {
+        get_json(host, "/stats?format=json&include_clients=false").await
     }
 
     /// Return the topics that the node holds itself, with their channels.
@@ -81,7 +76,7 @@ impl Snapshot {
     /// # Errors
     /// As [`Snapshot::take`].
     pub async fn held(host: &str) -> io::Result<BTreeMap<String, BTreeSet<String>>> {
-        let stats = get_json(host, "/stats?format=json&include_clients=false", TIMEOUT).await?;
+        let stats = Self::stats(host).await?;
         let held = entries(&stats, "topics")?.map(|topic| {
             let channels = entries(topic, "channels")?.map(|channel| text(&channel["channel_name"]));
             Ok((text(&topic["topic_name"]), channels.collect()))
@@ -91,7 +86,7 @@ impl Snapshot {
 
     /// Return the paused channels that the node holds, with their topics.
     async fn paused(host: &str) -> io::Result<BTreeSet<(String, String)>> {
-        let stats = get_json(host, "/stats?format=json&include_clients=false", TIMEOUT).await?;
+        let stats = Self::stats(host).await?;
         let mut paused = BTreeSet::new();
         for topic in entries(&stats, "topics")? {
             let channels = entries(topic, "channels")?.filter(|channel| channel["paused"] == true);
@@ -107,7 +102,7 @@ impl Snapshot {
     /// As [`Snapshot::take`], and when there is no such topic.
     pub async fn channels(host: &str, topic: &str) -> io::Result<BTreeSet<String>> {
         let path = format!("/channels?topic={}", topic.replace('#', "%23"));
-        texts(&get_json(host, &path, TIMEOUT).await?, "channels")
+        texts(&get_json(host, &path).await?, "channels")
     }
 }
 

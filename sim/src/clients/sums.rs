@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{TIMEOUT, errands::Errands};
+use super::{errands::Errands, list};
 use crate::{check::Finding, client::get_json};
 
 /// What each channel said first in a process of the node.
@@ -20,21 +20,18 @@ impl Sums {
     pub(super) async fn look(&mut self, errands: &Errands, topic: &str, node: usize) -> Result<(), Finding> {
         let life = errands.life(node);
         let path = format!("/stats?format=json&include_clients=false&topic={topic}");
-        let Ok(stats) = get_json(errands.host(node), &path, TIMEOUT).await else { return Ok(()) };
+        let Ok(stats) = get_json(errands.host(node), &path).await else { return Ok(()) };
         if life != errands.life(node) {
             return Ok(());
         }
         if life != self.life {
             *self = Self { life, ..Self::default() };
         }
-        for channel in stats["topics"][0]["channels"].as_array().into_iter().flatten() {
+        for channel in list(&stats["topics"][0]["channels"]) {
             let (name, sum) = (channel["channel_name"].to_string(), sum(channel));
             // Nothing can have happened to a channel that was not there before.
             let begun = *self.begun.entry(name.clone()).or_insert(sum);
-            if sum != begun {
-                let text = format!("{topic}/{name} does not add up: {} in {channel}", sum - begun);
-                return Err(Finding::new("I35", text));
-            }
+            ensure!(sum == begun, "I35", "{topic}/{name} does not add up: {} in {channel}", sum - begun);
         }
         Ok(())
     }
