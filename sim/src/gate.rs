@@ -1,43 +1,29 @@
 //! A gate that opens once. Not a `watch` channel, which wakes its receivers in an order drawn from tokio's own
 //! randomness.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::Arc;
 
-use tokio::sync::Notify;
+use bruit_env::Rising;
 
 /// Closed until it is opened. Cheap to clone; all clones are the same gate.
 #[derive(Debug, Clone, Default)]
-pub struct Gate(Arc<Inner>);
-
-#[derive(Debug, Default)]
-struct Inner {
-    open: AtomicBool,
-    opened: Notify,
-}
+pub struct Gate(Arc<Rising>);
 
 impl Gate {
     /// Open it for good. Waiting tasks go on in the order in which they came.
     pub fn open(&self) {
-        if !self.0.open.swap(true, Ordering::Relaxed) {
-            self.0.opened.notify_waiters();
-        }
+        self.0.raise(1);
     }
 
     /// Whether it is open.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.0.open.load(Ordering::Relaxed)
+        self.0.now() > 0
     }
 
     /// Wait until it is open.
     pub async fn pass(&self) {
-        let opened = self.0.opened.notified();
-        if !self.is_open() {
-            opened.await;
-        }
+        self.0.reaches(1).await;
     }
 }
 

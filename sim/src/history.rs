@@ -1,6 +1,6 @@
 //! What happened, as the clients and the nemeses of all nodes saw it. Checkers read nothing else.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_wire::MessageId;
 use parking_lot::Mutex;
@@ -151,7 +151,7 @@ pub struct Record {
 }
 
 /// Records what happens to one node. Cheap to clone; the recorders of all nodes write to the same history.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Recorder {
     trace: Trace,
     node: usize,
@@ -160,7 +160,7 @@ pub struct Recorder {
     state: Arc<Mutex<Events>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Events {
     records: Vec<Record>,
     /// Number of each node's current process.
@@ -241,12 +241,6 @@ impl Recorder {
     #[must_use]
     pub fn take(&self) -> Vec<Record> {
         std::mem::take(&mut self.state.lock().records)
-    }
-}
-
-impl fmt::Debug for Recorder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Recorder").finish_non_exhaustive()
     }
 }
 

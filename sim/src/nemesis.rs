@@ -114,7 +114,7 @@ impl Nemesis {
 
     /// React to the effects of earlier actions: a frozen disk, a process that ended, a pause that is over.
     fn notice(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
-        let (ended, retired) = (self.node.status.shared.lock().ended, self.node.status.retired.is_open());
+        let (ended, retired) = (self.node.status.lock().ended, self.node.retired.is_open());
         match self.state {
             NodeStatus::Down(until) if now >= until && !retired => self.start(sim),
             NodeStatus::Down(_) => {}
@@ -180,7 +180,7 @@ impl Nemesis {
     /// Tell the process to end.
     fn end(&mut self, how: Ending, until: Duration) {
         self.state = NodeStatus::Ending(until);
-        let shared = self.node.status.shared.lock();
+        let shared = self.node.status.lock();
         match how {
             Ending::Stop => shared.stop.open(),
             Ending::Crash => drop(shared.kill.send_replace(Some(Down::Crash))),
@@ -252,7 +252,7 @@ impl Nemesis {
             self.node.recorder.record(Event::DiskFull(false));
             self.node.recorder.record(Event::DiskSlow(false));
         }
-        let serving = self.node.status.shared.lock().serving;
+        let serving = self.node.status.lock().serving;
         if self.state == NodeStatus::Up && serving {
             self.node.recorder.record(Event::Fault("none any more".to_owned()));
             self.healed.open();

@@ -18,7 +18,7 @@ use crate::{
     dice::Dice,
     disk::SimDisk,
     gate::Gate,
-    history::{Down, Recorder},
+    history::{Down, Event, Recorder},
     nemesis::Nemesis,
     plan::{Joining, Plan, Stranger},
     process::{Life, Process, host},
@@ -39,21 +39,16 @@ pub struct Node {
     /// Its address.
     pub address: IpAddr,
     /// What its host reports to the nemesis.
-    pub status: NodeStatus,
+    pub(crate) status: Arc<Mutex<Status>>,
+    /// Opens when the machine is thrown away.
+    pub(crate) retired: Gate,
     /// Records what happens to it.
     pub recorder: Recorder,
 }
 
-/// What a node's host reports to the nemesis.
-#[derive(Debug, Clone, Default)]
-pub struct NodeStatus {
-    /// Opens when the machine is thrown away.
-    pub(crate) retired: Gate,
-    pub(crate) shared: Arc<Mutex<Shared>>,
-}
-
+/// The state of a node's current process, and the ways to end it.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(crate) struct Status {
     pub(crate) ended: bool,
     pub(crate) serving: bool,
     pub(crate) stop: Gate,
@@ -66,26 +61,11 @@ impl Node {
     pub fn name(&self) -> &str {
         self.machine.host()
     }
-}
 
-impl NodeStatus {
-    /// Begin a new process. Return the gate that opens when the process is asked to stop, and the receiver that
-    /// says how it is killed.
-    #[must_use]
-    pub fn started(&self) -> (Gate, watch::Receiver<Option<Down>>) {
-        let mut shared = self.shared.lock();
-        *shared = Shared::default();
-        (shared.stop.clone(), shared.kill.subscribe())
-    }
-
-    /// Note that the process serves clients.
+    /// Report that its process serves clients.
     pub fn serves(&self) {
-        self.shared.lock().serving = true;
-    }
-
-    /// Note that nothing is left of the process.
-    pub fn ended(&self) {
-        self.shared.lock().ended = true;
+        self.recorder.record(Event::Serving);
+        self.status.lock().serving = true;
     }
 }
 
@@ -115,7 +95,7 @@ pub(crate) fn raise(
             machine = machine.with_a_common_name();
         }
         let recorder = recorder.of(at, name);
-        let node = Node { machine, address, status: NodeStatus::default(), recorder };
+        let node = Node { machine, address, status: Arc::default(), retired: Gate::default(), recorder };
         let start = host(software, config, node.clone());
         let starts_at = plan.nodes.starts.get(at).copied().unwrap_or_default();
         // turmoil runs a host as soon as it is added.

@@ -10,8 +10,8 @@ use bruit_node::Config;
 
 use crate::{
     gate::Gate,
-    history::{Down, Event, Recorder},
-    nodes::{Node, NodeStatus},
+    history::{Down, Event},
+    nodes::{Node, Status},
 };
 
 /// The arguments of [`bruit_node::run`] for one process of the node.
@@ -24,22 +24,7 @@ pub struct Process {
     /// Opens when the process is asked to stop.
     pub stopped: Gate,
     /// To be told when the process serves clients.
-    pub ready: Serving,
-}
-
-/// Takes the report that a process of the node serves clients.
-#[derive(Debug)]
-pub struct Serving {
-    recorder: Recorder,
-    status: NodeStatus,
-}
-
-impl Serving {
-    /// Report that the process serves clients.
-    pub fn tell(&self) {
-        self.recorder.record(Event::Serving);
-        self.status.serves();
-    }
+    pub node: Node,
 }
 
 /// A process of the node. The future ends when the process does.
@@ -53,15 +38,16 @@ pub(crate) fn host(
     node: Node,
 ) -> impl Fn() -> Pin<Box<dyn Future<Output = turmoil::Result>>> {
     move || {
-        let (config, Node { machine, address, status, recorder }) = (config.clone(), node.clone());
+        let (config, node, status) = (config.clone(), node.clone(), Status::default());
         // Now, not at the first poll: the process may be told to end before that.
-        recorder.record(Event::Started);
-        let (stopped, mut killed) = status.started();
+        node.recorder.record(Event::Started);
+        let (stopped, mut killed) = (status.stop.clone(), status.kill.subscribe());
+        *node.status.lock() = status;
         Box::pin(async move {
+            let Node { machine, address, status, recorder, .. } = node.clone();
             let env = machine.env(recorder.incarnation());
             let failures = machine.disk().failures();
-            let ready = Serving { recorder: recorder.clone(), status: status.clone() };
-            let mut life = software(Process { config, env, stopped, ready });
+            let mut life = software(Process { config, env, stopped, node });
             let down = tokio::select! {
                 biased;
                 down = killed.wait_for(Option::is_some) => down.ok().and_then(|down| *down).unwrap_or(Down::Crash),
@@ -86,7 +72,7 @@ pub(crate) fn host(
             }
             drop(life);
             machine.end_tasks();
-            status.ended();
+            status.lock().ended = true;
             pending().await
         })
     }
@@ -94,6 +80,6 @@ pub(crate) fn host(
 
 /// Run the real node.
 pub fn bruit(process: Process) -> Life {
-    let Process { config, env, stopped, ready } = process;
-    Box::pin(async move { Ok(bruit_node::run(config, env, stopped.pass(), |_| ready.tell()).await?) })
+    let Process { config, env, stopped, node } = process;
+    Box::pin(async move { Ok(bruit_node::run(config, env, stopped.pass(), |_| node.serves()).await?) })
 }

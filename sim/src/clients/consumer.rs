@@ -31,7 +31,7 @@ pub(super) async fn run(site: Site, consumer: plan::Consumer, mut dice: Dice) {
                 drop(active);
                 sleep(dice.millis(1, 100)).await;
             }
-            Phase::Quiet => site.phases.end_of(Phase::Quiet).await,
+            Phase::Quiet => site.end_of(Phase::Quiet).await,
             Phase::Over => return,
         }
     }
@@ -104,7 +104,7 @@ impl Consumer<'_> {
             let planned_at = self.later.keys().next().map_or(given_up_at, |(at, _)| *at);
             tokio::select! {
                 biased;
-                () = site.phases.end_of(phase) => {}
+                () = site.end_of(phase) => {}
                 frame = self.client.frame() => {
                     let (kind, body) = frame?;
                     self.heard_at = Instant::now();

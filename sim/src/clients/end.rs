@@ -46,7 +46,7 @@ impl End {
         if let Err(why) = self.drain().await {
             self.sites[0].record(Event::Stuck(why));
         }
-        self.sites[0].phases.set(Phase::Over);
+        self.sites[0].begin(Phase::Over);
         // turmoil fails unless connections end before their host does.
         self.sites[0].all_gone().await;
         if let Err(why) = self.forgotten().await {
@@ -61,7 +61,7 @@ impl End {
             publisher::probe(site, topic, deadline).await?;
         }
         sleep(Duration::from_millis(300)).await;
-        self.sites[0].phases.set(Phase::Quiet);
+        self.sites[0].begin(Phase::Quiet);
         self.sites[0].all_gone().await;
         let mut waiting: BTreeMap<Place, u64> = BTreeMap::new();
         for (site, held) in self.sites.iter().zip(self.let_go().await?) {
@@ -73,7 +73,7 @@ impl End {
         // Earlier deliveries must have an earlier time than this event.
         sleep(Duration::from_millis(5)).await;
         self.sites[0].record(Event::Draining);
-        self.sites[0].phases.set(Phase::Drain);
+        self.sites[0].begin(Phase::Drain);
         if self.sites[0].plan.nodes.refuses_alone {
             sleep(FAILOVER_WITHIN).await;
         }

@@ -494,12 +494,12 @@ impl Errands {
 
     /// Kill the process of a node. Another one starts soon.
     pub(super) fn crash(&self, node: usize) {
-        self.nodes[node].status.shared.lock().kill.send_replace(Some(Down::Crash));
+        self.nodes[node].status.lock().kill.send_replace(Some(Down::Crash));
     }
 
     /// End a node for good, as if its machine were thrown away.
     pub(super) fn throw_away(&self, node: usize) {
-        self.nodes[node].status.retired.open();
+        self.nodes[node].retired.open();
     }
 
     pub(super) fn is_healed(&self) -> bool {

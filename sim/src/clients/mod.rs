@@ -25,17 +25,14 @@ mod watch;
 
 use std::{
     io,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use bruit_env::Rising;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{
-    sync::Notify,
     task::spawn_local,
     time::{Instant, sleep},
 };
@@ -56,7 +53,7 @@ use crate::{
 /// Findings that clients report themselves, beside those from the history.
 pub type Findings = Arc<Mutex<Vec<Finding>>>;
 
-/// The phases of a run.
+/// The phases of a run, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// Publish and consume, with all the trouble that clients make.
@@ -69,13 +66,6 @@ enum Phase {
     Over,
 }
 
-/// The current phase, and a notification when it changes. Not a `watch` channel, which wakes its receivers in an
-/// order drawn from tokio's own randomness.
-struct Phases {
-    current: Mutex<Phase>,
-    changed: Notify,
-}
-
 /// A node as its clients use it. Cheap to clone.
 #[derive(Clone)]
 struct Site {
@@ -83,20 +73,22 @@ struct Site {
     /// Number of the node.
     at: usize,
     node: Node,
-    phases: Arc<Phases>,
-    /// Number of clients, on all nodes, that are connected or about to be.
-    active: Arc<AtomicUsize>,
+    phase: Arc<Rising>,
+    /// Each client, on any node, has a weak reference to this while it is connected or about to be.
+    active: Arc<()>,
 }
 
 /// Run all clients until everything that the nodes hold after `healed` opened is delivered, or delivery has
 /// failed.
 pub(crate) async fn run(plan: Arc<Plan>, nodes: Vec<Node>, dice: Dice, healed: Gate, findings: Findings) {
-    let phases = Arc::new(Phases { current: Mutex::new(Phase::Busy), changed: Notify::new() });
-    let active = Arc::new(AtomicUsize::new(0));
-    let site = |at: usize| {
-        let (plan, node, phases, active) = (plan.clone(), nodes[at].clone(), phases.clone(), active.clone());
-        Site { plan, at, node, phases, active }
+    let first = Site {
+        plan: plan.clone(),
+        at: 0,
+        node: nodes[0].clone(),
+        phase: Arc::default(),
+        active: Arc::default(),
     };
+    let site = |at: usize| Site { at, node: nodes[at].clone(), ..first.clone() };
     let mut label = 0;
     let mut own_dice = || {
         label += 1;
@@ -116,27 +108,18 @@ pub(crate) async fn run(plan: Arc<Plan>, nodes: Vec<Node>, dice: Dice, healed: G
     End { sites, errands }.reach(own_dice()).await;
 }
 
-impl Phases {
-    fn set(&self, phase: Phase) {
-        *self.current.lock() = phase;
-        self.changed.notify_waiters();
-    }
-
-    /// Wait until the phase is no longer `phase`.
-    async fn end_of(&self, phase: Phase) {
-        loop {
-            let changed = self.changed.notified();
-            if *self.current.lock() != phase {
-                return;
-            }
-            changed.await;
-        }
-    }
-}
-
 impl Site {
     fn phase(&self) -> Phase {
-        *self.phases.current.lock()
+        [Phase::Busy, Phase::Quiet, Phase::Drain, Phase::Over][self.phase.now() as usize]
+    }
+
+    /// Begin a later phase, on all nodes.
+    fn begin(&self, phase: Phase) {
+        self.phase.raise(phase as u64);
+    }
+
+    async fn end_of(&self, phase: Phase) {
+        self.phase.reaches(phase as u64 + 1).await;
     }
 
     /// Return turmoil's name for the node's host.
@@ -149,14 +132,13 @@ impl Site {
     }
 
     /// Count the caller as active until the returned value is dropped.
-    fn enter(&self) -> Active {
-        self.active.fetch_add(1, Ordering::Relaxed);
-        Active(self.active.clone())
+    fn enter(&self) -> Weak<()> {
+        Arc::downgrade(&self.active)
     }
 
     /// Wait until no client is connected or about to be.
     async fn all_gone(&self) {
-        while self.active.load(Ordering::Relaxed) > 0 {
+        while Arc::weak_count(&self.active) > 0 {
             sleep(Duration::from_millis(2)).await;
         }
     }
@@ -223,12 +205,4 @@ async fn alongside<T>(background: impl Future, work: impl Future<Output = T>) ->
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
-}
-
-struct Active(Arc<AtomicUsize>);
-
-impl Drop for Active {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
 }

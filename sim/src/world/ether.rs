@@ -7,7 +7,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -17,13 +16,13 @@ use parking_lot::Mutex;
 use crate::trace::Trace;
 
 /// The network of one run. Cheap to clone; all clones are the same network.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Ether {
     trace: Trace,
     state: Arc<Mutex<Links>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Links {
     names: BTreeMap<String, Vec<IpAddr>>,
     cut: BTreeSet<(IpAddr, IpAddr)>,
@@ -192,11 +191,5 @@ impl Ether {
 
     pub(super) fn trace(&self) -> &Trace {
         &self.trace
-    }
-}
-
-impl fmt::Debug for Ether {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ether").finish_non_exhaustive()
     }
 }

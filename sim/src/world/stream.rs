@@ -1,7 +1,7 @@
 //! Streams: turmoil's, with reads and writes that occasionally move fewer bytes than they could.
 
 use std::{
-    fmt, io,
+    io,
     net::SocketAddr,
     pin::Pin,
     task::{Context, Poll, ready},
@@ -140,11 +140,5 @@ impl AsyncWrite for SimWriter {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().writer).poll_shutdown(cx)
-    }
-}
-
-impl fmt::Debug for SimListener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimListener").finish_non_exhaustive()
     }
 }

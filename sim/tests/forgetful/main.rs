@@ -74,12 +74,12 @@ fn judge(seed: u64, scenario: &str) -> Verdict {
 
 /// Run a node without a disk.
 fn forgetful(process: Process) -> Life {
-    let Process { config, env, stopped, ready } = process;
+    let Process { config, env, stopped, node } = process;
     Box::pin(async move {
         let queue = Arc::new(Mutex::new(Queue::default()));
         let mut tcp = env.net.listen(config.tcp_address).await?;
         let mut http = env.net.listen(config.http_address.expect("the simulation serves HTTP")).await?;
-        ready.tell();
+        node.serves();
         let owners = AtomicU64::new(0);
         loop {
             tokio::select! {
