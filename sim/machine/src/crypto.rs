@@ -3,7 +3,7 @@
 //!
 //! Anyone can compute these keys. This is for the simulation only.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::{
@@ -12,7 +12,6 @@ use rustls::{
         ActiveKeyExchange, CryptoProvider, GetRandomFailed, SecureRandom, SharedSecret, SupportedKxGroup,
         ring,
     },
-    ffdhe_groups::FfdheGroup,
 };
 use x25519_dalek::{PublicKey, StaticSecret};
 
@@ -23,17 +22,12 @@ use crate::dice::Dice;
 /// rustls wants `'static` sources of randomness, so each process leaks a few hundred bytes.
 pub fn provider(dice: Dice) -> Arc<CryptoProvider> {
     let chance: &'static Chance = Box::leak(Box::new(Chance(Mutex::new(dice))));
-    let group: &'static X25519 = Box::leak(Box::new(X25519(chance)));
-    Arc::new(CryptoProvider { kx_groups: vec![group], secure_random: chance, ..ring::default_provider() })
+    Arc::new(CryptoProvider { kx_groups: vec![chance], secure_random: chance, ..ring::default_provider() })
 }
 
+/// A source of random bytes and of key pairs.
+#[derive(Debug)]
 struct Chance(Mutex<Dice>);
-
-impl fmt::Debug for Chance {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Chance")
-    }
-}
 
 impl SecureRandom for Chance {
     fn fill(&self, buf: &mut [u8]) -> Result<(), GetRandomFailed> {
@@ -42,20 +36,13 @@ impl SecureRandom for Chance {
     }
 }
 
-#[derive(Debug)]
-struct X25519(&'static Chance);
-
-impl SupportedKxGroup for X25519 {
+impl SupportedKxGroup for Chance {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
         let mut bytes = [0; 32];
-        self.0.fill(&mut bytes)?;
+        self.fill(&mut bytes)?;
         let secret = StaticSecret::from(bytes);
         let public = PublicKey::from(&secret);
         Ok(Box::new(Exchange { secret, public }))
-    }
-
-    fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
-        None
     }
 
     fn name(&self) -> NamedGroup {
@@ -81,10 +68,6 @@ impl ActiveKeyExchange for Exchange {
 
     fn pub_key(&self) -> &[u8] {
         self.public.as_bytes()
-    }
-
-    fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
-        None
     }
 
     fn group(&self) -> NamedGroup {

@@ -1,7 +1,7 @@
 //! The disk as one process sees it: the node's `Disk` and `DiskFile`, with delays, random outcomes and faults.
 
 use std::{
-    future::{Future, pending},
+    future::pending,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::{
     DiskState, SimDisk, Writing,
-    fault::{input_output_error, stale_handle, storage_full},
+    fault::{Pace, input_output_error, stale_handle, storage_full},
     names::InodeId,
 };
-use crate::dice::digest;
+use crate::dice::{Dice, digest};
 
 /// A process's access to the disk. It ends with the process.
 #[derive(Debug, Clone)]
@@ -98,17 +98,30 @@ impl Mount {
         if state.epoch == self.epoch { Ok(state) } else { Err(stale_handle()) }
     }
 
+    /// Do an operation that takes effect all at once, after a delay that `takes` draws.
+    fn timed<'a, T: Send + 'a>(
+        &'a self,
+        op: Op<'a>,
+        takes: fn(Pace, &mut Dice) -> Duration,
+        effect: impl FnOnce(&mut DiskState) -> io::Result<T> + Send + 'a,
+    ) -> BoxFut<'a, io::Result<T>> {
+        Box::pin(async move {
+            let freeze = self.begin(op).await?;
+            let delay = self.state().map(|mut state| takes(state.faults.pace, &mut state.dice))?;
+            self.take(delay, freeze).await;
+            let result = effect(&mut *self.state()?);
+            freeze.hold().await;
+            result
+        })
+    }
+
     /// Do an operation that takes no time of its own, such as one on names or lengths.
-    async fn quick<T>(
-        &self,
-        op: Op<'_>,
-        effect: impl FnOnce(&mut DiskState) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let freeze = self.begin(op).await?;
-        self.take(Duration::ZERO, freeze).await;
-        let result = effect(&mut *self.state()?);
-        freeze.hold().await;
-        result
+    fn quick<'a, T: Send + 'a>(
+        &'a self,
+        op: Op<'a>,
+        effect: impl FnOnce(&mut DiskState) -> io::Result<T> + Send + 'a,
+    ) -> BoxFut<'a, io::Result<T>> {
+        self.timed(op, |_, _| Duration::ZERO, effect)
     }
 }
 
@@ -122,7 +135,7 @@ impl Freeze {
 
 impl Disk for Mount {
     fn open<'a>(&'a self, path: &'a Path, how: Open) -> BoxFut<'a, io::Result<Arc<dyn DiskFile>>> {
-        boxed(async move {
+        Box::pin(async move {
             let found = self.quick(Op::Open(path, how), |state| state.open(path, how));
             let inode = found.await?;
             let _opened = self.state()?.inodes.get(&inode).map(|inode| Arc::clone(&inode.opened));
@@ -132,7 +145,7 @@ impl Disk for Mount {
     }
 
     fn list<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<Vec<DirEntry>>> {
-        boxed(self.quick(Op::List(dir), move |state| {
+        self.quick(Op::List(dir), move |state| {
             if !state.names.is_dir(dir) {
                 return Err(io::ErrorKind::NotFound.into());
             }
@@ -141,64 +154,45 @@ impl Disk for Mount {
                 len: state.inodes.get(&id).map_or(0, |inode| inode.len() as u64),
             };
             Ok(state.names.files_in(dir).map(entry).collect())
-        }))
+        })
     }
 
     fn create_dir_all<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        boxed(self.quick(Op::MakeDir(dir), move |state| {
+        self.quick(Op::MakeDir(dir), move |state| {
             state.names.make_dir(dir);
             Ok(())
-        }))
+        })
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        boxed(async move {
-            let effect = |state: &mut DiskState| {
-                state.wear.files_made += 1;
-                found(state.names.rename(from, to))
-            };
-            self.quick(Op::Rename(from, to), effect).await
+        self.quick(Op::Rename(from, to), |state| {
+            state.wear.files_made += 1;
+            found(state.names.rename(from, to))
         })
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        boxed(async move {
-            let effect = |state: &mut DiskState| {
-                state.wear.files_removed += 1;
-                found(state.names.unlink(path))
-            };
-            self.quick(Op::Remove(path), effect).await
+        self.quick(Op::Remove(path), |state| {
+            state.wear.files_removed += 1;
+            found(state.names.unlink(path))
         })
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        boxed(async move {
-            let freeze = self.begin(Op::SyncDir(dir)).await?;
-            let delay = {
-                let mut state = self.state()?;
-                let pace = state.faults.pace;
-                pace.sync(&mut state.dice)
-            };
-            self.take(delay, freeze).await;
-            {
-                let mut state = self.state()?;
-                if state.roll(|faults| &mut faults.sync) {
-                    state.wear.failed_syncs += 1;
-                    return Err(input_output_error());
-                }
-                state.names.sync_dir(dir);
-                let reachable = state.names.reachable();
-                state
-                    .inodes
-                    .retain(|id, inode| reachable.contains(id) || Arc::strong_count(&inode.opened) > 1);
+        self.timed(Op::SyncDir(dir), Pace::sync, |state| {
+            if state.roll(|faults| &mut faults.sync) {
+                state.wear.failed_syncs += 1;
+                return Err(input_output_error());
             }
-            freeze.hold().await;
+            state.names.sync_dir(dir);
+            let reachable = state.names.reachable();
+            state.inodes.retain(|id, inode| reachable.contains(id) || Arc::strong_count(&inode.opened) > 1);
             Ok(())
         })
     }
 
     fn lock(&self, path: PathBuf) -> BoxFut<'_, io::Result<Box<dyn DirLock>>> {
-        boxed(async move {
+        Box::pin(async move {
             let effect = |state: &mut DiskState| {
                 if state.locks.contains_key(&path) {
                     return Err(io::ErrorKind::WouldBlock.into());
@@ -212,7 +206,7 @@ impl Disk for Mount {
     }
 
     fn free_bytes<'a>(&'a self, _dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
-        boxed(self.quick(Op::FreeBytes, |state| Ok(state.free_bytes())))
+        self.quick(Op::FreeBytes, |state| Ok(state.free_bytes()))
     }
 }
 
@@ -309,7 +303,7 @@ impl DiskFile for File {
         data: AlignedBuf,
         sync: bool,
     ) -> BoxFut<'_, (AlignedBuf, io::Result<()>)> {
-        boxed(async move {
+        Box::pin(async move {
             let mut result = self.write(offset, data.as_slice()).await;
             if sync && result.is_ok() {
                 result = self.sync_data().await;
@@ -319,41 +313,31 @@ impl DiskFile for File {
     }
 
     fn read_at(&self, offset: u64, len: usize) -> BoxFut<'_, io::Result<Bytes>> {
-        boxed(async move {
-            let op = Op::Read { file: self.inode, offset, len };
-            let freeze = self.mount.begin(op).await?;
-            let delay = self.effect(|state| Ok(state.faults.pace.transfer(&mut state.dice)))?;
-            self.mount.take(delay, freeze).await;
-            let bytes = self.effect(|state| {
-                if state.roll(|faults| &mut faults.read) {
-                    return Err(input_output_error());
-                }
-                let cache = state.inodes.get(&self.inode).map_or(&[][..], super::Inode::cache);
-                let start = usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len());
-                Ok(Bytes::copy_from_slice(&cache[start..start.saturating_add(len).min(cache.len())]))
-            })?;
-            freeze.hold().await;
-            Ok(bytes)
+        self.mount.timed(Op::Read { file: self.inode, offset, len }, Pace::transfer, move |state| {
+            if state.roll(|faults| &mut faults.read) {
+                return Err(input_output_error());
+            }
+            let cache = state.inodes.get(&self.inode).map_or(&[][..], super::Inode::cache);
+            let start = usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len());
+            Ok(Bytes::copy_from_slice(&cache[start..start.saturating_add(len).min(cache.len())]))
         })
     }
 
     fn sync(&self) -> BoxFut<'_, io::Result<()>> {
-        boxed(self.sync_data())
+        Box::pin(self.sync_data())
     }
 
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>> {
-        boxed(async move {
-            let effect =
-                |state: &mut DiskState| state.set_len(self.inode, usize::try_from(len).unwrap_or(usize::MAX));
-            self.mount.quick(Op::SetLen { file: self.inode, len }, effect).await
-        })
+        let op = Op::SetLen { file: self.inode, len };
+        self.mount
+            .quick(op, move |state| state.set_len(self.inode, usize::try_from(len).unwrap_or(usize::MAX)))
     }
 
     fn size(&self) -> BoxFut<'_, io::Result<u64>> {
         let inode = self.inode;
-        boxed(self.mount.quick(Op::Size(inode), move |state| {
+        self.mount.quick(Op::Size(inode), move |state| {
             Ok(state.inodes.get(&inode).map_or(0, |inode| inode.len() as u64))
-        }))
+        })
     }
 }
 
@@ -417,8 +401,4 @@ impl DiskState {
 
 fn found(found: bool) -> io::Result<()> {
     if found { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
-}
-
-fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFut<'a, T> {
-    Box::pin(future)
 }

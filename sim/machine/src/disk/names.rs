@@ -136,12 +136,6 @@ impl Names {
         self.live = self.durable.clone();
     }
 
-    /// Whether a power loss could undo a change of a name.
-    #[must_use]
-    pub fn has_unsynced_changes(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
     fn change(&mut self, path: &Path, change: Change) {
         self.live.apply(&change);
         let dir = path.parent().unwrap_or(path).to_owned();
