@@ -1,20 +1,18 @@
 //! The command line: runs seeds, reports the results, and says how to repeat a failure.
 
 use std::{
-    fmt,
     io::{self, Write},
     process::ExitCode,
-    time::Duration,
 };
 
 use bruit_swarm::cli::{SwarmArgs, swarm};
-use bruit_sweep::{Outcome, Seeds, no_scenario};
+use bruit_sweep::{Seeds, no_scenario};
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
     explain::{shrink, story},
     process::bruit,
-    run::{Verdict, run},
+    run::run,
     scenario::{SCENARIOS, Scenario, regressions::REGRESSIONS},
 };
 
@@ -106,34 +104,4 @@ fn run_command(args: &RunArgs) -> io::Result<ExitCode> {
         }
         verdict
     })
-}
-
-/// Totals over runs of nodes.
-#[derive(Default)]
-pub struct Sum {
-    acked: usize,
-    crashes: usize,
-}
-
-impl fmt::Display for Sum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} messages acked, {} crashes", self.acked, self.crashes)
-    }
-}
-
-impl Outcome for Verdict {
-    type Sum = Sum;
-
-    fn is_good(&self) -> bool {
-        self.is_good()
-    }
-
-    fn took(&self) -> Duration {
-        self.took
-    }
-
-    fn add_to(&self, sum: &mut Sum) {
-        sum.acked += self.tally.acked;
-        sum.crashes += self.tally.crashes;
-    }
 }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_sweep::write_findings;
+use bruit_sweep::{Outcome, write_findings};
 
 use crate::{
     check::Finding,
@@ -58,17 +58,17 @@ pub struct Tally {
     pub exits: usize,
 }
 
-impl Verdict {
-    /// Whether there are no findings.
-    #[must_use]
-    pub fn is_good(&self) -> bool {
+impl Outcome for Verdict {
+    fn is_good(&self) -> bool {
         self.findings.is_empty()
     }
 
-    /// Return the command that repeats this run.
-    #[must_use]
-    pub fn replay(&self) -> String {
-        format!("cargo run -p bruit-sim -- run --seed {} --scenario {}", self.seed, self.scenario)
+    fn figures(&self) -> Vec<(f64, &'static str)> {
+        vec![
+            (self.tally.acked as f64, "messages acked"),
+            (self.tally.crashes as f64, "crashes"),
+            (self.took.as_secs_f64(), "s simulated"),
+        ]
     }
 }
 
@@ -104,7 +104,7 @@ impl fmt::Display for Verdict {
             wear.files_made,
             wear.files_removed,
         )?;
-        write_findings(f, &self.findings, &self.replay())?;
+        write_findings(f, &self.findings, &format!("run --seed {} --scenario {}", self.seed, self.scenario))?;
         f.write_str(&self.explanation)
     }
 }

@@ -8,6 +8,7 @@ use bruit_sim::{
     run::{Verdict, run, run_software},
     scenario::{Scenario, regressions::REGRESSIONS},
 };
+use bruit_sweep::Outcome;
 
 /// Assert that each scenario of a kind gives the same run twice.
 fn assert_same_twice(kind: &str) {

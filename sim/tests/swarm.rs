@@ -14,6 +14,7 @@ use bruit_swarm::{
     scenario::{SCENARIOS, Scenario},
     software::Software,
 };
+use bruit_sweep::Outcome;
 use bytes::Bytes;
 
 /// What is wrong with a [`Liar`].

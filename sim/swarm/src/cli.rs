@@ -1,13 +1,13 @@
 //! `bruit-sim swarm`: runs seeds of a swarm, or measures its figures.
 
-use std::{fmt, io, process::ExitCode, time::Duration};
+use std::{io, process::ExitCode};
 
-use bruit_sweep::{Outcome, Seeds, no_scenario};
+use bruit_sweep::{Seeds, no_scenario};
 use clap::Args;
 
 use super::{
     report::report,
-    run::{Verdict, run, usual_nodes},
+    run::{run, usual_nodes},
     scenario::{SCENARIOS, Scenario},
 };
 
@@ -36,7 +36,7 @@ pub struct SwarmArgs {
 pub fn swarm(args: &SwarmArgs) -> io::Result<ExitCode> {
     let seeds = &args.seeds;
     if let Some(only) = &args.report {
-        report(only, seeds.first(), seeds.count(), seeds.workers())?;
+        report(only, seeds)?;
         return Ok(ExitCode::SUCCESS);
     }
     let scenarios = match args.scenario.as_deref().unwrap_or(seeds.usual_scenario()) {
@@ -45,36 +45,4 @@ pub fn swarm(args: &SwarmArgs) -> io::Result<ExitCode> {
     };
     let nodes = |seed| args.nodes.unwrap_or_else(|| usual_nodes(seed)).max(1);
     seeds.run(&scenarios, |seed, scenario, print| run(seed, scenario, nodes(seed), print))
-}
-
-/// Totals over runs of swarms.
-#[derive(Default)]
-pub struct Sum {
-    nodes: usize,
-    datagrams: u64,
-    exchanges: u64,
-}
-
-impl fmt::Display for Sum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} nodes, {} datagrams, {} exchanges", self.nodes, self.datagrams, self.exchanges)
-    }
-}
-
-impl Outcome for Verdict {
-    type Sum = Sum;
-
-    fn is_good(&self) -> bool {
-        self.is_good()
-    }
-
-    fn took(&self) -> Duration {
-        self.took
-    }
-
-    fn add_to(&self, sum: &mut Sum) {
-        sum.nodes += self.nodes;
-        sum.datagrams += self.datagrams;
-        sum.exchanges += self.exchanges;
-    }
 }

@@ -2,13 +2,10 @@
 
 use std::{
     io::{self, Write},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    thread,
     time::{Duration, Instant},
 };
+
+use bruit_sweep::Seeds;
 
 use super::{
     figures::Sample,
@@ -233,7 +230,7 @@ fn steady(seed: u64, nodes: usize) -> Vec<f64> {
 /// # Errors
 ///
 /// When standard output cannot be written.
-pub fn report(only: &str, first: u64, seeds: Option<u64>, workers: u64) -> io::Result<()> {
+pub fn report(only: &str, chosen: &Seeds) -> io::Result<()> {
     let mut out = io::stdout();
     writeln!(
         out,
@@ -242,10 +239,14 @@ pub fn report(only: &str, first: u64, seeds: Option<u64>, workers: u64) -> io::R
     let is_name = FIGURES.iter().any(|figure| figure.name == only);
     let wanted = |name: &str| if is_name { name == only } else { name.starts_with(only) };
     for figure in FIGURES.iter().filter(|figure| wanted(figure.name)) {
-        let seeds = seeds.unwrap_or(figure.seeds);
+        let seeds = chosen.count().unwrap_or(figure.seeds);
         #[expect(clippy::disallowed_methods, reason = "tells how long the measurement took")]
         let begin = Instant::now();
-        let mut values = values(figure, first, seeds, workers);
+        let mut values = Vec::new();
+        chosen.each(seeds, figure.measure, |measured| {
+            values.extend(measured);
+            Ok(())
+        })?;
         values.sort_by(f64::total_cmp);
         writeln!(
             out,
@@ -262,25 +263,6 @@ pub fn report(only: &str, first: u64, seeds: Option<u64>, workers: u64) -> io::R
         out.flush()?;
     }
     Ok(())
-}
-
-fn values(figure: &Figure, first: u64, seeds: u64, workers: u64) -> Vec<f64> {
-    let (next, values) = (AtomicU64::new(0), Mutex::new(Vec::new()));
-    thread::scope(|scope| {
-        for _ in 0..workers.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let index = next.fetch_add(1, Ordering::Relaxed);
-                    if index >= seeds {
-                        break;
-                    }
-                    let measured = (figure.measure)(first + index);
-                    values.lock().unwrap_or_else(PoisonError::into_inner).extend(measured);
-                }
-            });
-        }
-    });
-    values.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Return the value at or below which this part of `sorted` lies.

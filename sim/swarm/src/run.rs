@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use bruit_gossip::Profile;
 use bruit_machine::{dice::Dice, panics::PanicWatch};
-use bruit_sweep::{Finding, write_findings};
+use bruit_sweep::{Finding, Outcome, write_findings};
 
 use super::{
     check::{check, unequal_notes},
@@ -217,20 +217,18 @@ impl Stage {
     }
 }
 
-impl Verdict {
-    /// Whether there are no findings.
-    #[must_use]
-    pub fn is_good(&self) -> bool {
+impl Outcome for Verdict {
+    fn is_good(&self) -> bool {
         self.findings.is_empty()
     }
 
-    /// Return the command that repeats this run.
-    #[must_use]
-    pub fn replay(&self) -> String {
-        format!(
-            "cargo run -p bruit-sim -- swarm --seed {} --scenario {} --nodes {}",
-            self.seed, self.scenario, self.nodes
-        )
+    fn figures(&self) -> Vec<(f64, &'static str)> {
+        vec![
+            (self.nodes as f64, "nodes"),
+            (self.datagrams as f64, "datagrams"),
+            (self.exchanges as f64, "exchanges"),
+            (self.took.as_secs_f64(), "s simulated"),
+        ]
     }
 }
 
@@ -251,6 +249,8 @@ impl fmt::Display for Verdict {
             self.trace_hash,
             self.events,
         )?;
-        write_findings(f, &self.findings, &self.replay())
+        let replay =
+            format!("swarm --seed {} --scenario {} --nodes {}", self.seed, self.scenario, self.nodes);
+        write_findings(f, &self.findings, &replay)
     }
 }

@@ -3,13 +3,13 @@
 use std::{
     fmt,
     io::{self, Write},
+    iter,
     process::ExitCode,
     sync::{
-        Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
+        mpsc,
     },
     thread,
-    time::Duration,
 };
 
 use clap::Args;
@@ -46,38 +46,25 @@ pub struct Seeds {
     seeds: Option<u64>,
     /// How many seeds to run in parallel.
     #[arg(long, default_value_t = 2)]
-    workers: u64,
+    workers: usize,
     /// Print every event of the run.
     #[arg(long)]
     trace: bool,
 }
 
 /// The result of a run, as a sweep needs it.
-pub trait Outcome: fmt::Display {
-    /// Totals over several runs, shown after the numbers of passed and failed runs.
-    type Sum: Default + Send + fmt::Display;
-
+pub trait Outcome: fmt::Display + Send {
     /// Whether there are no findings.
     fn is_good(&self) -> bool;
 
-    /// Simulated time.
-    fn took(&self) -> Duration;
-
-    fn add_to(&self, sum: &mut Self::Sum);
+    /// The figures that a sweep adds up, each with the words that follow its total.
+    fn figures(&self) -> Vec<(f64, &'static str)>;
 }
 
 impl Seeds {
-    pub fn first(&self) -> u64 {
-        self.seed.unwrap_or(1)
-    }
-
     /// Return the number of seeds, if the command line gives one.
     pub const fn count(&self) -> Option<u64> {
         self.seeds
-    }
-
-    pub const fn workers(&self) -> u64 {
-        self.workers
     }
 
     /// Return the default scenario. Many seeds take all scenarios in turn.
@@ -90,74 +77,58 @@ impl Seeds {
     ///
     /// # Errors
     /// When standard output cannot be written.
-    pub fn run<S: Copy + Sync, V: Outcome>(
+    pub fn run<S: Sync, V: Outcome>(
         &self,
         scenarios: &[S],
         run: impl Fn(u64, &S, bool) -> V + Sync,
     ) -> io::Result<ExitCode> {
-        let jobs: Vec<(u64, S)> =
-            (self.first()..).zip(scenarios.iter().copied().cycle()).take(self.wanted()).collect();
-        match jobs.as_slice() {
-            [(seed, scenario)] => {
-                let verdict = run(*seed, scenario, self.trace);
-                write!(io::stdout(), "{verdict}")?;
-                Ok(exit_code(usize::from(!verdict.is_good())))
-            }
-            jobs => self.sweep(jobs, |(seed, scenario)| run(*seed, scenario, false)),
+        let (first, count) = (self.seed.unwrap_or(1), self.seeds.unwrap_or(1));
+        let run = |seed| run(seed, &scenarios[(seed - first) as usize % scenarios.len()], self.trace);
+        if count == 1 {
+            let verdict = run(first);
+            write!(io::stdout(), "{verdict}")?;
+            return Ok(exit_code(usize::from(!verdict.is_good())));
         }
-    }
-
-    fn wanted(&self) -> usize {
-        usize::try_from(self.seeds.unwrap_or(1)).unwrap_or(usize::MAX)
-    }
-
-    /// Run all `jobs`, some in parallel. Each run is deterministic by itself, whatever its thread and whatever
-    /// runs beside it.
-    fn sweep<J: Sync, V: Outcome>(&self, jobs: &[J], run: impl Fn(&J) -> V + Sync) -> io::Result<ExitCode> {
-        let next = AtomicU64::new(0);
-        let done = Mutex::new(Done::<V::Sum>::default());
-        let work = || -> io::Result<()> {
-            loop {
-                let index = usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap_or(usize::MAX);
-                let Some(job) = jobs.get(index) else { return Ok(()) };
-                let verdict = run(job);
-                done.lock().unwrap_or_else(PoisonError::into_inner).add(&verdict, jobs.len())?;
+        let (mut runs, mut failed, mut totals) = (0_usize, 0, Vec::new());
+        self.each(count, run, |verdict| {
+            runs += 1;
+            let mut figures = verdict.figures();
+            figures.iter_mut().zip(&totals).for_each(|((figure, _), (total, _))| *figure += total);
+            totals = figures;
+            if !verdict.is_good() {
+                failed += 1;
+                write!(io::stdout(), "{verdict}")?;
             }
-        };
-        thread::scope(|scope| {
-            let threads: Vec<_> = (0..self.workers.max(1)).map(|_| scope.spawn(work)).collect();
-            // A panic outside a simulation is a bug in this program.
-            let mut joined = threads.into_iter().map(|thread| thread.join());
-            joined
-                .try_for_each(|joined| joined.unwrap_or_else(|_| Err(io::Error::other("a worker panicked"))))
+            if runs.is_multiple_of(20) {
+                writeln!(io::stdout(), "{runs} of {count} seeds, {failed} failed")?;
+            }
+            Ok(())
         })?;
-        let Done { runs, failed, sum, seconds } = done.into_inner().unwrap_or_else(PoisonError::into_inner);
-        writeln!(io::stdout(), "{} passed, {failed} failed; {sum}, {seconds:.0} s simulated", runs - failed)?;
+        let totals: Vec<_> = totals.iter().map(|(total, what)| format!("{total:.0} {what}")).collect();
+        writeln!(io::stdout(), "{} passed, {failed} failed; {}", runs - failed, totals.join(", "))?;
         Ok(exit_code(failed))
     }
-}
 
-#[derive(Default)]
-struct Done<S> {
-    runs: usize,
-    failed: usize,
-    sum: S,
-    seconds: f64,
-}
-
-impl<S> Done<S> {
-    fn add<V: Outcome<Sum = S>>(&mut self, verdict: &V, of: usize) -> io::Result<()> {
-        self.runs += 1;
-        self.failed += usize::from(!verdict.is_good());
-        self.seconds += verdict.took().as_secs_f64();
-        verdict.add_to(&mut self.sum);
-        if !verdict.is_good() {
-            write!(io::stdout(), "{verdict}")?;
-        }
-        if self.runs.is_multiple_of(20) {
-            writeln!(io::stdout(), "{} of {of} seeds, {} failed", self.runs, self.failed)?;
-        }
-        Ok(())
+    /// Run `count` seeds, some in parallel, and `take` the results as they come, until that fails. Each run is
+    /// deterministic by itself, whatever its thread and whatever runs beside it.
+    pub fn each<T: Send>(
+        &self,
+        count: u64,
+        run: impl Fn(u64) -> T + Sync,
+        take: impl FnMut(T) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (next, (sender, results)) = (AtomicU64::new(0), mpsc::channel());
+        let work = |sender: mpsc::Sender<T>| {
+            let indices = iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let mut seeds = indices.take_while(|at| *at < count).map(|at| self.seed.unwrap_or(1) + at);
+            seeds.try_for_each(|seed| sender.send(run(seed)))
+        };
+        thread::scope(|scope| {
+            for sender in vec![sender; self.workers.max(1)] {
+                scope.spawn(|| work(sender));
+            }
+            results.into_iter().try_for_each(take)
+        })
     }
 }
 
@@ -173,7 +144,7 @@ pub fn no_scenario(name: &str) -> io::Error {
 /// How many findings a verdict shows; the first is usually the cause of the others.
 const SHOWN: usize = 8;
 
-/// Write the first of a run's `findings`, and the command that repeats the run.
+/// Write the first of a run's `findings`, and the command that repeats the run, with `replay` as its arguments.
 pub fn write_findings(f: &mut fmt::Formatter<'_>, findings: &[Finding], replay: &str) -> fmt::Result {
     for finding in findings.iter().take(SHOWN) {
         writeln!(f, "  {finding}")?;
@@ -181,5 +152,5 @@ pub fn write_findings(f: &mut fmt::Formatter<'_>, findings: &[Finding], replay: 
     if findings.len() > SHOWN {
         writeln!(f, "  and {} more", findings.len() - SHOWN)?;
     }
-    if findings.is_empty() { Ok(()) } else { writeln!(f, "  replay: {replay}") }
+    if findings.is_empty() { Ok(()) } else { writeln!(f, "  replay: cargo run -p bruit-sim -- {replay}") }
 }

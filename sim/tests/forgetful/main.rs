@@ -18,6 +18,7 @@ use bruit_sim::{
     run::{Verdict, run_software},
     scenario::Scenario,
 };
+use bruit_sweep::Outcome;
 use bruit_wire::{
     MessageId,
     nsq::{self, Command, Decoded, Decoder, FrameType, Phase, Rules},
