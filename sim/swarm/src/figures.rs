@@ -1,13 +1,17 @@
 //! How long things take in a swarm, and what they cost. Each [`Sample`] is one run of one seed.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use bruit_gossip::{MemberState, NodeId};
+use bruit_gossip::{MemberState, NodeId, View};
 use bruit_machine::dice::Dice;
 
 use super::{
     check::{Truth, check, disagreement},
-    host::{Host, Request},
+    host::Request,
     net::{HostId, Weather},
     release::Versions,
     scenario::name,
@@ -56,15 +60,14 @@ impl Sample {
     pub fn settled(seed: u64, nodes: usize, weather: Weather) -> Self {
         let mut sample = Self::new(seed, nodes, weather);
         let _ = sample.joined();
-        let rest = sample.dice.millis(10_000, 11_000);
-        sample.world.run_until(sample.world.now() + rest);
+        sample.world.run_for(sample.dice.millis(10_000, 11_000));
         sample
     }
 
     /// Measure how long it takes until every node sees every node.
     pub fn joined(&mut self) -> Arrivals {
         let truth = Truth::new(&self.world);
-        self.until(|host| host.process.as_ref().is_some_and(|process| truth.members_agree(&process.view)))
+        self.until(|view| truth.members_agree(view))
     }
 
     /// Publish to a new topic on a random node. Measure how long it takes until each node's lookup names the
@@ -75,20 +78,13 @@ impl Sample {
         let publisher = self.anybody();
         let node = self.world.hosts[publisher].node;
         self.world.request(publisher, Request::Use(topic.clone()));
-        let mut arrivals = self.until(|host| {
-            let view = host.process.as_ref().map(|process| &process.view);
-            view.is_some_and(|view| {
-                view.producers(topic.topic.as_str()).iter().any(|producer| producer.member.peer.id == node)
-            })
+        let mut arrivals = self.until(|view| {
+            view.producers(topic.topic.as_str()).iter().any(|producer| producer.member.peer.id == node)
         });
-        // The publisher's own view does not count.
-        if let Some(first) =
-            arrivals.each.iter().position(|each| arrivals.each.iter().all(|other| each <= other))
-        {
-            arrivals.each.swap_remove(first);
-        }
-        let rest = self.dice.millis(1_000, 3_000);
-        self.world.run_until(self.world.now() + rest);
+        // The publisher's own view, which is the first, does not count.
+        arrivals.each.sort_by_key(|time| Reverse(*time));
+        arrivals.each.pop();
+        self.world.run_for(self.dice.millis(1_000, 3_000));
         arrivals
     }
 
@@ -102,13 +98,11 @@ impl Sample {
         } else {
             self.world.kill(victim);
         }
-        let arrivals = self.until(|host| shows_as_down(host, node));
-        let rest = self.dice.millis(2_000, 4_000);
-        self.world.run_until(self.world.now() + rest);
+        let arrivals = self.until(|view| shows_as_down(view, node));
+        self.world.run_for(self.dice.millis(2_000, 4_000));
         self.world.start(victim);
         let _ = self.joined();
-        let rest = self.dice.millis(3_000, 4_000);
-        self.world.run_until(self.world.now() + rest);
+        self.world.run_for(self.dice.millis(3_000, 4_000));
         arrivals
     }
 
@@ -120,7 +114,7 @@ impl Sample {
             let topic = name(&format!("topic-{}", number / 3), Some("channel"));
             self.world.request(number, Request::Use(topic));
         }
-        self.world.run_until(self.world.now() + Duration::from_secs(5));
+        self.world.run_for(Duration::from_secs(5));
         let mut sides: Vec<(u64, HostId)> = (0..nodes).map(|host| (self.dice.roll(), host)).collect();
         sides.sort_unstable_by_key(|side| Reverse(*side));
         sides.iter().take(nodes / 2).for_each(|(_, host)| self.world.net.put(*host, 1));
@@ -128,7 +122,7 @@ impl Sample {
         self.world.net.cut(1, 0);
         let heals = self.world.now() + cut;
         for number in 0..8 {
-            self.world.run_until(self.world.now() + cut / 10);
+            self.world.run_for(cut / 10);
             let request = match number {
                 6 | 7 => Request::Delete(name(&format!("topic-{number}"), None)),
                 _ => Request::Use(name(&format!("made-apart-{}", number / 2), Some("channel"))),
@@ -141,24 +135,22 @@ impl Sample {
         self.until_all_is_equal()
     }
 
-    /// Return how many bytes of datagrams and of exchanges each node sends per second while nothing happens, with
+    /// Return how many bytes of datagrams and exchanges each node sends per second while nothing happens, with
     /// this many topics in the whole swarm.
-    pub fn steady(&mut self, topics: usize) -> Vec<(f64, f64)> {
+    pub fn steady(&mut self, topics: usize) -> Vec<f64> {
         let nodes = self.world.hosts.len();
         for topic in 0..topics {
             let name = name(&format!("topic-{topic}"), Some("channel"));
             self.world.request(topic % nodes, Request::Use(name));
         }
-        self.world.run_until(self.world.now() + Duration::from_secs(60));
+        self.world.run_for(Duration::from_secs(60));
         let sent = |world: &World<Versions>| (0..nodes).map(|host| world.net.sent(host)).collect::<Vec<_>>();
         let before = sent(&self.world);
         let length = Duration::from_secs(120);
-        self.world.run_until(self.world.now() + length);
-        let rate = |bytes: u64| bytes as f64 / length.as_secs_f64();
-        let rates = sent(&self.world).into_iter().zip(before).map(|(after, before)| {
-            (rate(after.bytes - before.bytes), rate(after.exchange_bytes - before.exchange_bytes))
-        });
-        rates.collect()
+        self.world.run_for(length);
+        let bytes =
+            sent(&self.world).into_iter().zip(before).map(|(after, before)| after.bytes - before.bytes);
+        bytes.map(|bytes| bytes as f64 / length.as_secs_f64()).collect()
     }
 
     /// Pause one node again and again, or starve it, for this long. Count the pairs of nodes in which the first
@@ -175,7 +167,7 @@ impl Sample {
             let pause = self.dice.millis(500, [2_000, 10_000, 60_000][self.dice.clone().index(3)]);
             self.world.pause(victim, pause);
             let rest = self.dice.millis(100, 20_000);
-            self.world.run_until(self.world.now() + pause + rest);
+            self.world.run_for(pause + rest);
         }
         let deaths = &self.world.guard.false_deaths;
         let own = deaths.keys().filter(|(by, _)| *by == victim).count();
@@ -186,42 +178,33 @@ impl Sample {
         self.dice.index(self.world.hosts.len())
     }
 
-    fn until(&mut self, is_good: impl Fn(&Host<Versions>) -> bool) -> Arrivals {
+    /// Run until the views of all members are good at the same time.
+    fn until(&mut self, is_good: impl Fn(&View) -> bool) -> Arrivals {
         let begin = self.world.now();
-        let mut first: Vec<Option<Duration>> = vec![None; self.world.hosts.len()];
-        let mut good: Vec<bool> = self.world.hosts.iter().map(|host| !host.is_member()).collect();
-        let mut bad = good.iter().filter(|good| !**good).count();
-        self.world.changed = (0..good.len()).collect();
-        let is_member = good.clone();
+        let mut first: BTreeMap<_, _> = self.world.live().map(|host| (host.id, LONGEST)).collect();
+        let mut bad = BTreeSet::new();
+        self.world.changed = first.keys().copied().collect();
         loop {
             for id in std::mem::take(&mut self.world.changed) {
-                let host = &self.world.hosts[id];
-                let now_good = is_member[id] || is_good(host);
-                match (good[id], now_good) {
-                    (false, true) => bad -= 1,
-                    (true, false) => bad += 1,
-                    _ => {}
-                }
-                good[id] = now_good;
-                if now_good && !is_member[id] {
-                    first[id].get_or_insert(self.world.now() - begin);
+                let Some(first) = first.get_mut(&id) else { continue };
+                if self.world.hosts[id].process.as_ref().is_some_and(|process| is_good(&process.view)) {
+                    *first = (self.world.now() - begin).min(*first);
+                    bad.remove(&id);
+                } else {
+                    bad.insert(id);
                 }
             }
-            if bad == 0 || !self.world.step(begin + LONGEST) {
-                break;
+            if bad.is_empty() || !self.world.step(begin + LONGEST) {
+                let all = bad.is_empty().then(|| self.world.now() - begin);
+                return Arrivals { each: first.into_values().collect(), all };
             }
-        }
-        let members = first.iter().zip(&is_member).filter(|(_, out)| !**out);
-        Arrivals {
-            each: members.map(|(first, _)| first.unwrap_or(LONGEST)).collect(),
-            all: (bad == 0).then(|| self.world.now() - begin),
         }
     }
 
     fn until_all_is_equal(&mut self) -> Option<Duration> {
         let begin = self.world.now();
         while self.world.now() < begin + LONGEST {
-            self.world.run_until(self.world.now() + Duration::from_millis(10));
+            self.world.run_for(Duration::from_millis(10));
             let truth = Truth::new(&self.world);
             if self.world.live().all(|host| disagreement(&truth, host).is_none())
                 && check(&self.world).is_empty()
@@ -233,8 +216,6 @@ impl Sample {
     }
 }
 
-fn shows_as_down(host: &Host<Versions>, node: NodeId) -> bool {
-    let member =
-        host.process.as_ref().and_then(|process| process.view.member(node).map(|member| member.state));
-    matches!(member, Some(MemberState::Down | MemberState::Left) | None)
+fn shows_as_down(view: &View, node: NodeId) -> bool {
+    view.member(node).is_none_or(|member| matches!(member.state, MemberState::Down | MemberState::Left))
 }

@@ -80,10 +80,8 @@ impl Weather {
 pub struct Sent {
     /// Datagrams.
     pub datagrams: u64,
-    /// Their bytes on the wire: sealed, with the headers of UDP and IP.
+    /// Bytes of datagrams, sealed and with the headers of UDP and IP, and of exchanges, without what QUIC adds.
     pub bytes: u64,
-    /// Bytes of exchanges, without what QUIC adds.
-    pub exchange_bytes: u64,
 }
 
 /// The network.
@@ -165,7 +163,7 @@ impl Net {
     /// Send `len` bytes over a connection at 1 Gbit/s, repeating lost packets. Return how long that takes, or
     /// `None` when the hosts are cut off from each other.
     pub fn stream(&mut self, from: HostId, to: HostId, len: usize) -> Option<Duration> {
-        self.sent_by(from).exchange_bytes += len as u64;
+        self.sent_by(from).bytes += len as u64;
         if !self.connects(from, to) {
             return None;
         }
@@ -261,7 +259,7 @@ mod tests {
         }
         assert!((9_200..9_700).contains(&arrived), "{arrived}");
         assert!(slowest > Duration::from_millis(100) && slowest < Duration::from_millis(203));
-        assert_eq!(net.sent(7), Sent { datagrams: 10_000, bytes: 1_000_000, exchange_bytes: 0 });
+        assert_eq!(net.sent(7), Sent { datagrams: 10_000, bytes: 1_000_000 });
         assert_eq!(net.sent(8), Sent::default());
     }
 

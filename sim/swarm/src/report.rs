@@ -169,7 +169,7 @@ pub const FIGURES: [Figure; 19] = [
         target: "<= 390 B/s",
         unit: "B/s",
         seeds: 3,
-        measure: |seed| steady(seed, 100),
+        measure: |seed| Sample::settled(seed, 100, CALM).steady(1_000),
     },
     Figure {
         name: "bytes-1000",
@@ -177,7 +177,7 @@ pub const FIGURES: [Figure; 19] = [
         target: "<= 1,000 B/s",
         unit: "B/s",
         seeds: 1,
-        measure: |seed| steady(seed, 1_000),
+        measure: |seed| Sample::settled(seed, 1_000, CALM).steady(1_000),
     },
     Figure {
         name: "join-100-wan",
@@ -214,15 +214,6 @@ fn losses(seed: u64, nodes: usize, is_host: bool, times: usize) -> Vec<f64> {
 fn heals(seed: u64, nodes: usize) -> Vec<f64> {
     let cut = [10, 30, 60, 120][usize::try_from(seed % 4).unwrap_or(0)];
     all(Sample::settled(seed, nodes, CALM).healed(Duration::from_secs(cut)))
-}
-
-/// Return each node's rate, exchanges included.
-fn steady(seed: u64, nodes: usize) -> Vec<f64> {
-    Sample::settled(seed, nodes, CALM)
-        .steady(1_000)
-        .into_iter()
-        .map(|(datagrams, exchanges)| datagrams + exchanges)
-        .collect()
 }
 
 /// Measure the figure called `only`, or else all figures whose names start with it, and print a row for each.

@@ -80,10 +80,10 @@ pub fn run_software<S: Software>(seed: u64, scenario: &Scenario, nodes: usize, p
         world.run_until(end + settling(&world));
         let left = check(&world);
         if !left.is_empty() && left.iter().all(|finding| finding.text.ends_with("as Suspect")) {
-            world.run_until(world.now() + DOUBT);
+            world.run_for(DOUBT);
         }
         if unequal_notes(&mut world).is_some() {
-            world.run_until(world.now() + two_rounds(&world));
+            world.run_for(two_rounds(&world));
         }
     }));
     let mut findings: Vec<Finding> =

@@ -66,55 +66,33 @@ pub enum Action {
 
 /// All scenarios; the first is the default.
 pub const SCENARIOS: [Scenario; 18] = [
-    Scenario { name: "all", about: "a random mix of everything", is_strict: false, draw: all },
-    Scenario { name: "calm", about: "no faults", is_strict: true, draw: |_| {} },
-    Scenario { name: "join", about: "half of the nodes come at once, later", is_strict: true, draw: join },
-    Scenario { name: "crash", about: "processes are killed and started again", is_strict: true, draw: crash },
-    Scenario { name: "gone", about: "hosts go, and some come back", is_strict: true, draw: gone },
-    Scenario { name: "leave", about: "a third leaves, and some come back", is_strict: true, draw: leave },
-    Scenario {
-        name: "pause",
-        about: "processes are stopped for up to a minute",
-        is_strict: true,
-        draw: pause,
-    },
-    Scenario { name: "starve", about: "processes get hardly any time", is_strict: true, draw: starve },
-    Scenario {
-        name: "split",
-        about: "the network falls into two or three parts",
-        is_strict: false,
-        draw: split,
-    },
-    Scenario { name: "one-way", about: "packets get through one way only", is_strict: false, draw: one_way },
-    Scenario {
-        name: "flap",
-        about: "the network falls apart and heals again and again",
-        is_strict: false,
-        draw: flap,
-    },
-    Scenario {
-        name: "weather",
-        about: "loss up to 25 %, doubles, late packets",
-        is_strict: false,
-        draw: weather,
-    },
-    Scenario { name: "wan", about: "far away, and crashes", is_strict: false, draw: wan },
-    Scenario { name: "clock", about: "wall clocks jump, back by up to a year", is_strict: true, draw: clock },
-    Scenario { name: "twin", about: "data directories are copied", is_strict: false, draw: twin },
-    Scenario {
-        name: "flood",
-        about: "hundreds of nodes come, and vanish at once",
-        is_strict: true,
-        draw: flood,
-    },
-    Scenario {
-        name: "upgrade",
-        about: "node by node gets a newer version, and some go back",
-        is_strict: true,
-        draw: upgrade,
-    },
-    Scenario { name: "poison", about: "a member sends rubbish", is_strict: true, draw: poison },
+    lenient("all", "a random mix of everything", all),
+    strict("calm", "no faults", |_| {}),
+    strict("join", "half of the nodes come at once, later", join),
+    strict("crash", "processes are killed and started again", crash),
+    strict("gone", "hosts go, and some come back", gone),
+    strict("leave", "a third leaves, and some come back", leave),
+    strict("pause", "processes are stopped for up to a minute", pause),
+    strict("starve", "processes get hardly any time", starve),
+    lenient("split", "the network falls into two or three parts", split),
+    lenient("one-way", "packets get through one way only", one_way),
+    lenient("flap", "the network falls apart and heals again and again", flap),
+    lenient("weather", "loss up to 25 %, doubles, late packets", weather),
+    lenient("wan", "far away, and crashes", wan),
+    strict("clock", "wall clocks jump, back by up to a year", clock),
+    lenient("twin", "data directories are copied", twin),
+    strict("flood", "hundreds of nodes come, and vanish at once", flood),
+    strict("upgrade", "node by node gets a newer version, and some go back", upgrade),
+    strict("poison", "a member sends rubbish", poison),
 ];
+
+const fn strict(name: &'static str, about: &'static str, draw: fn(&mut Plan<'_>)) -> Scenario {
+    Scenario { name, about, is_strict: true, draw }
+}
+
+const fn lenient(name: &'static str, about: &'static str, draw: fn(&mut Plan<'_>)) -> Scenario {
+    Scenario { name, about, is_strict: false, draw }
+}
 
 impl Scenario {
     /// Return the scenario called `name`.

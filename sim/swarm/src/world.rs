@@ -123,6 +123,11 @@ impl<S: Software> World<S> {
         while self.step(end) {}
     }
 
+    /// Process the events of the next `length` of time.
+    pub fn run_for(&mut self, length: Duration) {
+        self.run_until(self.now + length);
+    }
+
     /// Start a node, for the first time or after its process was killed. Does nothing if the node is running.
     pub fn start(&mut self, id: HostId) {
         let host = &mut self.hosts[id];
@@ -256,12 +261,9 @@ impl<S: Software> World<S> {
             self.work(id, work);
         }
         self.trace.event(format_args!("thaw {id}"));
-        if let Some(end) = starved_until.filter(|end| *end > self.now)
-            && let Some(process) = &mut self.hosts[id].process
-        {
-            process.is_frozen = true;
+        if starved_until.is_some_and(|end| end > self.now) {
             let next = self.now + self.dice.millis(0, 3_000);
-            self.schedule(next, Event::Thaw { host: id, life, starved_until: Some(end) });
+            self.freeze(id, next, starved_until);
         }
     }
 
