@@ -14,7 +14,13 @@ pub(crate) fn file(name: &str) -> Response {
         "" => ("text/html", include_str!("page/index.html")),
         "app.js" => ("text/javascript", include_str!("page/app.js")),
         "dom.js" => ("text/javascript", include_str!("../../admin/src/http/ui/page/dom.js")),
-        "ui.css" => ("text/css", include_str!("../../admin/src/http/ui/page/ui.css")),
+        "ui.css" => (
+            "text/css",
+            concat!(
+                include_str!("../../admin/src/http/ui/page/theme.css"),
+                include_str!("../../admin/src/http/ui/page/ui.css")
+            ),
+        ),
         _ => return StatusCode::NOT_FOUND.into_response(),
     };
     let mut response = ([(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store")], content).into_response();

@@ -240,6 +240,7 @@ impl Report {
         });
         format!(
             include_str!("page.html"),
+            theme = include_str!("../../../admin/src/http/ui/page/theme.css"),
             style = include_str!("page.css"),
             data = data.to_string().replace('<', "\\u003c"),
             script = include_str!("page.js"),

@@ -21,7 +21,7 @@ macro_rules! files {
 }
 
 const INDEX: &str = include_str!("page/index.html");
-const STYLE: &str = include_str!("page/ui.css");
+const STYLE: &str = concat!(include_str!("page/theme.css"), include_str!("page/ui.css"));
 /// Each comes after those that it imports.
 static MODULES: [(&str, &str); 21] = files![
     "dom.js",
