@@ -1,11 +1,14 @@
 """Nodes on loopback and `bruit bench`, for the scripts that compare one setting of a mesh with another."""
 
+import contextlib
+import http.client
 import json
 import os
 import subprocess
 import sys
 import tempfile
 import time
+import urllib.parse
 import urllib.request
 from pathlib import Path
 
@@ -47,10 +50,20 @@ class Node:
         with urllib.request.urlopen(f"http://{self.http}{path}", timeout=10) as answer:
             return json.load(answer)
 
-    def post(self, target):
-        request = urllib.request.Request(f"http://{self.http}/{target}", method="POST")
-        with urllib.request.urlopen(request, timeout=60) as answer:
-            answer.read()
+    def post(self, target, body=b"", **parameters):
+        self.post_all([f"{target}?{urllib.parse.urlencode(parameters)}" if parameters else target], body)
+
+    def post_all(self, targets, body=b""):
+        """Posts over one connection."""
+        with contextlib.closing(http.client.HTTPConnection(self.http, timeout=60)) as connection:
+            for target in targets:
+                connection.request("POST", f"/{target}", body)
+                answer = connection.getresponse()
+                text = answer.read()
+                assert answer.status == 200, (target, text)
+
+    def create(self, topic, channel="bench"):
+        self.post_all([f"topic/create?topic={topic}", f"channel/create?topic={topic}&channel={channel}"])
 
     def stop(self):
         self.process.terminate()
