@@ -24,7 +24,7 @@ use bruit_clients::ServerFacts;
 use bruit_cluster::{MeshHandle, policies};
 use bruit_config::{NSQ_VERSION, Ports};
 use bruit_env::{
-    Env,
+    BoxFut, Env,
     exit::{self, Exit, Exiting},
 };
 use bruit_gossip::NodeId;
@@ -118,27 +118,39 @@ pub enum RunError {
 ///
 /// # Errors
 /// The data directory or an address cannot be used, or a bug ended the commit loop.
-pub async fn run(
+pub fn run<'a>(
+    config: Config,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send + 'a,
+    ready: impl FnOnce(&Ready) + Send + 'a,
+) -> BoxFut<'a, Result<(), RunError>> {
+    run_boxed(config, env, Box::pin(shutdown), Box::new(ready))
+}
+
+/// Neither generic nor `async`, or the node's tasks would be compiled again in every crate that runs one.
+#[inline(never)]
+fn run_boxed<'a>(
     mut config: Config,
     env: Env,
-    shutdown: impl Future<Output = ()> + Send,
-    ready: impl FnOnce(&Ready) + Send,
-) -> Result<(), RunError> {
-    tokio::pin!(shutdown);
-    tokio::select! {
-        biased;
-        () = bruit_cluster::choose_address(&mut config, &env) => {}
-        () = &mut shutdown => return Ok(()),
-    }
-    let (mut node, says) = start(config, env).await?;
-    ready(&says);
-    let died = tokio::select! {
-        biased;
-        _ = &mut node.tasks.committed => true,
-        () = shutdown => false,
-        Ok(()) = &mut node.retired => false,
-    };
-    node.stop(died).await
+    mut shutdown: BoxFut<'a, ()>,
+    ready: Box<dyn FnOnce(&Ready) + Send + 'a>,
+) -> BoxFut<'a, Result<(), RunError>> {
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = bruit_cluster::choose_address(&mut config, &env) => {}
+            () = &mut shutdown => return Ok(()),
+        }
+        let (mut node, says) = start(config, env).await?;
+        ready(&says);
+        let died = tokio::select! {
+            biased;
+            _ = &mut node.tasks.committed => true,
+            () = shutdown => false,
+            Ok(()) = &mut node.retired => false,
+        };
+        node.stop(died).await
+    })
 }
 
 /// A running node, with what is needed to stop it.
