@@ -245,7 +245,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn read_at(&self, offset: u64, len: usize) -> BoxFut<'_, io::Result<Bytes>>;
     /// Make everything written durable.
     fn sync(&self) -> BoxFut<'_, io::Result<()>>;
-    /// Cut or extend the file.
+    /// Cut the file, or extend it with zeroes. Extending reserves the space, and fails where that is not possible.
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>>;
     /// The file's length in bytes.
     fn size(&self) -> BoxFut<'_, io::Result<u64>>;

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -31,6 +31,8 @@ const SPARES_MAX: usize = 2;
 const READ_STEP: u32 = 1024 * 1024;
 /// Bytes zeroed in one write while a spare is prepared.
 const FILL_STEP: usize = 1024 * 1024;
+/// Zeroing this many bytes in advance costs about as much as it saves one sync.
+const ZEROED_PER_SYNC: i64 = 256 * 1024;
 
 /// The segments of a data directory, shared by the writer, readers and reclaim.
 pub struct Store {
@@ -42,6 +44,8 @@ pub struct Store {
     spares: Mutex<VecDeque<Spare>>,
     next_spare: AtomicU64,
     spares_wanted: AtomicUsize,
+    /// What zeroing would have saved the recent commits, minus what it would have cost, in bytes.
+    zeroing_gain: AtomicI64,
     /// Notified when a spare was taken or more are wanted.
     pub(super) spare_taken: Notify,
     damaged_records: AtomicU64,
@@ -89,6 +93,7 @@ impl Store {
             spares: Mutex::default(),
             next_spare: AtomicU64::new(1),
             spares_wanted: AtomicUsize::new(0),
+            zeroing_gain: AtomicI64::new(0),
             spare_taken: Notify::new(),
             damaged_records: AtomicU64::new(0),
             checkpointing: tokio::sync::Mutex::default(),
@@ -268,8 +273,15 @@ impl Store {
         self.spares.lock().push_back(Spare { path, len });
     }
 
-    /// Prepare another spare. Zeroes are actually written, so that later commits neither allocate blocks nor
-    /// change metadata (measured: half the CPU of a growing file).
+    /// Note a commit of `bytes`. The last quarter of a segment or so decides how the next spare is prepared.
+    pub(super) fn note_commit(&self, bytes: u64, synced: bool) {
+        let limit = (self.segment_size / 4).cast_signed();
+        let gain = self.zeroing_gain.load(Ordering::Relaxed) + i64::from(synced) * ZEROED_PER_SYNC;
+        self.zeroing_gain.store((gain - bytes.cast_signed()).clamp(-limit, limit), Ordering::Relaxed);
+    }
+
+    /// Prepare another spare. If syncs are frequent it is filled with zeroes, so that they change no metadata. Otherwise
+    /// its space is only reserved, because zeroes would take half of the disk's bandwidth.
     ///
     /// # Errors
     /// Disk errors; the unfinished file is removed.
@@ -288,6 +300,9 @@ impl Store {
 
     async fn fill(&self, path: &Path) -> io::Result<()> {
         let file = self.disk().open(path, Open::Direct).await?;
+        if self.zeroing_gain.load(Ordering::Relaxed) < 0 && file.set_len(self.segment_size).await.is_ok() {
+            return file.sync().await;
+        }
         let step = FILL_STEP.min(usize::try_from(self.segment_size).unwrap_or(FILL_STEP));
         let mut zeros = AlignedBuf::zeroed(step);
         let mut offset = 0;

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::fs::{OFlags, StatVfs};
+use rustix::fs::{FallocateFlags, OFlags, StatVfs, fallocate};
 use tokio::runtime::Handle;
 
 use super::{
@@ -235,7 +235,10 @@ impl DiskFile for RealFile {
 
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>> {
         let file = self.file.clone();
-        Box::pin(hop(&self.blocking, move || file.set_len(len)))
+        Box::pin(hop(&self.blocking, move || match len > file.metadata()?.len() {
+            true => Ok(fallocate(&file, FallocateFlags::empty(), 0, len)?),
+            false => file.set_len(len),
+        }))
     }
 
     fn size(&self) -> BoxFut<'_, io::Result<u64>> {

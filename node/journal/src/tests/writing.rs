@@ -239,3 +239,18 @@ async fn messages_far_apart_are_read_together() {
     let whole = read.iter().zip(1..).filter(|(read, number)| read.frames == frames("t", *number, 1));
     assert_eq!((whole.count(), journal.store.damaged_records()), (40, 0));
 }
+
+#[tokio::test]
+async fn spares_are_zeroed_only_while_syncs_are_frequent() {
+    let disk = MemoryDisk::default();
+    let mut journal = writing(&disk).await;
+    for (first, sync) in [(1, true), (101, false), (201, true)] {
+        append(&mut journal.writer, first, 100).unwrap();
+        journal.writer.commit(sync).await.unwrap();
+        disk.faults.lock().writes_left = Some(100);
+        journal.store.prepare_spare().await.unwrap();
+        assert_eq!(disk.faults.lock().writes_left < Some(100), sync, "whether zeroes were written");
+        journal.writer.roll().await.unwrap();
+    }
+    assert_eq!(found(&disk).await, ((1..=300).collect(), Vec::new()));
+}
