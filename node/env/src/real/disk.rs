@@ -4,6 +4,7 @@
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io,
+    num::NonZero,
     os::unix::fs::{FileExt, OpenOptionsExt},
     panic,
     path::{Path, PathBuf},
@@ -14,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::fs::{FallocateFlags, OFlags, StatVfs, fallocate};
+use rustix::fs::{Advice, FallocateFlags, OFlags, StatVfs, fadvise, fallocate};
 use tokio::runtime::Handle;
 
 use super::{
@@ -33,6 +34,8 @@ const CACHED_MAX: usize = 64 * 1024;
 /// How many such writes must come in a row before the cache is used. A direct write has to wait for the cached pages
 /// that it overlaps, so alternating would be slower than either way.
 const CACHED_AFTER: u64 = 4;
+/// Cached writes are sent on to the disk in steps of this many bytes.
+const WRITE_BEHIND: u64 = 2 * 1024 * 1024;
 
 pub(super) struct RealDisk {
     blocking: Handle,
@@ -185,6 +188,17 @@ impl RealFile {
         }
         self.cached.as_ref().filter(|_| self.small_unsynced.fetch_add(1, Ordering::Relaxed) >= CACHED_AFTER)
     }
+
+    /// If the write from `start` to `end` completes a step, have the kernel write it out and drop the earlier ones. The
+    /// same few pages are then used again and again, and the sync at the end of a segment has little to wait for.
+    fn write_behind(&self, start: u64, end: u64) {
+        let complete = end - end % WRITE_BEHIND;
+        if complete > start {
+            let file = self.file.clone();
+            // This is only advice. The next sync reports a write that has failed.
+            self.blocking.spawn_blocking(move || fadvise(&file, 0, NonZero::new(complete), Advice::DontNeed));
+        }
+    }
 }
 
 impl DiskFile for RealFile {
@@ -201,6 +215,7 @@ impl DiskFile for RealFile {
             }
             if let Some(cached) = self.pick_cache(data.len(), sync) {
                 let outcome = cached.write_all_at(data.as_slice(), offset);
+                self.write_behind(offset, offset + data.len() as u64);
                 return (data, outcome);
             }
             let small = data.len() <= INLINE_MAX;
