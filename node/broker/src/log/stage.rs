@@ -6,9 +6,9 @@ use bruit_consumer::Signal;
 use bruit_journal::Span;
 use bruit_policy::Dedupe;
 use bruit_wire::{MessageId, nsq};
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
-use super::dedupe::DedupeWindow;
+use super::{dedupe::DedupeWindow, tail::Committed};
 
 /// A record takes no further publish once it holds this many bytes. This bounds what one damaged byte can cost.
 const RECORD_SOFT_MAX: usize = 256 * 1024;
@@ -17,12 +17,15 @@ const RECORD_SOFT_MAX: usize = 256 * 1024;
 #[derive(Debug)]
 pub(crate) struct Stage {
     node: u16,
+    /// The records that are complete, and their size in bytes.
+    parts: Vec<Committed>,
+    parts_len: usize,
+    /// The record that is being filled: its frames, the number of its first message, and its due time.
     frames: BytesMut,
-    /// Frames of the parts before the last one.
-    full: Vec<Bytes>,
-    /// Bytes in `full`.
-    base: usize,
-    parts: Vec<Part>,
+    first: u64,
+    due: u64,
+    /// Size of the previous record, which is the best guess for the next one.
+    expected_len: usize,
     /// The sequence number of the next message.
     next: u64,
     /// The batch that will take the staged messages; 0 if there are none.
@@ -36,21 +39,11 @@ pub(crate) struct Stage {
     pub(crate) dedupe: Option<Box<DedupeWindow>>,
 }
 
-/// Messages that become one record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Part {
-    span: Span,
-    /// Due time in ms since the epoch; 0 if not deferred.
-    due: u64,
-    /// Where the frames end in the buffer, bytes.
-    end: usize,
-}
-
 /// The content of a staging buffer, taken for a commit.
 #[derive(Debug)]
 pub(crate) struct Staged {
-    frames: Vec<Bytes>,
-    parts: Vec<Part>,
+    /// The records to write. The commit loop fills in their places.
+    pub(crate) parts: Vec<Committed>,
     /// Woken after the commit.
     pub(crate) waiters: Vec<Arc<Signal>>,
 }
@@ -59,10 +52,12 @@ impl Stage {
     pub(crate) fn new(node: u16, next: u64) -> Self {
         Self {
             node,
-            frames: BytesMut::new(),
-            full: Vec::new(),
-            base: 0,
             parts: Vec::new(),
+            parts_len: 0,
+            frames: BytesMut::new(),
+            first: next,
+            due: 0,
+            expected_len: 0,
             next,
             batch: 0,
             waiters: Vec::new(),
@@ -86,55 +81,43 @@ impl Stage {
 
     /// Stage `bodies` as one unit: they go into one record, of which a crash keeps all or nothing.
     pub(crate) fn push<'a>(&mut self, timestamp: i64, due: u64, bodies: impl Iterator<Item = &'a [u8]>) {
-        let fits = self.parts.last().is_some_and(|part| {
-            let start = self.parts.iter().nth_back(1).map_or(0, |part| part.end);
-            part.due == due && part.end - start < RECORD_SOFT_MAX
-        });
-        if !fits {
-            if self.frames.len() >= RECORD_SOFT_MAX / 2 {
-                self.turn(0);
-            }
-            let span = Span { first: self.next, count: 0 };
-            self.parts.push(Part { span, due, end: self.base + self.frames.len() });
+        if due != self.due {
+            self.end_record();
+            self.due = due;
         }
+        self.reserve(0, 0);
         let before = self.next;
         for body in bodies {
             let id = MessageId::new(self.node, self.next);
             nsq::put_message(&mut self.frames, timestamp, 1, id, body);
             self.next += 1;
         }
-        let count = self.next - before;
         if due > 0 {
-            self.deferrable = self.deferrable.saturating_sub(count as usize);
+            self.deferrable = self.deferrable.saturating_sub((self.next - before) as usize);
         }
-        if let Some(part) = self.parts.last_mut() {
-            part.span.count += u32::try_from(count).unwrap_or(u32::MAX);
-            part.end = self.base + self.frames.len();
+        if self.frames.len() >= RECORD_SOFT_MAX {
+            self.end_record();
         }
     }
 
     /// Reserve room for `count` messages whose bodies take `bytes` in total, so that staging them moves no memory.
     pub(crate) fn reserve(&mut self, count: usize, bytes: usize) {
-        let begins = self.parts.iter().nth_back(1).map_or(0, |part| part.end);
-        if self.parts.last().is_some_and(|part| part.end - begins >= RECORD_SOFT_MAX) {
-            self.turn(bytes + count * nsq::MESSAGE_OVERHEAD);
-        }
-        self.frames.reserve(bytes + count * nsq::MESSAGE_OVERHEAD);
+        let needed = bytes + count * nsq::MESSAGE_OVERHEAD;
+        self.frames.reserve(needed.max(std::mem::take(&mut self.expected_len)));
     }
 
-    /// Begin another buffer, since the next message begins another record.
-    fn turn(&mut self, room: usize) {
-        if !self.frames.is_empty() {
-            let next = BytesMut::with_capacity(RECORD_SOFT_MAX + room.max(64 * 1024));
-            let full = std::mem::replace(&mut self.frames, next);
-            self.base += full.len();
-            self.full.push(full.freeze());
-        }
+    fn end_record(&mut self) {
+        let Some(span) = Span::over(self.first, self.next).next() else { return };
+        let frames = self.frames.split().freeze();
+        self.first = self.next;
+        self.parts_len += frames.len();
+        self.expected_len = frames.len().min(2 * RECORD_SOFT_MAX);
+        self.parts.push(Committed { span, due: self.due, frames, run: None });
     }
 
     /// Number of staged bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.base + self.frames.len()
+        self.parts_len + self.frames.len()
     }
 
     /// Wake `signal` once the batch is settled.
@@ -147,32 +130,16 @@ impl Stage {
 
     /// Take everything for a commit.
     pub(crate) fn take(&mut self) -> Staged {
-        self.batch = 0;
-        self.base = 0;
-        let mut frames = std::mem::take(&mut self.full);
-        frames.push(self.frames.split().freeze());
-        Staged { frames, parts: std::mem::take(&mut self.parts), waiters: std::mem::take(&mut self.waiters) }
+        self.end_record();
+        (self.batch, self.parts_len) = (0, 0);
+        Staged { parts: std::mem::take(&mut self.parts), waiters: std::mem::take(&mut self.waiters) }
     }
 }
 
 impl Staged {
     /// Bytes of all frames.
     pub(crate) fn bytes(&self) -> usize {
-        self.frames.iter().map(Bytes::len).sum()
-    }
-
-    /// The future records: sequence numbers, due time and frames of each.
-    pub(crate) fn parts(&self) -> impl Iterator<Item = (Span, u64, Bytes)> + '_ {
-        let (mut start, mut base, mut buffers) = (0, 0, self.frames.iter().peekable());
-        self.parts.iter().filter(|part| part.span.count > 0).map(move |part| {
-            while let Some(buffer) = buffers.next_if(|buffer| base + buffer.len() <= start) {
-                base += buffer.len();
-            }
-            let buffer = buffers.peek().expect("parts end where frames end");
-            let frames = buffer.slice(start - base..part.end - base);
-            start = part.end;
-            (part.span, part.due, frames)
-        })
+        self.parts.iter().map(|part| part.frames.len()).sum()
     }
 }
 
@@ -194,8 +161,11 @@ mod tests {
             stage.push(1, 0, one(&body));
         }
         let staged = stage.take();
-        let spans: Vec<_> =
-            staged.parts().map(|(span, _, frames)| (span.first, span.count, frames.len())).collect();
+        let spans: Vec<_> = staged
+            .parts
+            .iter()
+            .map(|Committed { span, frames, .. }| (span.first, span.count, frames.len()))
+            .collect();
         let frame = body.len() + nsq::MESSAGE_OVERHEAD;
         assert_eq!(spans, [(100, 3, 3 * frame), (103, 2, 2 * frame)]);
     }
@@ -206,7 +176,7 @@ mod tests {
         let bodies = vec![vec![b'x'; 64 * 1024]; 16];
         stage.push(1, 0, bodies.iter().map(Vec::as_slice));
         stage.push(1, 0, one(b"y"));
-        let counts: Vec<_> = stage.take().parts().map(|(span, ..)| span.count).collect();
+        let counts: Vec<_> = stage.take().parts.iter().map(|part| part.span.count).collect();
         assert_eq!(counts, [16, 1]);
     }
 
@@ -216,8 +186,12 @@ mod tests {
         for due in [0, 5, 5, 6, 0] {
             stage.push(1, due, one(b"x"));
         }
-        let parts: Vec<_> =
-            stage.take().parts().map(|(span, due, _)| (span.first, span.count, due)).collect();
+        let parts: Vec<_> = stage
+            .take()
+            .parts
+            .into_iter()
+            .map(|Committed { span, due, .. }| (span.first, span.count, due))
+            .collect();
         assert_eq!(parts, [(1, 1, 0), (2, 2, 5), (4, 1, 6), (5, 1, 0)]);
     }
 
@@ -240,7 +214,7 @@ mod tests {
             let staged = stage.take();
             let mut left = expected.iter();
             let mut next = 1;
-            for (span, due, frames) in staged.parts() {
+            for &Committed { span, due, ref frames, .. } in &staged.parts {
                 prop_assert_eq!(span.first, next);
                 next = span.end();
                 let mut rest = &frames[..];

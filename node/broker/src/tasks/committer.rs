@@ -29,7 +29,6 @@ use crate::{
         outbox::RecordBuffer,
         pending::Pending,
         stage::Staged,
-        tail::Committed,
     },
     registry::Broker,
 };
@@ -76,11 +75,10 @@ struct Written {
 /// A record of another node: the name of the replica, and where it is: segment, offset and length.
 pub(crate) type Appended<'a> = (TopicKey, (u64, u32, u32), Record<'a>);
 
-/// A topic's staged messages, and the parts of them appended so far.
+/// A topic's staged messages.
 struct Publishes {
     topic: Arc<dyn CommitSource>,
     staged: Staged,
-    parts: Vec<Committed>,
 }
 
 impl Committer {
@@ -195,11 +193,7 @@ impl Committer {
         kept: &mut Vec<Appended<'a>>,
     ) -> (Written, Result<(), Refused>) {
         let Batch { number, topics, channels, changes, moves, .. } = batch;
-        let take = |topic: Arc<dyn CommitSource>| Publishes {
-            staged: topic.take_staged(),
-            topic,
-            parts: Vec::new(),
-        };
+        let take = |topic: Arc<dyn CommitSource>| Publishes { staged: topic.take_staged(), topic };
         // Take everything before anything can fail, so that all waiters of this batch learn of a failure.
         let mut written = Written {
             topics: topics.into_iter().map(take).collect(),
@@ -253,10 +247,12 @@ impl Committer {
             (written.writes, written.syncs) = (true, true);
         }
         // Messages of a topic that was deleted meanwhile are dropped.
-        for Publishes { topic, staged, parts } in
-            written.topics.iter_mut().filter(|publishes| !publishes.topic.is_closed())
-        {
-            self.append_topic(&**topic, staged, parts).await?;
+        for Publishes { topic, staged } in &mut written.topics {
+            if topic.is_closed() {
+                staged.parts.clear();
+                continue;
+            }
+            self.append_topic(&**topic, staged).await?;
             written.writes |= topic.durability() != Durability::Memory;
             written.syncs |= topic.durability() == Durability::Fsync;
         }
@@ -297,20 +293,13 @@ impl Committer {
         Ok(())
     }
 
-    async fn append_topic(
-        &mut self,
-        topic: &dyn CommitSource,
-        staged: &Staged,
-        parts: &mut Vec<Committed>,
-    ) -> io::Result<()> {
-        for (span, due, frames) in staged.parts() {
-            let journalled = topic.durability() != Durability::Memory;
-            let run =
-                if journalled { Some(self.append_messages(topic, span, due, &frames).await?) } else { None };
-            if let Some(run) = run.filter(|_| topic.is_replicated()) {
+    async fn append_topic(&mut self, topic: &dyn CommitSource, staged: &mut Staged) -> io::Result<()> {
+        for part in staged.parts.iter_mut().filter(|_| topic.durability() != Durability::Memory) {
+            let run = self.append_messages(topic, part.span, part.due, &part.frames).await?;
+            if topic.is_replicated() {
                 self.gather(run.offset.into());
             }
-            parts.push(Committed { span, due, frames, run });
+            part.run = Some(run);
         }
         Ok(())
     }
@@ -409,7 +398,7 @@ impl Committer {
 
     /// Show the written messages to channels, and drop messages from memory beyond the budget.
     fn publish(&mut self, written: &mut Written) {
-        for Publishes { topic, parts, .. } in &mut written.topics {
+        for Publishes { topic, staged: Staged { parts, .. } } in &mut written.topics {
             if topic.durability() != Durability::Memory {
                 for part in parts.iter() {
                     self.cached_bytes += part.frames.len();
