@@ -49,8 +49,9 @@ pub use self::{
     config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
     dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
     log::{
+        chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
-        outbox::{Behind, Chunk, Outbox, Parcel},
+        outbox::{Behind, Outbox, Parcel},
     },
     opening::{Opening, Tasks},
     queue::{

@@ -2,6 +2,7 @@
 //! [`pending`], goes to replicas through the [`outbox`], and ends up in its topic's [`tail`] for as long as
 //! [`retention`] requires.
 
+pub(crate) mod chunk;
 pub(crate) mod commits;
 pub(crate) mod dedupe;
 pub(crate) mod outbox;

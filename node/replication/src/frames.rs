@@ -2,7 +2,7 @@
 
 use std::io;
 
-use bruit_broker::Chunk;
+use bruit_broker::{Chunk, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_wire::{replication::Frame, trunk::DATA_MAX};
 use bytes::{Buf, Bytes, BytesMut};
@@ -61,9 +61,7 @@ impl Frames {
 /// # Errors
 /// The stream has ended.
 pub(super) async fn put(send: &mut SendHalf, frames: &[Frame]) -> io::Result<()> {
-    let mut bytes = Vec::new();
-    frames.iter().for_each(|frame| frame.put(&mut bytes));
-    send.write(bytes).await
+    send.write(encode(frames)).await
 }
 
 /// Send records, and a mark behind them.
@@ -72,22 +70,30 @@ pub(super) async fn put(send: &mut SendHalf, frames: &[Frame]) -> io::Result<()>
 /// The stream has ended.
 pub(super) async fn put_records(
     send: &mut SendHalf,
-    chunks: impl IntoIterator<Item = Chunk>,
+    chunks: impl IntoIterator<Item = impl Into<Scattered>>,
     mark: Option<u64>,
 ) -> io::Result<()> {
-    let mut pieces: Vec<Bytes> = Vec::new();
-    for Chunk { stamp, records } in chunks {
-        let len = u32::try_from(records.len()).map_err(|_| io::ErrorKind::InvalidData)?;
-        let mut head = Vec::new();
-        Frame::Records { stamp, len }.put(&mut head);
-        pieces.extend([head.into(), records]);
+    let (mut pieces, mut waiting) = (Vec::<Bytes>::new(), 0);
+    for chunk in chunks {
+        let chunk: Scattered = chunk.into();
+        // A large chunk ends its write, so that the next one arrives in one piece too.
+        if waiting >= DATA_MAX as usize {
+            send.write_pieces(std::mem::take(&mut pieces)).await?;
+            waiting = 0;
+        }
+        waiting += chunk.bytes();
+        let len = u32::try_from(chunk.bytes()).map_err(|_| io::ErrorKind::InvalidData)?;
+        pieces.push(encode(&[Frame::Records { stamp: chunk.stamp, len }]).into());
+        pieces.extend(chunk.pieces);
     }
-    if let Some(number) = mark {
-        let mut bytes = Vec::new();
-        Frame::Mark(number).put(&mut bytes);
-        pieces.push(bytes.into());
-    }
+    pieces.extend(mark.map(|number| encode(&[Frame::Mark(number)]).into()));
     send.write_pieces(pieces).await
+}
+
+fn encode(frames: &[Frame]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    frames.iter().for_each(|frame| frame.put(&mut bytes));
+    bytes
 }
 
 /// Descriptions that are collected to be sent together.

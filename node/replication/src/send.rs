@@ -208,7 +208,8 @@ impl Sender {
         while let Some(mut parcel) = outbox.take(replica).map_err(io::Error::other)? {
             if self.progress.is_partial() {
                 let is_carried = |topic: &str| TopicKey::parse(topic).is_some_and(|key| self.carries(&key));
-                parcel.chunks = parcel.chunks.iter().filter_map(|chunk| chunk.filtered(is_carried)).collect();
+                let carried = parcel.chunks.iter().filter_map(|chunk| chunk.joined().filtered(is_carried));
+                parcel.chunks = carried.map(Into::into).collect();
             }
             if parcel.chunks.is_empty() {
                 outbox.confirm(replica, parcel.number);

@@ -18,12 +18,7 @@ use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{
-    outbox::{Chunk, Outbox},
-    pending::Pending,
-    stage::Staged,
-    tail::Committed,
-};
+use super::{chunk::Chunk, outbox::Outbox, pending::Pending, stage::Staged, tail::Committed};
 use crate::config::ReplicationConfig;
 
 /// Bytes that may wait for a commit, over all topics. Above the limit, connections stop reading publishes until a

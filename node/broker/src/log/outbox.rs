@@ -12,51 +12,16 @@ use std::{
 };
 
 use bruit_consumer::Signal;
-use bruit_journal::record::{Found, Record, Walk};
-use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::chunk::Scattered;
 use crate::config::ReplicationConfig;
 
 /// Bytes that may wait for one replica. One that falls further behind is given up, and catches up from the journal.
 const WAITING_MAX: usize = 64 * 1024 * 1024;
-/// A chunk takes no further record once it holds this many bytes. Growing a larger one would copy it again.
-const CHUNK_SOFT_MAX: usize = 128 * 1024;
 /// Ranges of batches to remember that too few nodes have confirmed.
 const MISSED_MAX: usize = 1024;
-
-/// Records with one stamp, as they are in the journal.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Chunk {
-    /// The stamp that the records carry.
-    pub stamp: u64,
-    /// The records.
-    pub records: Bytes,
-}
-
-impl Chunk {
-    /// The undamaged records.
-    pub fn walk(&self) -> impl Iterator<Item = Record<'_>> {
-        Walk::new(&self.records, self.stamp, 0).filter_map(|found| match found {
-            Found::Record { record, .. } => Some(record),
-            _ => None,
-        })
-    }
-
-    /// The records about the `wanted` topics, or `None` if there are none. For chunks that this node has written.
-    pub fn filtered(&self, wanted: impl Fn(&str) -> bool) -> Option<Self> {
-        let mut records = BytesMut::new();
-        for found in Walk::checked(&self.records, self.stamp) {
-            if let Found::Record { offset, len, record } = found
-                && wanted(record.topic())
-            {
-                records.extend_from_slice(&self.records[offset..offset + len]);
-            }
-        }
-        (!records.is_empty()).then(|| Self { stamp: self.stamp, records: records.freeze() })
-    }
-}
 
 /// What one commit writes for others to keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,33 +29,7 @@ pub struct Parcel {
     /// The number of the batch.
     pub number: u64,
     /// Its records.
-    pub chunks: Vec<Chunk>,
-}
-
-/// Gathers the records of a commit.
-#[derive(Debug, Default)]
-pub(crate) struct RecordBuffer {
-    chunks: Vec<(u64, BytesMut)>,
-}
-
-impl RecordBuffer {
-    pub(crate) fn add(&mut self, stamp: u64, record: &[u8]) {
-        let fits = |(last, bytes): &(u64, BytesMut)| *last == stamp && bytes.len() < CHUNK_SOFT_MAX;
-        if !self.chunks.last().is_some_and(fits) {
-            self.chunks.push((stamp, BytesMut::new()));
-        }
-        if let Some((_, bytes)) = self.chunks.last_mut() {
-            bytes.extend_from_slice(record);
-        }
-    }
-
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
-    }
-
-    pub(crate) fn chunks(self) -> Vec<Chunk> {
-        self.chunks.into_iter().map(|(stamp, records)| Chunk { stamp, records: records.freeze() }).collect()
-    }
+    pub chunks: Vec<Scattered>,
 }
 
 /// The replicas, and what is on its way to them.
@@ -161,9 +100,9 @@ impl Outbox {
     }
 
     /// Hand the records of a batch to all replicas.
-    pub(crate) fn post(&self, number: u64, gathered: RecordBuffer, now: u64) {
-        let parcel = Parcel { number, chunks: gathered.chunks() };
-        let bytes: usize = parcel.chunks.iter().map(|chunk| chunk.records.len()).sum();
+    pub(crate) fn post(&self, number: u64, chunks: Vec<Scattered>, now: u64) {
+        let parcel = Parcel { number, chunks };
+        let bytes: usize = parcel.chunks.iter().map(Scattered::bytes).sum();
         let mut state = self.state.lock();
         state.last = number;
         if parcel.chunks.is_empty() {
@@ -216,7 +155,7 @@ impl Outbox {
         let replica = state.replicas.get_mut(&replica).filter(|replica| !replica.is_lost).ok_or(Behind)?;
         let parcel = replica.parcels.pop_front();
         for chunk in parcel.iter().flat_map(|parcel| &parcel.chunks) {
-            replica.bytes -= chunk.records.len();
+            replica.bytes -= chunk.bytes();
         }
         Ok(parcel)
     }
@@ -369,8 +308,7 @@ mod tests {
     }
 
     fn post(outbox: &Outbox, number: u64) {
-        let mut gathered = RecordBuffer::default();
-        gathered.add(7, b"record");
+        let gathered = vec![Scattered { stamp: 7, pieces: vec!["record".into()] }];
         outbox.post(number, gathered, number * 10);
     }
 
@@ -404,12 +342,12 @@ mod tests {
         let outbox = outbox(2, WhenAlone::Accept);
         outbox.join(8);
         outbox.count(8);
-        outbox.post(1, RecordBuffer::default(), 0);
+        outbox.post(1, Vec::new(), 0);
         assert_eq!((outbox.take(8), outbox.copied()), (Ok(None), 1));
         post(&outbox, 2);
-        outbox.post(3, RecordBuffer::default(), 0);
+        outbox.post(3, Vec::new(), 0);
         post(&outbox, 4);
-        outbox.post(5, RecordBuffer::default(), 0);
+        outbox.post(5, Vec::new(), 0);
         assert_eq!(outbox.copied(), 1);
         outbox.confirm(8, 2);
         assert_eq!(outbox.copied(), 3);
@@ -423,8 +361,7 @@ mod tests {
         outbox.join(8);
         let large = vec![0; WAITING_MAX / 2 + 1];
         for number in 1..=2 {
-            let mut gathered = RecordBuffer::default();
-            gathered.add(7, &large);
+            let gathered = vec![Scattered { stamp: 7, pieces: vec![large.clone().into()] }];
             outbox.post(number, gathered, 0);
         }
         assert_eq!(outbox.take(8).unwrap_err(), Behind);

@@ -7,7 +7,7 @@ use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
 use bruit_wire::TopicKey;
 use bytes::{Bytes, BytesMut};
 
-use crate::{log::outbox::Chunk, registry::Broker, tasks::reclaim::part, topic::Topic};
+use crate::{log::chunk::Chunk, registry::Broker, tasks::reclaim::part, topic::Topic};
 
 /// Bytes of messages in one piece, and the size from which a record takes no more.
 const PIECE: usize = 256 * 1024;

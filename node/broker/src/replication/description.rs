@@ -14,7 +14,7 @@ use bruit_wire::{ChannelName, TopicKey, TopicName};
 use super::inventory;
 use crate::{
     dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel},
-    log::outbox::Chunk,
+    log::chunk::Chunk,
     queued_at::QueuedAt,
     registry::Broker,
     topic::Topic,

@@ -12,7 +12,7 @@ use bruit_journal::{
 };
 use bruit_wire::TopicKey;
 
-use crate::log::outbox::Chunk;
+use crate::log::chunk::Chunk;
 
 /// Entries of one record.
 const ENTRIES_MAX: usize = 4096;

@@ -18,7 +18,7 @@ use super::description::Description;
 use crate::{
     channel::Channel,
     dead_letters::{DeadLetters, is_dead_letter_channel, without},
-    log::outbox::Chunk,
+    log::chunk::Chunk,
     queued_at::QueuedAt,
     registry::Broker,
     topic::Topic,

@@ -10,8 +10,8 @@ use bruit_wire::TopicKey;
 use super::inventory::Inventory;
 use crate::{
     log::{
+        chunk::{Chunk, RecordBuffer, Scattered},
         commits::{Change, ReplicaRecords, Ticket},
-        outbox::{Chunk, RecordBuffer},
     },
     registry::Broker,
     tasks::committer::Appended,
@@ -55,7 +55,7 @@ impl Broker {
 
     /// Note the records of replicas that are in the journal now.
     pub(crate) fn apply_to_replicas(&self, kept: &[Appended<'_>], served: RecordBuffer) {
-        let served = served.chunks();
+        let served: Vec<Chunk> = served.chunks().iter().map(Scattered::joined).collect();
         if kept.is_empty() && served.is_empty() {
             return;
         }

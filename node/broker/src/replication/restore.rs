@@ -16,8 +16,8 @@ use bruit_wire::{ChannelName, TopicKey, TopicName};
 use super::description::Description;
 use crate::{
     log::{
+        chunk::Chunk,
         commits::{Move, Stored, Ticket},
-        outbox::Chunk,
     },
     registry::Broker,
     topic::Topic,

@@ -25,8 +25,8 @@ use tokio::time::Instant;
 use super::checkpoints;
 use crate::{
     log::{
+        chunk::RecordBuffer,
         commits::{Batch, Change, ChannelProgress, CommitSource, Move, ReplicaRecords, Stored},
-        outbox::RecordBuffer,
         pending::Pending,
         stage::Staged,
     },
@@ -218,7 +218,7 @@ impl Committer {
         }
         // Before the write, so that others write at the same time. Of a batch that fails, they keep nothing.
         if let Some(outgoing) = self.outgoing.take() {
-            let outgoing = if result.is_ok() { outgoing } else { RecordBuffer::default() };
+            let outgoing = if result.is_ok() { outgoing.chunks() } else { Vec::new() };
             let is_sent = !outgoing.is_empty();
             outbox.post(number, outgoing, shared.clock.now());
             if is_sent {
@@ -261,7 +261,7 @@ impl Committer {
         {
             let run = self.append_messages(&*topic, span, due, &frames).await?;
             if from == 0 {
-                self.gather(run.offset.into());
+                self.gather(run.offset.into(), Some(&frames));
             }
             written.moved.push((topic, from, run));
             (written.writes, written.syncs) = (true, true);
@@ -297,7 +297,7 @@ impl Committer {
         for part in staged.parts.iter_mut().filter(|_| topic.durability() != Durability::Memory) {
             let run = self.append_messages(topic, part.span, part.due, &part.frames).await?;
             if topic.is_replicated() {
-                self.gather(run.offset.into());
+                self.gather(run.offset.into(), Some(&part.frames));
             }
             part.run = Some(run);
         }
@@ -334,21 +334,21 @@ impl Committer {
         };
         let owner = TopicKey::parse_replica(record.topic()).and_then(|key| key.owner());
         if copied && owner.is_none_or(|owner| self.broker.commits().outbox.sends_on_behalf_of(owner)) {
-            self.gather(offset);
+            self.gather(offset, None);
         }
         if owner.is_some()
             && let Some((stamp, record)) = self.writer.appended(offset)
         {
-            served.add(stamp, record);
+            served.add(stamp, record, None);
         }
         Ok(())
     }
 
     /// Note the record at `offset`, the last one appended, for other nodes.
-    fn gather(&mut self, offset: u64) {
+    fn gather(&mut self, offset: u64, frames: Option<&Bytes>) {
         let Some(outgoing) = &mut self.outgoing else { return };
         if let Some((stamp, record)) = self.writer.appended(offset) {
-            outgoing.add(stamp, record);
+            outgoing.add(stamp, record, frames);
         }
     }
 
