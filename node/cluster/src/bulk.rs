@@ -79,8 +79,14 @@ impl RecvHalf {
     /// The stream has ended. [`io::ErrorKind::ConnectionReset`] means that its whole trunk has.
     pub async fn read_more(&mut self, input: &mut BytesMut) -> io::Result<()> {
         match &mut self.0 {
-            // This copies nothing if `input` is empty.
-            Over::Trunk(recv) => input.unsplit(recv.read().await?),
+            Over::Trunk(recv) => {
+                if input.is_empty() {
+                    // An idle stream holds no memory.
+                    *input = BytesMut::new();
+                }
+                // This copies nothing if `input` is empty, or holds the start of the same write.
+                input.unsplit(recv.read().await?);
+            }
             Over::Quic(recv) => {
                 let chunk = recv.read_chunk(READ, true).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
                 if input.capacity() - input.len() < chunk.bytes.len() {

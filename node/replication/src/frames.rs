@@ -10,8 +10,6 @@ use bytes::{Buf, Bytes, BytesMut};
 /// Longest stretch of records that is accepted, bytes. Servers send about a megabyte at once, unless one publish is
 /// larger.
 const RECORDS_MAX: u32 = 512 * 1024 * 1024;
-/// Most memory that is reserved for records which have not arrived yet, bytes.
-const RESERVED_MAX: usize = 2 * 1024 * 1024;
 
 /// What has come.
 #[derive(Debug)]
@@ -47,9 +45,6 @@ impl Frames {
                     let records = self.input.split_to(len as usize).freeze();
                     return Ok(Received::Records(Chunk { stamp, records }));
                 }
-                // The last read may bring the next frame's beginning too.
-                let whole = (len as usize).min(RESERVED_MAX) + DATA_MAX as usize + head;
-                self.input.reserve(whole.saturating_sub(self.input.len()));
             }
             self.recv.read_more(&mut self.input).await?;
         }

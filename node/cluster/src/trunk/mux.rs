@@ -17,7 +17,7 @@ use bruit_wire::{
     peer::Purpose,
     trunk::{DATA_MAX, Frame, HEAD, WINDOW, cost},
 };
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -38,6 +38,8 @@ const UNUSED_MAX: u32 = 30;
 const BURST: usize = 512 * 1024;
 /// Frames that may wait for the socket. Only a peer that sends without reading can cause more.
 const QUEUED_MAX: usize = 64 * 1024;
+/// Memory for the frames of one large write, bytes. A journal record or a batch of relayed messages usually fits.
+const BLOCK: usize = 6 * DATA_MAX as usize;
 
 /// One end of a connection.
 pub(crate) struct Mux {
@@ -182,7 +184,7 @@ impl Mux {
         mut reader: impl AsyncRead + Unpin,
         serve: impl Fn(Purpose, Stream),
     ) -> io::Result<()> {
-        let (mut head, mut burst) = ([0; HEAD], 0);
+        let (mut head, mut block, mut burst) = ([0; HEAD], Block::default(), 0);
         while self.queue.lock().len() <= QUEUED_MAX {
             reader.read_exact(&mut head).await?;
             self.silent.store(0, Relaxed);
@@ -194,8 +196,8 @@ impl Mux {
                     None => self.send(Frame::Close, number),
                 },
                 Frame::Data(len) => {
-                    let mut data = BytesMut::zeroed(len as usize);
-                    burst += reader.read_exact(&mut data).await?;
+                    let data = block.read(&mut reader, number, len as usize).await?;
+                    burst += data.len();
                     self.with(number, |inlet| inlet.receive(data, cost(len))).transpose()?;
                 }
                 Frame::Credit(credit) => self.with(number, |inlet| inlet.credit(credit)).unwrap_or(Ok(()))?,
@@ -221,6 +223,36 @@ impl Mux {
             unused = if self.streams.lock().as_ref().is_none_or(BTreeMap::is_empty) { unused + 1 } else { 0 };
         }
         Ok(())
+    }
+}
+
+/// Receives the frames of one write side by side, so that their reader can join them without a copy.
+#[derive(Default)]
+struct Block {
+    stream: u64,
+    room: BytesMut,
+}
+
+impl Block {
+    async fn read(
+        &mut self,
+        reader: &mut (impl AsyncRead + Unpin),
+        stream: u64,
+        len: usize,
+    ) -> io::Result<BytesMut> {
+        // Only the last frame of a write is not full.
+        let is_last = len < DATA_MAX as usize;
+        // Streams share no block: one that is not read would hold on to the other's memory.
+        if stream != self.stream || self.room.capacity() < len {
+            *self = Self { stream, room: BytesMut::with_capacity(if is_last { len } else { BLOCK }) };
+        }
+        let mut missing = (&mut self.room).limit(len);
+        while missing.has_remaining_mut() {
+            if reader.read_buf(&mut missing).await? == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(if is_last { std::mem::take(&mut self.room) } else { self.room.split() })
     }
 }
 
