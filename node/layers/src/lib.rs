@@ -5,7 +5,7 @@
 //! need not know of them. [`TlsAcceptor`] begins handshakes with the certificates last read from the operator's
 //! files.
 //!
-//! **Invariant:** a stack holds at most about 300 KiB, whatever comes from the socket. It takes more only when the
+//! **Invariant:** a stack holds at most about 400 KiB, whatever comes from the socket. It takes more only when the
 //! reader has taken all there was, and gives no more at a time than the reader has room for.
 
 mod acceptor;

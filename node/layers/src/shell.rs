@@ -3,9 +3,8 @@
 //! Written bytes wait until a flush, and then leave in one piece, as far as the socket takes them.
 
 use std::{
-    cell::RefCell,
     io::{self, IoSlice},
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
@@ -14,24 +13,21 @@ use std::{
 use bruit_env::Conn;
 use bruit_wire::TlsSession;
 use bruit_wire::compress::Compression;
+use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
 };
 
 use super::stack::{Found, Stack};
 
 /// Bytes that one read from the socket may bring.
-const CHUNK: usize = 32 * 1024;
+const CHUNK: usize = 96 * 1024;
 /// Reads in a row without a plain byte; after these, other tasks get their turn.
 const EMPTY_READS_MAX: usize = 16;
 /// How long a peer may take for its handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-
-thread_local! {
-    static READ: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-}
 
 /// The state of a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,15 +112,11 @@ impl Shared {
             if let Some(why) = &self.failed {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why.clone())));
             }
-            let found = self.stack.read(room.initialize_unfilled());
+            let found = self.stack.read(room);
             // The next step of a handshake, or its failure, may have bytes to send.
             self.push_along(cx)?;
             match found {
-                Ok(Found::Bytes(read)) => {
-                    room.advance(read);
-                    return Poll::Ready(Ok(()));
-                }
-                Ok(Found::End) => return Poll::Ready(Ok(())),
+                Ok(Found::Bytes(_) | Found::End) => return Poll::Ready(Ok(())),
                 Ok(Found::Nothing) => {}
                 Err(why) => {
                     self.failed = Some(why);
@@ -144,16 +136,17 @@ impl Shared {
 
     /// Read from the socket.
     fn poll_socket(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        READ.with_borrow_mut(|chunk| {
-            chunk.resize(CHUNK, 0);
-            let mut buffer = ReadBuf::new(chunk);
-            ready!(Pin::new(&mut self.conn.reader).poll_read(cx, &mut buffer))?;
-            match buffer.filled() {
-                [] => self.stack.end(),
-                bytes => self.stack.feed(bytes),
-            }
-            Poll::Ready(Ok(()))
-        })
+        let input = self.stack.input();
+        input.reserve(CHUNK);
+        let read = pin!(self.conn.reader.read_buf(input)).poll(cx);
+        if input.is_empty() {
+            // An idle connection holds no buffer.
+            *input = BytesMut::new();
+        }
+        if ready!(read)? == 0 {
+            self.stack.end();
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// End a handshake that takes too long.
@@ -176,10 +169,12 @@ impl Shared {
 
     /// Write until no bytes wait.
     fn poll_push(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.stack.out().is_empty() {
-            match ready!(Pin::new(&mut self.conn.writer).poll_write(cx, self.stack.out()))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.stack.sent(written),
+        while self.stack.wants_write() {
+            match self.stack.write_to(&mut NonBlocking(&mut self.conn, cx)) {
+                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
+                Err(error) => return Poll::Ready(Err(error)),
             }
         }
         Poll::Ready(Ok(()))
@@ -218,6 +213,26 @@ impl Shared {
         }
         ready!(self.poll_push(cx))?;
         Pin::new(&mut self.conn.writer).poll_shutdown(cx)
+    }
+}
+
+/// Lets the stack write straight to a socket.
+struct NonBlocking<'a, 'b>(&'a mut Conn, &'a mut Context<'b>);
+
+impl io::Write for NonBlocking<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match Pin::new(&mut self.0.writer).poll_write_vectored(self.1, slices) {
+            Poll::Ready(written) => written,
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

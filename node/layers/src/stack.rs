@@ -1,11 +1,12 @@
 //! TLS and compression without a socket.
 
-use std::io::{BufRead, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 
 use bruit_wire::TlsSession;
 use bruit_wire::compress::{Compression, Packer, Unpacker};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use rustls::{Connection, ProtocolVersion, ServerConnection};
+use tokio::io::ReadBuf;
 
 /// While this many bytes wait for the socket, the stack takes no more to send.
 const OUT_MAX: usize = 256 * 1024;
@@ -22,8 +23,10 @@ pub struct Stack {
     unpacker_full: bool,
     /// Bytes from the socket that nothing has read yet.
     pending: BytesMut,
-    /// Bytes for the socket.
+    /// Bytes for the socket, if there is no TLS.
     out: BytesMut,
+    /// Bytes that TLS holds for the socket.
+    encrypted: usize,
     /// Plain bytes for the next TLS record.
     record: Vec<u8>,
     /// Bytes that were put while the handshake ran.
@@ -45,9 +48,7 @@ pub(crate) enum Found {
 impl Stack {
     /// Begin with TLS alone and its handshake, in which the client speaks first.
     pub fn tls(tls: impl Into<Connection>) -> Self {
-        let mut stack = Self::new(Some(tls.into()), None);
-        stack.collect();
-        stack
+        Self::new(Some(tls.into()), None)
     }
 
     /// Begin without layers, for a client that will [`pack`](Self::pack).
@@ -92,15 +93,16 @@ impl Stack {
             unpacker_full: false,
             pending: BytesMut::new(),
             out: BytesMut::new(),
+            encrypted: 0,
             record: Vec::new(),
             held: 0,
             ended: false,
         }
     }
 
-    /// Take bytes from the socket. Call this only after [`Stack::read`] found nothing.
-    pub(crate) fn feed(&mut self, bytes: &[u8]) {
-        self.pending.extend_from_slice(bytes);
+    /// Where to append bytes from the socket. Do so only after [`Stack::read`] found nothing.
+    pub(crate) const fn input(&mut self) -> &mut BytesMut {
+        &mut self.pending
     }
 
     /// Note that the socket has ended.
@@ -108,12 +110,12 @@ impl Stack {
         self.ended = true;
     }
 
-    /// Read plain bytes into the front of `room`, which must not be empty.
+    /// Read plain bytes into `room`, which must not be full.
     ///
     /// # Errors
     /// The peer's bytes are invalid; the text is for the log. There may still be bytes to send, because TLS
     /// tells the peer what it did wrong.
-    pub(crate) fn read(&mut self, room: &mut [u8]) -> Result<Found, String> {
+    pub(crate) fn read(&mut self, room: &mut ReadBuf<'_>) -> Result<Found, String> {
         loop {
             let found = self.pull(room)?;
             if found != Found::Nothing {
@@ -127,15 +129,7 @@ impl Stack {
     }
 
     /// Read plain bytes from TLS, or from the socket's bytes if there is no TLS.
-    fn pull(&mut self, room: &mut [u8]) -> Result<Found, String> {
-        let Some((_, unpacker)) = &mut self.packing else {
-            let Some(tls) = &mut self.tls else {
-                let now = self.pending.len().min(room.len());
-                self.pending.copy_to_slice(&mut room[..now]);
-                return Ok(if now > 0 { Found::Bytes(now) } else { Found::Nothing });
-            };
-            return found(tls.reader().read(room));
-        };
+    fn pull(&mut self, room: &mut ReadBuf<'_>) -> Result<Found, String> {
         loop {
             let mut reader = self.tls.as_mut().map(|tls| tls.reader());
             let input = match &mut reader {
@@ -146,21 +140,33 @@ impl Stack {
                     Ok([]) => return Ok(Found::End),
                     Ok(input) => input,
                     Err(error) if error.kind() == ErrorKind::WouldBlock => &[],
-                    Err(error) => return found(Err(error)),
+                    // The peer hung up without announcing the end. Every frame has a length, so no cut goes unnoticed.
+                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(Found::End),
+                    Err(error) => return Err(error.to_string()),
                 },
             };
             if input.is_empty() && !self.unpacker_full {
                 return Ok(Found::Nothing);
             }
-            let done = unpacker.unpack(input, room).map_err(|corrupt| corrupt.to_string())?;
+            let (consumed, produced) = if let Some((_, unpacker)) = &mut self.packing {
+                let done = unpacker
+                    .unpack(input, room.initialize_unfilled())
+                    .map_err(|corrupt| corrupt.to_string())?;
+                room.advance(done.produced);
+                self.unpacker_full = room.remaining() == 0;
+                (done.consumed, done.produced)
+            } else {
+                let len = input.len().min(room.remaining());
+                room.put_slice(&input[..len]);
+                (len, len)
+            };
             let starved = input.is_empty();
             match &mut reader {
-                None => self.pending.advance(done.consumed),
-                Some(reader) => reader.consume(done.consumed),
+                None => self.pending.advance(consumed),
+                Some(reader) => reader.consume(consumed),
             }
-            self.unpacker_full = done.produced == room.len();
-            if done.produced > 0 {
-                return Ok(Found::Bytes(done.produced));
+            if produced > 0 {
+                return Ok(Found::Bytes(produced));
             }
             if starved {
                 return Ok(Found::Nothing);
@@ -175,11 +181,11 @@ impl Stack {
         let taken = tls.read_tls(&mut bytes).map_err(|error| error.to_string())?;
         let outcome = tls.process_new_packets().map_err(|error| error.to_string());
         self.pending.advance(taken);
-        self.collect();
-        if outcome.is_ok() && !self.is_handshaking() {
+        self.encrypted = outcome?.tls_bytes_to_write();
+        if !self.is_handshaking() {
             self.held = 0;
         }
-        outcome.map(drop)
+        Ok(())
     }
 
     /// How many plain bytes [`Stack::put`] may be given now.
@@ -189,7 +195,7 @@ impl Stack {
 
     /// Bytes that were put and not sent yet.
     pub(crate) fn waiting(&self) -> usize {
-        self.out.len() + self.record.len() + self.held
+        self.out.len() + self.encrypted + self.record.len() + self.held
     }
 
     /// Take plain bytes to send. They may wait for a [`Stack::flush`].
@@ -200,8 +206,8 @@ impl Stack {
             (None, Some(tls)) if plain.len() >= RECORD && !tls.is_handshaking() => {
                 let written = tls.writer().write_vectored(&[IoSlice::new(&self.record), IoSlice::new(plain)]);
                 debug_assert_eq!(written.ok(), Some(self.record.len() + plain.len()));
+                self.encrypted = unsent(tls);
                 self.record.clear();
-                self.collect();
             }
             (None, Some(_)) => self.record.extend_from_slice(plain),
             (Some((packer, _)), _) => packer.put(plain, &mut self.record),
@@ -225,7 +231,6 @@ impl Stack {
         if let Some(tls) = &mut self.tls {
             tls.send_close_notify();
         }
-        self.collect();
     }
 
     /// Move packed bytes on, through TLS if there is any.
@@ -242,33 +247,30 @@ impl Stack {
                 // This writes to memory, without a limit.
                 let written = tls.writer().write_all(&self.record);
                 debug_assert!(written.is_ok());
+                self.encrypted = unsent(tls);
             }
         }
         self.record.clear();
-        self.collect();
     }
 
-    /// Collect TLS's bytes for the socket.
-    fn collect(&mut self) {
-        let Some(tls) = &mut self.tls else { return };
-        while tls.wants_write() {
-            let mut out = SocketBytes(&mut self.out);
-            if !tls.write_tls(&mut out).is_ok_and(|written| written > 0) {
-                return;
-            }
+    /// Whether bytes are ready for the socket.
+    pub(crate) fn wants_write(&self) -> bool {
+        self.tls.as_ref().map_or(!self.out.is_empty(), |tls| tls.wants_write())
+    }
+
+    /// Write to `socket` once, and return how many bytes it took.
+    pub(crate) fn write_to(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
+        if let Some(tls) = &mut self.tls {
+            let written = tls.write_tls(socket)?;
+            self.encrypted = if tls.wants_write() { unsent(tls) } else { 0 };
+            return Ok(written);
         }
-    }
-
-    pub(crate) fn out(&self) -> &[u8] {
-        &self.out
-    }
-
-    /// Drop the first `bytes` bytes of [`Stack::out`]: the socket has taken them.
-    pub(crate) fn sent(&mut self, bytes: usize) {
-        self.out.advance(bytes);
+        let written = socket.write(&self.out)?;
+        self.out.advance(written);
         if self.out.is_empty() && self.out.capacity() > OUT_MAX {
             self.out = BytesMut::new();
         }
+        Ok(written)
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {
@@ -277,8 +279,12 @@ impl Stack {
 
     /// Continue without layers, to tell a peer why its handshake failed.
     pub(crate) fn strip(&mut self) {
+        // TLS's alert goes first.
+        let mut alert = BytesMut::new().writer();
+        while self.wants_write() && self.write_to(&mut alert).is_ok() {}
+        self.out = alert.into_inner();
         (self.tls, self.packing) = (None, None);
-        (self.held, self.unpacker_full) = (0, false);
+        (self.held, self.encrypted, self.unpacker_full) = (0, 0, false);
         self.record.clear();
         self.pending.clear();
     }
@@ -301,21 +307,14 @@ impl Stack {
 
 impl std::fmt::Debug for Stack {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (pending, out) = (self.pending.len(), self.out.len());
+        let (pending, out) = (self.pending.len(), self.waiting());
         f.debug_struct("Stack").field("pending", &pending).field("out", &out).finish_non_exhaustive()
     }
 }
 
-/// Interpret a read of decrypted bytes.
-fn found(read: std::io::Result<usize>) -> Result<Found, String> {
-    match read {
-        Ok(0) => Ok(Found::End),
-        Ok(read) => Ok(Found::Bytes(read)),
-        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Found::Nothing),
-        // The peer hung up without announcing the end. Every frame has a length, so no cut goes unnoticed.
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(Found::End),
-        Err(error) => Err(error.to_string()),
-    }
+/// How many bytes `tls` holds for the socket. After an error it does not tell, and counts as full until they are sent.
+fn unsent(tls: &mut Connection) -> usize {
+    tls.process_new_packets().map_or(OUT_MAX, |state| state.tls_bytes_to_write())
 }
 
 /// Return the common name of a certificate's subject.
@@ -323,20 +322,6 @@ fn common_name(certificate: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let name = certificate.subject().iter_common_name().next()?;
     name.as_str().ok().map(str::to_owned)
-}
-
-/// Collects the bytes that TLS writes.
-struct SocketBytes<'a>(&'a mut BytesMut);
-
-impl Write for SocketBytes<'_> {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

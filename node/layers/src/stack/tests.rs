@@ -1,4 +1,4 @@
-use std::sync::Arc;
+use std::{io::Read, sync::Arc};
 
 use proptest::prelude::*;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
@@ -113,8 +113,8 @@ impl Peer {
 fn feed(stack: &mut Stack, bytes: &[u8], step: usize, room: usize) -> Vec<u8> {
     let (mut plain, mut room) = (Vec::new(), vec![0; room]);
     for piece in bytes.chunks(step.max(1)) {
-        stack.feed(piece);
-        while let Found::Bytes(read) = stack.read(&mut room).unwrap() {
+        stack.input().extend_from_slice(piece);
+        while let Found::Bytes(read) = stack.read(&mut ReadBuf::new(&mut room)).unwrap() {
             plain.extend_from_slice(&room[..read]);
         }
     }
@@ -123,8 +123,10 @@ fn feed(stack: &mut Stack, bytes: &[u8], step: usize, room: usize) -> Vec<u8> {
 
 /// Take everything that the stack has for the socket.
 fn drain(stack: &mut Stack) -> Vec<u8> {
-    let out = stack.out().to_vec();
-    stack.sent(out.len());
+    let mut out = Vec::new();
+    while stack.wants_write() {
+        stack.write_to(&mut out).unwrap();
+    }
     out
 }
 
@@ -199,15 +201,14 @@ fn both_versions_of_tls_are_told_apart() {
 fn what_is_no_handshake_gets_an_alert_and_then_plain_words() {
     let (server, _) = pair(rustls::ALL_VERSIONS);
     let mut stack = Stack::negotiated(Some(server), Some(Compression::Snappy), GREETING);
-    stack.feed(b"  V2 SUB topic channel\n");
-    assert!(stack.read(&mut [0; 64]).is_err());
-    // An alert is a record of type 21.
-    assert_eq!(stack.out().first(), Some(&21));
+    stack.input().extend_from_slice(b"  V2 SUB topic channel\n");
+    assert!(stack.read(&mut ReadBuf::new(&mut [0; 64])).is_err());
     stack.strip();
-    let alert = stack.out().len();
     stack.put(b"sorry");
     stack.flush();
-    assert_eq!(&stack.out()[alert..], b"sorry");
+    // An alert is a record of type 21, and has seven bytes.
+    let out = drain(&mut stack);
+    assert_eq!((out[0], &out[7..]), (21, &b"sorry"[..]));
 }
 
 #[test]
@@ -233,10 +234,10 @@ fn an_end_is_the_end_behind_everything_that_came() {
         tls.send_close_notify();
     }
     last.extend(peer.say());
-    stack.feed(&last);
+    stack.input().extend_from_slice(&last);
     let mut room = [0; 64];
-    assert_eq!(stack.read(&mut room), Ok(Found::Bytes(3)));
-    assert_eq!(stack.read(&mut room), Ok(Found::End));
+    assert_eq!(stack.read(&mut ReadBuf::new(&mut room)), Ok(Found::Bytes(3)));
+    assert_eq!(stack.read(&mut ReadBuf::new(&mut room)), Ok(Found::End));
     stack.close();
     peer.receive(&drain(&mut stack));
     // The node announced its end too: the client reads an end and does not wait.
@@ -250,8 +251,8 @@ fn a_socket_that_ends_within_a_record_is_the_end() {
     let mut stack = Stack::negotiated(Some(server), None, GREETING);
     shake(&mut stack, &mut peer, 1000);
     let sent = peer.send(b"cut short");
-    stack.feed(&sent[..sent.len() - 1]);
-    assert_eq!(stack.read(&mut [0; 64]), Ok(Found::Nothing));
+    stack.input().extend_from_slice(&sent[..sent.len() - 1]);
+    assert_eq!(stack.read(&mut ReadBuf::new(&mut [0; 64])), Ok(Found::Nothing));
     stack.end();
-    assert_eq!(stack.read(&mut [0; 64]), Ok(Found::End));
+    assert_eq!(stack.read(&mut ReadBuf::new(&mut [0; 64])), Ok(Found::End));
 }
