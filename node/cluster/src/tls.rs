@@ -202,7 +202,12 @@ impl Material {
     }
 
     fn configs(self, cluster_name: &str, env: &Env) -> Result<Certificates, TlsError> {
-        let (server, client) = self.rustls(cluster_name, &env.crypto)?;
+        // Every copy is encrypted and decrypted once, and this is the cheapest suite of TLS 1.3.
+        let mut crypto = CryptoProvider::clone(&env.crypto);
+        crypto
+            .cipher_suites
+            .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let (server, client) = self.rustls(cluster_name, &Arc::new(crypto))?;
         let tcp = TcpTls { server: Arc::new(server.clone()), client: Arc::new(client.clone()) };
         let none = |_| TlsError::Setup { reason: "QUIC needs TLS13_AES_128_GCM_SHA256".to_owned() };
         let server: QuicServerConfig = server.try_into().map_err(none)?;
