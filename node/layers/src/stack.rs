@@ -262,7 +262,7 @@ impl Stack {
     pub(crate) fn write_to(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
         if let Some(tls) = &mut self.tls {
             let written = tls.write_tls(socket)?;
-            self.encrypted = if tls.wants_write() { unsent(tls) } else { 0 };
+            self.encrypted = unsent(tls);
             return Ok(written);
         }
         let written = socket.write(&self.out)?;
@@ -314,6 +314,9 @@ impl std::fmt::Debug for Stack {
 
 /// How many bytes `tls` holds for the socket. After an error it does not tell, and counts as full until they are sent.
 fn unsent(tls: &mut Connection) -> usize {
+    if !tls.wants_write() {
+        return 0;
+    }
     tls.process_new_packets().map_or(OUT_MAX, |state| state.tls_bytes_to_write())
 }
 

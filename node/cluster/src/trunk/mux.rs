@@ -34,8 +34,9 @@ const BEAT: Duration = Duration::from_secs(2);
 const SILENT_MAX: u32 = 3;
 /// After this many beats without a stream, the connection is closed.
 const UNUSED_MAX: u32 = 30;
-/// Bytes that may wait for the socket, and bytes that are read before other tasks get a turn.
-const BURST: usize = 512 * 1024;
+/// Bytes that may wait for the socket, and bytes that are read before other tasks get a turn. That much stays in
+/// the processor's cache.
+const BURST: usize = 256 * 1024;
 /// Frames that may wait for the socket. Only a peer that sends without reading can cause more.
 const QUEUED_MAX: usize = 64 * 1024;
 /// Memory for the frames of one large write, bytes. A journal record or a batch of relayed messages usually fits.
