@@ -3,7 +3,7 @@
 use std::fmt;
 
 const SEQUENCE_BITS: u32 = 48;
-const SEQUENCE_MASK: u64 = (1 << SEQUENCE_BITS) - 1;
+pub(crate) const SEQUENCE_MASK: u64 = (1 << SEQUENCE_BITS) - 1;
 
 /// The id of a message: the low 16 bits of its node's id, then its sequence number in its topic on that node.
 ///
@@ -29,6 +29,7 @@ impl MessageId {
     }
 
     /// Write the id as 16 lower-case hex characters.
+    #[inline]
     pub fn to_hex(self) -> [u8; 16] {
         let mut hex = [0; 16];
         let (high, low) = hex.split_at_mut(8);

@@ -98,31 +98,14 @@ impl Inbound {
         self.grant.receive(u64::from(count))?;
         self.waiting = self.waiting.saturating_sub(u64::from(count));
         self.arrived_count += u64::from(count);
-        let (mut left, mut run, mut len) = (count, None::<(u64, u64)>, 0);
-        while left > 0 {
-            let rest = frames.get(len..).unwrap_or_default();
-            let frame = nsq::message_frame_len(rest).and_then(|len| rest.get(..len)).ok_or(InvalidRelay)?;
-            let id = MessageView::parse_frame(frame).and_then(|view| MessageId::from_hex(view.id));
-            let id = id.filter(|id| id.node() == self.tag).ok_or(InvalidRelay)?;
-            run = match run {
-                Some((first, count)) if first + count == id.sequence() => Some((first, count + 1)),
-                Some((first, count)) => {
-                    self.keep(first, count, frames.split_to(len));
-                    len = 0;
-                    Some((id.sequence(), 1))
-                }
-                None => Some((id.sequence(), 1)),
-            };
-            len += nsq::message_frame_len(frames.get(len..).unwrap_or_default()).ok_or(InvalidRelay)?;
-            left -= 1;
+        let mut left = u64::from(count);
+        while !frames.is_empty() {
+            let run = nsq::consecutive_messages(&frames).filter(|(first, ..)| first.node() == self.tag);
+            let (first, count, len) = run.ok_or(InvalidRelay)?;
+            left = left.checked_sub(count).ok_or(InvalidRelay)?;
+            self.keep(first.sequence(), count, frames.split_to(len));
         }
-        if len != frames.len() {
-            return Err(InvalidRelay);
-        }
-        if let Some((first, count)) = run {
-            self.keep(first, count, frames);
-        }
-        Ok(())
+        if left == 0 { Ok(()) } else { Err(InvalidRelay) }
     }
 
     fn keep(&mut self, first: u64, count: u64, frames: Bytes) {
@@ -132,13 +115,11 @@ impl Inbound {
 
     /// Copy messages, with ids that no other link's messages have.
     fn renamed(&self, first: u64, frames: &[u8]) -> Bytes {
-        let mut copy = BytesMut::from(frames);
-        let (mut at, mut sequence) = (0, first);
-        while let Some(frame) = copy.get_mut(at..).filter(|rest| !rest.is_empty()) {
-            let Some(len) = nsq::message_frame_len(frame) else { break };
-            nsq::set_message_id(frame, MessageId::new(self.alias, sequence));
-            at += len;
-            sequence += 1;
+        let mut copy = BytesMut::with_capacity(frames.len());
+        for (view, sequence) in nsq::message_frames(frames).filter_map(MessageView::parse_frame).zip(first..)
+        {
+            let id = MessageId::new(self.alias, sequence);
+            nsq::put_message(&mut copy, view.timestamp, view.attempts, id, view.body);
         }
         copy.freeze()
     }
@@ -155,11 +136,10 @@ impl Inbound {
         while want.messages > 0 && want.bytes > 0 {
             let Some(mut run) = self.arrived.pop_front() else { break };
             while run.count > 0 && want.messages > 0 && want.bytes > 0 {
-                let whole =
-                    want.sample.is_none() && run.count <= want.messages && run.frames.len() <= want.bytes;
-                let len =
-                    if whole { run.frames.len() } else { nsq::message_frame_len(&run.frames).unwrap_or(0) };
-                let count = if whole { run.count } else { 1 };
+                let (count, len) = match want.sample {
+                    Some(_) => (1, nsq::message_frame_len(&run.frames).unwrap_or(0)),
+                    None => want.fitting(run.count, &run.frames),
+                };
                 let frames = run.frames.split_to(len);
                 let first = run.first;
                 run.first += count;
@@ -200,12 +180,7 @@ impl Inbound {
                 self.put(Ask::GiveBack { sequence, how: GiveBack::Unseen });
             }
             if run.count > 0 {
-                let mut len = 0;
-                for _ in 0..run.count {
-                    let rest = run.frames.get(len..).unwrap_or_default();
-                    len += nsq::message_frame_len(rest).unwrap_or(0);
-                }
-                run.frames.truncate(len);
+                run.frames.truncate(nsq::messages_len(&run.frames, run.count).unwrap_or(0));
                 self.arrived.push_back(run);
             }
         }

@@ -69,17 +69,8 @@ fn check_record(record: &Record<'_>, owners: &[NodeId]) -> Result<(), &'static s
 
 /// Whether `frames` are exactly the messages of `span`, with the owner's ids.
 fn has_messages(owner: NodeId, span: Span, frames: &[u8]) -> bool {
-    let (mut rest, mut sequence) = (frames, span.first);
-    while let Some((frame, behind)) = nsq::message_frame_len(rest).and_then(|len| rest.split_at_checked(len))
-    {
-        let id = nsq::MessageView::parse_frame(frame).and_then(|view| MessageId::from_hex(view.id));
-        if id != Some(MessageId::new(owner.tag(), sequence)) {
-            return false;
-        }
-        rest = behind;
-        sequence += 1;
-    }
-    rest.is_empty() && span.count > 0 && sequence == span.end() && sequence < SEQUENCE_END
+    let expected = (MessageId::new(owner.tag(), span.first), span.count.into(), frames.len());
+    span.end() < SEQUENCE_END && nsq::consecutive_messages(frames) == Some(expected)
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@
 //! ```
 
 use super::FrameType;
-use crate::MessageId;
-use bytes::{BufMut, BytesMut};
+use crate::{MessageId, id::SEQUENCE_MASK};
+use bytes::BytesMut;
 
 /// The bytes of a message's frame that are not its body.
 pub const MESSAGE_OVERHEAD: usize = 34;
@@ -21,17 +21,15 @@ const ATTEMPTS_OFFSET: usize = 16;
 
 /// Append the frame of a message. `timestamp` is nanoseconds since 1970. `body` must be shorter than 2 GiB less
 /// the overhead, which the decoder's `max_msg_size` ensures.
+#[inline]
 pub fn put_message(out: &mut BytesMut, timestamp: i64, attempts: u16, id: MessageId, body: &[u8]) {
     debug_assert!(body.len() <= i32::MAX as usize - MESSAGE_OVERHEAD);
     out.reserve(MESSAGE_OVERHEAD + body.len());
-    let mut head = [0; MESSAGE_OVERHEAD];
-    let mut fields = head.as_mut_slice();
-    fields.put_u32((body.len() + MESSAGE_OVERHEAD - 4) as u32);
-    fields.put_u32(FrameType::Message as u32);
-    fields.put_i64(timestamp);
-    fields.put_u16(attempts);
-    fields.put_slice(&id.to_hex());
-    out.extend_from_slice(&head);
+    out.extend_from_slice(&((body.len() + MESSAGE_OVERHEAD - 4) as u32).to_be_bytes());
+    out.extend_from_slice(&(FrameType::Message as u32).to_be_bytes());
+    out.extend_from_slice(&timestamp.to_be_bytes());
+    out.extend_from_slice(&attempts.to_be_bytes());
+    out.extend_from_slice(&id.to_hex());
     out.extend_from_slice(body);
 }
 
@@ -40,6 +38,32 @@ pub fn put_message(out: &mut BytesMut, timestamp: i64, attempts: u16, id: Messag
 pub fn message_frame_len(frames: &[u8]) -> Option<usize> {
     let len = u32::from_be_bytes(*frames.first_chunk()?) as usize + 4;
     (MESSAGE_OVERHEAD..=frames.len()).contains(&len).then_some(len)
+}
+
+/// Each message frame in `frames`, up to the first one that is incomplete.
+pub fn message_frames(mut frames: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || frames.split_off(..message_frame_len(frames)?))
+}
+
+/// The length in bytes of the first `count` messages in `frames`, or `None` if there are fewer.
+pub fn messages_len(frames: &[u8], count: u64) -> Option<usize> {
+    let mut each = message_frames(frames);
+    (0..count).map(|_| each.next().map(<[u8]>::len)).sum()
+}
+
+/// The messages with consecutive ids at the front of `frames`: the first id, their number, and their length in bytes.
+pub fn consecutive_messages(frames: &[u8]) -> Option<(MessageId, u64, usize)> {
+    let mut messages = message_frames(frames).map_while(MessageView::parse_frame).peekable();
+    let first = MessageId::from_hex(messages.peek()?.id)?;
+    let (mut count, mut len) = (0, 0);
+    for (message, sequence) in messages.zip(first.sequence()..=SEQUENCE_MASK) {
+        if *message.id != MessageId::new(first.node(), sequence).to_hex() {
+            break;
+        }
+        count += 1;
+        len += MESSAGE_OVERHEAD + message.body.len();
+    }
+    Some((first, count, len))
 }
 
 /// Overwrite the attempts of the message whose frame starts at `frame`'s first byte. Do nothing if `frame` is too

@@ -26,7 +26,8 @@ pub use frame::{
 };
 pub use identify::{Identify, IdentifyLimits, IdentifyReply};
 pub use message::{
-    MESSAGE_OVERHEAD, MessageView, message_frame_len, put_message, set_attempts, set_message_id,
+    MESSAGE_OVERHEAD, MessageView, consecutive_messages, message_frame_len, message_frames, messages_len,
+    put_message, set_attempts, set_message_id,
 };
 
 /// What a client must send before its first command.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bruit_wire::{
     MessageId,
-    nsq::{MessageView, message_frame_len},
+    nsq::{MessageView, message_frames},
 };
 use bytes::Bytes;
 
@@ -125,20 +125,10 @@ impl Latencies {
 
     /// Remember when the messages in `frames`, which are now in flight, were published.
     pub(crate) fn delivered<'a>(&mut self, frames: impl Iterator<Item = &'a Bytes>) {
-        for frames in frames {
-            let mut rest: &[u8] = frames;
-            while let Some((frame, behind)) =
-                message_frame_len(rest).and_then(|len| rest.split_at_checked(len))
-            {
-                rest = behind;
-                let view = MessageView::parse_frame(frame);
-                let Some((view, id)) = view.and_then(|view| Some((view, MessageId::from_hex(view.id)?)))
-                else {
-                    continue;
-                };
-                self.published.insert(id.sequence(), view.timestamp);
-            }
-        }
+        let messages = frames.flat_map(|frames| message_frames(frames)).filter_map(MessageView::parse_frame);
+        self.published.extend(
+            messages.filter_map(|view| Some((MessageId::from_hex(view.id)?.sequence(), view.timestamp))),
+        );
     }
 
     /// Count a finished message. `now` is node time in ms, `wall` is wall time in ns.

@@ -170,10 +170,7 @@ impl Tail {
                 self.unseen.pop_front();
                 continue;
             }
-            for _ in 0..count {
-                let len = nsq::message_frame_len(&oldest.frames).unwrap_or_default();
-                oldest.frames.advance(len);
-            }
+            oldest.frames.advance(nsq::messages_len(&oldest.frames, count).unwrap_or(oldest.frames.len()));
             oldest.span = Span { first: self.mark, count: oldest.span.count - count as u32 };
         }
     }

@@ -142,8 +142,7 @@ impl Queue {
 
 /// When the first message in `frames` was published, in ms since the epoch.
 fn stamp(frames: &[u8]) -> u64 {
-    let len = nsq::message_frame_len(frames).unwrap_or_default();
-    let message = nsq::MessageView::parse_frame(&frames[..len]);
+    let message = nsq::message_frames(frames).next().and_then(nsq::MessageView::parse_frame);
     // What cannot be read is not old.
     message.and_then(|message| u64::try_from(message.timestamp / 1_000_000).ok()).unwrap_or(u64::MAX)
 }

@@ -32,6 +32,23 @@ pub struct Want<'a> {
     pub sample: Option<&'a mut dyn FnMut() -> bool>,
 }
 
+impl Want<'_> {
+    /// How many of the `available` messages in `frames` the consumer has room for, and their size in bytes.
+    pub fn fitting(&self, available: u64, frames: &[u8]) -> (u64, usize) {
+        if available <= self.messages && frames.len() <= self.bytes {
+            return (available, frames.len());
+        }
+        let (mut count, mut len) = (0, 0);
+        for frame in nsq::message_frames(frames).take(available.min(self.messages) as usize) {
+            (count, len) = (count + 1, len + frame.len());
+            if len >= self.bytes {
+                break;
+            }
+        }
+        (count, len)
+    }
+}
+
 /// Why a batch ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
@@ -166,9 +183,7 @@ impl Queue {
         if want.sample.is_some() || self.rules.is_some() {
             return self.choose(reader, current, now, want, out);
         }
-        let available = current.end - current.next;
-        let whole = available <= want.messages && current.frames.len() <= want.bytes;
-        let (count, len) = if whole { (available, current.frames.len()) } else { some(&current, want) };
+        let (count, len) = want.fitting(current.end - current.next, &current.frames);
         if count == 0 {
             // The frames are malformed, although the checksum matches. Skip them.
             current.next = current.end;
@@ -293,17 +308,6 @@ impl Queue {
             Reader::Cursor => self.cursor.prefetch(tail, true).map(|run| (run, reader)),
         })
     }
-}
-
-/// How many messages the consumer has room for, and their size in bytes.
-fn some(current: &Current, want: &Want<'_>) -> (u64, usize) {
-    let (mut count, mut len) = (0, 0);
-    while count < want.messages && count < current.end - current.next && (len < want.bytes || count == 0) {
-        let Some(frame) = current.frames.get(len..).and_then(nsq::message_frame_len) else { break };
-        len += frame;
-        count += 1;
-    }
-    (count, len)
 }
 
 fn with_attempts(frame: &[u8], attempts: u16) -> Bytes {

@@ -175,7 +175,7 @@ impl Queue {
         loop {
             let has_room = want.messages > 0 && want.bytes > 0 && rest.next + count < rest.end;
             let next = rest.frames.get(len..).filter(|_| has_room);
-            let next = next.and_then(|next| next.get(..nsq::message_frame_len(next)?));
+            let next = next.and_then(|next| nsq::message_frames(next).next());
             let fate = next.map(|frame| self.decide(rest.next + count, frame, want));
             if let (Some(frame), Some(Fate::Deliver)) = (next, fate) {
                 count += 1;
@@ -252,10 +252,7 @@ impl Queue {
     ) -> Result<u64, Stop> {
         let Some((_, next)) = self.requeued.front() else { return Err(Stop::Empty) };
         let record = self.record_of(next.first, tail)?;
-        let frame = record.as_ref().and_then(|record| {
-            let frames = &record.frames;
-            frames.get(..nsq::message_frame_len(frames)?)
-        });
+        let frame = record.as_ref().and_then(|record| nsq::message_frames(&record.frames).next());
         let fate = frame.zip(self.rules.as_mut()).map(|(frame, rules)| rules.decide(next.first, frame, true));
         match fate {
             Some(Fate::Finish) => self.forget_requeued(),

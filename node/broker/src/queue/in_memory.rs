@@ -23,20 +23,19 @@ struct Delivery {
     frames: Bytes,
     /// How many of them are neither finished nor in `apart`.
     left: u64,
-    /// Where each frame begins. Empty until the first lookup.
-    starts: Vec<usize>,
+    /// The same frames one by one. Empty until the first lookup.
+    each: Vec<Bytes>,
 }
 
 impl InMemory {
     /// Keep `count` messages from `first` on, which are delivered for the first time.
     pub(super) fn deliver(&mut self, first: u64, count: u64, frames: Bytes) {
-        self.delivered.insert(first, Delivery { frames, left: count, starts: Vec::new() });
+        self.delivered.insert(first, Delivery { frames, left: count, each: Vec::new() });
     }
 
     /// Keep deferred messages.
     pub(super) fn defer(&mut self, span: Span, frames: &Bytes) {
-        let frames = starts(frames).filter_map(|start| frame(frames, start));
-        self.apart.extend((span.first..span.end()).zip(frames));
+        self.apart.extend((span.first..span.end()).zip(split(frames)));
     }
 
     /// Keep a delivered message for its next delivery.
@@ -45,12 +44,11 @@ impl InMemory {
             return;
         }
         let Some((first, batch)) = self.delivered.range_mut(..=sequence).next_back() else { return };
-        if batch.starts.is_empty() {
-            batch.starts = starts(&batch.frames).collect();
+        if batch.each.is_empty() {
+            batch.each = split(&batch.frames).collect();
         }
-        let start = batch.starts.get((sequence - first) as usize);
-        if let Some(frame) = start.and_then(|start| frame(&batch.frames, *start)) {
-            self.apart.insert(sequence, Bytes::copy_from_slice(&frame));
+        if let Some(frame) = batch.each.get((sequence - first) as usize) {
+            self.apart.insert(sequence, Bytes::copy_from_slice(frame));
         }
         self.leave_batch(sequence);
     }
@@ -76,19 +74,8 @@ impl InMemory {
     }
 }
 
-/// Where each frame in `frames` begins.
-fn starts(frames: &[u8]) -> impl Iterator<Item = usize> {
-    let mut end = 0;
-    std::iter::from_fn(move || {
-        let start = end;
-        end += nsq::message_frame_len(frames.get(start..)?)?;
-        Some(start)
-    })
-}
-
-fn frame(frames: &Bytes, start: usize) -> Option<Bytes> {
-    let len = nsq::message_frame_len(frames.get(start..)?)?;
-    Some(frames.slice(start..start + len))
+fn split(frames: &Bytes) -> impl Iterator<Item = Bytes> {
+    nsq::message_frames(frames).map(|frame| frames.slice_ref(frame))
 }
 
 #[cfg(test)]

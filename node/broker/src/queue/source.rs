@@ -101,11 +101,8 @@ impl Source {
             return Next::Gap;
         };
         if end < current.end {
-            let mut len = 0;
-            for _ in current.next..end {
-                len += current.frames.get(len..).and_then(nsq::message_frame_len).unwrap_or_default();
-            }
-            current.frames.truncate(len);
+            let len = nsq::messages_len(&current.frames, end.saturating_sub(current.next));
+            current.frames.truncate(len.unwrap_or(usize::MAX));
             current.end = end;
         }
         Next::Record(current)
@@ -152,10 +149,6 @@ impl Source {
 
 /// The frames of a record from `sequence` on, or `None` if they are malformed.
 pub(super) fn from(sequence: u64, first: u64, end: u64, frames: &Bytes) -> Option<Current> {
-    let mut frames = frames.clone();
-    for _ in first..sequence {
-        let len = nsq::message_frame_len(&frames)?;
-        frames = frames.split_off(len);
-    }
+    let frames = frames.slice(nsq::messages_len(frames, sequence.saturating_sub(first))?..);
     Some(Current { next: sequence, end, frames })
 }

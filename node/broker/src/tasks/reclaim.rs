@@ -346,11 +346,8 @@ impl Moves<'_> {
 
 /// The frames of `span` in a record, or `None` if the frames are malformed.
 pub(crate) fn part(record: &ReadBack, span: Span) -> Option<bytes::Bytes> {
-    let skip = |frames: &[u8], count: u64| {
-        (0..count).try_fold(0, |at, _| Some(at + nsq::message_frame_len(frames.get(at..)?)?))
-    };
-    let start = skip(&record.frames, span.first.checked_sub(record.span.first)?)?;
-    let len = skip(&record.frames[start..], u64::from(span.count))?;
+    let start = nsq::messages_len(&record.frames, span.first.checked_sub(record.span.first)?)?;
+    let len = nsq::messages_len(&record.frames[start..], u64::from(span.count))?;
     Some(record.frames.slice(start..start + len))
 }
 

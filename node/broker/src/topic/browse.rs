@@ -101,8 +101,5 @@ impl Topic {
 /// The single frames in `frames`.
 pub(crate) fn split(frames: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
     let mut rest = frames.clone();
-    std::iter::from_fn(move || {
-        let len = nsq::message_frame_len(&rest)?;
-        (len <= rest.len()).then(|| rest.split_to(len))
-    })
+    std::iter::from_fn(move || Some(rest.split_to(nsq::message_frame_len(&rest)?)))
 }
