@@ -259,26 +259,13 @@ impl Channel {
     }
 
     /// Finish several messages under one lock. `refused` gets those that the client does not hold.
-    pub fn finish(
-        self: &Arc<Self>,
-        client: &Client,
-        sequences: &[u64],
-        mut refused: impl FnMut(u64, NotYours),
-    ) {
+    pub fn finish(self: &Arc<Self>, client: &Client, sequences: &[u64], refused: impl FnMut(u64, NotYours)) {
         let mut state = self.change();
-        let measured = state.latencies.is_some();
-        let times = measured.then(|| (self.shared.clock.now(), self.shared.clock.timestamp()));
-        let mut finished = 0;
-        for &sequence in sequences {
-            match state.queue.finish(sequence, client.id) {
-                Ok(()) => {
-                    finished += 1;
-                    if let (Some(latencies), Some((now, wall))) = (&mut state.latencies, times) {
-                        latencies.finished(now, wall, sequence);
-                    }
-                }
-                Err(error) => refused(sequence, error),
-            }
+        let ranges = state.queue.finish(sequences, client.id, refused);
+        let finished = ranges.iter().map(|range| range.end - range.start).sum();
+        if let Some(latencies) = &mut state.latencies {
+            let (now, wall) = (self.shared.clock.now(), self.shared.clock.timestamp());
+            ranges.into_iter().flatten().for_each(|sequence| latencies.finished(now, wall, sequence));
         }
         self.dispatch_pending(&mut state);
         // Update the count under the lock, as emptying the channel does.

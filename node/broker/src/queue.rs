@@ -26,7 +26,10 @@ pub(crate) mod timeouts;
 mod turns;
 pub(crate) mod window;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use bruit_journal::{
     Held,
@@ -172,15 +175,19 @@ impl Queue {
         queue
     }
 
-    /// Finish a message.
-    ///
-    /// # Errors
-    /// The message is not in flight, or another client has it.
-    pub(super) fn finish(&mut self, sequence: u64, client: u64) -> Result<(), NotYours> {
-        self.flight.window.take(sequence, client)?;
-        self.complete(sequence);
-        self.done_count += 1;
-        Ok(())
+    /// Finish messages, and return them as ranges. `refused` gets those that `client` does not have.
+    pub(super) fn finish(
+        &mut self,
+        sequences: &[u64],
+        client: u64,
+        refused: impl FnMut(u64, NotYours),
+    ) -> Vec<Range<u64>> {
+        let finished = self.flight.window.take_all(sequences, client, refused);
+        for range in &finished {
+            self.complete_range(range.start, range.end, 0, None);
+            self.done_count += range.end - range.start;
+        }
+        finished
     }
 
     /// Put a message back, for delivery at once or `delay` ms after `now`. `wall` is the same time by the wall
@@ -441,15 +448,7 @@ impl Queue {
 
     /// Finish a message that was delivered, requeued or deferred.
     pub(super) fn complete(&mut self, sequence: u64) {
-        self.release_keys(sequence, sequence + 1);
-        if let Some(kept) = &mut self.kept {
-            kept.finish(sequence);
-        }
-        if self.storage.journalled {
-            self.pending.finish(sequence, 1);
-        } else {
-            self.redeliveries.forget(std::iter::once((sequence, sequence + 1)));
-        }
+        self.complete_range(sequence, sequence + 1, 0, None);
     }
 
     /// Journal a message that waits to be delivered again, with the time at which its age begins.

@@ -163,23 +163,15 @@ impl Feed {
     /// Finish messages. `refused` gets those that the client does not hold.
     pub fn finish(&self, client: &Client, ids: &[MessageId], mut refused: impl FnMut(MessageId, NotYours)) {
         let mut state = self.state.lock();
-        let (mut finished, mut left) = (0, ids);
-        // Look up each link once for all of its messages in a row.
-        while let Some(first) = left.first() {
-            let count = left.iter().take_while(|id| id.node() == first.node()).count();
-            let (run, rest) = left.split_at(count);
-            left = rest;
-            let mut link = state.link_of(*first);
-            for &id in run {
-                let outcome = match &mut link {
-                    Some(link) => link.inbound.finish(id.sequence(), client.id),
-                    None => Err(NotYours::NotInFlight),
-                };
-                match outcome {
-                    Ok(()) => finished += 1,
-                    Err(why) => refused(id, why),
-                }
-            }
+        let mut finished = 0;
+        for run in ids.chunk_by(|last, next| last.node() == next.node()) {
+            let Some(link) = state.link_of(run[0]) else {
+                run.iter().for_each(|id| refused(*id, NotYours::NotInFlight));
+                continue;
+            };
+            let sequences: Vec<u64> = run.iter().map(|id| id.sequence()).collect();
+            let refused = |sequence, why| refused(MessageId::new(run[0].node(), sequence), why);
+            finished += link.inbound.finish(&sequences, client.id, refused);
         }
         client.in_flight.fetch_sub(finished, Ordering::Relaxed);
         client.finish_count.fetch_add(finished, Ordering::Relaxed);

@@ -149,7 +149,7 @@ impl Inbound {
                     *lost.entry(slot.client).or_default() += 1;
                 }
                 if want.sample.as_mut().is_some_and(|keep| !keep()) {
-                    self.finish_one(first);
+                    self.report_finished(first, 1);
                     continue;
                 }
                 let slot = Slot { client: want.client, attempts: 1, delivered: now, timeout: want.timeout };
@@ -187,15 +187,19 @@ impl Inbound {
         count - left
     }
 
-    /// Finish a consumer's message.
-    ///
-    /// # Errors
-    /// The consumer does not hold the message.
-    pub(super) fn finish(&mut self, sequence: u64, client: u64) -> Result<(), NotYours> {
-        self.flight.window.take(sequence, client)?;
-        self.finished += 1;
-        self.finish_one(sequence);
-        Ok(())
+    /// Finish a consumer's messages, and return how many. `refused` gets those that it does not hold.
+    pub(super) fn finish(
+        &mut self,
+        sequences: &[u64],
+        client: u64,
+        refused: impl FnMut(u64, NotYours),
+    ) -> u64 {
+        let before = self.finished;
+        for range in self.flight.window.take_all(sequences, client, refused) {
+            self.finished += range.end - range.start;
+            self.report_finished(range.start, (range.end - range.start) as u32);
+        }
+        self.finished - before
     }
 
     /// Have the owner requeue a consumer's message.
@@ -268,14 +272,14 @@ impl Inbound {
         std::mem::take(&mut self.asks)
     }
 
-    fn finish_one(&mut self, sequence: u64) {
+    fn report_finished(&mut self, sequence: u64, more: u32) {
         match &mut self.finishing {
-            Some((first, count)) if *first + u64::from(*count) == sequence && *count < FINISH_MAX => {
-                *count += 1
+            Some((first, count)) if *first + u64::from(*count) == sequence && *count + more <= FINISH_MAX => {
+                *count += more
             }
             _ => {
                 self.flush_finished();
-                self.finishing = Some((sequence, 1));
+                self.finishing = Some((sequence, more));
             }
         }
     }
@@ -335,6 +339,12 @@ mod tests {
         ids
     }
 
+    fn finish(inbound: &mut Inbound, sequence: u64, client: u64) -> Result<(), NotYours> {
+        let mut outcome = Ok(());
+        inbound.finish(&[sequence], client, |_, why| outcome = Err(why));
+        outcome
+    }
+
     #[test]
     fn messages_go_to_who_wants_them_and_answers_to_the_owner() {
         let mut inbound = inbound(TAG, &[5, 6, 7, 9]);
@@ -343,10 +353,10 @@ mod tests {
         assert_eq!(inbound.hand_over(0, &mut want(2, 9), &mut out), (2, BTreeMap::new()));
         assert_eq!(ids(&out), [5, 6, 7, 9].map(|sequence| MessageId::new(TAG, sequence)));
         assert_eq!((inbound.arrived(), inbound.in_flight()), (0, 4));
-        assert_eq!(inbound.finish(7, 1), Err(NotYours::OtherClient));
-        inbound.finish(5, 1).unwrap();
-        inbound.finish(6, 1).unwrap();
-        assert_eq!(inbound.finish(6, 1), Err(NotYours::NotInFlight));
+        assert_eq!(finish(&mut inbound, 7, 1), Err(NotYours::OtherClient));
+        finish(&mut inbound, 5, 1).unwrap();
+        finish(&mut inbound, 6, 1).unwrap();
+        assert_eq!(finish(&mut inbound, 6, 1), Err(NotYours::NotInFlight));
         inbound.requeue(7, 2, 30).unwrap();
         inbound.touch(10, 9, 2, 500, 800).unwrap();
         inbound.release(2);
@@ -367,7 +377,7 @@ mod tests {
         let mut out = Output::new();
         inbound.hand_over(0, &mut want(1, 9), &mut out);
         assert_eq!(ids(&out), [1, 2].map(|sequence| MessageId::new(8, sequence)));
-        inbound.finish(2, 1).unwrap();
+        finish(&mut inbound, 2, 1).unwrap();
         assert_eq!(asks(&mut inbound), [Ask::Finish { first: 2, count: 1 }]);
     }
 
@@ -400,7 +410,7 @@ mod tests {
         inbound.hand_over(0, &mut want(1, 9), &mut Output::new());
         inbound.arrive(frames(&[1]), 1).unwrap();
         assert_eq!(inbound.hand_over(0, &mut want(2, 9), &mut Output::new()), (1, BTreeMap::from([(1, 1)])));
-        assert_eq!(inbound.finish(1, 1), Err(NotYours::OtherClient));
+        assert_eq!(finish(&mut inbound, 1, 1), Err(NotYours::OtherClient));
     }
 
     #[test]

@@ -167,7 +167,9 @@ impl World {
             _ => {
                 for &number in numbers {
                     match answer {
-                        Answer::Finish => self.queue.finish(number, client).expect("it is in flight"),
+                        Answer::Finish => {
+                            drop(self.queue.finish(&[number], client, |_, why| panic!("{why}")))
+                        }
                         Answer::Unseen => self
                             .queue
                             .take_back(number, client, GiveBack::Unseen, tail)

@@ -229,10 +229,13 @@ impl World {
             Step::Take { client, messages, bytes } => self.take(client, messages, bytes),
             Step::Finish { nth, client } => {
                 let Some((sequence, owner)) = self.in_flight(nth) else { return };
-                assert_eq!(self.queue.finish(sequence, client).is_ok(), owner == client);
+                assert_eq!(self.queue.finish(&[sequence], client, |_, _| {}).len() == 1, owner == client);
                 if owner == client {
                     self.places.remove(&sequence);
-                    assert!(self.queue.finish(sequence, client).is_err(), "finished is finished");
+                    assert!(
+                        self.queue.finish(&[sequence], client, |_, _| {}).is_empty(),
+                        "finished is finished"
+                    );
                 }
             }
             Step::Requeue { nth, delay } => {
@@ -403,7 +406,7 @@ fn what_a_crash_left_comes_in_order_whether_it_was_delivered_or_not() {
     world.follow();
     let want = Want { client: 1, messages: 5, bytes: 10_000, timeout: TIMEOUT, sample: None };
     let taken = world.queue.take(world.now, &world.tail, want, &mut Output::new());
-    assert_eq!((taken.messages, world.queue.finish(6, 1)), (1, Ok(())));
+    assert_eq!((taken.messages, world.queue.finish(&[6], 1, |_, _| {}).len()), (1, 1));
 }
 
 #[test]

@@ -3,7 +3,10 @@
 //! Slots are stored in chunks that exist only while one of their messages is in flight. A single stuck message
 //! therefore keeps no memory for the millions that pass it.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::Range,
+};
 
 /// Messages per chunk.
 const CHUNK: u64 = 256;
@@ -34,17 +37,6 @@ impl Slot {
 struct Page {
     used: u32,
     slots: [Slot; CHUNK as usize],
-}
-
-impl Page {
-    fn owned(&mut self, sequence: u64, client: u64) -> Result<&mut Slot, NotYours> {
-        let slot = &mut self.slots[index(sequence)];
-        match slot.client {
-            0 => Err(NotYours::NotInFlight),
-            owner if owner == client => Ok(slot),
-            _ => Err(NotYours::OtherClient),
-        }
-    }
 }
 
 /// The window of in-flight messages.
@@ -102,7 +94,12 @@ impl Window {
     /// The message is not in flight, or another client has it.
     pub(crate) fn owned(&mut self, sequence: u64, client: u64) -> Result<&mut Slot, NotYours> {
         let chunk = self.chunks.get_mut(&(sequence / CHUNK)).ok_or(NotYours::NotInFlight)?;
-        chunk.owned(sequence, client)
+        let slot = &mut chunk.slots[index(sequence)];
+        match slot.client {
+            0 => Err(NotYours::NotInFlight),
+            owner if owner == client => Ok(slot),
+            _ => Err(NotYours::OtherClient),
+        }
     }
 
     /// Take `sequence` out of flight, if `client` has it.
@@ -110,17 +107,49 @@ impl Window {
     /// # Errors
     /// The message is not in flight, or another client has it. Nothing has changed.
     pub fn take(&mut self, sequence: u64, client: u64) -> Result<Slot, NotYours> {
-        let Entry::Occupied(mut entry) = self.chunks.entry(sequence / CHUNK) else {
-            return Err(NotYours::NotInFlight);
-        };
+        let slot = *self.owned(sequence, client)?;
+        self.take_run(sequence, 1, client);
+        Ok(slot)
+    }
+
+    /// Take messages out of flight, and return them as ranges. `refused` gets those that `client` does not have.
+    pub fn take_all(
+        &mut self,
+        sequences: &[u64],
+        client: u64,
+        mut refused: impl FnMut(u64, NotYours),
+    ) -> Vec<Range<u64>> {
+        let mut taken: Vec<Range<u64>> = Vec::new();
+        for run in sequences.chunk_by(|last, next| last.wrapping_add(1) == *next && next % CHUNK > 0) {
+            if self.take_run(run[0], run.len(), client) {
+                taken.push(run[0]..run[0] + run.len() as u64);
+                continue;
+            }
+            for &sequence in run {
+                match self.take(sequence, client) {
+                    Ok(_) => taken.push(sequence..sequence + 1),
+                    Err(why) => refused(sequence, why),
+                }
+            }
+        }
+        taken
+    }
+
+    /// Take `count` messages of one chunk out of flight if `client` has all of them, and return whether it has.
+    fn take_run(&mut self, first: u64, count: usize, client: u64) -> bool {
+        let Entry::Occupied(mut entry) = self.chunks.entry(first / CHUNK) else { return false };
         let chunk = entry.get_mut();
-        let slot = std::mem::replace(chunk.owned(sequence, client)?, Slot::FREE);
-        chunk.used -= 1;
-        self.used -= 1;
+        let slots = &mut chunk.slots[index(first)..][..count];
+        if slots.iter().any(|slot| slot.client != client) {
+            return false;
+        }
+        slots.fill(Slot::FREE);
+        chunk.used -= count as u32;
+        self.used -= count as u64;
         if chunk.used == 0 {
             self.spare = Some(entry.remove());
         }
-        Ok(slot)
+        true
     }
 
     /// The messages in flight in `first..end`, in order.
@@ -207,5 +236,19 @@ mod tests {
                 prop_assert_eq!(held, model.iter().map(|(at, client)| (*at, *client)).collect::<Vec<_>>());
             }
         }
+    }
+
+    #[test]
+    fn a_run_of_answers_takes_only_what_the_client_has() {
+        let mut window = Window::default();
+        window.insert(250, 10, Slot { client: 1, ..Slot::FREE });
+        window.insert(260, 1, Slot { client: 2, ..Slot::FREE });
+        let answers: Vec<u64> = (250..262).chain([250, u64::MAX, 0]).collect();
+        let mut refused = Vec::new();
+        let taken = window.take_all(&answers, 1, |sequence, why| refused.push((sequence, why)));
+        assert!(taken.into_iter().flatten().eq(250..260));
+        assert_eq!(refused[0], (260, NotYours::OtherClient));
+        assert_eq!(refused[1..], [261, 250, u64::MAX, 0].map(|sequence| (sequence, NotYours::NotInFlight)));
+        assert_eq!((window.len(), window.chunks.len()), (1, 1));
     }
 }
