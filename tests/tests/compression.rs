@@ -76,10 +76,24 @@ fn messages_of_all_sizes_pass_through() {
 #[test]
 fn client_threads_compress_the_same_messages() {
     let mut node = Options::new().arg("--client-threads=3").start();
+    let before = client_thread_sleeps(&node);
     pass_all_sizes(&node);
+    assert!(client_thread_sleeps(&node) > before + 12, "the threads were not used");
     assert!(node.terminate().success());
     let (status, log) = Options::new().arg("--client-threads=0").data_path(node.data_path()).start_refused();
     assert!(status.code() == Some(2) && log.contains("--client-threads"), "{log}");
+}
+
+/// How often the client threads have run out of work.
+fn client_thread_sleeps(node: &Node) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+    let statuses =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("status")).ok());
+    let sleeps = |line: &str| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok();
+    statuses
+        .filter(|status| status.contains("bruit-clients"))
+        .filter_map(|status| status.lines().find_map(sleeps))
+        .sum()
 }
 
 fn pass_all_sizes(node: &Node) {

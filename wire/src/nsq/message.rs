@@ -75,15 +75,6 @@ pub fn set_attempts(frame: &mut [u8], attempts: u16) {
     }
 }
 
-/// Overwrite the id of the message whose frame starts at `frame`'s first byte. Do nothing if `frame` is too short
-/// to hold a message.
-pub fn set_message_id(frame: &mut [u8], id: MessageId) {
-    debug_assert!(frame.len() >= MESSAGE_OVERHEAD);
-    if let Some(field) = frame.get_mut(ATTEMPTS_OFFSET + 2..MESSAGE_OVERHEAD) {
-        field.copy_from_slice(&id.to_hex());
-    }
-}
-
 /// A message, borrowed from the bytes that hold it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageView<'a> {
@@ -152,12 +143,21 @@ mod tests {
     }
 
     #[test]
-    fn setting_the_id_changes_nothing_else() {
-        let mut frame = golden();
-        set_message_id(&mut frame, MessageId::new(0xbeef, 9));
-        assert_eq!(MessageView::parse_frame(&frame).unwrap().id, b"beef000000000009");
-        set_message_id(&mut frame, MessageId::new(0x2a, 7));
-        assert_eq!(frame, GOLDEN);
+    fn consecutive_messages_end_at_a_gap_another_node_or_a_cut() {
+        let (id, len) = (MessageId::new, MESSAGE_OVERHEAD + 1);
+        let frames = |ids: [MessageId; 3]| {
+            let mut frames = BytesMut::new();
+            ids.into_iter().for_each(|id| put_message(&mut frames, 0, 1, id, b"x"));
+            frames
+        };
+        let whole = frames([id(1, 15), id(1, 16), id(1, 17)]);
+        assert_eq!(consecutive_messages(&whole), Some((id(1, 15), 3, 3 * len)));
+        assert_eq!(consecutive_messages(&whole[..3 * len - 1]), Some((id(1, 15), 2, 2 * len)));
+        assert_eq!(consecutive_messages(&whole[..len - 1]), None);
+        assert_eq!([0, 3, 4].map(|count| messages_len(&whole, count)), [Some(0), Some(3 * len), None]);
+        for (first, next) in [(id(1, 5), id(1, 7)), (id(1, 5), id(2, 6)), (id(1, SEQUENCE_MASK), id(1, 0))] {
+            assert_eq!(consecutive_messages(&frames([first, next, next])), Some((first, 1, len)));
+        }
     }
 
     #[test]

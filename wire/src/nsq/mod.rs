@@ -27,7 +27,7 @@ pub use frame::{
 pub use identify::{Identify, IdentifyLimits, IdentifyReply};
 pub use message::{
     MESSAGE_OVERHEAD, MessageView, consecutive_messages, message_frame_len, message_frames, messages_len,
-    put_message, set_attempts, set_message_id,
+    put_message, set_attempts,
 };
 
 /// What a client must send before its first command.

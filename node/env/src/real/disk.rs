@@ -395,6 +395,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn extending_reserves_the_space_and_cached_writes_reach_it() {
+        let dir = TempDir::new().unwrap();
+        let (writer, len) = (file(&dir, Open::Direct).await, 3 * WRITE_BEHIND);
+        writer.set_len(len).await.unwrap();
+        let metadata = fs::metadata(dir.path().join("f")).unwrap();
+        assert!(std::os::unix::fs::MetadataExt::blocks(&metadata) * 512 >= len);
+        for offset in (0..len).step_by(CACHED_MAX).skip(1) {
+            writer.write_at(offset, blocks(7, CACHED_MAX / ALIGNMENT), false).await.1.unwrap();
+        }
+        let read = file(&dir, Open::ReadDirect).await.read_at(0, len as usize).await.unwrap();
+        assert!(read == [vec![0; CACHED_MAX], vec![7; len as usize - CACHED_MAX]].concat());
+    }
+
+    #[tokio::test]
     async fn reads_are_short_at_the_end_of_the_file_only() {
         let dir = TempDir::new().unwrap();
         let file = file(&dir, Open::Direct).await;

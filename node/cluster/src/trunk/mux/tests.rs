@@ -96,3 +96,13 @@ async fn a_peer_that_breaks_the_rules_is_cut_off() {
         assert_eq!(callee.task.await.unwrap().unwrap_err().to_string(), format!("the peer sent {complaint}"));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_frames_of_one_write_arrive_side_by_side() {
+    let (caller, mut callee) = pair();
+    let (mut outgoing, _) = caller.mux.open(Purpose::Copy).unwrap();
+    outgoing.write(vec![vec![7; DATA_MAX as usize + 1].into()]).await.unwrap();
+    let (_, mut incoming) = callee.opened.recv().await.unwrap();
+    let (first, last) = (incoming.read().await.unwrap(), incoming.read().await.unwrap());
+    assert_eq!(first.as_ptr_range().end, last.as_ptr());
+}
