@@ -19,6 +19,9 @@ pub enum Op {
     ChannelDeleted { mark: u64 },
     /// The channel stops delivering, or resumes.
     ChannelPaused { paused: bool },
+    /// The channel was asked to deliver finished messages again. Older versions read this as `ChannelPaused`, so it
+    /// repeats whether the channel is paused.
+    ChannelReplayed { paused: bool },
     /// The channel's messages below `end` are dropped.
     ChannelEmptied { end: u64 },
     /// No topic needs the segment any longer; its file may be gone.
@@ -36,6 +39,7 @@ impl Op {
             Self::ChannelCreated { first, follows } => (5, first, !follows as u64),
             Self::ChannelDeleted { mark } => (6, mark, 0),
             Self::ChannelPaused { paused } => (7, 0, paused as u64),
+            Self::ChannelReplayed { paused } => (7, 1, paused as u64),
             Self::ChannelEmptied { end } => (8, end, 0),
             Self::SegmentDropped { segment } => (9, segment, 0),
         }
@@ -50,6 +54,7 @@ impl Op {
             (4, _) => Self::TopicEmptied { from: a, to: b },
             (5, 0 | 1) => Self::ChannelCreated { first: a, follows: b == 0 },
             (6, 0) => Self::ChannelDeleted { mark: a },
+            (7, 0 | 1) if a == 1 => Self::ChannelReplayed { paused: b == 1 },
             (7, 0 | 1) => Self::ChannelPaused { paused: b == 1 },
             (8, 0) => Self::ChannelEmptied { end: a },
             (9, 0) => Self::SegmentDropped { segment: a },
@@ -66,7 +71,7 @@ impl Op {
     pub fn sequence(self) -> u64 {
         match self {
             Self::TopicEmptied { from, to } => from.max(to),
-            Self::SegmentDropped { .. } => 0,
+            Self::ChannelReplayed { .. } | Self::SegmentDropped { .. } => 0,
             _ => self.encode().1,
         }
     }

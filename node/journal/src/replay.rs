@@ -412,7 +412,9 @@ impl TopicReplay {
                 self.channels.remove(name);
                 self.state.mark = mark;
             }
-            (Op::ChannelPaused { paused }, Some(channel)) => channel.paused = paused,
+            (Op::ChannelPaused { paused } | Op::ChannelReplayed { paused }, Some(channel)) => {
+                channel.paused = paused
+            }
             (Op::ChannelEmptied { end }, Some(channel)) => channel.finish(0, end),
             _ => {}
         }

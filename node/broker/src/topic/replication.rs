@@ -27,8 +27,8 @@ impl Topic {
         change >= self.core.lock().redelivered_at
     }
 
-    /// Note that a channel has to redeliver messages that it had finished. The change has no other effect than its number, which is a
-    /// time: it has to be above what other nodes did for this topic before they heard of the redeliveries, and each counts for itself.
+    /// Record that a channel has to redeliver messages that it had finished. The change is numbered by the time, so that it
+    /// comes after whatever replicas did before they heard of it.
     pub(crate) fn note_redeliveries(&self, channel: &Channel) {
         if self.key.is_replica() {
             // Replicas number changes independently, so they mark the messages instead: see `QueuedAt`.
@@ -39,7 +39,7 @@ impl Topic {
         let time = self.shared.clock.wall().min(1 << 42);
         self.shared.commits.pass_change(time * CHANGES_MAX);
         let paused = channel.stats().paused;
-        self.change(&mut core, Some(channel.name()), Op::ChannelPaused { paused });
+        self.change(&mut core, Some(channel.name()), Op::ChannelReplayed { paused });
         core.redelivered_at = core.change;
     }
 
