@@ -2,6 +2,7 @@
 //!
 //! `releases` holds what their own binaries wrote or listed. The nodes had ended without warning. `holds.txt` is what such
 //! a binary then made of its directory, and `requests.txt` are its answers to requests, in this order.
+//! From the third release on, the lists of flags and requests hold only what is new.
 
 use std::{collections::BTreeSet, fs, io::Read as _, path::Path};
 
@@ -9,7 +10,7 @@ use bruit_tests::{Node, Options, command::bruit, tree};
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-const RELEASES: [&str; 2] = ["3d1ae9f", "b85ef82"];
+const RELEASES: [&str; 3] = ["3d1ae9f", "b85ef82", "3795c73"];
 
 fn lines(release: &str, file: &str) -> Vec<String> {
     tree::text(&format!("tests/releases/{release}/{file}")).lines().map(str::to_owned).collect()
@@ -111,6 +112,11 @@ fn a_directory_of_the_first_release_opens_whole() {
 #[test]
 fn a_directory_of_the_second_release_opens_whole() {
     opens_whole(RELEASES[1]);
+}
+
+#[test]
+fn a_directory_of_the_third_release_opens_whole() {
+    opens_whole(RELEASES[2]);
 }
 
 #[test]

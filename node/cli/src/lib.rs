@@ -347,6 +347,7 @@ mod tests {
         let released = [
             include_str!("../../../tests/releases/3d1ae9f/accepts.txt"),
             include_str!("../../../tests/releases/b85ef82/accepts.txt"),
+            include_str!("../../../tests/releases/3795c73/accepts.txt"),
         ];
         let mut root = command_line();
         root.build();
