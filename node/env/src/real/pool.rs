@@ -30,7 +30,7 @@ impl ReadPool {
     pub(super) fn take(&self, len: usize) -> AlignedBuf {
         let mut buffer = self.free.lock().pop().unwrap_or_default();
         if buffer.len() < len {
-            buffer.resize(len);
+            buffer = AlignedBuf::zeroed(len);
         }
         buffer
     }
