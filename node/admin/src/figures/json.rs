@@ -6,24 +6,25 @@
 use bruit_broker::{ClientStats, JournalStats};
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_gossip::NodeId;
-use bruit_journal::Durability;
-use bruit_relay::LinkReport;
 use bruit_replication::ReplicationReport;
 use bruit_wire::compress::Compression;
-use serde::{Serialize, Serializer};
+use serde::{Serialize, Serializer, ser::SerializeMap};
 
-use super::{ChannelFigures, Figures, GO_MEMORY, Latency, NodeFigures, TopicFigures};
-use crate::time::unix_seconds;
+use super::{Figures, GO_MEMORY, NodeFigures, durability_name};
+use crate::{
+    time::unix_seconds,
+    watch::rows::{ChannelRow, Latency, TopicRow},
+};
 
 #[derive(Serialize)]
 pub(crate) struct Stats<'a> {
     version: &'a str,
     health: String,
     start_time: u64,
-    topics: Option<Vec<TopicJson<'a>>>,
+    topics: Option<Vec<Nsq<'a, TopicRow>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     memory: Option<Memory>,
-    producers: Option<Vec<ClientJson<'a>>>,
+    producers: Option<Vec<Nsq<'a, ClientStats>>>,
     bruit_version: &'a str,
     durability: &'a str,
     journal: &'a JournalStats,
@@ -39,12 +40,12 @@ impl<'a> Stats<'a> {
             version: NSQ_VERSION,
             health: node.health(),
             start_time: unix_seconds(node.started),
-            topics: topics.as_ref().map(|topics| topics.iter().map(TopicJson::of).collect()),
+            topics: topics.as_deref().map(each),
             memory: memory.then_some(Memory),
             // nsqd sends `null` if there are none.
-            producers: (!producers.is_empty()).then(|| clients(producers)),
+            producers: (!producers.is_empty()).then(|| each(producers)),
             bruit_version: BRUIT_VERSION,
-            durability: word(node.durability),
+            durability: durability_name(node.durability),
             journal: &node.journal,
             mesh: MeshJson::of(node),
             copies: &node.copies,
@@ -52,201 +53,121 @@ impl<'a> Stats<'a> {
     }
 }
 
-#[derive(Serialize)]
-struct TopicJson<'a> {
-    topic_name: &'a str,
-    channels: Vec<ChannelJson<'a>>,
-    depth: u64,
-    backend_depth: u64,
-    message_count: u64,
-    message_bytes: u64,
-    /// Publishes that repeated an earlier one, and added nothing.
-    #[serde(skip_serializing_if = "is_zero")]
-    repeat_count: u64,
-    paused: bool,
-    e2e_processing_latency: LatencyJson,
-    durability: &'a str,
+/// A row or a client under nsqd's keys, in nsqd's order.
+struct Nsq<'a, T>(&'a T);
+
+fn each<T>(all: &[T]) -> Vec<Nsq<'_, T>> {
+    all.iter().map(Nsq).collect()
 }
 
-impl<'a> TopicJson<'a> {
-    fn of(topic: &'a TopicFigures) -> Self {
-        Self {
-            topic_name: topic.name.as_str(),
-            channels: topic.channels.iter().map(ChannelJson::of).collect(),
-            depth: topic.stats.depth,
-            backend_depth: topic.stats.backend_depth,
-            message_count: topic.stats.message_count,
-            message_bytes: topic.stats.message_bytes,
-            repeat_count: topic.stats.repeat_count,
-            paused: topic.stats.paused,
-            e2e_processing_latency: LatencyJson::of(topic.latency.as_ref()),
-            durability: word(topic.durability),
-        }
+/// Write an entry unless it is 0, false or empty, as Go's `omitempty` does.
+fn unless_empty<M: SerializeMap, T>(map: &mut M, key: &str, value: T) -> Result<(), M::Error>
+where
+    T: Serialize + Default + PartialEq,
+{
+    if value == T::default() { Ok(()) } else { map.serialize_entry(key, &value) }
+}
+
+impl Serialize for Nsq<'_, TopicRow> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (row, stats) = (self.0, &self.0.local.stats);
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("topic_name", &row.topic)?;
+        map.serialize_entry("channels", &each(&row.channels))?;
+        map.serialize_entry("depth", &row.depth)?;
+        map.serialize_entry("backend_depth", &stats.backend_depth)?;
+        map.serialize_entry("message_count", &stats.message_count)?;
+        map.serialize_entry("message_bytes", &stats.message_bytes)?;
+        unless_empty(&mut map, "repeat_count", stats.repeat_count)?;
+        map.serialize_entry("paused", &stats.paused)?;
+        map.serialize_entry("e2e_processing_latency", &LatencyJson::of(row.local.latency.as_ref()))?;
+        map.serialize_entry("durability", row.local.durability)?;
+        map.end()
     }
 }
 
-#[derive(Serialize)]
-struct ChannelJson<'a> {
-    channel_name: &'a str,
-    depth: u64,
-    backend_depth: u64,
-    in_flight_count: u64,
-    deferred_count: u64,
-    message_count: u64,
-    /// Deliveries to consumers in this node's zone, then in its region, then to all others.
-    #[serde(skip_serializing_if = "is_zero")]
-    zone_local_msg_count: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    region_local_msg_count: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    global_msg_count: u64,
-    requeue_count: u64,
-    timeout_count: u64,
-    client_count: u64,
-    clients: Option<Vec<ClientJson<'a>>>,
-    paused: bool,
-    e2e_processing_latency: LatencyJson,
-    /// Age of the oldest message that waits.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    oldest_ms: Option<u64>,
-    /// What policies and commands have done since the start.
-    #[serde(skip_serializing_if = "is_zero")]
-    given_count: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    finish_count: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    expired_count: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    dropped_count: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    dead_count: u64,
-    /// Publishes are refused because too many messages wait.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    full: bool,
-    /// Messages that wait on other nodes for consumers here. `depth` counts this node's alone.
-    #[serde(skip_serializing_if = "is_zero")]
-    waiting_elsewhere: u64,
-    /// Links to other nodes.
-    #[serde(skip_serializing_if = "<[LinkReport]>::is_empty")]
-    relays: &'a [LinkReport],
-    /// Other nodes that consume for their own clients. NSQ's tools must not count them.
-    #[serde(skip_serializing_if = "is_zero")]
-    relay_client_count: u64,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    relay_clients: Vec<ClientJson<'a>>,
-}
-
-impl<'a> ChannelJson<'a> {
-    fn of(channel: &'a ChannelFigures) -> Self {
-        let stats = &channel.stats;
-        let [zone_local_msg_count, region_local_msg_count, global_msg_count] = stats.delivered;
-        Self {
-            channel_name: channel.name.as_str(),
-            depth: stats.depth,
-            backend_depth: stats.backend_depth,
-            in_flight_count: stats.in_flight_count,
-            deferred_count: stats.deferred_count,
-            message_count: stats.message_count,
-            zone_local_msg_count,
-            region_local_msg_count,
-            global_msg_count,
-            requeue_count: stats.requeue_count,
-            timeout_count: stats.timeout_count,
-            client_count: stats.client_count,
-            clients: channel.clients.as_deref().map(clients),
-            paused: stats.paused,
-            e2e_processing_latency: LatencyJson::of(channel.latency.as_ref()),
-            oldest_ms: channel.oldest_ms,
-            given_count: stats.given_count,
-            finish_count: stats.finish_count,
-            expired_count: stats.expired_count,
-            dropped_count: stats.dropped_count,
-            dead_count: stats.dead_count,
-            full: stats.full,
-            waiting_elsewhere: channel.waiting_elsewhere(),
-            relays: &channel.links,
-            relay_client_count: stats.relay_client_count,
-            relay_clients: clients(&channel.relay_clients),
+impl Serialize for Nsq<'_, ChannelRow> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (row, local, stats) = (self.0, &self.0.local, &self.0.local.stats);
+        let [in_zone, in_region, elsewhere] = stats.delivered;
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("channel_name", &row.channel)?;
+        map.serialize_entry("depth", &row.depth)?;
+        map.serialize_entry("backend_depth", &stats.backend_depth)?;
+        map.serialize_entry("in_flight_count", &row.in_flight)?;
+        map.serialize_entry("deferred_count", &row.deferred)?;
+        map.serialize_entry("message_count", &stats.message_count)?;
+        unless_empty(&mut map, "zone_local_msg_count", in_zone)?;
+        unless_empty(&mut map, "region_local_msg_count", in_region)?;
+        unless_empty(&mut map, "global_msg_count", elsewhere)?;
+        map.serialize_entry("requeue_count", &stats.requeue_count)?;
+        map.serialize_entry("timeout_count", &stats.timeout_count)?;
+        map.serialize_entry("client_count", &stats.client_count)?;
+        map.serialize_entry("clients", &local.clients.as_deref().map(each))?;
+        map.serialize_entry("paused", &stats.paused)?;
+        map.serialize_entry("e2e_processing_latency", &LatencyJson::of(local.latency.as_ref()))?;
+        unless_empty(&mut map, "oldest_ms", row.oldest_ms)?;
+        // What policies and commands have done since the start.
+        unless_empty(&mut map, "given_count", stats.given_count)?;
+        unless_empty(&mut map, "finish_count", stats.finish_count)?;
+        unless_empty(&mut map, "expired_count", stats.expired_count)?;
+        unless_empty(&mut map, "dropped_count", stats.dropped_count)?;
+        unless_empty(&mut map, "dead_count", stats.dead_count)?;
+        unless_empty(&mut map, "full", stats.full)?;
+        // `depth` counts this node's messages alone.
+        unless_empty(&mut map, "waiting_elsewhere", row.waiting_elsewhere())?;
+        if !local.links.is_empty() {
+            map.serialize_entry("relays", &local.links)?;
         }
+        // Other nodes that consume for their own clients. NSQ's tools must not count them.
+        unless_empty(&mut map, "relay_client_count", stats.relay_client_count)?;
+        if !local.relay_clients.is_empty() {
+            map.serialize_entry("relay_clients", &each(&local.relay_clients))?;
+        }
+        map.end()
     }
 }
 
-#[derive(Serialize)]
-struct ClientJson<'a> {
-    client_id: &'a str,
-    hostname: &'a str,
-    version: &'a str,
-    remote_address: &'a str,
-    state: u8,
-    ready_count: u64,
-    in_flight_count: u64,
-    message_count: u64,
-    finish_count: u64,
-    requeue_count: u64,
-    connect_ts: u64,
-    sample_rate: u8,
-    deflate: bool,
-    snappy: bool,
-    user_agent: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    authed: Option<bool>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    auth_identity: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    auth_identity_url: &'a str,
-    topology_zone: &'a str,
-    topology_region: &'a str,
-    tls: bool,
-    tls_cipher_suite: &'a str,
-    tls_version: &'a str,
-    tls_negotiated_protocol: &'a str,
-    tls_negotiated_protocol_is_mutual: bool,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub_counts: Vec<PubCount<'a>>,
-}
-
-impl<'a> ClientJson<'a> {
-    fn of(client: &'a ClientStats) -> Self {
-        let counts = client.pub_counts.iter();
-        Self {
-            client_id: &client.client_id,
-            hostname: &client.hostname,
-            version: "V2",
-            remote_address: &client.remote_address,
-            state: client.state,
-            ready_count: client.ready_count,
-            in_flight_count: client.in_flight_count,
-            message_count: client.message_count,
-            finish_count: client.finish_count,
-            requeue_count: client.requeue_count,
-            connect_ts: unix_seconds(client.connected),
-            sample_rate: client.sample_rate,
-            deflate: matches!(client.compression, Some(Compression::Deflate { .. })),
-            snappy: client.compression == Some(Compression::Snappy),
-            user_agent: &client.user_agent,
-            authed: client.identity.as_ref().map(|_| true),
-            auth_identity: client.identity.as_ref().map_or("", |identity| &identity.name),
-            auth_identity_url: client.identity.as_ref().map_or("", |identity| &identity.url),
-            topology_zone: &client.topology_zone,
-            topology_region: &client.topology_region,
-            tls: client.tls.is_some(),
-            tls_cipher_suite: client.tls.as_ref().map(|(_, suite)| suite.as_str()).unwrap_or_default(),
-            tls_version: client.tls.as_ref().map(|(version, _)| *version).unwrap_or_default(),
-            tls_negotiated_protocol: "",
-            // In Go, this is true for every handshake.
-            tls_negotiated_protocol_is_mutual: client.tls.is_some(),
-            pub_counts: counts
-                .map(|(topic, count)| PubCount { topic: topic.as_str(), count: *count })
-                .collect(),
+impl Serialize for Nsq<'_, ClientStats> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (stats, tls) = (self.0, self.0.tls.as_ref());
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("client_id", &stats.client_id)?;
+        map.serialize_entry("hostname", &stats.hostname)?;
+        map.serialize_entry("version", "V2")?;
+        map.serialize_entry("remote_address", &stats.remote_address)?;
+        map.serialize_entry("state", &stats.state)?;
+        map.serialize_entry("ready_count", &stats.ready_count)?;
+        map.serialize_entry("in_flight_count", &stats.in_flight_count)?;
+        map.serialize_entry("message_count", &stats.message_count)?;
+        map.serialize_entry("finish_count", &stats.finish_count)?;
+        map.serialize_entry("requeue_count", &stats.requeue_count)?;
+        map.serialize_entry("connect_ts", &unix_seconds(stats.connected))?;
+        map.serialize_entry("sample_rate", &stats.sample_rate)?;
+        map.serialize_entry("deflate", &matches!(stats.compression, Some(Compression::Deflate { .. })))?;
+        map.serialize_entry("snappy", &(stats.compression == Some(Compression::Snappy)))?;
+        map.serialize_entry("user_agent", &stats.user_agent)?;
+        if let Some(identity) = &stats.identity {
+            map.serialize_entry("authed", &true)?;
+            unless_empty(&mut map, "auth_identity", identity.name.as_str())?;
+            unless_empty(&mut map, "auth_identity_url", identity.url.as_str())?;
         }
+        map.serialize_entry("topology_zone", &stats.topology_zone)?;
+        map.serialize_entry("topology_region", &stats.topology_region)?;
+        map.serialize_entry("tls", &tls.is_some())?;
+        map.serialize_entry("tls_cipher_suite", tls.map_or("", |(_, suite)| suite))?;
+        map.serialize_entry("tls_version", tls.map_or("", |(version, _)| version))?;
+        map.serialize_entry("tls_negotiated_protocol", "")?;
+        // In Go, this is true for every handshake.
+        map.serialize_entry("tls_negotiated_protocol_is_mutual", &tls.is_some())?;
+        let counts =
+            stats.pub_counts.iter().map(|(topic, count)| PubCount { topic: topic.as_str(), count: *count });
+        unless_empty(&mut map, "pub_counts", Vec::from_iter(counts))?;
+        map.end()
     }
 }
 
-fn clients(clients: &[ClientStats]) -> Vec<ClientJson<'_>> {
-    clients.iter().map(ClientJson::of).collect()
-}
-
-#[derive(Serialize)]
+#[derive(PartialEq, Serialize)]
 struct PubCount<'a> {
     topic: &'a str,
     count: u64,
@@ -320,18 +241,6 @@ impl MeshJson {
             left: mesh.left,
             health: mesh.health,
         }
-    }
-}
-
-const fn is_zero(count: &u64) -> bool {
-    *count == 0
-}
-
-const fn word(durability: Durability) -> &'static str {
-    match durability {
-        Durability::Memory => "memory",
-        Durability::Os => "os",
-        Durability::Fsync => "fsync",
     }
 }
 
@@ -418,7 +327,7 @@ mod tests {
     fn percentiles_are_shown_as_go_shows_them() {
         let mut figures = example::figures();
         let latency = Latency { count: 3, quantiles: vec![(1.0, 7_000), (0.99, 6_000)] };
-        figures.topics.as_mut().unwrap()[0].latency = Some(latency);
+        figures.topics.as_mut().unwrap()[0].local.latency = Some(latency);
         let text = serde_json::to_string(&Stats::of(&figures, true)).unwrap();
         let expected = r#""e2e_processing_latency":{"count":3,"percentiles":[{"quantile":1,"value":7000},{"quantile":0.99,"value":6000}]}"#;
         assert!(text.contains(expected), "{text}");
@@ -427,7 +336,7 @@ mod tests {
     #[test]
     fn nothing_is_told_apart_from_not_asked_for() {
         let mut figures = example::figures();
-        figures.topics.as_mut().unwrap()[0].channels[0].clients = None;
+        figures.topics.as_mut().unwrap()[0].channels[0].local.clients = None;
         figures.producers.clear();
         let without = serde_json::to_value(Stats::of(&figures, false)).unwrap();
         assert_eq!(without["topics"][0]["channels"][0]["clients"], Value::Null);
@@ -446,7 +355,7 @@ mod tests {
         let keys = ["zone_local_msg_count", "region_local_msg_count", "global_msg_count"];
         let none = shown(&figures)["topics"][0]["channels"][0].clone();
         assert!(keys.iter().all(|key| none.get(key).is_none()), "{none}");
-        figures.topics.as_mut().unwrap()[0].channels[0].stats.delivered = [1, 2, 3];
+        figures.topics.as_mut().unwrap()[0].channels[0].local.stats.delivered = [1, 2, 3];
         let text = serde_json::to_string(&Stats::of(&figures, true)).unwrap();
         let expected = r#""message_count":1001,"zone_local_msg_count":1,"region_local_msg_count":2,"global_msg_count":3,"requeue_count":0,"#;
         assert!(text.contains(expected), "{text}");
@@ -458,7 +367,7 @@ mod tests {
         let keys = ["given_count", "expired_count", "dropped_count", "dead_count", "full"];
         let none = shown(&figures)["topics"][0]["channels"][0].clone();
         assert!(keys.iter().all(|key| none.get(key).is_none()), "{none}");
-        let stats = &mut figures.topics.as_mut().unwrap()[0].channels[0].stats;
+        let stats = &mut figures.topics.as_mut().unwrap()[0].channels[0].local.stats;
         (stats.given_count, stats.expired_count, stats.dropped_count, stats.dead_count) = (1, 2, 3, 4);
         stats.full = true;
         let some = shown(&figures)["topics"][0]["channels"][0].clone();
@@ -469,7 +378,7 @@ mod tests {
     fn links_are_shown_only_where_there_are_any() {
         let mut figures = example::figures();
         assert_eq!(shown(&figures)["topics"][0]["channels"][0].get("relays"), None);
-        figures.topics.as_mut().unwrap()[0].channels[0].links = vec![example::link()];
+        figures.topics.as_mut().unwrap()[0].channels[0].local.links = vec![example::link()];
         let expected = json!([{
             "node": "0000000000000002", "address": "127.0.0.1:4161", "state": "open", "credit": 50,
             "in_flight": 3, "received": 20, "finished": 17, "waiting": 4, "rtt_us": 180,
@@ -481,8 +390,8 @@ mod tests {
     fn nodes_that_consume_for_others_are_no_clients() {
         let mut figures = example::figures();
         let channel = &mut figures.topics.as_mut().unwrap()[0].channels[0];
-        channel.relay_clients = vec![example::client("h3", "bruit-relay/1", 4161, UNIX_EPOCH)];
-        channel.stats.relay_client_count = 1;
+        channel.local.relay_clients = vec![example::client("h3", "bruit-relay/1", 4161, UNIX_EPOCH)];
+        channel.local.stats.relay_client_count = 1;
         let shown = shown(&figures)["topics"][0]["channels"][0].clone();
         assert_eq!((&shown["client_count"], shown["clients"].as_array().map(Vec::len)), (&json!(1), Some(1)));
         assert_eq!(shown["clients"][0]["hostname"], "h2");

@@ -1,8 +1,8 @@
 //! The figures of a node: gathered once by [`Sources`], and shown by [`json`] and [`text`] for `/stats`, by
 //! [`prometheus`] for `/metrics`, and by `statsd`.
 //!
-//! A new figure needs a field here and a line in each module that shows it. No lock is held except that of one
-//! channel at a time.
+//! Topics and channels are the rows of [`crate::watch::rows`], which the page and the commands show too. No lock is held except
+//! that of one channel at a time.
 
 pub(crate) mod exposition;
 pub(crate) mod json;
@@ -11,25 +11,26 @@ pub(crate) mod series;
 pub(crate) mod text;
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use bruit_access::auth::Auth;
-use bruit_broker::{
-    Broker, Channel, ChannelStats, ClientStats, JournalStats, Sketch, Topic, TopicStats, quantiles,
-};
+use bruit_broker::{Broker, Channel, ClientStats, JournalStats, Sketch, Topic, quantiles};
 use bruit_cluster::{MeshHandle, MeshReport};
 use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::NodeId;
 use bruit_journal::Durability;
-use bruit_relay::{LinkReport, RelayReport, Relays};
+use bruit_relay::{RelayReport, Relays};
 use bruit_replication::{Replication, ReplicationReport};
-use bruit_wire::{ChannelName, TopicName};
 use tokio::time::Instant;
 
-use crate::watch::Watch;
+use crate::watch::{
+    Watch,
+    rows::{Latency, TopicRow},
+};
 
 /// Figures that Go's runtime reports about its heap. Their values have no meaning here.
 pub(crate) const GO_MEMORY: [&str; 8] = [
@@ -80,7 +81,7 @@ pub(crate) struct Wanted {
 pub(crate) struct Figures {
     node: NodeFigures,
     /// Sorted by name. `None` if the requested topic does not exist.
-    topics: Option<Vec<TopicFigures>>,
+    topics: Option<Vec<TopicRow>>,
     /// Connections that have published.
     producers: Vec<ClientStats>,
 }
@@ -108,62 +109,6 @@ struct NodeFigures {
     auth: Option<[(&'static str, u64); 3]>,
 }
 
-#[derive(Debug)]
-pub(crate) struct TopicFigures {
-    pub(crate) name: TopicName,
-    pub(crate) durability: Durability,
-    pub(crate) stats: TopicStats,
-    /// `None` if latencies are not kept, or the topic has no channels.
-    pub(crate) latency: Option<Latency>,
-    /// Sorted by name.
-    pub(crate) channels: Vec<ChannelFigures>,
-}
-
-#[derive(Debug)]
-pub(crate) struct ChannelFigures {
-    pub(crate) name: ChannelName,
-    pub(crate) stats: ChannelStats,
-    /// Age of the oldest message that waits, in ms.
-    pub(crate) oldest_ms: Option<u64>,
-    /// `None` if latencies are not kept.
-    pub(crate) latency: Option<Latency>,
-    /// `None` if clients were not requested.
-    pub(crate) clients: Option<Vec<ClientStats>>,
-    /// Other nodes that consume for their own clients.
-    pub(crate) relay_clients: Vec<ClientStats>,
-    /// Links to other nodes that hold the topic, while this node has consumers.
-    pub(crate) links: Vec<LinkReport>,
-}
-
-/// Recent latencies of messages, from publishing to FIN.
-#[derive(Debug)]
-pub(crate) struct Latency {
-    pub(crate) count: u64,
-    /// Each quantile with its latency in ns.
-    pub(crate) quantiles: Vec<(f64, u64)>,
-}
-
-impl TopicFigures {
-    /// Add the backlog that this node serves for an absent owner. The figures so far are those of `counted`.
-    fn add_backlog(&mut self, backlog: &Topic, counted: &[Arc<Channel>]) {
-        self.stats.depth += backlog.stats().depth;
-        for (channel, counted) in self.channels.iter_mut().zip(counted) {
-            let left = backlog.channel(channel.name.as_str()).filter(|left| !Arc::ptr_eq(left, counted));
-            let Some(left) = left.map(|left| left.stats()) else { continue };
-            channel.stats.depth += left.depth;
-            channel.stats.in_flight_count += left.in_flight_count;
-            channel.stats.deferred_count += left.deferred_count;
-        }
-    }
-}
-
-impl ChannelFigures {
-    /// Messages that wait on other nodes for consumers here.
-    fn waiting_elsewhere(&self) -> u64 {
-        self.links.iter().map(|link| link.waiting).sum()
-    }
-}
-
 impl Default for Wanted {
     fn default() -> Self {
         Self { topic: None, channel: None, clients: true, links: true, ephemeral: true }
@@ -174,6 +119,17 @@ impl Wanted {
     /// Numbers only, for graphs.
     pub(crate) fn numbers() -> Self {
         Self { clients: false, links: false, ..Self::default() }
+    }
+
+    /// The wanted channels of a topic, sorted by name.
+    fn channels(&self, topic: &Topic) -> Vec<Arc<Channel>> {
+        let mut channels = match &self.channel {
+            None => topic.channels(),
+            Some(name) => Vec::from_iter(topic.channel(name)),
+        };
+        channels.retain(|channel| self.ephemeral || !channel.name().is_ephemeral());
+        channels.sort_by(|one, other| one.name().cmp(other.name()));
+        channels
     }
 }
 
@@ -219,7 +175,7 @@ impl Sources {
         &self,
         wanted: &Wanted,
         mut has_room: impl FnMut(usize) -> bool,
-    ) -> Option<Vec<TopicFigures>> {
+    ) -> Option<Vec<TopicRow>> {
         let served = self.watch.served(wanted.topic.as_ref().map(std::slice::from_ref));
         let (mut taken_over, own): (Vec<_>, Vec<_>) =
             served.into_iter().partition(|topic| topic.key().is_replica());
@@ -228,55 +184,40 @@ impl Sources {
         let rows = Vec::from_iter(shown.filter_map(|topic| {
             let rest = &taken_over[taken_over.partition_point(|other| other.name() < topic.name())..];
             let backlogs = &rest[..rest.partition_point(|other| other.name() == topic.name())];
-            let channels = wanted.channels(topic, backlogs)?;
-            let mut row = has_room(channels.len()).then(|| self.topic(topic, &channels, wanted))?;
-            backlogs.iter().for_each(|backlog| row.add_backlog(backlog, &channels));
+            let channels = wanted.channels(topic);
+            let backlogs = Vec::from_iter(backlogs.iter().map(|backlog| (backlog, wanted.channels(backlog))));
+            let all = channels.iter().chain(backlogs.iter().flat_map(|(_, channels)| channels));
+            let count = BTreeSet::from_iter(all.map(|channel| channel.name())).len();
+            if (count == 0 && wanted.channel.is_some()) || !has_room(count) {
+                return None;
+            }
+            let mut row = self.row(topic, &channels, wanted);
+            backlogs.iter().for_each(|(backlog, channels)| row.add(self.row(backlog, channels, wanted)));
             Some(row)
         }));
         (wanted.topic.is_none() || !own.is_empty()).then_some(rows)
     }
 
-    fn topic(&self, topic: &Topic, channels: &[Arc<Channel>], wanted: &Wanted) -> TopicFigures {
-        let latency = |sketch: Option<Sketch>| sketch.map(|sketch| Latency::of(&sketch, topic.percentiles()));
-        let channels = channels.iter().map(|channel| {
-            let clients = if wanted.clients { channel.clients() } else { Vec::new() };
-            let (relay_clients, clients) = clients.into_iter().partition(|client| client.is_relay);
-            ChannelFigures {
-                name: channel.name().clone(),
-                stats: channel.stats(),
-                oldest_ms: self.watch.oldest_ms(channel),
-                latency: latency(channel.latency()),
-                clients: wanted.clients.then_some(clients),
-                relay_clients,
-                links: if wanted.links {
-                    self.relays.links_of(topic.name(), channel.name())
-                } else {
-                    Vec::new()
-                },
-            }
-        });
-        TopicFigures {
-            name: topic.name().clone(),
-            durability: topic.durability(),
-            stats: topic.stats(),
-            latency: latency(topic.latency()),
-            channels: channels.collect(),
-        }
-    }
-}
-
-impl Wanted {
-    /// The wanted channels of a topic, and those that only its `backlogs` have. `None` if all lack the requested one.
-    fn channels(&self, topic: &Arc<Topic>, backlogs: &[Arc<Topic>]) -> Option<Vec<Arc<Channel>>> {
-        let mut topics = [topic].into_iter().chain(backlogs);
-        let mut channels = match &self.channel {
-            None => topics.flat_map(|topic| topic.channels()).collect(),
-            Some(name) => vec![topics.find_map(|topic| topic.channel(name))?],
+    /// The row of a topic, with the details that only NSQ's formats have.
+    fn row(&self, topic: &Topic, channels: &[Arc<Channel>], wanted: &Wanted) -> TopicRow {
+        let latency = |sketch: Sketch| Latency {
+            count: sketch.len(),
+            quantiles: quantiles(&sketch, topic.percentiles()),
         };
-        channels.sort_by(|one, other| one.name().cmp(other.name()));
-        channels.dedup_by(|later, first| later.name() == first.name());
-        channels.retain(|channel| self.ephemeral || !channel.name().is_ephemeral());
-        Some(channels)
+        let mut row = self.watch.row(topic, channels);
+        row.local.durability = durability_name(topic.durability());
+        row.local.latency = topic.latency().map(latency);
+        for (local, channel) in row.channels.iter_mut().map(|row| &mut row.local).zip(channels) {
+            local.latency = channel.latency().map(latency);
+            if wanted.clients {
+                let (relays, clients) = channel.clients().into_iter().partition(|client| client.is_relay);
+                (local.relay_clients, local.clients) = (relays, Some(clients));
+            }
+            if wanted.links {
+                local.links = self.relays.links_of(topic.name(), channel.name());
+            }
+        }
+        row
     }
 }
 
@@ -287,9 +228,11 @@ impl NodeFigures {
     }
 }
 
-impl Latency {
-    fn of(sketch: &Sketch, percentiles: &[f64]) -> Self {
-        Self { count: sketch.len(), quantiles: quantiles(sketch, percentiles) }
+const fn durability_name(durability: Durability) -> &'static str {
+    match durability {
+        Durability::Memory => "memory",
+        Durability::Os => "os",
+        Durability::Fsync => "fsync",
     }
 }
 
@@ -303,7 +246,12 @@ pub(crate) fn latency_name(quantile: f64) -> String {
 mod example {
     use std::time::UNIX_EPOCH;
 
+    use bruit_broker::{ChannelStats, TopicStats};
+    use bruit_relay::LinkReport;
+    use bruit_wire::TopicName;
+
     use super::*;
+    use crate::watch::rows::{ChannelRow, LocalChannel, LocalTopic};
 
     pub(super) fn figures() -> Figures {
         let started = UNIX_EPOCH + Duration::from_secs(1_795_242_404);
@@ -312,22 +260,11 @@ mod example {
         let mut producer = client("h1", "u/1", 46508, connected);
         let topic = TopicName::new("t").unwrap();
         producer.pub_counts = vec![(topic.clone(), 3)];
-        let channel = ChannelFigures {
-            name: ChannelName::new("s").unwrap(),
-            oldest_ms: None,
-            stats: ChannelStats {
-                depth: 7,
-                in_flight_count: 216,
-                message_count: 1001,
-                client_count: 1,
-                paused: true,
-                ..ChannelStats::default()
-            },
-            latency: None,
-            clients: Some(vec![consumer]),
-            relay_clients: Vec::new(),
-            links: Vec::new(),
-        };
+        let stats =
+            ChannelStats { message_count: 1001, client_count: 1, paused: true, ..ChannelStats::default() };
+        let local = LocalChannel { stats, clients: Some(vec![consumer]), ..LocalChannel::default() };
+        let channel =
+            ChannelRow { channel: "s".to_owned(), depth: 7, in_flight: 216, local, ..ChannelRow::default() };
         let stats = TopicStats { message_count: 1001, message_bytes: 2891, ..TopicStats::default() };
         let node = NodeFigures {
             id: NodeId::new(1),
@@ -346,8 +283,9 @@ mod example {
             copies: ReplicationReport::default(),
             auth: None,
         };
-        let durability = Durability::Fsync;
-        let topic = TopicFigures { name: topic, durability, stats, latency: None, channels: vec![channel] };
+        let local = LocalTopic { stats, durability: "fsync", latency: None };
+        let topic =
+            TopicRow { topic: topic.to_string(), local, channels: vec![channel], ..TopicRow::default() };
         Figures { node, topics: Some(vec![topic]), producers: vec![producer] }
     }
 

@@ -6,56 +6,56 @@
 
 use std::fmt::Display;
 
-use bruit_broker::{ChannelStats, TopicStats};
-
 use super::{
-    ChannelFigures, Latency, Sources, TopicFigures, Wanted,
+    Sources, Wanted,
     exposition::{
         Exposition,
         Kind::{self, Counter, Gauge},
     },
     latency_name,
 };
-use crate::watch::rows::Trouble;
+use crate::watch::rows::{ChannelRow, Latency, TopicRow, Trouble};
 
 /// A figure of a topic or channel: its name, its kind, its help text, and its value.
 pub(crate) type Figure<S> = (&'static str, Kind, &'static str, fn(&S) -> u64);
 
-pub(crate) const TOPIC: [Figure<TopicStats>; 4] = [
-    ("message_count", Counter, "Messages published.", |stats| stats.message_count),
-    ("message_bytes", Counter, "Bytes published.", |stats| stats.message_bytes),
-    ("depth", Gauge, "Messages that no channel has seen yet.", |stats| stats.depth),
-    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |stats| stats.backend_depth),
+pub(crate) const TOPIC: [Figure<TopicRow>; 4] = [
+    ("message_count", Counter, "Messages published.", |row| row.local.stats.message_count),
+    ("message_bytes", Counter, "Bytes published.", |row| row.local.stats.message_bytes),
+    ("depth", Gauge, "Messages that no channel has seen yet.", |row| row.depth),
+    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |row| row.local.stats.backend_depth),
 ];
 
-pub(crate) const CHANNEL: [Figure<ChannelStats>; 8] = [
-    ("message_count", Counter, "Messages that reached the channel.", |stats| stats.message_count),
-    ("depth", Gauge, "Messages waiting to be delivered.", |stats| stats.depth),
-    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |stats| stats.backend_depth),
-    ("in_flight_count", Gauge, "Messages delivered and not yet finished.", |stats| stats.in_flight_count),
-    ("deferred_count", Gauge, "Messages delayed until they are due.", |stats| stats.deferred_count),
-    ("requeue_count", Counter, "Messages that consumers requeued.", |stats| stats.requeue_count),
-    ("timeout_count", Counter, "Deliveries that timed out.", |stats| stats.timeout_count),
-    ("clients", Gauge, "Consumers.", |stats| stats.client_count),
+pub(crate) const CHANNEL: [Figure<ChannelRow>; 8] = [
+    ("message_count", Counter, "Messages that reached the channel.", |row| row.local.stats.message_count),
+    ("depth", Gauge, "Messages waiting to be delivered.", |row| row.depth),
+    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |row| row.local.stats.backend_depth),
+    ("in_flight_count", Gauge, "Messages delivered and not yet finished.", |row| row.in_flight),
+    ("deferred_count", Gauge, "Messages delayed until they are due.", |row| row.deferred),
+    ("requeue_count", Counter, "Messages that consumers requeued.", |row| row.local.stats.requeue_count),
+    ("timeout_count", Counter, "Deliveries that timed out.", |row| row.local.stats.timeout_count),
+    ("clients", Gauge, "Consumers.", |row| row.local.stats.client_count),
 ];
 
 /// What policies and commands have done. Shown for channels where they have.
-const POLICIES: [Figure<ChannelStats>; 5] = [
-    ("given_total", Counter, "Messages given to the channel: replayed ones and dead letters.", |stats| {
-        stats.given_count
+const POLICIES: [Figure<ChannelRow>; 5] = [
+    ("given_total", Counter, "Messages given to the channel: replayed ones and dead letters.", |row| {
+        row.local.stats.given_count
     }),
-    ("expired_total", Counter, "Messages dropped because they were too old.", |stats| stats.expired_count),
-    ("dropped_total", Counter, "Messages dropped because too many waited, or failed too often.", |stats| {
-        stats.dropped_count
+    ("expired_total", Counter, "Messages dropped because they were too old.", |row| {
+        row.local.stats.expired_count
     }),
-    ("dead_total", Counter, "Messages that became dead letters.", |stats| stats.dead_count),
-    ("full", Gauge, "1 while publishes are refused because too many messages wait.", |stats| {
-        u64::from(stats.full)
+    ("dropped_total", Counter, "Messages dropped because too many waited, or failed too often.", |row| {
+        row.local.stats.dropped_count
+    }),
+    ("dead_total", Counter, "Messages that became dead letters.", |row| row.local.stats.dead_count),
+    ("full", Gauge, "1 while publishes are refused because too many messages wait.", |row| {
+        u64::from(row.local.stats.full)
     }),
 ];
 
 pub(super) struct Series {
-    rows: Vec<TopicFigures>,
+    rows: Vec<TopicRow>,
     /// Whether there is room for what policies have done.
     shows_policies: bool,
     /// What is wrong with topics and channels.
@@ -85,21 +85,15 @@ impl Series {
         let rows = sources
             .topics(&Wanted { topic: topic.clone(), ..Wanted::numbers() }, has_room)
             .unwrap_or_default();
-        let stats = || rows.iter().flat_map(|row| &row.channels).map(|channel| &channel.stats);
+        let channels = || rows.iter().flat_map(|row| &row.channels);
         let more: usize =
-            POLICIES.iter().map(|(.., value)| stats().filter(|stats| value(stats) > 0).count()).sum();
+            POLICIES.iter().map(|(.., value)| channels().filter(|row| value(row) > 0).count()).sum();
         let shows_policies = more <= room;
         if !shows_policies {
             omitted += more;
         }
-        let mut troubles = Vec::new();
-        for row in sources
-            .watch
-            .active()
-            .topics
-            .iter()
-            .filter(|row| topic.as_ref().is_none_or(|one| *one == row.topic))
-        {
+        let (active, mut troubles) = (sources.watch.active(), Vec::new());
+        for row in active.topics.iter().filter(|row| topic.as_ref().is_none_or(|one| *one == row.topic)) {
             troubles.extend(
                 row.troubles().map(|(channel, trouble)| (row.topic.clone(), channel.to_owned(), trouble)),
             );
@@ -130,19 +124,19 @@ impl Series {
     pub(super) fn write(&self, out: &mut Exposition) {
         for (name, kind, help, value) in TOPIC {
             out.family(format!("nsq_topic_{name}"), kind, help);
-            out.by("topic", self.rows.iter().map(|row| (&row.name, value(&row.stats))));
+            out.by("topic", self.rows.iter().map(|row| (&row.topic, value(row))));
         }
         let quantile = |latency: &Option<Latency>, at: usize| Some(latency.as_ref()?.quantiles.get(at)?.1);
         for (at, name) in self.latencies() {
             out.family(format!("nsq_topic_{name}"), Gauge, "Nanoseconds from publishing to FIN.");
             out.by(
                 "topic",
-                self.rows.iter().filter_map(|row| Some((&row.name, quantile(&row.latency, at)?))),
+                self.rows.iter().filter_map(|row| Some((&row.topic, quantile(&row.local.latency, at)?))),
             );
         }
         for (name, kind, help, value) in CHANNEL {
             out.family(format!("nsq_topic_channel_{name}"), kind, help);
-            self.by_channel(out, |channel| Some(value(&channel.stats)));
+            self.by_channel(out, |channel| Some(value(channel)));
         }
         out.gauge("topic_channel_oldest_seconds", "Age of the oldest message that waits.");
         self.by_channel(out, |channel| Some(channel.oldest_ms.unwrap_or(0) as f64 / 1_000.0));
@@ -156,21 +150,19 @@ impl Series {
         out.gauge("unsettled", help).value(u8::from(self.is_unsettled));
         for (name, kind, help, value) in POLICIES {
             out.family(format!("bruit_topic_channel_{name}"), kind, help);
-            self.by_channel(out, |channel| {
-                Some(value(&channel.stats)).filter(|n| self.shows_policies && *n > 0)
-            });
+            self.by_channel(out, |channel| Some(value(channel)).filter(|n| self.shows_policies && *n > 0));
         }
         for (at, name) in self.latencies() {
             out.family(format!("nsq_topic_channel_{name}"), Gauge, "Nanoseconds from publishing to FIN.");
-            self.by_channel(out, |channel| quantile(&channel.latency, at));
+            self.by_channel(out, |channel| quantile(&channel.local.latency, at));
         }
     }
 
     /// Write a sample for each channel that has a value.
-    fn by_channel<V: Display>(&self, out: &mut Exposition, value: impl Fn(&ChannelFigures) -> Option<V>) {
+    fn by_channel<V: Display>(&self, out: &mut Exposition, value: impl Fn(&ChannelRow) -> Option<V>) {
         for topic in &self.rows {
-            for (channel, value) in topic.channels.iter().filter_map(|it| Some((&it.name, value(it)?))) {
-                out.sample(&[("topic", topic.name.as_str()), ("channel", channel.as_str())], value);
+            for (channel, value) in topic.channels.iter().filter_map(|it| Some((&it.channel, value(it)?))) {
+                out.sample(&[("topic", topic.topic.as_str()), ("channel", channel.as_str())], value);
             }
         }
     }

@@ -10,8 +10,11 @@ use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_relay::LinkReport;
 use jiff::Timestamp;
 
-use super::{ChannelFigures, Figures, GO_MEMORY, Latency, TopicFigures};
-use crate::time::unix_seconds;
+use super::{Figures, GO_MEMORY};
+use crate::{
+    time::unix_seconds,
+    watch::rows::{ChannelRow, Latency, TopicRow},
+};
 
 /// Render `figures`, with the names of Go's memory figures if `memory` is set.
 pub(crate) fn render(figures: &Figures, memory: bool) -> String {
@@ -50,46 +53,46 @@ fn write_stats(out: &mut String, figures: &Figures, memory: bool) -> fmt::Result
     if node.copies.is_empty() { Ok(()) } else { writeln!(out, "\nCopies: {}", node.copies) }
 }
 
-fn write_topic(out: &mut String, topic: &TopicFigures, now: SystemTime) -> fmt::Result {
-    let stats = &topic.stats;
+fn write_topic(out: &mut String, topic: &TopicRow, now: SystemTime) -> fmt::Result {
+    let stats = &topic.local.stats;
     writeln!(
         out,
         "\n{}[{:<15}] depth: {:<5} be-depth: {:<5} msgs: {:<8} e2e%: {}",
         if stats.paused { "*P " } else { "   " },
-        topic.name.as_str(),
-        stats.depth,
+        topic.topic,
+        topic.depth,
         stats.backend_depth,
         stats.message_count,
-        percentiles(topic.latency.as_ref()),
+        percentiles(topic.local.latency.as_ref()),
     )?;
     topic.channels.iter().try_for_each(|channel| write_channel(out, channel, now))
 }
 
-fn write_channel(out: &mut String, channel: &ChannelFigures, now: SystemTime) -> fmt::Result {
-    let stats = &channel.stats;
+fn write_channel(out: &mut String, channel: &ChannelRow, now: SystemTime) -> fmt::Result {
+    let stats = &channel.local.stats;
     writeln!(
         out,
         "{}[{:<25}] depth: {:<5} be-depth: {:<5} inflt: {:<4} def: {:<4} re-q: {:<5} timeout: {:<5} \
          msgs: {:<8} e2e%: {}",
         if stats.paused { "   *P " } else { "      " },
-        channel.name.as_str(),
-        stats.depth,
+        channel.channel,
+        channel.depth,
         stats.backend_depth,
-        stats.in_flight_count,
-        stats.deferred_count,
+        channel.in_flight,
+        channel.deferred,
         stats.requeue_count,
         stats.timeout_count,
         stats.message_count,
-        percentiles(channel.latency.as_ref()),
+        percentiles(channel.local.latency.as_ref()),
     )?;
     let elsewhere = channel.waiting_elsewhere();
     if elsewhere > 0 {
         writeln!(out, "        {elsewhere} more messages wait on other nodes; bruit channels adds them up")?;
     }
-    let mut clients = channel.clients.iter().flatten();
+    let mut clients = channel.local.clients.iter().flatten();
     clients.try_for_each(|client| write_consumer(out, "V2", client, now))?;
-    channel.relay_clients.iter().try_for_each(|client| write_consumer(out, "relay to", client, now))?;
-    channel.links.iter().try_for_each(|link| write_link(out, link))
+    channel.local.relay_clients.iter().try_for_each(|client| write_consumer(out, "relay to", client, now))?;
+    channel.local.links.iter().try_for_each(|link| write_link(out, link))
 }
 
 /// The latencies of the quantiles, formatted like nsqd's.
@@ -252,7 +255,7 @@ Producers:
         let mut figures = example::figures();
         let mut unmeasured = example::link();
         unmeasured.rtt = None;
-        figures.topics.as_mut().unwrap()[0].channels[0].links = vec![example::link(), unmeasured];
+        figures.topics.as_mut().unwrap()[0].channels[0].local.links = vec![example::link(), unmeasured];
         let shown = render(&figures, true);
         let lines: Vec<&str> = shown.lines().skip_while(|line| !line.contains("[V2 h2:")).collect();
         assert_eq!(

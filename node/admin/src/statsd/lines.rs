@@ -2,39 +2,40 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use bruit_gossip::Name;
-
-use crate::figures::{
-    GO_MEMORY, Latency, TopicFigures,
-    exposition::Kind,
-    latency_name,
-    series::{CHANNEL, Figure, TOPIC},
+use crate::{
+    figures::{
+        GO_MEMORY,
+        exposition::Kind,
+        latency_name,
+        series::{CHANNEL, Figure, TOPIC},
+    },
+    watch::rows::{Latency, TopicRow},
 };
 
 /// The values of each queue at the last pass, to compute differences. Queues that are gone are forgotten at the next.
-pub(super) type Counters = BTreeMap<Name, Vec<u64>>;
+pub(super) type Counters = BTreeMap<(String, String), Vec<u64>>;
 
 /// The datagrams of one pass: whole lines, at most `size` bytes in total, unless a single line is longer.
 pub(super) fn datagrams(
     prefix: &str,
     size: usize,
-    rows: &[TopicFigures],
+    rows: &[TopicRow],
     memory: bool,
     counters: &mut Counters,
 ) -> Vec<String> {
     let mut packer = Packer { prefix, size, datagrams: Vec::new(), line: String::new() };
     let before = std::mem::take(counters);
     for row in rows {
-        let (name, key) = (format!("topic.{}", row.name), Name::topic(row.name.clone()));
-        let values = packer.figures(&name, &TOPIC, &row.stats, before.get(&key));
+        let (name, key) = (format!("topic.{}", row.topic), (row.topic.clone(), String::new()));
+        let values = packer.figures(&name, &TOPIC, row, before.get(&key));
         counters.insert(key, values);
-        packer.latency(&name, row.latency.as_ref());
+        packer.latency(&name, row.local.latency.as_ref());
         for channel in &row.channels {
-            let name = format!("{name}.channel.{}", channel.name);
-            let key = Name::channel(row.name.clone(), channel.name.clone());
-            let values = packer.figures(&name, &CHANNEL, &channel.stats, before.get(&key));
+            let name = format!("{name}.channel.{}", channel.channel);
+            let key = (row.topic.clone(), channel.channel.clone());
+            let values = packer.figures(&name, &CHANNEL, channel, before.get(&key));
             counters.insert(key, values);
-            packer.latency(&name, channel.latency.as_ref());
+            packer.latency(&name, channel.local.latency.as_ref());
         }
     }
     if memory {
@@ -64,22 +65,16 @@ struct Packer<'a> {
 
 impl Packer<'_> {
     /// Add a line for each figure of a queue, and return their values.
-    fn figures<S>(
-        &mut self,
-        name: &str,
-        all: &[Figure<S>],
-        stats: &S,
-        before: Option<&Vec<u64>>,
-    ) -> Vec<u64> {
+    fn figures<S>(&mut self, name: &str, all: &[Figure<S>], row: &S, before: Option<&Vec<u64>>) -> Vec<u64> {
         for (at, (metric, kind, _, value)) in all.iter().enumerate() {
-            let (now, before) = (value(stats), before.map_or(0, |before| before[at]));
+            let (now, before) = (value(row), before.map_or(0, |before| before[at]));
             match kind {
                 // A queue that was deleted and created again starts from zero.
                 Kind::Counter => self.line(name, metric, now.checked_sub(before).unwrap_or(now), 'c'),
                 Kind::Gauge => self.line(name, metric, now, 'g'),
             }
         }
-        all.iter().map(|(.., value)| value(stats)).collect()
+        all.iter().map(|(.., value)| value(row)).collect()
     }
 
     fn latency(&mut self, name: &str, latency: Option<&Latency>) {
@@ -101,36 +96,21 @@ impl Packer<'_> {
 
 #[cfg(test)]
 mod tests {
-    use bruit_wire::{ChannelName, TopicName};
 
     use super::*;
-    use crate::figures::ChannelFigures;
+    use crate::watch::rows::{ChannelRow, LocalChannel, LocalTopic};
     use bruit_broker::{ChannelStats, TopicStats};
-    use bruit_journal::Durability;
 
-    fn row() -> TopicFigures {
+    fn row() -> TopicRow {
         let latency = |quantiles| Some(Latency { count: 1, quantiles });
-        let channel = ChannelFigures {
-            name: ChannelName::new("c").unwrap(),
-            oldest_ms: None,
-            stats: ChannelStats {
-                message_count: 5,
-                requeue_count: 1,
-                client_count: 2,
-                ..ChannelStats::default()
-            },
-            latency: latency(vec![(1.0, 7), (0.99, 6)]),
-            clients: None,
-            relay_clients: Vec::new(),
-            links: Vec::new(),
-        };
-        TopicFigures {
-            name: TopicName::new("a.b").unwrap(),
-            durability: Durability::Fsync,
-            stats: TopicStats { message_count: 10, message_bytes: 100, depth: 3, ..TopicStats::default() },
-            latency: latency(vec![(0.5, 9)]),
-            channels: vec![channel],
-        }
+        let stats =
+            ChannelStats { message_count: 5, requeue_count: 1, client_count: 2, ..ChannelStats::default() };
+        let local =
+            LocalChannel { stats, latency: latency(vec![(1.0, 7), (0.99, 6)]), ..LocalChannel::default() };
+        let channels = vec![ChannelRow { channel: "c".to_owned(), local, ..ChannelRow::default() }];
+        let stats = TopicStats { message_count: 10, message_bytes: 100, ..TopicStats::default() };
+        let local = LocalTopic { stats, durability: "fsync", latency: latency(vec![(0.5, 9)]) };
+        TopicRow { topic: "a.b".to_owned(), depth: 3, channels, local, ..TopicRow::default() }
     }
 
     #[test]
@@ -160,11 +140,11 @@ mod tests {
     #[test]
     fn counters_are_differences_and_start_anew_with_a_name() {
         let mut counters = Counters::default();
-        let mut told = |rows: &[TopicFigures]| datagrams("", 10_000, rows, false, &mut counters).concat();
+        let mut told = |rows: &[TopicRow]| datagrams("", 10_000, rows, false, &mut counters).concat();
         told(&[row()]);
         let mut more = row();
-        more.stats.message_count = 12;
-        more.channels[0].stats.requeue_count = 4;
+        more.local.stats.message_count = 12;
+        more.channels[0].local.stats.requeue_count = 4;
         let second = told(&[more]);
         assert!(second.contains("topic.a.b.message_count:2|c\n"), "{second}");
         assert!(
@@ -172,7 +152,7 @@ mod tests {
             "{second}"
         );
         let mut anew = row();
-        anew.stats.message_count = 4;
+        anew.local.stats.message_count = 4;
         assert!(told(&[anew]).contains("topic.a.b.message_count:4|c\n"));
         assert_eq!(told(&[]), "");
         assert!(told(&[row()]).contains("topic.a.b.message_count:10|c\n"));

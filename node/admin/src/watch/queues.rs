@@ -8,7 +8,7 @@ use super::{
     Watch,
     charts::{Charts, Measure, STEP_MS},
     rates::Rates,
-    rows::{ChannelRow, TopicRow},
+    rows::{ChannelRow, LocalChannel, LocalTopic, TopicRow},
 };
 
 /// How far back growth and failures are judged.
@@ -39,7 +39,7 @@ impl Watch {
     }
 
     /// The row of a topic with `channels`. Counts are current; rates and ages are from the last measurement.
-    pub(super) fn row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
+    pub(crate) fn row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
         let (stats, rate) = (topic.stats(), self.rates.lock().counts.rate(topic.number()));
         let all = topic.channels();
         TopicRow {
@@ -55,6 +55,7 @@ impl Watch {
             published_per_s: rate,
             channel_count: all.len() as u64,
             channels: channels.iter().map(|channel| self.channel_row(channel)).collect(),
+            local: LocalTopic { stats, ..LocalTopic::default() },
             ..TopicRow::default()
         }
     }
@@ -111,6 +112,7 @@ impl Watch {
             failed_lately,
             died: died.into_iter().map(|cause| cause.name().to_owned()).collect(),
             dead_ms: since.map(|since| self.age(since)),
+            local: LocalChannel { stats, ..LocalChannel::default() },
             ..ChannelRow::default()
         }
     }
@@ -150,11 +152,7 @@ impl Watch {
         Some(if grown.abs() <= ROUGH * before { 0.0 } else { grown / (known_ms as f64 / 1000.0) })
     }
 
-    /// Age of a channel's oldest message that waits, as it was found some seconds ago. `None` if nothing waited then.
-    pub(crate) fn oldest_ms(&self, channel: &Channel) -> Option<u64> {
-        self.oldest_of(channel.number())
-    }
-
+    /// Age of a queue's oldest message that waits, as it was found some seconds ago. `None` if nothing waited then.
     fn oldest_of(&self, number: u64) -> Option<u64> {
         let (_, published) = self.rates.lock().oldest.get(&number).copied()?;
         Some(self.age(published))

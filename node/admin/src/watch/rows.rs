@@ -1,9 +1,13 @@
 //! The figures of topics and channels, for one node or summed over several. Nodes exchange these rows, and `/mesh/queues` and
 //! `/ui/data` return them. Unknown fields are ignored and missing ones are 0, so versions can be mixed.
+//!
+//! `/stats`, `/metrics` and statsd show the same rows in NSQ's formats.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bruit_broker::{ChannelStats, ClientStats, TopicStats};
 use bruit_cluster::ask::At;
+use bruit_relay::LinkReport;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeSeq};
 
 /// A topic.
@@ -35,6 +39,8 @@ pub struct TopicRow {
     /// The parts that were summed, without their channels.
     #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nodes: Vec<At<Self>>,
+    #[serde(skip)]
+    pub(crate) local: LocalTopic,
 }
 
 /// A channel.
@@ -82,6 +88,40 @@ pub struct ChannelRow {
     /// The parts that were summed.
     #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nodes: Vec<At<Self>>,
+    #[serde(skip)]
+    pub(crate) local: LocalChannel,
+}
+
+/// The part of a topic's row that is neither sent to other nodes nor summed. So its counters do not jump when this node takes
+/// over another's backlog.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LocalTopic {
+    pub(crate) stats: TopicStats,
+    pub(crate) durability: &'static str,
+    /// `None` if latencies are not kept, or the topic has no channels.
+    pub(crate) latency: Option<Latency>,
+}
+
+/// The same for a channel.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LocalChannel {
+    pub(crate) stats: ChannelStats,
+    /// `None` if latencies are not kept.
+    pub(crate) latency: Option<Latency>,
+    /// `None` if clients were not requested.
+    pub(crate) clients: Option<Vec<ClientStats>>,
+    /// Other nodes that consume for their own clients.
+    pub(crate) relay_clients: Vec<ClientStats>,
+    /// Links to other nodes that hold the topic, while this node has consumers.
+    pub(crate) links: Vec<LinkReport>,
+}
+
+/// Recent latencies of messages, from publishing to FIN.
+#[derive(Debug, Clone)]
+pub(crate) struct Latency {
+    pub(crate) count: u64,
+    /// Each quantile with its latency in ns.
+    pub(crate) quantiles: Vec<(f64, u64)>,
 }
 
 /// A channel's charts and consumers, which only `/ui/data` has.
@@ -169,7 +209,8 @@ impl TopicRow {
         merged
     }
 
-    fn add(&mut self, other: Self) {
+    /// Add another part of the topic. The channels here must be sorted by name.
+    pub(crate) fn add(&mut self, other: Self) {
         self.topic = other.topic;
         self.paused |= other.paused;
         self.copied |= other.copied;
@@ -231,6 +272,11 @@ impl ChannelRow {
             sum.waited_before = sum.waited_before.into_iter().chain(other.waited_before).reduce(|a, b| a + b);
             sum.clients.extend(other.clients);
         }
+    }
+
+    /// Messages that wait on other nodes for consumers here.
+    pub(crate) fn waiting_elsewhere(&self) -> u64 {
+        self.local.links.iter().map(|link| link.waiting).sum()
     }
 
     pub(crate) fn clients(&self) -> &[ClientRow] {
