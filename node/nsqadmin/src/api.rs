@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::{
-    http::{Method, StatusCode, request::Parts},
-    response::Response,
-};
+use axum::response::Response;
 use bruit_access::http_client::{HttpServer, escaped};
 use bruit_admin::http::reply;
 use bruit_wire::{ChannelName, TopicName};
+use http::{Method, StatusCode, request::Parts};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,13 +1,11 @@
 //! The page below `/nsq/`, for clusters with classic nsqds. It borrows the web UI's style and DOM library.
 
-use axum::{
-    http::{
-        StatusCode,
-        header::{CACHE_CONTROL, CONTENT_TYPE},
-    },
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
 use bruit_admin::http::protect;
+use http::{
+    StatusCode,
+    header::{CACHE_CONTROL, CONTENT_TYPE},
+};
 
 pub(crate) fn file(name: &str) -> Response {
     let (kind, content) = match name {

@@ -1,17 +1,14 @@
 //! Forwarding requests to a bruit node, and to another one when that fails.
 
-use axum::{
-    body::Body,
-    http::{
-        HeaderMap, HeaderName, Request,
-        header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, ORIGIN, TRANSFER_ENCODING},
-        request::Parts,
-    },
-    response::Response,
-};
+use axum::{body::Body, response::Response};
 use bruit_access::http_client::HttpServer;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use http::{
+    HeaderMap, HeaderName, Request,
+    header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, ORIGIN, TRANSFER_ENCODING},
+    request::Parts,
+};
 use parking_lot::Mutex;
 
 use crate::upstream::{Round, Upstreams};

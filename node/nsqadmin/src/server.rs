@@ -1,22 +1,20 @@
 //! The HTTP server: who may do what, and which part answers a request.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc};
 
 use axum::{
-    body::Body,
     extract::Request,
-    http::{
-        HeaderName, StatusCode,
-        header::{ACCEPT, LOCATION},
-        request::Parts,
-    },
     response::{IntoResponse, Response},
 };
-use bruit_admin::http::{Bodies, Origins, reply, serve_with};
+use bruit_admin::http::{Bodies, Origins, Service, reply, serve_with};
 use bruit_config::Limits;
 use bruit_env::{Env, exit::Exiting};
 use bytes::Bytes;
-use hyper::{body::Incoming, service::service_fn};
+use http::{
+    HeaderName, StatusCode,
+    header::{ACCEPT, LOCATION},
+    request::Parts,
+};
 
 use crate::{
     api, page,
@@ -67,12 +65,12 @@ pub async fn serve(
     ready(listener.local_addr()?);
     let (origins, bodies) = (Origins::of(settings.hosts.clone()), Bodies::new(&Limits::default()));
     let server = Arc::new(Server { settings, env: env.clone(), origins, bodies, proxy: Proxy::default() });
-    let service = service_fn(move |request: hyper::Request<Incoming>| {
+    let service: Service = Arc::new(move |request| {
         let server = Arc::clone(&server);
-        async move { Ok::<_, Infallible>(server.answer(request.map(Body::new)).await) }
+        Box::pin(async move { server.answer(request).await })
     });
-    serve_with(listener, None, service, &*env.background, exit, CONNECTIONS_MAX).await;
-    Ok(())
+    let ended = serve_with(listener, None, service, Arc::clone(&env.background), exit, CONNECTIONS_MAX);
+    ended.await.map_err(std::io::Error::other)
 }
 
 impl Server {
@@ -89,9 +87,9 @@ impl Server {
         if !head.method.is_safe() && !matches!(path, "/ui/login" | "/ui/logout") && !self.is_admin(&head) {
             return reply::message(StatusCode::FORBIDDEN, "FORBIDDEN");
         }
-        match self.bodies.take(&head.headers, body, BODY_MAX).await {
+        match self.bodies.take(&head.headers, body, BODY_MAX, "BODY_TOO_BIG").await {
             Ok(body) => self.route(&head, path, Bytes::copy_from_slice(&body)).await,
-            Err(error) => error.reply("BODY_TOO_BIG").into_response(),
+            Err(error) => error.into_response(),
         }
     }
 

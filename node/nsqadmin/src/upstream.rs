@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::http::{
-    HeaderMap, HeaderValue, Method, Request, StatusCode,
-    header::{ACCEPT, AUTHORIZATION, COOKIE},
-};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, escaped};
 use bruit_wire::Endpoint;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use http::{
+    HeaderMap, HeaderValue, Method, Request, StatusCode,
+    header::{ACCEPT, AUTHORIZATION, COOKIE},
+};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

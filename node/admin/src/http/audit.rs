@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::http::{header::USER_AGENT, request::Parts};
 use bruit_access::http_client::{Bounds, HttpClient};
 use bruit_config::{Config, Webhook};
 use bruit_env::Env;
@@ -12,7 +11,11 @@ use bruit_layers::{
 };
 use bruit_wire::auth::Grant;
 use bytes::Bytes;
-use http::{Request, header::CONTENT_TYPE};
+use http::{
+    Request,
+    header::{CONTENT_TYPE, USER_AGENT},
+    request::Parts,
+};
 use serde::Serialize;
 
 use super::{query::Query, serve::ClientAddress};

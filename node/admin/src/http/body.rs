@@ -2,12 +2,10 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use axum::{
-    body::Body,
-    http::{HeaderMap, StatusCode, header::CONTENT_LENGTH},
-};
+use axum::body::Body;
 use bruit_broker::Limits;
 use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, StatusCode, header::CONTENT_LENGTH};
 use http_body_util::BodyExt;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -45,30 +43,9 @@ impl Deref for Received {
     }
 }
 
-/// Why a body was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BodyError {
-    /// It is longer than the limit.
-    TooBig,
-    /// The client is too slow.
-    Slow,
-    /// Other bodies use up the budget.
-    NoRoom,
-    /// The connection broke, or the chunks are not well formed.
-    Broken,
-}
-
-impl BodyError {
-    /// The refusal to send; `too_big` is this endpoint's code for a body over its limit.
-    pub const fn reply(self, too_big: &'static str) -> ApiError {
-        match self {
-            Self::TooBig => ApiError::too_large(too_big),
-            Self::Slow => ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT"),
-            Self::NoRoom => ApiError::unavailable("TOO_BUSY"),
-            Self::Broken => ApiError::internal(),
-        }
-    }
-}
+const TOO_SLOW: ApiError = ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT");
+/// Other bodies use up the budget.
+const NO_ROOM: ApiError = ApiError::unavailable("TOO_BUSY");
 
 impl Bodies {
     /// Create a budget with room for at least one of the largest bodies that `limits` allow.
@@ -78,26 +55,24 @@ impl Bodies {
     }
 
     /// Read a body of up to `limit` bytes. A declared length over the limit is refused before anything is read.
+    /// `too_big` is the endpoint's code for that refusal.
     pub async fn take(
         &self,
         headers: &HeaderMap,
         mut body: Body,
         limit: usize,
-    ) -> Result<Received, BodyError> {
+        too_big: &'static str,
+    ) -> Result<Received, ApiError> {
         if declared_length(headers).is_some_and(|length| length > limit as u64) {
-            return Err(BodyError::TooBig);
+            return Err(ApiError::too_large(too_big));
         }
-        self.collect(&mut body, limit).await
-    }
-
-    async fn collect(&self, body: &mut Body, limit: usize) -> Result<Received, BodyError> {
         let deadline = Instant::now() + READ_TIME_MAX;
         let mut room: Option<OwnedSemaphorePermit> = None;
         let mut first = Bytes::new();
         let mut rest = BytesMut::new();
-        while let Some(data) = next_data(body, deadline).await? {
+        while let Some(data) = next_data(&mut body, deadline).await? {
             if first.len() + rest.len() + data.len() > limit {
-                return Err(BodyError::TooBig);
+                return Err(ApiError::too_large(too_big));
             }
             let more = self.reserve(data.len())?;
             match &mut room {
@@ -118,20 +93,21 @@ impl Bodies {
         Ok(Received { bytes, _room: room })
     }
 
-    fn reserve(&self, len: usize) -> Result<OwnedSemaphorePermit, BodyError> {
-        let len = u32::try_from(len).map_err(|_| BodyError::NoRoom)?;
-        Arc::clone(&self.room).try_acquire_many_owned(len).map_err(|_| BodyError::NoRoom)
+    fn reserve(&self, len: usize) -> Result<OwnedSemaphorePermit, ApiError> {
+        let len = u32::try_from(len).map_err(|_| NO_ROOM)?;
+        Arc::clone(&self.room).try_acquire_many_owned(len).map_err(|_| NO_ROOM)
     }
 }
 
 /// The next piece of `body`; `None` at its end. Trailers are skipped.
-async fn next_data(body: &mut Body, deadline: Instant) -> Result<Option<Bytes>, BodyError> {
+async fn next_data(body: &mut Body, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
     loop {
         let stalled = deadline.min(Instant::now() + STALL_MAX);
-        let frame = timeout_at(stalled, body.frame()).await.map_err(|_| BodyError::Slow)?;
+        let frame = timeout_at(stalled, body.frame()).await.map_err(|_| TOO_SLOW)?;
         match frame {
             None => return Ok(None),
-            Some(Err(_)) => return Err(BodyError::Broken),
+            // The connection broke, or the chunks are not well formed.
+            Some(Err(_)) => return Err(ApiError::internal()),
             Some(Ok(frame)) => match frame.into_data() {
                 Ok(data) if !data.is_empty() => return Ok(Some(data)),
                 _ => {}
@@ -175,8 +151,8 @@ mod tests {
         }
     }
 
-    async fn take(bodies: &Bodies, pieces: Pieces, limit: usize) -> Result<Vec<u8>, BodyError> {
-        bodies.take(&HeaderMap::new(), Body::new(pieces), limit).await.map(|body| body.to_vec())
+    async fn take(bodies: &Bodies, pieces: Pieces, limit: usize) -> Result<Vec<u8>, ApiError> {
+        bodies.take(&HeaderMap::new(), Body::new(pieces), limit, "BIG").await.map(|body| body.to_vec())
     }
 
     #[tokio::test]
@@ -184,7 +160,7 @@ mod tests {
         let bodies = Bodies::new(&Limits::default());
         let pieces = || Pieces(vec![b"ab", b"", b"cd", b"e", b"fg"], false);
         assert_eq!(take(&bodies, pieces(), 7).await.as_deref(), Ok(&b"abcdefg"[..]));
-        assert_eq!(take(&bodies, pieces(), 6).await, Err(BodyError::TooBig));
+        assert_eq!(take(&bodies, pieces(), 6).await, Err(ApiError::too_large("BIG")));
         assert_eq!(take(&bodies, Pieces(vec![], false), 4).await.as_deref(), Ok(&b""[..]));
     }
 
@@ -193,15 +169,15 @@ mod tests {
         let headers = HeaderMap::from_iter([(CONTENT_LENGTH, "6".parse().unwrap())]);
         let never = Body::new(Pieces(vec![], true));
         assert_eq!(
-            Bodies::new(&Limits::default()).take(&headers, never, 5).await.err(),
-            Some(BodyError::TooBig)
+            Bodies::new(&Limits::default()).take(&headers, never, 5, "BIG").await.err(),
+            Some(ApiError::too_large("BIG"))
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_body_that_stalls_is_given_up() {
         let stalled = Pieces(vec![b"ab"], true);
-        assert_eq!(take(&Bodies::new(&Limits::default()), stalled, 10).await, Err(BodyError::Slow));
+        assert_eq!(take(&Bodies::new(&Limits::default()), stalled, 10).await, Err(TOO_SLOW));
     }
 
     #[tokio::test(start_paused = true)]
@@ -224,15 +200,15 @@ mod tests {
         }
 
         let trickle = Body::new(Trickle(Box::pin(tokio::time::sleep(Duration::ZERO))));
-        let taken = Bodies::new(&Limits::default()).take(&HeaderMap::new(), trickle, 1000).await;
-        assert_eq!(taken.err(), Some(BodyError::Slow));
+        let taken = Bodies::new(&Limits::default()).take(&HeaderMap::new(), trickle, 1000, "BIG").await;
+        assert_eq!(taken.err(), Some(TOO_SLOW));
     }
 
     #[tokio::test]
     async fn the_budget_is_shared_and_given_back() {
         let bodies = Bodies { room: Arc::new(Semaphore::new(4)) };
-        let held = bodies.take(&HeaderMap::new(), Body::from("abc"), 10).await.unwrap();
-        assert_eq!(take(&bodies, Pieces(vec![b"de"], false), 10).await, Err(BodyError::NoRoom));
+        let held = bodies.take(&HeaderMap::new(), Body::from("abc"), 10, "BIG").await.unwrap();
+        assert_eq!(take(&bodies, Pieces(vec![b"de"], false), 10).await, Err(NO_ROOM));
         drop(held);
         assert_eq!(take(&bodies, Pieces(vec![b"de"], false), 10).await.as_deref(), Ok(&b"de"[..]));
     }

@@ -1,19 +1,21 @@
-//! A request that covers the whole mesh. The handler computes this node's part, and [`Call::ask`] adds the other nodes'.
+//! What every handler gets. One that covers the whole mesh computes this node's part, and [`Call::ask`] adds the other nodes'.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
-    extract::FromRequestParts,
-    http::{StatusCode, request::Parts},
+    body::Body,
     response::{IntoResponse, Response},
 };
 use bruit_cluster::ask::{Answers, At, Missing, NodeName, Question, SCAN, Who};
 use bruit_gossip::NodeId;
 use bruit_wire::auth::Grant;
+use http::{StatusCode, request::Parts};
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     HttpState,
+    body::Received,
     query::Query,
     reply::{self, ApiError},
     serve::ClientAddress,
@@ -30,23 +32,21 @@ pub(super) struct Call {
     pub(super) request: Parts,
     /// The query string that other nodes get. It starts out as the client's.
     pub(super) peer_query: String,
-}
-
-impl FromRequestParts<HttpState> for Call {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(request: &mut Parts, state: &HttpState) -> Result<Self, ApiError> {
-        let peer_query = request.uri.query().unwrap_or_default().to_owned();
-        Ok(Self {
-            state: state.clone(),
-            query: Query::of(&request.uri)?,
-            request: request.clone(),
-            peer_query,
-        })
-    }
+    body: Mutex<Body>,
 }
 
 impl Call {
+    pub(super) fn new(state: HttpState, query: Query, request: Parts, body: Body) -> Self {
+        let peer_query = request.uri.query().unwrap_or_default().to_owned();
+        Self { state, query, request, peer_query, body: Mutex::new(body) }
+    }
+
+    /// Read the body. One of more than `limit` bytes is refused with the code `too_big`.
+    pub(super) async fn body(&self, limit: usize, too_big: &'static str) -> Result<Received, ApiError> {
+        let body = mem::take(&mut *self.body.lock());
+        self.state.bodies.take(&self.request.headers, body, limit, too_big).await
+    }
+
     /// Whether the request is for this node only, as every request from a peer is.
     pub(super) fn is_local(&self) -> bool {
         self.query.is("nodes", "here")
@@ -61,8 +61,12 @@ impl Call {
         self.request.extensions.get::<Arc<Grant>>().map(|grant| &**grant)
     }
 
+    pub(super) fn client(&self) -> Option<SocketAddr> {
+        self.request.extensions.get().map(|ClientAddress(address)| *address)
+    }
+
     pub(super) fn client_ip(&self) -> Option<String> {
-        self.request.extensions.get().map(|ClientAddress(address)| address.ip().to_string())
+        self.client().map(|address| address.ip().to_string())
     }
 
     /// Label a value as this node's.
@@ -115,8 +119,8 @@ impl Call {
 ///
 /// # Errors
 /// That node is unknown, or does not answer.
-pub(super) async fn forward(state: &HttpState, request: &Parts) -> Result<Option<Response>, ApiError> {
-    let Some(at) = Query::of(&request.uri)?.first("at") else { return Ok(None) };
+pub(super) async fn forward(Call { state, query, request, .. }: &Call) -> Result<Option<Response>, ApiError> {
+    let Some(at) = query.first("at") else { return Ok(None) };
     let view = state.mesh.view();
     let member = at.parse().ok().and_then(|id| view.member(id)).ok_or(ApiError::absent("NODE_NOT_FOUND"))?;
     if member.peer.id == view.me() {

@@ -10,12 +10,12 @@
 //! changed, the old one opens too. A mesh without a secret has nothing that only its nodes know: there each node draws a key
 //! at its start, and its cookies hold at that node alone.
 
-use axum::http::{HeaderMap, header::COOKIE};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::Secret;
+use http::{HeaderMap, header::COOKIE};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 /// How long a browser stays signed in, s.
@@ -99,8 +99,8 @@ mod tests {
         time::{Duration, SystemTime},
     };
 
-    use axum::http::HeaderValue;
     use bruit_env::{WallClock, real};
+    use http::HeaderValue;
     use tokio::runtime::Handle;
 
     use super::{super::fixture::Fixture, *};

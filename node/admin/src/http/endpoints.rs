@@ -7,7 +7,7 @@ use super::{
     change::{self, Action},
     events,
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
-    history, info, keys, lookup, mesh, metrics, names, nodes, options,
+    history, info, keys, lookup, mesh, names, nodes, options,
     parameters::{Parameter, flag, number, text},
     ping, policies, probes, publish, queues,
     route::{App, Route, get, post, put},
@@ -30,10 +30,10 @@ pub(super) fn lookup_app(state: HttpState) -> App {
 
 fn nsqd() -> Vec<Route> {
     vec![
-        get("/ping", Anyone, info::ping),
-        get("/info", Token, info::info),
+        get("/ping", Anyone, info::ping).lenient(),
+        get("/info", Token, info::info).lenient(),
         get("/stats", Read, stats::stats),
-        post("/pub", Publish, publish::publish),
+        post("/pub", Publish, publish::publish).lenient(),
         post("/mpub", Publish, publish::multi_publish),
         post("/topic/create", Admin, change::create_topic),
         post("/topic/delete", Admin, |call| change::apply(call, Action::Delete)),
@@ -45,36 +45,36 @@ fn nsqd() -> Vec<Route> {
         post("/channel/empty", Admin, |call| change::apply(call, Action::Empty)),
         post("/channel/pause", Admin, |call| change::apply(call, Action::Pause)),
         post("/channel/unpause", Admin, |call| change::apply(call, Action::Resume)),
-        get("/config/{option}", Read, options::read),
-        put("/config/{option}", Admin, options::write),
-        put("/debug/setblockrate", Admin, info::set_block_rate).unaudited(),
-        post("/debug/freememory", Admin, info::free_memory).unaudited(),
+        get("/config/{option}", Read, options::read).lenient(),
+        put("/config/{option}", Admin, options::write).lenient(),
+        put("/debug/setblockrate", Admin, info::set_block_rate).lenient().unaudited(),
+        post("/debug/freememory", Admin, info::free_memory).lenient().unaudited(),
     ]
 }
 
 fn discovery() -> Vec<Route> {
     vec![
         get("/lookup", LookUp, lookup::lookup),
-        get("/topics", Read, lookup::topics),
+        get("/topics", Read, lookup::topics).lenient(),
         get("/channels", Read, lookup::channels),
-        get("/nodes", Read, nodes::nodes),
-        get("/debug", Read, nodes::debug),
+        get("/nodes", Read, nodes::nodes).lenient(),
+        get("/debug", Read, nodes::debug).lenient(),
         post("/topic/tombstone", Admin, nodes::tombstone),
     ]
 }
 
 fn health() -> Vec<Route> {
     vec![
-        get("/health/live", Anyone, probes::live),
-        get("/health/ready", Anyone, probes::ready),
-        get("/health/startup", Anyone, probes::startup),
+        get("/health/live", Anyone, probes::live).lenient(),
+        get("/health/ready", Anyone, probes::ready).lenient(),
+        get("/health/startup", Anyone, probes::startup).lenient(),
     ]
 }
 
 fn nsqlookupd() -> Vec<Route> {
     vec![
-        get("/ping", Anyone, lookup::ping),
-        get("/info", Token, lookup::info),
+        get("/ping", Anyone, lookup::ping).lenient(),
+        get("/info", Token, lookup::info).lenient(),
         post("/topic/create", Admin, names::create_topic),
         post("/topic/delete", Admin, names::delete_topic),
         post("/channel/create", Admin, names::create_channel),
@@ -86,12 +86,12 @@ fn nsqlookupd() -> Vec<Route> {
 /// open page may be from another version).
 fn bruit() -> Vec<Route> {
     vec![
-        get("/metrics", Read, metrics::metrics),
-        get("/ui/", Anyone, ui::page),
+        get("/metrics", Read, stats::metrics),
+        get("/ui/", Anyone, ui::page).lenient(),
         get("/ui/data", Screen, ui::data),
-        post("/ui/login", Anyone, ui::login),
-        post("/ui/logout", Anyone, ui::logout),
-        get("/ui/{*file}", Anyone, ui::file),
+        post("/ui/login", Anyone, ui::login).lenient(),
+        post("/ui/logout", Anyone, ui::logout).lenient(),
+        get("/ui/{*file}", Anyone, ui::file).lenient(),
         get("/messages", Consume, history::peek).takes(&SELECTION).takes(&[text("state"), number("n")]),
         post("/messages/finish", Admin, history::skip).takes(&SELECTION).takes(&[flag("dry")]),
         post("/messages/give", Admin, history::redeliver)
@@ -109,14 +109,14 @@ fn bruit() -> Vec<Route> {
         get("/policies/losses", Read, policies::losses).takes(&["pattern", "key", "value"].map(text)),
         post("/policies/set", Admin, policies::set).takes(&["pattern", "key", "value", "by"].map(text)),
         post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
-        get("/mesh/keys", Read, keys::offer).takes(&[]),
-        post("/mesh/keys", Admin, keys::change).takes(&[]),
-        get("/mesh/members", Read, mesh::members).takes(&[]),
-        get("/mesh/topics", Read, mesh::topics).takes(&[]),
+        get("/mesh/keys", Read, keys::offer).lenient().takes(&[]),
+        post("/mesh/keys", Admin, keys::change).lenient().takes(&[]),
+        get("/mesh/members", Read, mesh::members).lenient().takes(&[]),
+        get("/mesh/topics", Read, mesh::topics).lenient().takes(&[]),
         get("/mesh/queues", Read, queues::queues).takes(&[text("topic"), flag("waiting")]),
         get("/mesh/copies", Read, mesh::copies).takes(&[]),
         get("/mesh/ping", Read, ping::ping).takes(&[]),
-        get("/mesh/stats", Read, mesh::stats).takes(&[]),
+        get("/mesh/stats", Read, mesh::stats).lenient().takes(&[]),
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
         post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good")]),
         post("/mesh/forget", Admin, mesh::forget).takes(&[text("node")]),

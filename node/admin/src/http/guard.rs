@@ -5,17 +5,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{
-    http::{
-        StatusCode,
-        header::{AUTHORIZATION, WWW_AUTHENTICATE},
-        request::Parts,
-    },
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
 use bruit_access::auth::{self, Auth, Decision, HttpGuard, Undecided};
 use bruit_layers::Layered;
 use bruit_wire::auth::{Grant, Scope};
+use http::{
+    StatusCode,
+    header::{AUTHORIZATION, WWW_AUTHENTICATE},
+    request::Parts,
+};
 use parking_lot::Mutex;
 use ring::digest;
 
@@ -160,7 +158,7 @@ fn unknown() -> Response {
 
 #[cfg(test)]
 mod tests {
-    use axum::http::Request;
+    use http::Request;
 
     use super::*;
 

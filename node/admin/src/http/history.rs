@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use axum::{body::Body, http::StatusCode};
 use bruit_access::http_client::escaped;
 use bruit_broker::{Channel, MessageState, Picked, Selector, Topic, is_dead_letter_channel};
 use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, MessageId, TopicName};
+use http::StatusCode;
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -105,17 +105,17 @@ pub(super) async fn peek(call: Call) -> Answer {
 }
 
 /// `POST /messages/finish?topic=&channel=&from=&to=&zone=&id=&contains=&dry=`: messages in flight are left alone.
-pub(super) async fn skip(call: Call, body: Body) -> Answer {
-    change(call, body, Verb::Skip).await
+pub(super) async fn skip(call: Call) -> Answer {
+    change(call, Verb::Skip).await
 }
 
 /// `POST /messages/give?topic=&channel=&from=&to=&zone=&id=&contains=&rate=&create=&out_of=&dry=`
-pub(super) async fn redeliver(call: Call, body: Body) -> Answer {
-    change(call, body, Verb::Redeliver).await
+pub(super) async fn redeliver(call: Call) -> Answer {
+    change(call, Verb::Redeliver).await
 }
 
-async fn change(call: Call, body: Body, verb: Verb) -> Answer {
-    let (state, wanted) = (call.state.clone(), Wanted::parse(call, verb)?);
+async fn change(call: Call, verb: Verb) -> Answer {
+    let wanted = Wanted::parse(call, verb)?;
     let channel = wanted.channel.as_ref().ok_or(ApiError::bad("MISSING_ARG_CHANNEL"))?;
     // Only dead letters may be purged without a selection.
     if verb == Verb::Skip
@@ -127,8 +127,7 @@ async fn change(call: Call, body: Body, verb: Verb) -> Answer {
             "say which messages, by from, to, id or contains: to=now means all that wait",
         ));
     }
-    let body = state.bodies.take(&wanted.call.request.headers, body, BODY_MAX).await;
-    let body = body.map_err(|error| error.reply("BODY_TOO_BIG"))?;
+    let body = wanted.call.body(BODY_MAX, "BODY_TOO_BIG").await?;
     // Some clients cannot send an empty body. Anything more might be a `dry=true` that would be ignored.
     if ![&b""[..], b"{}", b"null"].contains(&body.trim_ascii()) {
         return Err(ApiError::bad("write the parameters into the URL: a body is not read here"));

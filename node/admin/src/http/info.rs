@@ -1,18 +1,15 @@
 //! Information about the node: `/ping`, `/info`, and the debugging endpoints that scripts call.
 
-use axum::{
-    extract::State,
-    http::{StatusCode, Uri},
-    response::Response,
-};
+use axum::response::Response;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
+use http::StatusCode;
 use serde::Serialize;
 
-use super::{HttpState, query::Query, reply};
+use super::{call::Call, query::Query, reply};
 use crate::time::unix_seconds;
 
 /// `GET /ping`: `OK`, or 500 with the last disk error until a write succeeds again.
-pub(super) async fn ping(State(state): State<HttpState>) -> Response {
+pub(super) async fn ping(Call { state, .. }: Call) -> Response {
     match state.broker.health() {
         Ok(()) => reply::bare_text(StatusCode::OK, "OK"),
         Err(error) => reply::bare_text(StatusCode::INTERNAL_SERVER_ERROR, format!("NOK - {error}")),
@@ -20,7 +17,7 @@ pub(super) async fn ping(State(state): State<HttpState>) -> Response {
 }
 
 /// `GET /info`
-pub(super) async fn info(State(state): State<HttpState>) -> Response {
+pub(super) async fn info(Call { state, .. }: Call) -> Response {
     let config = &state.config;
     let limits = &config.limits;
     reply::json(&Info {
@@ -42,8 +39,8 @@ pub(super) async fn info(State(state): State<HttpState>) -> Response {
 }
 
 /// `PUT /debug/setblockrate?rate=`: meant for Go's profiler; answered for scripts that call it.
-pub(super) async fn set_block_rate(uri: Uri) -> Response {
-    let rate = Query::of(&uri).ok().and_then(|query| query.first("rate"));
+pub(super) async fn set_block_rate(call: Call) -> Response {
+    let rate = Query::of(&call.request.uri).ok().and_then(|query| query.first("rate"));
     match rate.is_some_and(|rate| rate.parse::<i64>().is_ok()) {
         true => reply::bare_text(StatusCode::OK, ""),
         false => reply::bare_text(StatusCode::BAD_REQUEST, "invalid block rate"),
@@ -51,7 +48,7 @@ pub(super) async fn set_block_rate(uri: Uri) -> Response {
 }
 
 /// `POST /debug/freememory`: meant for Go's garbage collector; answered for scripts that call it.
-pub(super) async fn free_memory() -> Response {
+pub(super) async fn free_memory(_: Call) -> Response {
     reply::bare_text(StatusCode::OK, "")
 }
 

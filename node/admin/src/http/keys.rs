@@ -1,13 +1,10 @@
 //! `/mesh/keys`: the cluster's keys, for clients that prove they know one. `mesh::keys` describes how.
 
-use axum::{
-    extract::{Request, State},
-    http::StatusCode,
-};
 use bruit_cluster::keys::Refusal;
+use http::StatusCode;
 
 use super::{
-    HttpState,
+    call::Call,
     reply::{self, Answer, ApiError},
 };
 
@@ -15,16 +12,14 @@ use super::{
 const REQUEST_MAX: usize = 4096;
 
 /// `GET /mesh/keys`: a challenge.
-pub(super) async fn offer(State(state): State<HttpState>) -> Answer {
+pub(super) async fn offer(Call { state, .. }: Call) -> Answer {
     state.mesh.keys_offer().map(|offer| reply::json(&offer)).map_err(refused)
 }
 
 /// `POST /mesh/keys`: a sealed request, and a sealed answer.
-pub(super) async fn change(State(state): State<HttpState>, request: Request) -> Answer {
-    let (parts, body) = request.into_parts();
-    let taken = state.bodies.take(&parts.headers, body, REQUEST_MAX).await;
-    let body = taken.map_err(|error| error.reply("BODY_TOO_BIG"))?;
-    state.mesh.keys_request(&body).await.map(|answer| reply::json(&answer)).map_err(refused)
+pub(super) async fn change(call: Call) -> Answer {
+    let body = call.body(REQUEST_MAX, "BODY_TOO_BIG").await?;
+    call.state.mesh.keys_request(&body).await.map(|answer| reply::json(&answer)).map_err(refused)
 }
 
 const fn refused(refusal: Refusal) -> ApiError {

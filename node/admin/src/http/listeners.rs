@@ -2,17 +2,15 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use axum::{body::Body, http::Request};
 use bruit_config::Config;
 use bruit_env::{Env, Listener, exit::Exiting};
 use bruit_layers::{TlsAcceptor, TlsRequired};
-use hyper::{body::Incoming, service::service_fn};
 use tokio::sync::oneshot;
 
 use super::{
     HttpState,
     endpoints::{app, lookup_app},
-    serve::serve_with,
+    serve::{Service, serve_with},
 };
 use crate::listen::{Address, ListenError, listen_in_background};
 
@@ -68,19 +66,12 @@ impl Listeners {
         let lookup_http = self.lookup_http.map(|listener| (listener, None, lookup_app(state.clone())));
         let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, tls, app)| {
             let app = Arc::new(app);
-            let service = service_fn(move |request: Request<Incoming>| {
+            let service: Service = Arc::new(move |request| {
                 let app = Arc::clone(&app);
-                async move { Ok(app.answer(request.map(Body::new)).await) }
+                Box::pin(async move { app.answer(request).await })
             });
-            let (done, ended) = oneshot::channel();
-            let (background, exiting) = (Arc::clone(&state.env.background), exiting.clone());
             let max = state.config.limits.max_http_connections;
-            state.env.background.spawn(Box::pin(async move {
-                serve_with(listener, tls, service, &*background, exiting, max).await;
-                // The receiver is gone if stopping took too long.
-                let _ = done.send(());
-            }));
-            ended
+            serve_with(listener, tls, service, Arc::clone(&state.env.background), exiting.clone(), max)
         });
         served.collect()
     }

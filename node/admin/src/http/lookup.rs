@@ -2,39 +2,32 @@
 
 use std::collections::BTreeSet;
 
-use axum::{Extension, extract::State, http::StatusCode, response::Response};
+use axum::response::Response;
 use bruit_broker::is_dead_letter_channel;
 use bruit_config::{NSQ_VERSION, Sockets};
 use bruit_gossip::About;
 use bruit_lookupd::{FOR_A_NODE, known_channels};
 use bruit_wire::{ChannelName, TopicName};
+use http::StatusCode;
 use serde::Serialize;
 
 use super::{
-    HttpState,
+    call::Call,
     directory::Directory,
     document::{document, item},
-    query::Query,
     reply::{self, Answer, TOPIC_NOT_FOUND},
-    serve::ClientAddress,
 };
 
 /// `GET /lookup?topic=`: the channels, and the nodes to connect to. A known topic that no node holds has no
 /// producers; an unknown topic is not found.
-pub(super) async fn lookup(
-    State(state): State<HttpState>,
-    client: Option<Extension<ClientAddress>>,
-    query: Query,
-) -> Answer {
-    let topic = query.required("topic")?;
-    let known = Directory::now(&state).await;
+pub(super) async fn lookup(call: Call) -> Answer {
+    let topic = call.query.required("topic")?;
+    let known = Directory::now(&call.state).await;
     if !known.view().knows(&topic) {
         return Err(TOPIC_NOT_FOUND);
     }
-    let mut head = b"{\"channels\":".to_vec();
-    head.extend_from_slice(&item(&known.view().channels(&topic)));
-    head.extend_from_slice(b",\"producers\":[");
-    let client = client.map(|Extension(client)| client.0);
+    let head = [&b"{\"channels\":"[..], &item(&known.view().channels(&topic)), b",\"producers\":["].concat();
+    let client = call.client();
     let owners = known.owners(&topic);
     let shown = owners.iter().filter(|owner| !owner.tombstoned);
     let mut nodes: Vec<_> = shown.map(|owner| (owner.member, owner.about)).collect();
@@ -53,14 +46,14 @@ pub(super) async fn lookup(
 }
 
 /// `GET /topics`: every name, including topics that no node holds any more.
-pub(super) async fn topics(State(state): State<HttpState>) -> Response {
+pub(super) async fn topics(Call { state, .. }: Call) -> Response {
     let topics = Directory::now(&state).await.topics();
     document(b"{\"topics\":[".to_vec(), topics.into_iter().map(|topic| item(&topic)), "]}")
 }
 
 /// `GET /channels?topic=`: an unknown topic has none. A node that registers at nsqlookupds adds the channels that
 /// they know, because the topic will start with those here.
-pub(super) async fn channels(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn channels(Call { state, query, .. }: Call) -> Answer {
     let topic = query.required("topic")?;
     let mut channels: BTreeSet<ChannelName> =
         Directory::now(&state).await.view().channels(&topic).into_iter().collect();
@@ -75,7 +68,7 @@ pub(super) async fn channels(State(state): State<HttpState>, query: Query) -> An
 }
 
 /// `GET /info` where only nsqlookupd's API is served.
-pub(super) async fn info() -> Response {
+pub(super) async fn info(_: Call) -> Response {
     #[derive(Serialize)]
     struct Info {
         version: &'static str,
@@ -84,7 +77,7 @@ pub(super) async fn info() -> Response {
 }
 
 /// `GET /ping` where only nsqlookupd's API is served: independent of the disk.
-pub(super) async fn ping() -> Response {
+pub(super) async fn ping(_: Call) -> Response {
     reply::bare_text(StatusCode::OK, "OK")
 }
 

@@ -2,25 +2,24 @@
 
 use std::net::SocketAddr;
 
-use axum::{extract::State, http::StatusCode, response::Response};
+use axum::response::Response;
 use bruit_cluster::{GOSSIP_PORT, MeshReport, ask::INTERACTIVE};
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_relay::RelayReport;
 use bruit_replication::drain;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
+use http::StatusCode;
 use serde::Serialize;
 
 use super::{
-    HttpState,
     call::Call,
     directory::Directory,
     document::{document, item},
-    query::Query,
     reply::{self, Answer, ApiError},
 };
 
 /// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.
-pub(super) async fn members(State(state): State<HttpState>) -> Response {
+pub(super) async fn members(Call { state, .. }: Call) -> Response {
     let known = Directory::now(&state).await;
     let me = known.view().me();
     let mut head = b"{\"node\":".to_vec();
@@ -31,7 +30,7 @@ pub(super) async fn members(State(state): State<HttpState>) -> Response {
 }
 
 /// `GET /mesh/topics`: every topic with its channels and the nodes that hold it.
-pub(super) async fn topics(State(state): State<HttpState>) -> Response {
+pub(super) async fn topics(Call { state, .. }: Call) -> Response {
     let known = Directory::now(&state).await;
     let topics = known.topics().into_iter().map(move |topic| {
         let producers = known.owners(topic.as_str()).iter().map(|owner| owner.id).collect();
@@ -42,7 +41,7 @@ pub(super) async fn topics(State(state): State<HttpState>) -> Response {
 }
 
 /// `GET /mesh/stats`
-pub(super) async fn stats(State(state): State<HttpState>) -> Response {
+pub(super) async fn stats(Call { state, .. }: Call) -> Response {
     #[derive(Serialize)]
     struct Stats {
         #[serde(flatten)]
@@ -59,7 +58,7 @@ pub(super) async fn copies(call: Call) -> Response {
 
 /// `POST /mesh/join?peer=host:port`: contacts every address of the name until it gets an answer or the process
 /// ends.
-pub(super) async fn join(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn join(Call { state, query, .. }: Call) -> Answer {
     #[derive(Serialize)]
     struct Joined {
         addresses: Vec<SocketAddr>,
@@ -73,7 +72,7 @@ pub(super) async fn join(State(state): State<HttpState>, query: Query) -> Answer
 }
 
 /// `POST /mesh/leave?for_good=`: tells the other nodes; this node goes on serving by itself.
-pub(super) async fn leave(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn leave(Call { state, query, .. }: Call) -> Answer {
     match query.flag("for_good", false) {
         true if state.copies.handover().await.left == 0 => {
             drain::leave(&state.env, &state.config.data_path, &state.mesh).await
@@ -84,14 +83,14 @@ pub(super) async fn leave(State(state): State<HttpState>, query: Query) -> Answe
 }
 
 /// `POST /mesh/disconnect?client=&at=`: closes the connection of the client at an address. Its messages go to other consumers.
-pub(super) async fn disconnect(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn disconnect(Call { state, query, .. }: Call) -> Answer {
     let address = query.required("client")?;
     state.broker.close_client(&address).then(reply::empty).ok_or(ApiError::absent("CLIENT_NOT_FOUND"))
 }
 
 /// `POST /mesh/drain?cancel=&at=`: takes no more publishes, so that the node is empty once consumers have what it holds; or
 /// takes them again.
-pub(super) async fn drain(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn drain(Call { state, query, .. }: Call) -> Answer {
     let (env, dir) = (&state.env, &state.config.data_path);
     let done = match query.flag("cancel", false) {
         false => drain::begin(env, dir, &state.broker, &state.mesh).await,
@@ -104,17 +103,17 @@ pub(super) async fn drain(State(state): State<HttpState>, query: Query) -> Answe
 }
 
 /// `GET /mesh/drain?at=`: what would be lost with the node's disk, and how many others have the rest.
-pub(super) async fn handover(State(state): State<HttpState>) -> Response {
+pub(super) async fn handover(Call { state, .. }: Call) -> Response {
     reply::json(&state.copies.handover().await)
 }
 
 /// `GET /mesh/settings?at=`: each setting of a node, with where it was given.
-pub(super) async fn settings(State(state): State<HttpState>) -> Response {
+pub(super) async fn settings(Call { state, .. }: Call) -> Response {
     reply::json_bytes(state.config.settings.clone().into())
 }
 
 /// `GET /mesh/log?at=`: the latest lines of a node's log, and from which level on it has them.
-pub(super) async fn log(State(state): State<HttpState>) -> Response {
+pub(super) async fn log(Call { state, .. }: Call) -> Response {
     #[derive(Serialize)]
     struct Log {
         level: String,
@@ -124,14 +123,14 @@ pub(super) async fn log(State(state): State<HttpState>) -> Response {
 }
 
 /// `POST /mesh/log_level?level=&at=`: what `PUT /config/log_level` does, at any node.
-pub(super) async fn log_level(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn log_level(Call { state, query, .. }: Call) -> Answer {
     let level = query.required("level")?;
     state.options.set("log_level", level.as_bytes())?;
     Ok(reply::empty())
 }
 
 /// `POST /mesh/forget?node=`: a node that is down, by id or host, will not come back.
-pub(super) async fn forget(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn forget(Call { state, query, .. }: Call) -> Answer {
     let text = query.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
     let view = state.mesh.view();

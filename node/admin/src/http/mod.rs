@@ -1,8 +1,8 @@
 //! The HTTP API of nsqd and nsqlookupd on one port, with figures, and endpoints for bruit's own tools.
 //!
 //! Start at `endpoints`, the table of all paths. A request passes through `serve` (connection limits), `route`, `guard`
-//! (authorisation) and one handler, and ends in `audit` if it changed something. Handlers that cover the whole mesh take a
-//! `call::Call`, which asks the other nodes. Everything runs on the background runtime, so a slow request never delays
+//! (authorisation) and one handler, and ends in `audit` if it changed something. Every handler takes a
+//! `call::Call`, which can ask the other nodes. Everything runs on the background runtime, so a slow request never delays
 //! messages.
 //!
 //! **Invariant:** nothing a client sends makes this module hold more than its named limits: connections and header
@@ -28,7 +28,6 @@ mod listeners;
 mod lookup;
 mod mesh;
 mod message;
-mod metrics;
 mod names;
 mod nodes;
 mod options;
@@ -54,7 +53,6 @@ mod usage;
 
 use std::{future::Future, ops::Deref, sync::Arc};
 
-use axum::response::{IntoResponse, Response};
 use bruit_config::Ports;
 use bruit_env::LogThrottle;
 use bruit_lookupd::Lookups;
@@ -65,11 +63,11 @@ use self::{endpoints::app, guard::Guard, options::LiveOptions, repeats::RecentCh
 use crate::figures::Sources;
 
 pub use self::{
-    body::{Bodies, BodyError, Received},
+    body::{Bodies, Received},
     listeners::Listeners,
     origin::Origins,
     route::App,
-    serve::serve_with,
+    serve::{Service, serve_with},
     ui::protect,
 };
 // The answers that commands read.
@@ -125,10 +123,10 @@ impl HttpState {
     }
 
     /// Run `work` to completion even if the client disconnects.
-    async fn finish(&self, work: impl Future<Output = Response> + Send + 'static) -> Response {
+    async fn finish(&self, work: impl Future<Output = reply::Answer> + Send + 'static) -> reply::Answer {
         let (done, answer) = oneshot::channel();
         self.env.background.spawn(Box::pin(async move { drop(done.send(work.await)) }));
-        answer.await.unwrap_or_else(|_| ApiError::internal().into_response())
+        answer.await.unwrap_or(Err(ApiError::internal()))
     }
 }
 

@@ -5,19 +5,19 @@
 //! host until gossip brings its channels back. There is one exception. If nsqadmin has hidden a producer of the
 //! topic (its tombstone) and then deletes the topic there, the delete applies to that node only.
 
-use axum::extract::State;
 use bruit_gossip::Name;
 use bruit_wire::{ChannelName, TopicName};
 
 use super::{
     HttpState,
+    call::Call,
     directory::Directory,
     query::Query,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND},
 };
 
 /// `POST /topic/create?topic=` where only nsqlookupd's API is served: creates only the name.
-pub(super) async fn create_topic(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn create_topic(Call { state, query, .. }: Call) -> Answer {
     let topic = query.required("topic")?;
     let topic = TopicName::new(&topic).map_err(|_| ApiError::bad("INVALID_ARG_TOPIC"))?;
     state.mesh.create(Name::topic(topic)).await;
@@ -25,7 +25,7 @@ pub(super) async fn create_topic(State(state): State<HttpState>, query: Query) -
 }
 
 /// `POST /topic/delete?topic=` where only nsqlookupd's API is served: succeeds even if there is no such topic.
-pub(super) async fn delete_topic(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn delete_topic(Call { state, query, .. }: Call) -> Answer {
     if let Ok(topic) = TopicName::new(&query.required("topic")?) {
         remove(&state, &Name::topic(topic), false).await?;
     }
@@ -34,7 +34,7 @@ pub(super) async fn delete_topic(State(state): State<HttpState>, query: Query) -
 
 /// `POST /channel/create?topic=&channel=` where only nsqlookupd's API is served: creates only the names of the
 /// channel and its topic.
-pub(super) async fn create_channel(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn create_channel(Call { state, query, .. }: Call) -> Answer {
     let (topic, channel) = topic_and_channel(&query)?;
     state.mesh.create(Name::topic(topic.clone())).await;
     state.mesh.create(Name::channel(topic, channel)).await;
@@ -42,7 +42,7 @@ pub(super) async fn create_channel(State(state): State<HttpState>, query: Query)
 }
 
 /// `POST /channel/delete?topic=&channel=` where only nsqlookupd's API is served.
-pub(super) async fn delete_channel(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn delete_channel(Call { state, query, .. }: Call) -> Answer {
     let (topic, channel) = topic_and_channel(&query)?;
     match remove(&state, &Name::channel(topic, channel), false).await? {
         true => Ok(reply::empty()),

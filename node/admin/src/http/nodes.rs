@@ -5,26 +5,20 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use axum::{Extension, extract::State, response::Response};
+use axum::response::Response;
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_wire::{TopicName, lookup};
 
 use super::{
-    HttpState,
+    call::Call,
     directory::{Directory, version},
     document::{document, item},
-    query::Query,
     reply::{self, Answer},
-    serve::ClientAddress,
 };
 
 /// `GET /nodes`: every live node, with its topics.
-pub(super) async fn nodes(
-    State(state): State<HttpState>,
-    client: Option<Extension<ClientAddress>>,
-) -> Response {
-    let client = client.map(|Extension(client)| client.0);
-    let known = Directory::now(&state).await;
+pub(super) async fn nodes(call: Call) -> Response {
+    let (known, client) = (Directory::now(&call.state).await, call.client());
     let ids = live_ids(&known);
     let nodes = ids.into_iter().filter_map(move |id| {
         let (member, about) = known.find(id)?;
@@ -35,15 +29,9 @@ pub(super) async fn nodes(
 }
 
 /// `GET /debug`: every registration, in nsqlookupd's format.
-pub(super) async fn debug(
-    State(state): State<HttpState>,
-    client: Option<Extension<ClientAddress>>,
-) -> Response {
-    let rows = Rows {
-        known: Directory::now(&state).await,
-        client: client.map(|Extension(client)| client.0),
-        now: nanoseconds(state.env.wall.now()),
-    };
+pub(super) async fn debug(call: Call) -> Response {
+    let known = Directory::now(&call.state).await;
+    let rows = Rows { known, client: call.client(), now: nanoseconds(call.state.env.wall.now()) };
     let mut categories = vec![None];
     categories.extend(rows.known.topics().into_iter().map(Some));
     let entries = categories.into_iter().filter_map(move |topic| match topic {
@@ -55,7 +43,7 @@ pub(super) async fn debug(
 
 /// `POST /topic/tombstone?topic=&node=`: hides the producer `broadcast_address:http_port` from lookups of the
 /// topic for a while. Succeeds even if there is no such producer.
-pub(super) async fn tombstone(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn tombstone(Call { state, query, .. }: Call) -> Answer {
     let topic = query.required("topic")?;
     let node = query.required("node")?;
     let Ok(topic) = TopicName::new(&topic) else { return Ok(reply::empty()) };

@@ -2,17 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::extract::{Path, Request, State};
 use bruit_access::auth::AuthMethod;
 use bruit_cluster::GOSSIP_PORT;
 use bruit_config::Config;
 use bruit_lookupd::Lookups;
 use bruit_wire::Endpoint;
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::{
     HttpState,
+    call::Call,
     reply::{self, Answer, ApiError},
 };
 
@@ -70,24 +71,23 @@ impl LiveOptions {
 }
 
 /// `GET /config/<option>`
-pub(super) async fn read(State(state): State<HttpState>, Path(option): Path<String>) -> Answer {
-    shown(&state, &option)
+pub(super) async fn read(call: Call) -> Answer {
+    shown(&call.state, &option(&call))
 }
 
 /// `PUT /config/<option>`: the body is the new value, which is also the answer.
-pub(super) async fn write(
-    State(state): State<HttpState>,
-    Path(option): Path<String>,
-    request: Request,
-) -> Answer {
-    let (parts, body) = request.into_parts();
-    let taken = state.bodies.take(&parts.headers, body, state.config.limits.max_msg_size).await;
-    let value = taken.map_err(|error| error.reply("INVALID_VALUE"))?;
+pub(super) async fn write(call: Call) -> Answer {
+    let (state, option) = (&call.state, option(&call));
+    let value = call.body(state.config.limits.max_msg_size, "INVALID_VALUE").await?;
     if value.is_empty() {
         return Err(ApiError::too_large("INVALID_VALUE"));
     }
     state.options.set(&option, &value)?;
-    shown(&state, &option)
+    shown(state, &option)
+}
+
+fn option(call: &Call) -> String {
+    percent_decode_str(call.request.uri.path().trim_start_matches("/config/")).decode_utf8_lossy().into()
 }
 
 fn shown(state: &HttpState, option: &str) -> Answer {

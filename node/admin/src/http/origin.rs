@@ -5,15 +5,12 @@
 
 use std::net::IpAddr;
 
-use axum::{
-    extract::Request,
-    http::{
-        HeaderMap, HeaderName, Method, StatusCode,
-        header::{HOST, ORIGIN},
-    },
-    response::Response,
-};
+use axum::{extract::Request, response::Response};
 use bruit_config::Config;
+use http::{
+    HeaderMap, HeaderName, Method, StatusCode,
+    header::{HOST, ORIGIN},
+};
 
 use super::reply;
 

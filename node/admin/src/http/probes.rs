@@ -1,27 +1,24 @@
 //! `/health/...`: probes for supervisors and load balancers. They need neither a token nor TLS.
 
-use axum::{
-    extract::State,
-    http::StatusCode,
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
 use serde_json::json;
 
-use super::{HttpState, reply};
+use super::{call::Call, reply};
 use crate::health::{self, Reason};
 
 /// `GET /health/live`: succeeds whatever the disk and the mesh do, since a restart repairs neither.
-pub(super) async fn live() -> Response {
+pub(super) async fn live(_: Call) -> Response {
     verdict(&[])
 }
 
 /// `GET /health/startup`
-pub(super) async fn startup(State(state): State<HttpState>) -> Response {
+pub(super) async fn startup(Call { state, .. }: Call) -> Response {
     verdict(&health::starting(&state))
 }
 
 /// `GET /health/ready`
-pub(super) async fn ready(State(state): State<HttpState>) -> Response {
+pub(super) async fn ready(Call { state, .. }: Call) -> Response {
     verdict(&health::unready(&state))
 }
 

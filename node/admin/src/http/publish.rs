@@ -2,60 +2,55 @@
 
 use std::{iter, time::Duration};
 
-use axum::{
-    extract::{Request, State},
-    http::StatusCode,
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
 use bruit_broker::{Limits, Refused};
 use bruit_wire::TopicName;
+use http::StatusCode;
 
 use super::{
     HttpState,
+    call::Call,
     query::Query,
     reply::{self, Answer, ApiError},
 };
 
 /// `POST /pub?topic=&defer=`: the body is one message.
-pub(super) async fn publish(State(state): State<HttpState>, request: Request) -> Answer {
-    let (parts, body) = request.into_parts();
-    let limits = &state.config.limits;
-    let taken = state.bodies.take(&parts.headers, body, limits.max_msg_size).await;
-    let body = taken.map_err(|error| error.reply("MSG_TOO_BIG"))?;
+pub(super) async fn publish(call: Call) -> Answer {
+    let (state, limits) = (&call.state, &call.state.config.limits);
+    let body = call.body(limits.max_msg_size, "MSG_TOO_BIG").await?;
     if body.is_empty() {
         return Err(ApiError::bad("MSG_EMPTY"));
     }
-    let query = Query::of(&parts.uri)?;
-    let topic = topic_name(&query)?;
-    let delay = match delay(&query, limits) {
+    // Like nsqd, judge the body before the query.
+    let query = &Query::of(&call.request.uri)?;
+    let topic = topic_name(query)?;
+    let delay = match delay(query, limits) {
         Ok(delay) => delay,
         Err(error) => return Ok(with_delay_limit(error, limits)),
     };
-    store(&state, &topic, iter::once(&*body), delay).await
+    store(state, &topic, iter::once(&*body), delay).await
 }
 
 /// `POST /mpub?topic=&binary=&defer=`: the body holds many messages, stored together or not at all.
-pub(super) async fn multi_publish(State(state): State<HttpState>, request: Request) -> Answer {
-    let (parts, body) = request.into_parts();
-    let limits = &state.config.limits;
-    let query = Query::of(&parts.uri)?;
-    let topic = topic_name(&query)?;
-    let delay = match delay(&query, limits) {
+pub(super) async fn multi_publish(call: Call) -> Answer {
+    let (state, limits) = (&call.state, &call.state.config.limits);
+    let query = &call.query;
+    let topic = topic_name(query)?;
+    let delay = match delay(query, limits) {
         Ok(delay) => delay,
         Err(error) => return Ok(with_delay_limit(error, limits)),
     };
-    let taken = state.bodies.take(&parts.headers, body, limits.max_body_size).await;
-    let body = taken.map_err(|error| error.reply("BODY_TOO_BIG"))?;
-    if is_binary(&query) {
-        return store(&state, &topic, framed(&body, limits)?, delay).await;
+    let body = call.body(limits.max_body_size, "BODY_TOO_BIG").await?;
+    if is_binary(query) {
+        return store(state, &topic, framed(&body, limits)?, delay).await;
     }
     let mut lines = lines(&body, limits)?.peekable();
     if lines.peek().is_none() {
         // There is nothing to store, but the topic is created, as in nsqd.
         let created = state.broker.topic_or_create(&topic);
-        return Ok(created.map_or_else(|refused| refusal(&state, &refused), |_| reply::text("OK")));
+        return Ok(created.map_or_else(|refused| refusal(state, &refused), |_| reply::text("OK")));
     }
-    store(&state, &topic, lines, delay).await
+    store(state, &topic, lines, delay).await
 }
 
 /// Store `bodies` as one batch, and answer once they are as durable as the topic promises.
@@ -172,7 +167,7 @@ fn split_number(bytes: &[u8]) -> Option<(usize, &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use axum::http::Uri;
+    use http::Uri;
 
     use super::*;
 

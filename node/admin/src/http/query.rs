@@ -1,26 +1,20 @@
 //! The parameters of a request. They come only from the query string, by Go's rules, as in NSQ.
 
-use axum::{
-    extract::FromRequestParts,
-    http::{Uri, request::Parts},
-};
+use http::Uri;
 use percent_encoding::percent_decode_str;
 
 use super::reply::ApiError;
 
-/// A query string that decodes without errors.
+/// A query string, still escaped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Query(String);
 
-impl<S: Sync> FromRequestParts<S> for Query {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(request: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        Self::of(&request.uri)
-    }
-}
-
 impl Query {
+    /// The parameters of `uri`, without those that cannot be decoded.
+    pub(super) fn lenient(uri: &Uri) -> Self {
+        Self(uri.query().unwrap_or_default().to_owned())
+    }
+
     /// Parse the parameters of `uri`.
     ///
     /// # Errors

@@ -1,30 +1,25 @@
 //! Routing of requests, with NSQ's answers to those that match no route.
-//!
-//! axum serves the routes. Its answers to a wrong method, HEAD, OPTIONS and a sloppy path differ from NSQ's, so a
-//! table of the same routes is consulted first.
+
+use std::sync::Arc;
 
 use axum::{
-    Router,
     body::Body,
     extract::Request,
-    handler::Handler,
-    http::{
-        HeaderValue, Method, StatusCode,
-        header::{ACCEPT, ALLOW, DATE, LOCATION},
-        request::Parts,
-    },
     response::{IntoResponse, Response},
-    routing::{self, MethodRouter},
 };
-
+use bruit_env::BoxFut;
 use bytes::Bytes;
+use http::{
+    HeaderValue, Method, StatusCode,
+    header::{ACCEPT, ALLOW, DATE, LOCATION},
+    request::Parts,
+};
 use http_body_util::BodyExt;
-use tower::ServiceExt;
 
 use super::{
     HttpState,
     audit::AuditLog,
-    call::{FromPeer, forward},
+    call::{Call, FromPeer, forward},
     guard::Right,
     origin::Origins,
     parameters::{self, Parameter},
@@ -33,47 +28,42 @@ use super::{
     ui,
 };
 
+type Handler = Arc<dyn Fn(Call) -> BoxFut<'static, Response> + Send + Sync>;
+
 /// A row of the table in `endpoints`.
 pub(super) struct Route {
     pub(super) method: Method,
     /// The last segment may be a placeholder for one segment (`/config/{opt}`) or for several (`/ui/{*file}`).
     pub(super) path: &'static str,
     pub(super) right: Right,
-    handler: MethodRouter<HttpState>,
+    handler: Handler,
     /// `None` ignores unknown parameters, as NSQ does.
     parameters: Option<Vec<Parameter>>,
     is_audited: bool,
     is_forwarded: bool,
+    is_lenient: bool,
 }
 
-pub(super) fn get<T: 'static>(
-    path: &'static str,
-    right: Right,
-    handler: impl Handler<T, HttpState>,
-) -> Route {
-    Route::new(Method::GET, path, right, routing::get(handler))
+/// What an `async` handler returns.
+pub(super) trait Answering: Future<Output: IntoResponse> + Send + 'static {}
+
+impl<F: Future<Output: IntoResponse> + Send + 'static> Answering for F {}
+
+pub(super) fn get<F: Answering>(path: &'static str, right: Right, handler: fn(Call) -> F) -> Route {
+    Route::new(Method::GET, path, right, handler)
 }
 
-pub(super) fn post<T: 'static>(
-    path: &'static str,
-    right: Right,
-    handler: impl Handler<T, HttpState>,
-) -> Route {
-    Route::new(Method::POST, path, right, routing::post(handler))
+pub(super) fn post<F: Answering>(path: &'static str, right: Right, handler: fn(Call) -> F) -> Route {
+    Route::new(Method::POST, path, right, handler)
 }
 
-pub(super) fn put<T: 'static>(
-    path: &'static str,
-    right: Right,
-    handler: impl Handler<T, HttpState>,
-) -> Route {
-    Route::new(Method::PUT, path, right, routing::put(handler))
+pub(super) fn put<F: Answering>(path: &'static str, right: Right, handler: fn(Call) -> F) -> Route {
+    Route::new(Method::PUT, path, right, handler)
 }
 
 /// Answers requests.
 pub struct App {
     state: HttpState,
-    router: Router,
     table: Table,
     /// If set, every request is refused, with this port for HTTPS.
     refusing: Option<u16>,
@@ -84,11 +74,9 @@ pub struct App {
 impl App {
     pub(super) fn new(state: HttpState, routes: impl IntoIterator<Item = Vec<Route>>) -> Self {
         let table = Table(routes.into_iter().flatten().collect());
-        let router =
-            table.0.iter().fold(Router::new(), |all, route| all.route(route.path, route.handler.clone()));
         let audit_log = AuditLog::new(&state.env, &state.config, &state.watch);
         let origins = Origins::new(&state.config);
-        Self { router: router.with_state(state.clone()), state, table, refusing: None, origins, audit_log }
+        Self { state, table, refusing: None, origins, audit_log }
     }
 
     /// Refuse every request from now on, and name the port of HTTPS.
@@ -167,23 +155,24 @@ impl App {
             return reply::message(StatusCode::BAD_REQUEST, &wrong);
         }
         let audit = (route.is_audited && !is_from_peer).then(|| (self.audit_log.clone(), parts.clone()));
-        let (router, forwarder) = (self.router.clone(), route.is_forwarded.then(|| self.state.clone()));
+        let query = if route.is_lenient { Ok(Query::lenient(&parts.uri)) } else { Query::of(&parts.uri) };
+        let call = query.map(|query| Call::new(self.state.clone(), query, parts, body));
+        let (handler, is_forwarded) = (Arc::clone(&route.handler), route.is_forwarded);
         let work = async move {
-            let forwarded = match forwarder {
-                Some(state) => forward(&state, &parts).await.transpose(),
-                None => None,
-            };
+            let call = call?;
+            let forwarded = if is_forwarded { forward(&call).await? } else { None };
             let response = match forwarded {
-                Some(answer) => answer.into_response(),
-                None => router.oneshot(Request::from_parts(parts, body)).await.into_response(),
+                Some(response) => response,
+                None => handler(call).await,
             };
             if let Some((log, request)) = audit.filter(|_| response.status().is_success()) {
                 log.record(&request);
             }
-            response
+            Ok(response)
         };
         // A client that disconnects must not leave a change half done, or unrecorded.
-        let mut response = if route.is_audited { self.state.finish(work).await } else { work.await };
+        let answer = if route.is_audited { self.state.finish(work).await } else { work.await };
+        let mut response = answer.into_response();
         if route.path.starts_with("/ui/") {
             ui::protect(&mut response);
         }
@@ -264,9 +253,16 @@ impl Table {
 }
 
 impl Route {
-    fn new(method: Method, path: &'static str, right: Right, handler: MethodRouter<HttpState>) -> Self {
-        let is_audited = right == Right::Admin;
-        Self { method, path, right, handler, parameters: None, is_audited, is_forwarded: false }
+    fn new<F: Answering>(method: Method, path: &'static str, right: Right, handler: fn(Call) -> F) -> Self {
+        let handler: Handler =
+            Arc::new(move |call| Box::pin(async move { handler(call).await.into_response() }));
+        let (parameters, is_audited) = (None, right == Right::Admin);
+        Self { method, path, right, handler, parameters, is_audited, is_forwarded: false, is_lenient: false }
+    }
+
+    /// Call the handler even if the query cannot be decoded. NSQ only notices that where it reads the query.
+    pub(super) fn lenient(self) -> Self {
+        Self { is_lenient: true, ..self }
     }
 
     /// Accept these parameters, and refuse any that no call of `takes` lists.
@@ -336,7 +332,7 @@ mod tests {
     use super::*;
 
     fn find(method: &str, path: &str) -> Match {
-        let route = |method, path| Route::new(method, path, Right::Anyone, MethodRouter::new());
+        let route = |method, path| Route::new(method, path, Right::Anyone, |_| async {});
         let table = Table(vec![
             route(Method::GET, "/ping"),
             route(Method::POST, "/topic/create"),

@@ -2,18 +2,13 @@
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use axum::response::Response;
-use bruit_env::{Conn, Listener, Spawn, exit::Exiting};
+use axum::{body::Body, extract::Request, response::Response};
+use bruit_env::{BoxFut, Conn, Listener, Spawn, exit::Exiting};
 use bruit_layers::{Handshake, Layered, Stack, TlsAcceptor, wrap};
-use hyper::{
-    Request,
-    body::Incoming,
-    server::conn::http1,
-    service::{Service, service_fn},
-};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, oneshot},
     time::{sleep, timeout},
 };
 
@@ -33,22 +28,38 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientAddress(pub(super) SocketAddr);
 
+/// Answers the requests of a listener.
+pub type Service = Arc<dyn Fn(Request) -> BoxFut<'static, Response> + Send + Sync>;
+
 /// Serve HTTP on `listener` until `shutdown` is told, then give requests in progress a few seconds. Connections beyond
 /// `max` are closed on arrival, so that their clients do not wait.
 ///
-/// Connections become tasks of `background`. Poll this function there too, so that their sockets belong to that runtime.
-pub async fn serve_with<S, F>(
+/// Everything runs on `background`, to which the listener must belong. The result resolves at the end.
+pub fn serve_with(
+    listener: Box<dyn Listener>,
+    acceptor: Option<Arc<TlsAcceptor>>,
+    service: Service,
+    background: Arc<dyn Spawn>,
+    shutdown: Exiting,
+    max: u32,
+) -> oneshot::Receiver<()> {
+    let (done, ended) = oneshot::channel();
+    Arc::clone(&background).spawn(Box::pin(async move {
+        accept(listener, acceptor, service, &*background, shutdown, max).await;
+        // The receiver is gone if stopping took too long.
+        let _ = done.send(());
+    }));
+    ended
+}
+
+async fn accept(
     mut listener: Box<dyn Listener>,
     acceptor: Option<Arc<TlsAcceptor>>,
-    service: S,
+    service: Service,
     background: &dyn Spawn,
     shutdown: Exiting,
     max: u32,
-) where
-    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future = F>,
-    S: Clone + Send + Sync + 'static,
-    F: Future<Output = Result<Response, Infallible>> + Send,
-{
+) {
     let slots = Arc::new(Semaphore::new(max as usize));
     loop {
         let accepted = tokio::select! {
@@ -104,24 +115,20 @@ fn secured(conn: Conn, acceptor: Option<&TlsAcceptor>) -> Option<(Conn, Option<L
 }
 
 /// Answer the requests of one connection until it ends.
-async fn converse<S, F>(conn: Conn, layered: Option<Layered>, peer: SocketAddr, service: S, shutdown: Exiting)
-where
-    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future = F>,
-    F: Future<Output = Result<Response, Infallible>>,
-{
+async fn converse(conn: Conn, layered: Option<Layered>, peer: SocketAddr, service: Service, exit: Exiting) {
     let phase = Phase::default();
-    let io = TokioIo::new(TimedConn::new(conn, phase.clone(), shutdown.clone()));
+    let io = TokioIo::new(TimedConn::new(conn, phase.clone(), exit.clone()));
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ClientAddress(peer));
         if let Some(layered) = &layered {
             request.extensions_mut().insert(layered.clone());
         }
         phase.turn();
-        let (answer, phase) = (service.call(request), phase.clone());
+        let (answer, phase) = (service(request.map(Body::new)), phase.clone());
         async move {
             let answer = answer.await;
             phase.turn();
-            answer
+            Ok::<_, Infallible>(answer)
         }
     });
     let connection = http1::Builder::new()
@@ -136,7 +143,7 @@ where
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,
-        () = shutdown.told() => {
+        () = exit.told() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -150,7 +157,6 @@ where
 mod tests {
     use std::io;
 
-    use axum::body::Body;
     use axum::response::IntoResponse;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split},
@@ -202,23 +208,23 @@ mod tests {
         fn start() -> Self {
             let (door, conns) = mpsc::unbounded_channel();
             let (stop, shutdown) = exit::channel();
-            let (end, ended) = oneshot::channel();
             let bodies = Bodies::new(&Limits::default());
-            let service = service_fn(move |request: Request<Incoming>| {
+            let service: Service = Arc::new(move |request| {
                 let bodies = bodies.clone();
-                async move {
+                Box::pin(async move {
                     let (parts, body) = request.into_parts();
-                    Ok(match bodies.take(&parts.headers, Body::new(body), 10).await {
-                        Ok(body) => reply::text(body.len().to_string()),
-                        Err(error) => error.reply("TOO_BIG").into_response(),
-                    })
-                }
+                    let body = bodies.take(&parts.headers, body, 10, "TOO_BIG").await;
+                    body.map(|body| reply::text(body.len().to_string())).into_response()
+                })
             });
-            TokioSpawn.spawn(Box::pin(async move {
-                let door = Box::new(Door(conns));
-                serve_with(door, None, service, &TokioSpawn, shutdown, CONNECTIONS_MAX).await;
-                let _ = end.send(());
-            }));
+            let ended = serve_with(
+                Box::new(Door(conns)),
+                None,
+                service,
+                Arc::new(TokioSpawn),
+                shutdown,
+                CONNECTIONS_MAX,
+            );
             Self { door, stop, ended }
         }
 

@@ -1,16 +1,13 @@
-//! `/stats`: what every topic, channel and client is doing.
-
-use axum::extract::State;
+//! `/stats` and `/metrics`: what every topic, channel and client is doing.
 
 use super::{
-    HttpState,
-    query::Query,
+    call::Call,
     reply::{self, Answer},
 };
-use crate::figures::{Wanted, json, text};
+use crate::figures::{Wanted, json, prometheus, text};
 
 /// `GET /stats?format=&topic=&channel=&include_clients=&include_mem=`
-pub(super) async fn stats(State(state): State<HttpState>, query: Query) -> Answer {
+pub(super) async fn stats(Call { state, query, .. }: Call) -> Answer {
     let named = |key| query.text(key);
     let (topic, channel) = (named("topic"), named("channel"));
     let clients = query.flag("include_clients", true);
@@ -20,4 +17,9 @@ pub(super) async fn stats(State(state): State<HttpState>, query: Query) -> Answe
         Some("json") => Ok(reply::json(&json::Stats::of(&figures, memory))),
         _ => Ok(reply::text(text::render(&figures, memory))),
     }
+}
+
+/// `GET /metrics?topic=`: all figures for Prometheus, for all topics or for one.
+pub(super) async fn metrics(Call { state, query, .. }: Call) -> Answer {
+    Ok(reply::metrics(prometheus::render(&state, query.first("topic"))))
 }

@@ -5,16 +5,14 @@
 
 use std::{fmt::Write as _, sync::LazyLock};
 
-use axum::{
-    http::{
-        HeaderName, HeaderValue, StatusCode, Uri,
-        header::{CACHE_CONTROL, CONTENT_TYPE, LOCATION},
-    },
-    response::{IntoResponse, Response},
+use axum::response::{IntoResponse, Response};
+use http::{
+    HeaderName, HeaderValue, StatusCode, Uri,
+    header::{CACHE_CONTROL, CONTENT_TYPE, LOCATION},
 };
 use ring::digest;
 
-use crate::http::reply::ApiError;
+use crate::http::{call::Call, reply::ApiError};
 
 macro_rules! files {
     ($($name:literal),+ $(,)?) => { [$(($name, include_str!(concat!("page/", $name)))),+] };
@@ -71,13 +69,13 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// `GET /ui/`
-pub(in crate::http) async fn page() -> Response {
+pub(in crate::http) async fn page(_: Call) -> Response {
     answer("text/html", PAGE.as_str(), "no-store")
 }
 
 /// `GET /ui/HASH/FILE`
-pub(in crate::http) async fn file(uri: Uri) -> Response {
-    let path = uri.path().strip_prefix("/ui/").and_then(|path| path.split_once('/'));
+pub(in crate::http) async fn file(call: Call) -> Response {
+    let path = call.request.uri.path().strip_prefix("/ui/").and_then(|path| path.split_once('/'));
     let Some((folder, name)) = path else { return ApiError::absent("NOT_FOUND").into_response() };
     let (kind, content) = match name {
         "ui.css" => ("text/css", STYLE),
@@ -116,9 +114,7 @@ fn stem(path: &str) -> &str {
 
 fn answer(kind: &str, content: &'static str, cache: &'static str) -> Response {
     let headers = [(CONTENT_TYPE, &*format!("{kind}; charset=utf-8")), (CACHE_CONTROL, cache)];
-    let mut response = (headers, content).into_response();
-    protect(&mut response);
-    response
+    (headers, content).into_response()
 }
 
 /// Add the headers that every answer below `/ui/` has.
@@ -139,13 +135,12 @@ pub(in crate::http) fn lead() -> Response {
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::BodyExt;
 
     use super::*;
 
     #[tokio::test]
     async fn the_page_names_the_folder_of_its_files_and_every_import_is_there() {
-        let page = page().await.into_body().collect().await.unwrap().to_bytes();
+        let page = crate::http::fixture::Fixture::start().await.read("/ui/").await.1.into_bytes();
         let page = String::from_utf8(page.to_vec()).unwrap();
         assert!(page.contains(&format!("{}/app.js", *FOLDER)) && !page.contains("FILES"), "{page}");
         let mut exported: Vec<String> = Vec::new();

@@ -3,15 +3,12 @@
 //! The cookie carries the sealed token, so any node of the mesh knows it, none has to remember anybody, and a token that is
 //! taken back ends at once. Scripts cannot read it, and other sites' pages cannot have it sent.
 
-use axum::{
-    extract::{Request, State},
-    http::header::SET_COOKIE,
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
 use bruit_layers::Layered;
+use http::header::SET_COOKIE;
 
 use crate::http::{
-    HttpState,
+    call::Call,
     reply::{self, ApiError},
 };
 
@@ -19,21 +16,19 @@ use crate::http::{
 const TOKEN_MAX: usize = 2900;
 
 /// `POST /ui/login` with the token as its body
-pub(in crate::http) async fn login(State(state): State<HttpState>, request: Request) -> reply::Answer {
-    let (parts, body) = request.into_parts();
-    let token = state.bodies.take(&parts.headers, body, TOKEN_MAX).await;
-    let token = token.map_err(|error| error.reply("TOKEN_TOO_LONG"))?;
-    let Some(guard) = &state.guard else { return Ok(reply::empty()) };
+pub(in crate::http) async fn login(call: Call) -> reply::Answer {
+    let token = call.body(TOKEN_MAX, "TOKEN_TOO_LONG").await?;
+    let Some(guard) = &call.state.guard else { return Ok(reply::empty()) };
     let token = token.trim_ascii();
-    let grant = guard.knows(&parts, token).await?;
+    let grant = guard.knows(&call.request, token).await?;
     tracing::debug!(identity = grant.identity, "signed in to the web UI");
     let cookie = guard.cookies.keep(token).ok_or_else(ApiError::internal)?;
-    let secure = if parts.extensions.get::<Layered>().is_some() { "; Secure" } else { "" };
+    let secure = if call.request.extensions.get::<Layered>().is_some() { "; Secure" } else { "" };
     Ok(with_cookie(cookie + secure))
 }
 
 /// `POST /ui/logout`
-pub(in crate::http) async fn logout(State(state): State<HttpState>) -> Response {
+pub(in crate::http) async fn logout(Call { state, .. }: Call) -> Response {
     state.guard.as_ref().map_or_else(reply::empty, |guard| with_cookie(guard.cookies.forget()))
 }
 
