@@ -110,7 +110,7 @@ async fn both(http: &Http, named: &QueueName) -> anyhow::Result<(ChannelName, Ch
         Some(document) => Queues::read(&document)?,
         None => Queues::default(),
     };
-    let channels = known.channels().filter_map(|(_, channel)| ChannelName::new(&channel.name).ok());
+    let channels = known.channels().filter_map(|(_, channel)| ChannelName::new(&channel.channel).ok());
     let channels: Vec<ChannelName> = channels.collect();
     let own = source_channel(channel, &channels).unwrap_or(channel.as_str());
     Ok((ChannelName::new(own)?, channel.clone()))
@@ -118,7 +118,8 @@ async fn both(http: &Http, named: &QueueName) -> anyhow::Result<(ChannelName, Ch
 
 async fn list(args: &DeadArgs) -> anyhow::Result<ExitCode> {
     let mut queues = queues::all(&args.show.node.http()).await?;
-    queues.keep_dead_letters();
+    queues
+        .retain(|_, row| row.is_some_and(|row| row.unfinished() > 0 && is_dead_letter_channel(&row.channel)));
     args.show.print(&json(&queues), |_| shown(&queues))?;
     Ok(queues.exit_code())
 }
@@ -129,7 +130,7 @@ fn json(queues: &Queues) -> Value {
         document.insert(queue.to_owned(), json!({ "messages": messages }));
     }
     for (topic, channel) in queues.channels() {
-        if let Some(row) = document.get_mut(&format!("{}/{}", topic.name, channel.name)) {
+        if let Some(row) = document.get_mut(&format!("{}/{}", topic.topic, channel.channel)) {
             row["why"] = json!(channel.died);
             row["dead_ms"] = json!(channel.dead_ms);
         }
@@ -145,12 +146,12 @@ fn shown(queues: &Queues) -> String {
     for (topic, channel) in queues.channels() {
         let why: Vec<&str> = channel.died.iter().map(String::as_str).collect();
         table.row([
-            format!("{}/{}", topic.name, channel.name),
-            grouped(channel.load.unread() as f64),
+            format!("{}/{}", topic.topic, channel.channel),
+            grouped(channel.unfinished() as f64),
             channel.dead_ms.map(age).unwrap_or_default(),
             why.join(", "),
             channel.nodes.len().to_string(),
-            channel.load.consumers.to_string(),
+            channel.consumers.to_string(),
         ]);
     }
     let missing = queues.missing.iter().map(|missing| format!("{missing}\n"));

@@ -150,7 +150,7 @@ async fn change(http: &Http, wanted: &Definitions, args: &ImportArgs) -> anyhow:
             args.file.display()
         );
     }
-    queues.keep_doomed(|topic, channel| steps.iter().any(|step| step.deletes(topic, channel)));
+    queues.retain(|topic, row| steps.iter().any(|step| step.deletes(topic, row.map(|row| &*row.channel))));
     let unread = queues.unread();
     let loss = (!unread.is_empty()).then(|| unread.list("unread message"));
     if args.careful.dry_run {
@@ -193,16 +193,16 @@ async fn current(http: &Http) -> anyhow::Result<(Definitions, Queues)> {
     let queues = queues::all(http).await?;
     let mut definitions = Definitions::default();
     let is_lasting = |name: &str| !name.ends_with("#ephemeral");
-    for topic in queues.topics.iter().filter(|topic| is_lasting(&topic.name)) {
-        let known = definitions.topics.entry(topic.name.clone()).or_default();
-        known.paused = topic.load.paused;
-        for channel in topic.channels.iter().filter(|channel| is_lasting(&channel.name)) {
-            if ChannelName::new(&channel.name).is_ok_and(|name| is_dead_letter_channel(&name)) {
+    for topic in queues.topics.iter().filter(|topic| is_lasting(&topic.topic)) {
+        let known = definitions.topics.entry(topic.topic.clone()).or_default();
+        known.paused = topic.paused;
+        for channel in topic.channels.iter().filter(|channel| is_lasting(&channel.channel)) {
+            if ChannelName::new(&channel.channel).is_ok_and(|name| is_dead_letter_channel(&name)) {
                 continue;
             }
-            known.channels.insert(channel.name.clone());
-            if channel.load.paused {
-                known.paused_channels.insert(channel.name.clone());
+            known.channels.insert(channel.channel.clone());
+            if channel.paused {
+                known.paused_channels.insert(channel.channel.clone());
             }
         }
     }

@@ -5,15 +5,16 @@ use std::process::ExitCode;
 use anyhow::Context;
 use bruit_admin::{
     events::event::{Event, Level},
+    http::Events,
     selection::SelectionInput,
 };
+use bruit_cluster::ask::Missing;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Deserialize;
 
 use super::{
     exit_code,
-    queues::Missing,
     system::wall_ms,
     table::{ShowArgs, printable},
 };
@@ -39,13 +40,6 @@ pub(super) struct EventsArgs {
     count: Option<u16>,
     #[command(flatten)]
     show: ShowArgs,
-}
-
-#[derive(Deserialize)]
-struct Events {
-    events: Vec<Event>,
-    more: bool,
-    missing: Vec<Missing>,
 }
 
 /// Show events.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
-use bruit_admin::http::Losses;
+use bruit_admin::http::{Losses, PolicyRow};
 use bruit_broker::KEYS;
 use bruit_cluster::ask::At;
 use bruit_wire::human::{counted, grouped};
@@ -83,18 +83,6 @@ pub(super) struct Confirmation {
     /// Do not ask for confirmation
     #[arg(long)]
     pub(super) yes: bool,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Row {
-    pattern: String,
-    key: String,
-    value: String,
-    by: String,
-    /// `None` for a policy from the settings of the node.
-    set_ms: Option<u64>,
-    holds: Option<bool>,
 }
 
 /// Set, unset or show policies.
@@ -269,12 +257,12 @@ async fn list(show: &ShowArgs, target: &str) -> anyhow::Result<ExitCode> {
     )
 }
 
-fn read(document: &Value) -> anyhow::Result<Vec<Row>> {
+fn read(document: &Value) -> anyhow::Result<Vec<PolicyRow>> {
     Vec::deserialize(&document["policies"])
         .context("the node shows its policies in a form that this version cannot read")
 }
 
-fn rendered(policies: &[Row]) -> String {
+fn rendered(policies: &[PolicyRow]) -> String {
     let mut table = Table::new(&["POLICY", "VALUE", "FROM", "SET", "BY"]);
     for policy in policies {
         let covered = if policy.holds == Some(false) { " (covered)" } else { "" };

@@ -9,8 +9,8 @@ use std::{
 
 use anyhow::Context;
 use bruit_access::http_client::escaped;
-use bruit_broker::is_dead_letter_channel;
-use bruit_cluster::ask::{At, NodeName};
+use bruit_admin::watch::rows::{ChannelRow, TopicRow};
+use bruit_cluster::ask::NodeName;
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, TopicName,
@@ -33,58 +33,8 @@ const SUGGESTED_MAX: usize = 3;
 pub(super) struct Queues {
     /// The id of the node that answered.
     node: Option<NodeId>,
-    pub(super) topics: Vec<Topic>,
+    pub(super) topics: Vec<TopicRow>,
     pub(super) missing: Vec<Missing>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Topic {
-    #[serde(rename = "topic")]
-    pub(super) name: String,
-    /// Messages that no channel has received yet.
-    #[serde(flatten)]
-    pub(super) load: Load,
-    pub(super) in_per_s: Option<f64>,
-    pub(super) nodes: Vec<Part>,
-    pub(super) channels: Vec<Channel>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Channel {
-    #[serde(rename = "channel")]
-    pub(super) name: String,
-    #[serde(flatten)]
-    pub(super) load: Load,
-    /// The rate of new dead letters. Other channels receive at their topic's rate.
-    pub(super) in_per_s: Option<f64>,
-    pub(super) out_per_s: Option<f64>,
-    /// The node's diagnosis, and the counts behind it.
-    pub(super) trouble: Option<String>,
-    pub(super) finished_lately: u64,
-    pub(super) failed_lately: u64,
-    /// Its consumers are too new to judge.
-    pub(super) unsettled: bool,
-    /// Why its messages are dead letters, if they are, and how long the first of them has been dead.
-    pub(super) died: BTreeSet<String>,
-    pub(super) dead_ms: Option<u64>,
-    pub(super) nodes: Vec<Part>,
-}
-
-/// The part of a queue that one node holds.
-pub(super) type Part = At<Load>;
-
-/// The backlog of a queue, or of one node's part of it.
-#[derive(Debug, Default, Clone, Deserialize)]
-#[serde(default)]
-pub(super) struct Load {
-    pub(super) depth: u64,
-    pub(super) in_flight: u64,
-    pub(super) deferred: u64,
-    pub(super) consumers: u64,
-    pub(super) paused: bool,
-    pub(super) oldest_ms: Option<u64>,
 }
 
 /// A node that did not answer, or is down.
@@ -95,7 +45,7 @@ pub(super) struct Missing {
     pub(super) why: String,
     /// What the node was last known to hold.
     #[serde(default)]
-    topics: Vec<Topic>,
+    topics: Vec<TopicRow>,
 }
 
 /// Unread messages by queue: `topic/channel`, or `topic` for messages that no channel has received yet.
@@ -150,42 +100,27 @@ impl Queues {
 
     /// Keep only one topic, or one channel of it.
     pub(super) fn keep(&mut self, topic: &str, channel: Option<&str>) {
-        let missing = self.missing.iter_mut().map(|missing| &mut missing.topics);
-        for topics in [&mut self.topics].into_iter().chain(missing) {
-            topics.retain(|known| known.name == topic);
-            let Some(channel) = channel else { continue };
-            for known in topics {
-                known.load.depth = 0;
-                known.channels.retain(|known| known.name == channel);
+        self.lists().for_each(|topics| topics.retain(|known| known.topic == topic));
+        self.retain(|_, row| channel.is_none() || row.map(|row| row.channel.as_str()) == channel);
+    }
+
+    /// Keep only the `wanted` channels of each topic. `None` stands for the messages that no channel has received yet.
+    pub(super) fn retain(&mut self, wanted: impl Fn(&str, Option<&ChannelRow>) -> bool) {
+        for row in self.lists().flatten() {
+            if !wanted(&row.topic, None) {
+                row.depth = 0;
             }
+            row.channels.retain(|channel| wanted(&row.topic, Some(channel)));
         }
     }
 
-    /// Keep only the messages of queues that are `doomed`: topics, or single channels.
-    pub(super) fn keep_doomed(&mut self, doomed: impl Fn(&str, Option<&str>) -> bool) {
-        let missing = self.missing.iter_mut().map(|missing| &mut missing.topics);
-        for topic in [&mut self.topics].into_iter().chain(missing).flatten() {
-            let name = topic.name.clone();
-            if !doomed(&name, None) {
-                topic.load.depth = 0;
-            }
-            topic.channels.retain(|channel| doomed(&name, Some(&channel.name)));
-        }
-    }
-
-    /// Keep only the dead letters of channels.
-    pub(super) fn keep_dead_letters(&mut self) {
-        let missing = self.missing.iter_mut().map(|missing| &mut missing.topics);
-        for topic in [&mut self.topics].into_iter().chain(missing).flatten() {
-            topic.load.depth = 0;
-            topic
-                .channels
-                .retain(|channel| channel.load.unread() > 0 && is_dead_letter_channel(&channel.name));
-        }
+    /// The topics of the nodes that answered, and those of each node that did not.
+    fn lists(&mut self) -> impl Iterator<Item = &mut Vec<TopicRow>> {
+        [&mut self.topics].into_iter().chain(self.missing.iter_mut().map(|missing| &mut missing.topics))
     }
 
     /// The channels of the nodes that answered, with their topics.
-    pub(super) fn channels(&self) -> impl Iterator<Item = (&Topic, &Channel)> {
+    pub(super) fn channels(&self) -> impl Iterator<Item = (&TopicRow, &ChannelRow)> {
         self.topics.iter().flat_map(|topic| topic.channels.iter().map(move |channel| (topic, channel)))
     }
 
@@ -196,7 +131,7 @@ impl Queues {
 
     /// Unread messages of all nodes, including what missing nodes were last known to hold.
     pub(super) fn unread(&self) -> Unread {
-        Unread::of(self.known_topics(), |load, _| load.unread())
+        Unread::of(self.known_topics(), ChannelRow::unfinished)
     }
 
     /// Unread messages of all nodes that no channel has received yet.
@@ -208,17 +143,17 @@ impl Queues {
 
     /// Unread messages that the answering node holds itself.
     pub(super) fn unread_here(&self) -> Unread {
-        Unread::of(self.topics.iter(), |_, parts| {
-            let own = parts.iter().filter(|part| Some(part.at.node) == self.node);
-            own.map(|part| part.value.unread()).sum()
+        Unread::of(self.topics.iter(), |row| {
+            let own = row.nodes.iter().filter(|part| Some(part.at.node) == self.node);
+            own.map(|part| part.value.unfinished()).sum()
         })
     }
 
     /// Unread messages that the answering node holds in queues without any consumer.
     pub(super) fn unread_of_nobody(&self) -> Unread {
         let mut unread = self.unread_here();
-        for (topic, channel) in self.channels().filter(|(_, channel)| channel.load.consumers > 0) {
-            unread.0.remove(&format!("{}/{}", topic.name, channel.name));
+        for (topic, channel) in self.channels().filter(|(_, channel)| channel.consumers > 0) {
+            unread.0.remove(&format!("{}/{}", topic.topic, channel.channel));
         }
         unread
     }
@@ -228,20 +163,20 @@ impl Queues {
         exit_code(&self.missing)
     }
 
-    fn known_topics(&self) -> impl Iterator<Item = &Topic> {
+    fn known_topics(&self) -> impl Iterator<Item = &TopicRow> {
         self.topics.iter().chain(self.missing.iter().flat_map(|missing| &missing.topics))
     }
 
     fn unknown(&self, topic: &str, channel: Option<&str>) -> String {
-        let found: Vec<&Topic> = self.known_topics().filter(|known| known.name == topic).collect();
+        let found: Vec<&TopicRow> = self.known_topics().filter(|known| known.topic == topic).collect();
         match channel {
             Some(channel) if !found.is_empty() => {
                 let channels = found.iter().flat_map(|topic| &topic.channels);
-                let meant = suggestion(channel, channels.map(|known| known.name.as_str()));
+                let meant = suggestion(channel, channels.map(|known| known.channel.as_str()));
                 format!("the topic {topic} has no channel {channel}{meant}")
             }
             _ => {
-                let meant = suggestion(topic, self.known_topics().map(|known| known.name.as_str()));
+                let meant = suggestion(topic, self.known_topics().map(|known| known.topic.as_str()));
                 format!("the mesh does not know the topic {topic}{meant}")
             }
         }
@@ -260,26 +195,10 @@ fn suggestion<'a>(wanted: &str, known: impl Iterator<Item = &'a str>) -> String 
     format!("; did you mean {}?", table::printable(&names.join(" or ")))
 }
 
-impl Load {
-    /// Messages that no consumer has finished.
-    pub(super) const fn unread(&self) -> u64 {
-        self.depth + self.in_flight + self.deferred
-    }
-
-    /// Add the figures of `other`. The pause stays as it is.
-    pub(super) fn add(&mut self, other: &Self) {
-        self.depth += other.depth;
-        self.in_flight += other.in_flight;
-        self.deferred += other.deferred;
-        self.consumers += other.consumers;
-        self.oldest_ms = self.oldest_ms.max(other.oldest_ms);
-    }
-}
-
 impl Missing {
     /// Unread messages that the node was last known to hold.
     pub(super) fn unread(&self) -> Unread {
-        Unread::of(self.topics.iter(), |load, _| load.unread())
+        Unread::of(self.topics.iter(), ChannelRow::unfinished)
     }
 }
 
@@ -294,13 +213,14 @@ impl Display for Missing {
 
 impl Unread {
     /// Count the messages of `topics` and their channels, of which `count` says how many matter.
-    fn of<'a>(topics: impl Iterator<Item = &'a Topic>, count: impl Fn(&Load, &[Part]) -> u64) -> Self {
+    fn of<'a>(topics: impl Iterator<Item = &'a TopicRow>, count: impl Fn(&ChannelRow) -> u64) -> Self {
         let mut unread = BTreeMap::new();
         for topic in topics {
-            let own = (topic.name.clone(), count(&topic.load, &topic.nodes));
-            let channels = topic.channels.iter().map(|channel| {
-                (format!("{}/{}", topic.name, channel.name), count(&channel.load, &channel.nodes))
-            });
+            let own = (topic.topic.clone(), count(&topic.outside_channels()));
+            let channels = topic
+                .channels
+                .iter()
+                .map(|channel| (format!("{}/{}", topic.topic, channel.channel), count(channel)));
             for (queue, messages) in [own].into_iter().chain(channels).filter(|(_, messages)| *messages > 0) {
                 *unread.entry(queue).or_default() += messages;
             }

@@ -141,21 +141,18 @@ fn of_mesh(
             eprintln!("bruit: {missing}");
         }
     }
-    let row = |rows: &Value, key: &str, name: &str| {
-        rows.as_array().into_iter().flatten().find(|row| row[key] == name).cloned().unwrap_or_default()
-    };
-    let topic = row(&document["topics"], "topic", args.topic.as_str());
-    let channel = row(&topic["channels"], "channel", args.channel.as_str());
-    let number = |key: &str| channel[key].as_i64().unwrap_or_default();
-    Ok(queues.has_channels().then(|| Figures {
-        depth: number("depth"),
-        backend_depth: number("depth"),
-        in_flight: number("in_flight"),
-        deferred: number("deferred"),
-        requeued: number("requeue_count"),
-        timed_out: number("timeout_count"),
-        messages: topic["message_count"].as_i64().unwrap_or_default(),
-        clients: number("consumers"),
+    let (no_topic, no_channel) = Default::default();
+    let topic = queues.topics.first().unwrap_or(&no_topic);
+    let channel = topic.channels.first().unwrap_or(&no_channel);
+    Ok(queues.has_channels().then_some(Figures {
+        depth: channel.depth as i64,
+        backend_depth: channel.depth as i64,
+        in_flight: channel.in_flight as i64,
+        deferred: channel.deferred as i64,
+        requeued: channel.requeue_count as i64,
+        timed_out: channel.timeout_count as i64,
+        messages: topic.message_count as i64,
+        clients: channel.consumers as i64,
     }))
 }
 

@@ -2,7 +2,9 @@
 
 use std::{cmp::Reverse, io::stdout, process::ExitCode};
 
+use bruit_admin::watch::rows::{ChannelRow, TopicRow, Trouble};
 use bruit_broker::is_dead_letter_channel;
+use bruit_cluster::ask::At;
 use bruit_wire::{
     TopicName,
     human::{age, grouped},
@@ -12,7 +14,7 @@ use clap::{Args, ValueEnum};
 use super::{
     members,
     node::NodeArgs,
-    queues::{self, Channel, Load, Part, Queues, Topic},
+    queues::{self, Queues},
     table::{self, Output, Table},
 };
 
@@ -78,10 +80,9 @@ pub(super) enum Rows {
 #[derive(Debug)]
 struct Row {
     name: String,
-    load: Load,
-    in_per_s: Option<f64>,
-    out_per_s: Option<f64>,
-    nodes: Vec<Part>,
+    load: ChannelRow,
+    /// Messages per second in and out. Nothing goes out of a topic without channels.
+    rates: [Option<f64>; 2],
     /// Why messages wait; empty if nothing is known to hold them up.
     why: String,
     /// Whether there are messages that reach no consumer.
@@ -137,11 +138,7 @@ async fn list(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow:
 pub(super) fn shown(queues: &Queues, of: Rows, order: Order, wide: bool) -> String {
     let mut rows: Vec<Row> = match of {
         Rows::Topics => queues.topics.iter().map(Row::of_topic).collect(),
-        Rows::Channels => queues
-            .topics
-            .iter()
-            .flat_map(|topic| topic.channels.iter().map(|channel| Row::of_channel(topic, channel)))
-            .collect(),
+        Rows::Channels => queues.channels().map(|(topic, channel)| Row::of_channel(topic, channel)).collect(),
     };
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     if order == Order::Attention {
@@ -163,9 +160,8 @@ fn table(of: Rows, rows: &[Row], wide: bool) -> String {
     let mut table =
         Table::new(&[heading, "DEPTH", "INFLT", "DEF", "IN/S", "OUT/S", "OLDEST", "NODES", "CONSUMERS"]);
     for row in rows {
-        let rates = [row.in_per_s, row.out_per_s].map(rate);
-        table.row(cells(row.name.clone(), &row.load, rates, row.nodes.len().to_string(), &row.why));
-        for Part { at, value: load } in row.nodes.iter().filter(|_| wide) {
+        table.row(cells(row.name.clone(), &row.load, row.rates, row.load.nodes.len().to_string(), &row.why));
+        for At { at, value: load } in row.load.nodes.iter().filter(|_| wide) {
             let why = if load.paused { "paused" } else { "" };
             table.row(cells(format!("  {at}"), load, Default::default(), String::new(), why));
         }
@@ -173,13 +169,8 @@ fn table(of: Rows, rows: &[Row], wide: bool) -> String {
     table.render()
 }
 
-fn cells(
-    name: String,
-    load: &Load,
-    [in_rate, out_rate]: [String; 2],
-    nodes: String,
-    why: &str,
-) -> [String; 9] {
+fn cells(name: String, load: &ChannelRow, rates: [Option<f64>; 2], nodes: String, why: &str) -> [String; 9] {
+    let [in_rate, out_rate] = rates.map(rate);
     let [depth, in_flight, deferred] =
         [load.depth, load.in_flight, load.deferred].map(|count| grouped(count as f64));
     let oldest = load.oldest_ms.map(age).unwrap_or_default();
@@ -207,93 +198,90 @@ impl Rows {
 }
 
 impl Row {
-    fn of_channel(topic: &Topic, channel: &Channel) -> Self {
+    fn of_channel(topic: &TopicRow, channel: &ChannelRow) -> Self {
         let mut reasons = obstacles(channel);
-        let is_stuck = channel.load.depth > 0 && !reasons.is_empty();
+        let is_stuck = channel.depth > 0 && !reasons.is_empty();
         reasons.extend(trouble(channel));
-        reasons.extend(pause(&topic.load, &topic.nodes).map(|pause| format!("topic {pause}")));
+        reasons.extend(pause(&topic.outside_channels()).map(|pause| format!("topic {pause}")));
         Self {
-            name: format!("{}/{}", topic.name, channel.name),
-            load: channel.load.clone(),
-            in_per_s: channel.in_per_s.or(topic.in_per_s),
-            out_per_s: channel.out_per_s,
-            nodes: channel.nodes.clone(),
+            name: format!("{}/{}", topic.topic, channel.channel),
+            load: channel.clone(),
+            rates: [channel.in_per_s.or(Some(topic.in_per_s)), Some(channel.out_per_s)],
             why: reasons.join(", "),
             is_stuck,
         }
     }
 
     /// Sum up a topic and its channels.
-    fn of_topic(topic: &Topic) -> Self {
-        let mut reasons: Vec<String> = pause(&topic.load, &topic.nodes).into_iter().collect();
-        if topic.load.depth > 0 && topic.channels.is_empty() {
+    fn of_topic(topic: &TopicRow) -> Self {
+        let mut reasons: Vec<String> = pause(&topic.outside_channels()).into_iter().collect();
+        if topic.depth > 0 && topic.channels.is_empty() {
             reasons.push("no channel".to_owned());
         }
-        let mut is_stuck = topic.load.depth > 0 && !reasons.is_empty();
-        let stuck: Vec<&Channel> = topic
+        let mut is_stuck = topic.depth > 0 && !reasons.is_empty();
+        let stuck: Vec<&ChannelRow> = topic
             .channels
             .iter()
-            .filter(|channel| channel.load.depth > 0 && !obstacles(channel).is_empty())
+            .filter(|channel| channel.depth > 0 && !obstacles(channel).is_empty())
             .collect();
-        if let Some(worst) = stuck.iter().max_by_key(|channel| channel.load.depth) {
+        if let Some(worst) = stuck.iter().max_by_key(|channel| channel.depth) {
             let others = if stuck.len() > 1 { format!(" (+{})", stuck.len() - 1) } else { String::new() };
-            reasons.push(format!("{}: {}{others}", worst.name, obstacles(worst).join(", ")));
+            reasons.push(format!("{}: {}{others}", worst.channel, obstacles(worst).join(", ")));
             is_stuck = true;
         }
         let troubled = topic.channels.iter().filter(|channel| channel.trouble.is_some());
         reasons.extend(
-            troubled.filter_map(|channel| Some(format!("{}: {}", channel.name, trouble(channel)?))).take(1),
+            troubled
+                .filter_map(|channel| Some(format!("{}: {}", channel.channel, trouble(channel)?)))
+                .take(1),
         );
-        let mut load = topic.load.clone();
-        topic.channels.iter().for_each(|channel| load.add(&channel.load));
-        let out: Vec<f64> = topic.channels.iter().filter_map(|channel| channel.out_per_s).collect();
-        Self {
-            name: topic.name.clone(),
-            load,
-            in_per_s: topic.in_per_s,
-            out_per_s: (!out.is_empty()).then(|| out.iter().sum()),
-            nodes: topic.nodes.iter().map(|part| part_of_topic(topic, part)).collect(),
-            why: reasons.join(", "),
-            is_stuck,
-        }
+        let load = sum(topic);
+        let rates = [Some(topic.in_per_s), (!topic.channels.is_empty()).then_some(load.out_per_s)];
+        Self { name: topic.topic.clone(), load, rates, why: reasons.join(", "), is_stuck }
     }
 }
 
-/// Sum up what one node holds of a topic and its channels. `own` is its part of the topic itself.
-fn part_of_topic(topic: &Topic, own: &Part) -> Part {
-    let mut sum = own.clone();
-    let parts = topic.channels.iter().flat_map(|channel| &channel.nodes);
-    parts.filter(|part| part.at.node == own.at.node).for_each(|part| sum.value.add(&part.value));
+/// Sum up a topic and its channels, in all and for each node. A node's part is paused only if the topic is paused there.
+fn sum(topic: &TopicRow) -> ChannelRow {
+    let mut sum = topic.outside_channels();
+    for mut channel in topic.channels.iter().cloned() {
+        for mut part in channel.nodes.drain(..) {
+            let Some(own) = sum.nodes.iter_mut().find(|own| own.at.node == part.at.node) else { continue };
+            part.value.paused = false;
+            own.value.add(part.value);
+        }
+        sum.add(channel);
+    }
     sum
 }
 
 /// What is wrong with the consumers of a channel.
-fn trouble(channel: &Channel) -> Option<String> {
-    let Channel { failed_lately: failed, finished_lately: finished, .. } = channel;
-    match channel.trouble.as_deref().unwrap_or_default() {
-        "behind" => Some("falls behind".to_owned()),
-        "failing" => Some(format!("fails {} %", failed * 100 / (failed + finished).max(1))),
+fn trouble(channel: &ChannelRow) -> Option<String> {
+    let ChannelRow { failed_lately: failed, finished_lately: finished, .. } = channel;
+    match channel.trouble {
+        Some(Trouble::Behind) => Some("falls behind".to_owned()),
+        Some(Trouble::Failing) => Some(format!("fails {} %", failed * 100 / (failed + finished).max(1))),
         // That nobody reads it is an obstacle already.
         _ => channel.unsettled.then(|| "trend not known yet".to_owned()),
     }
 }
 
 /// What keeps the messages of a channel from consumers.
-fn obstacles(channel: &Channel) -> Vec<String> {
-    let nobody = channel.load.depth > 0 && channel.load.consumers == 0;
+fn obstacles(channel: &ChannelRow) -> Vec<String> {
+    let nobody = channel.depth > 0 && channel.consumers == 0;
     // Nobody has to read dead letters.
     let nobody = nobody.then(|| {
-        if is_dead_letter_channel(&channel.name) { "dead letters" } else { "no consumer" }.to_owned()
+        if is_dead_letter_channel(&channel.channel) { "dead letters" } else { "no consumer" }.to_owned()
     });
-    pause(&channel.load, &channel.nodes).into_iter().chain(nobody).collect()
+    pause(channel).into_iter().chain(nobody).collect()
 }
 
 /// Say that a queue is paused, and where if that is not on all nodes.
-fn pause(load: &Load, parts: &[Part]) -> Option<String> {
+fn pause(row: &ChannelRow) -> Option<String> {
     let paused: Vec<String> =
-        parts.iter().filter(|part| part.value.paused).map(|part| part.at.to_string()).collect();
-    if paused.is_empty() || paused.len() == parts.len() {
-        return (load.paused || !paused.is_empty()).then(|| "paused".to_owned());
+        row.nodes.iter().filter(|part| part.value.paused).map(|part| part.at.to_string()).collect();
+    if paused.is_empty() || paused.len() == row.nodes.len() {
+        return (row.paused || !paused.is_empty()).then(|| "paused".to_owned());
     }
     Some(format!("paused on {}", paused.join(", ")))
 }

@@ -14,12 +14,12 @@ use crate::events::event::{Event, newest};
 const EVENTS_MAX: usize = 10_000;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Events {
-    events: Vec<Event>,
+pub struct Events {
+    pub events: Vec<Event>,
     /// Whether older events match too.
-    more: bool,
-    #[serde(skip_deserializing)]
-    missing: Vec<Missing>,
+    pub more: bool,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
 }
 
 /// `GET /events?from=&to=&zone=&contains=&n=`: the newest `n` that match, oldest first.

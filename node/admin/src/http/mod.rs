@@ -73,9 +73,10 @@ pub use self::{
 // The answers that commands read.
 pub use self::{
     change::{Affected, Report},
+    events::Events,
     history::{Messages, Outcome},
     message::Message,
-    policies::{Losses, Lost},
+    policies::{Losses, Lost, PolicyRow},
     tail::Page,
     usage::{DiskUsage, UsageRow},
 };

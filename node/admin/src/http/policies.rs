@@ -19,18 +19,19 @@ const BY_MAX: usize = 40;
 const UNSAVED: &str =
     "The change is not saved on this node yet, so a restart may undo it. Check the node's disk.\n";
 
-#[derive(Serialize)]
-struct PolicyRow<'a> {
-    pattern: &'a str,
-    key: &'a str,
-    value: &'a str,
-    by: &'a str,
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PolicyRow {
+    pub pattern: String,
+    pub key: String,
+    pub value: String,
+    pub by: String,
     /// `None` if it comes from the settings of this node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    set_ms: Option<u64>,
+    pub set_ms: Option<u64>,
     /// Whether it decides for the queue that was asked about; a more specific one may cover it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    holds: Option<bool>,
+    pub holds: Option<bool>,
 }
 
 /// What a change would cost.
@@ -61,8 +62,8 @@ pub struct Lost {
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
-    policies: Vec<PolicyRow<'a>>,
+struct Document {
+    policies: Vec<PolicyRow>,
     /// The available policies, with their syntax.
     keys: Vec<Key>,
 }
@@ -78,21 +79,21 @@ pub(super) async fn list(Call { state, query, .. }: Call) -> Answer {
     let view = state.mesh.view();
     let configured = &state.config.policies;
     let shared = view.policies().map(|policy| {
-        let bruit_gossip::Policy { pattern, key, value, by, set_ms } = policy;
-        PolicyRow { pattern, key, value, by, set_ms: Some(*set_ms), holds: None }
+        let bruit_gossip::Policy { pattern, key, value, by, set_ms } = policy.clone();
+        PolicyRow { pattern, key, value, by, set_ms: Some(set_ms), holds: None }
     });
     let own = policies::uncovered(&view, configured).map(|policy| {
-        let Policy { pattern, key, value } = policy;
-        PolicyRow { pattern, key, value, by: "settings of this node", set_ms: None, holds: None }
+        let Policy { pattern, key, value } = policy.clone();
+        PolicyRow { pattern, key, value, by: "settings of this node".into(), set_ms: None, holds: None }
     });
-    let mut all: Vec<PolicyRow<'_>> = shared.chain(own).collect();
+    let mut all: Vec<PolicyRow> = shared.chain(own).collect();
     let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
     let Some(topic) = query.text("topic") else {
         return Ok(reply::json(&Document { policies: all, keys }));
     };
     let channel = query.text("channel");
     let followed = Policies::new(policies::of(&view, configured));
-    let mut policies: Vec<PolicyRow<'_>> = Vec::new();
+    let mut policies: Vec<PolicyRow> = Vec::new();
     for about in followed.about(&topic, channel.as_deref()) {
         let holds = policies.last().is_none_or(|last| last.key != about.key);
         let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == about.key);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bruit_broker::{ChannelStats, ClientStats, TopicStats};
 use bruit_cluster::ask::At;
 use bruit_relay::LinkReport;
-use serde::{Deserialize, Serialize, Serializer, ser::SerializeSeq};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeSeq};
 
 /// A topic.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -19,26 +19,26 @@ pub struct TopicRow {
     /// Whether its messages are replicated. In `/mesh/queues`, whether a replica has all of them.
     pub(crate) copied: bool,
     /// Messages that no channel has received yet, and the age of the oldest.
-    pub(crate) depth: u64,
-    pub(crate) oldest_ms: Option<u64>,
+    pub depth: u64,
+    pub oldest_ms: Option<u64>,
     /// `depth` plus the depths of all channels.
     pub waiting: u64,
-    pub(crate) message_count: u64,
+    pub message_count: u64,
     pub(crate) message_bytes: u64,
     /// One rate under two names: older nodes send the first in `/mesh/queues` and the second in `/ui/data`.
-    pub(crate) in_per_s: f64,
+    pub in_per_s: f64,
     pub published_per_s: f64,
     /// Points for the chart, if one was asked for.
     #[serde(serialize_with = "brief")]
     pub(crate) published: Vec<f32>,
-    #[serde(skip_deserializing)]
-    pub(crate) trouble: Option<Trouble>,
+    #[serde(deserialize_with = "known_trouble")]
+    pub trouble: Option<Trouble>,
     /// `channels` may list fewer.
     pub(crate) channel_count: u64,
     pub channels: Vec<ChannelRow>,
     /// The parts that were summed, without their channels.
-    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) nodes: Vec<At<Self>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<At<Self>>,
     #[serde(skip)]
     pub(crate) local: LocalTopic,
 }
@@ -50,15 +50,15 @@ pub struct ChannelRow {
     pub channel: String,
     pub depth: u64,
     pub in_flight: u64,
-    pub(crate) deferred: u64,
-    pub(crate) requeue_count: u64,
-    pub(crate) timeout_count: u64,
+    pub deferred: u64,
+    pub requeue_count: u64,
+    pub timeout_count: u64,
     /// Relays of other nodes are not counted.
     pub consumers: u64,
     pub paused: bool,
     /// The rate of new dead letters. Other channels receive at their topic's rate.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) in_per_s: Option<f64>,
+    pub in_per_s: Option<f64>,
     pub out_per_s: f64,
     /// Age of the oldest message that waits to be delivered or answered.
     pub oldest_ms: Option<u64>,
@@ -70,24 +70,23 @@ pub struct ChannelRow {
     #[serde(default = "unchanged")]
     pub(crate) change_per_s: Option<f64>,
     /// Messages that consumers have finished and failed in the last minutes.
-    pub(crate) finished_lately: u64,
-    pub(crate) failed_lately: u64,
+    pub finished_lately: u64,
+    pub failed_lately: u64,
     /// Why its messages are dead letters, if they are.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) died: BTreeSet<String>,
+    pub died: BTreeSet<String>,
     /// How long the first of them has been dead.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) dead_ms: Option<u64>,
-    #[serde(skip_deserializing)]
-    pub(crate) trouble: Option<Trouble>,
+    pub dead_ms: Option<u64>,
+    #[serde(deserialize_with = "known_trouble")]
+    pub trouble: Option<Trouble>,
     /// Messages wait, and its consumers are too new to say whether they keep up.
-    #[serde(skip_deserializing)]
-    pub(crate) unsettled: bool,
+    pub unsettled: bool,
     #[serde(flatten)]
     pub(crate) detail: Option<ChannelDetail>,
     /// The parts that were summed.
-    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) nodes: Vec<At<Self>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<At<Self>>,
     #[serde(skip)]
     pub(crate) local: LocalChannel,
 }
@@ -170,7 +169,7 @@ pub(crate) struct ClientRow {
 /// Why somebody should look at a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Trouble {
+pub enum Trouble {
     /// Messages wait, and nobody has read them for long.
     Unread,
     /// More waits than consumers finish.
@@ -187,6 +186,11 @@ impl Trouble {
             Self::Failing => "failing",
         }
     }
+}
+
+/// Ignore the kinds of trouble that only newer versions know.
+fn known_trouble<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Trouble>, D::Error> {
+    Ok(serde_json::from_value(Deserialize::deserialize(from)?).ok())
 }
 
 /// Older versions report no growth.
@@ -233,6 +237,14 @@ impl TopicRow {
         self.channel_count = self.channel_count.max(other.channel_count).max(self.channels.len() as u64);
     }
 
+    /// The messages that no channel has received yet, as if they were in a channel without a name.
+    pub fn outside_channels(&self) -> ChannelRow {
+        let Self { depth, oldest_ms, paused, .. } = *self;
+        let nodes =
+            self.nodes.iter().map(|At { at, value }| At { at: at.clone(), value: value.outside_channels() });
+        ChannelRow { depth, oldest_ms, paused, nodes: nodes.collect(), ..ChannelRow::default() }
+    }
+
     /// Messages that some channel has not finished, each counted once.
     pub(crate) fn unfinished(&self) -> u64 {
         self.depth + self.channels.iter().map(ChannelRow::unfinished).max().unwrap_or_default()
@@ -246,7 +258,7 @@ impl TopicRow {
 }
 
 impl ChannelRow {
-    fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         self.depth += other.depth;
         self.in_flight += other.in_flight;
         self.deferred += other.deferred;
@@ -283,7 +295,8 @@ impl ChannelRow {
         self.detail.as_ref().map_or(&[], |detail| &detail.clients)
     }
 
-    pub(crate) const fn unfinished(&self) -> u64 {
+    /// Messages that no consumer has finished.
+    pub const fn unfinished(&self) -> u64 {
         self.depth + self.in_flight + self.deferred
     }
 }

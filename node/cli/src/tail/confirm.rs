@@ -46,7 +46,7 @@ pub(super) async fn refusal(
 /// The consumers and waiting messages of a channel, in words. `None` if it has neither.
 fn stakes_of(mut queues: Queues, topic: &TopicName, channel: &ChannelName) -> Option<String> {
     queues.keep(topic.as_str(), Some(channel.as_str()));
-    let load = &queues.topics.first()?.channels.first()?.load;
+    let load = queues.topics.first()?.channels.first()?;
     let figures = [(load.consumers, "consumer"), (load.depth + load.deferred, "waiting message")];
     let words = figures.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| counted(count, what));
     let words: Vec<String> = words.collect();

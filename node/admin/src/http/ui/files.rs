@@ -7,7 +7,7 @@ use std::{fmt::Write as _, sync::LazyLock};
 
 use axum::response::{IntoResponse, Response};
 use http::{
-    HeaderName, HeaderValue, StatusCode, Uri,
+    HeaderName, HeaderValue, StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, LOCATION},
 };
 use ring::digest;
@@ -140,8 +140,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_page_names_the_folder_of_its_files_and_every_import_is_there() {
-        let page = crate::http::fixture::Fixture::start().await.read("/ui/").await.1.into_bytes();
-        let page = String::from_utf8(page.to_vec()).unwrap();
+        let (_, page) = crate::http::fixture::Fixture::start().await.read("/ui/").await;
         assert!(page.contains(&format!("{}/app.js", *FOLDER)) && !page.contains("FILES"), "{page}");
         let mut exported: Vec<String> = Vec::new();
         for (name, text) in MODULES {
