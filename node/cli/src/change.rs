@@ -2,17 +2,15 @@
 
 use std::{fmt::Display, process::ExitCode};
 
-use anyhow::Context;
 use bruit_admin::http::Report;
 use bruit_cluster::ask::{At, NodeName};
 use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::{Args, ValueEnum};
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
     consent, exit_code,
-    http::Http,
+    http::{self, Http},
     node::NodeArgs,
     queue_name::QueueName,
     queues::{self, Queues},
@@ -101,15 +99,11 @@ pub(super) async fn channel(args: &ChannelArgs) -> anyhow::Result<ExitCode> {
 async fn run(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
     let http = how.node.http();
     if action == Action::Show || (action.drops_messages() && !how.yes) {
-        let Some((document, queues)) = find(&http, queue).await? else {
-            return Ok(queues::report_unknown(&http, &queue.topic, queue.channel.as_ref()).await);
-        };
+        let (document, queues) = queues::known(&http, queue, find(&http, queue).await?).await?;
         if action == Action::Show {
             return show(queue, &document, &queues, how);
         }
-        if let Some(code) = consent::refusal(&loss(queue, action, &queues), false)? {
-            return Ok(code);
-        }
+        consent::obtain(&loss(queue, action, &queues), false)?;
     }
     change(queue, action, how).await
 }
@@ -149,11 +143,8 @@ async fn change(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Res
     // On a kept connection the request might be sent twice, and the second answer would say that nothing was dropped.
     let http = how.node.http();
     let answer = http.post(&format!("{}&format=json", queue.target(action.names().0)), b"").await?;
-    let Some(document) = answer.json_if_known()? else {
-        return Ok(queues::report_unknown(&http, &queue.topic, queue.channel.as_ref()).await);
-    };
-    let report = Report::deserialize(&document)
-        .context("the node did it, but reports it in a form that this version cannot read")?;
+    let document = queues::known(&http, queue, answer.json_if_known()?).await?;
+    let report: Report = http::read(&document, "did it, but reports it")?;
     table::print(&match how.output {
         Some(Output::Json) => format!("{document:#}\n"),
         _ => format!("{}\n", describe(&report, queue, action)),
@@ -266,7 +257,7 @@ mod tests {
                 "no node that responded has orders; h4 and 000000000000000e did not respond and will do it when they are back",
             ),
         ] {
-            let report = Report::deserialize(&json!({ "done": done, "missing": missing })).unwrap();
+            let report: Report = serde_json::from_value(json!({ "done": done, "missing": missing })).unwrap();
             assert_eq!(describe(&report, queue, action), sentence);
         }
     }

@@ -1,34 +1,33 @@
 //! Asks for confirmation before a command drops messages.
 
-use std::{
-    io::{self, IsTerminal},
-    process::ExitCode,
-};
+use std::io::{self, IsTerminal};
 
-use super::{FAILED, USAGE};
+use super::{FAILED, Stop, USAGE, stop};
 
 /// Say what a command is about to do, and ask whether to go on. `yes` answers in advance; without it and without a
-/// terminal, the command is refused. Return the exit code of a command that must not go on.
+/// terminal, the command is refused.
 ///
 /// # Errors
-/// The answer cannot be read.
-pub(super) fn refusal(consequence: &str, yes: bool) -> io::Result<Option<ExitCode>> {
+/// The command must not go on, or the answer cannot be read.
+pub(super) fn obtain(consequence: &str, yes: bool) -> anyhow::Result<()> {
     if yes {
         eprintln!("bruit: {consequence}");
-        return Ok(None);
+        return Ok(());
     }
     if !can_ask() {
-        eprintln!("bruit: {consequence}. There is no terminal to ask on: add --yes to go on");
-        return Ok(Some(ExitCode::from(USAGE)));
+        return Err(stop(
+            USAGE,
+            format!("{consequence}. There is no terminal to ask on: add --yes to go on"),
+        ));
     }
     eprint!("{consequence}.\nGo on? [y/N] ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     if is_yes(&answer) {
-        return Ok(None);
+        return Ok(());
     }
     eprintln!("nothing was changed");
-    Ok(Some(ExitCode::from(FAILED)))
+    Err(Stop(FAILED.into()).into())
 }
 
 /// Whether there is a terminal to ask on.
@@ -52,6 +51,6 @@ mod tests {
 
     #[test]
     fn a_yes_in_advance_needs_no_terminal() {
-        assert_eq!(refusal("3 messages will be lost", true).unwrap(), None);
+        obtain("3 messages will be lost", true).unwrap();
     }
 }

@@ -14,7 +14,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    IN_PART, consent,
+    consent,
     http::Http,
     live_plan,
     node::NodeArgs,
@@ -161,20 +161,16 @@ async fn change(http: &Http, wanted: &Definitions, args: &ImportArgs) -> anyhow:
     }
     if let Some(mut consequence) = deletions(&steps) {
         loss.iter().for_each(|loss| consequence.push_str(&format!("; {loss} will be lost")));
-        if let Some(code) = consent::refusal(&consequence, args.careful.yes)? {
-            return Ok(code);
-        }
+        consent::obtain(&consequence, args.careful.yes)?;
     }
     for step in &steps {
-        if let Step::Policy { pattern, key, value } = step
-            && let Some(code) = policy::refusal(http, (pattern, key, value.as_deref()), args.careful).await?
-        {
-            return Ok(code);
+        if let Step::Policy { pattern, key, value } = step {
+            policy::confirm(http, (pattern, key, value.as_deref()), args.careful).await?;
         }
         step.take(http).await?;
         table::print(&format!("{}\n", step.says()))?;
     }
-    Ok(if queues.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) })
+    Ok(queues.exit_code())
 }
 
 /// Say what will be deleted, if anything is.

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context;
 use bruit_admin::watch::{
     report::Sums,
     rows::{ChannelRow, TopicRow},
@@ -10,12 +9,11 @@ use bruit_admin::watch::{
 };
 use bruit_wire::human::{count, counted, rate, span};
 use clap::Args;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
     UNHEALTHY,
-    http::Http,
+    http::{self, Http},
     members,
     node::NodeArgs,
     table::{self, Output, Table, printable},
@@ -90,8 +88,7 @@ async fn ask(http: &Http) -> anyhow::Result<Value> {
 }
 
 fn read(document: &Value) -> anyhow::Result<Snapshot> {
-    Snapshot::deserialize(document)
-        .context("the node describes its mesh in a form that this version cannot read")
+    http::read(document, "describes its mesh")
 }
 
 fn missing(mesh: &Snapshot) -> impl Iterator<Item = &NodeRow> {

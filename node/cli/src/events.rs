@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context;
 use bruit_admin::{
     events::event::{Event, Level},
     http::Events,
@@ -11,10 +10,10 @@ use bruit_admin::{
 use bruit_cluster::ask::Missing;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
-use serde::Deserialize;
 
 use super::{
     exit_code,
+    http::{self},
     system::wall_ms,
     table::{ShowArgs, printable},
 };
@@ -57,8 +56,7 @@ pub(super) async fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let wanted = SelectionInput { from, to, id: None, contains: args.contains.clone() };
     let wanted = wanted.read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)?;
     let document = args.show.node.http().json(&format!("/events?n={count}{}", wanted.query())).await?;
-    let found = Events::deserialize(&document)
-        .context("the node lists its events in a form that this version cannot read")?;
+    let found: Events = http::read(&document, "lists its events")?;
     args.show.print(&document, |wide| match &found.events[..] {
         [] => "no events\n".to_owned(),
         events => events.iter().map(|event| line(event, wide)).collect(),

@@ -3,7 +3,6 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context;
 use bruit_access::http_client::escaped;
 use bruit_admin::{
     http::{Message, Messages, Outcome, Report},
@@ -13,11 +12,10 @@ use bruit_cluster::ask::{At, Missing};
 use bruit_wire::human::counted;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
-use serde::Deserialize;
 
 use super::{
     consent, exit_code,
-    http::Http,
+    http::{self, Http},
     node::NodeArgs,
     queue_name::QueueName,
     queues,
@@ -148,15 +146,11 @@ impl SelectorArgs {
 /// The node cannot be reached, or refuses.
 pub(super) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     let http = args.show.node.http();
-    let QueueName { topic, channel } = &args.queue;
     let selection = args.selector.read_for_peek()?;
     let mut target = format!("/messages?{}&n={}{}", args.queue.query(), args.count, selection.query());
     args.state.iter().for_each(|state| target.push_str(&format!("&state={}", escaped(state))));
-    let Some(document) = http.json_if_known(&target).await? else {
-        return Ok(queues::report_unknown(&http, topic, channel.as_ref()).await);
-    };
-    let found = Messages::deserialize(&document)
-        .context("the node shows its messages in a form that this version cannot read")?;
+    let document = queues::known(&http, &args.queue, http.json_if_known(&target).await?).await?;
+    let found: Messages = http::read(&document, "shows its messages")?;
     args.show.print(&document, |wide| shown(&found.messages, wide))?;
     Ok(exit_code(&found.missing))
 }
@@ -213,18 +207,14 @@ pub(super) async fn drop_selected(
     yes: bool,
 ) -> anyhow::Result<ExitCode> {
     let target = format!("/messages/finish?{}", channel.query());
-    let Some(counted) = send(http, &format!("{target}&dry=true"), selection).await? else {
-        return Ok(queues::report_unknown(http, &channel.topic, channel.channel.as_ref()).await);
-    };
+    let counted = send(http, channel, &format!("{target}&dry=true"), selection).await?;
     let messages = summary(&counted, channel, selection);
     if dry_run {
         table::print(&format!("{messages} would be skipped\n"))?;
         return Ok(exit_code(&counted.missing));
     }
-    if let Some(code) = consent::refusal(&format!("{messages} will be skipped"), yes)? {
-        return Ok(code);
-    }
-    report(http, channel, send(http, &target, selection).await?, "skipped", &Selection::default()).await
+    consent::obtain(&format!("{messages} will be skipped"), yes)?;
+    report(channel, &send(http, channel, &target, selection).await?, "skipped", &Selection::default())
 }
 
 /// Have a channel deliver messages again.
@@ -251,38 +241,33 @@ pub(super) async fn redeliver(
 ) -> anyhow::Result<ExitCode> {
     let (dry, done) = if dry_run { ("&dry=true", "would deliver") } else { ("", "delivering") };
     let target = format!("/messages/give?{}&rate={}{more}{dry}", channel.query(), rate.unwrap_or(0));
-    report(http, channel, send(http, &target, selection).await?, done, selection).await
+    report(channel, &send(http, channel, &target, selection).await?, done, selection)
 }
 
-/// Repeat a request until it has covered the whole selection. `None` if the mesh does not know the queue.
-async fn send(http: &Http, target: &str, selection: &Selection) -> anyhow::Result<Option<Report>> {
+/// Repeat a request until it has covered the whole selection.
+async fn send(http: &Http, queue: &QueueName, target: &str, selection: &Selection) -> anyhow::Result<Report> {
     let mut whole = Report::default();
     let mut selection = selection.clone();
     loop {
         let answer = http.post(&format!("{target}{}", selection.query()), b"").await?;
-        let Some(document) = answer.json_if_known()? else { return Ok(None) };
-        let Outcome { report, next_ms, .. } = Outcome::deserialize(document)
-            .context("the node did it, but reports it in a form that this version cannot read")?;
+        let document = queues::known(http, queue, answer.json_if_known()?).await?;
+        let Outcome { report, next_ms, .. } = http::read(&document, "did it, but reports it")?;
         whole.done.extend(report.done);
         whole.missing = report.missing;
         match next_ms {
             Some(next) if selection.from_ms.is_none_or(|from| from < next) => selection.from_ms = Some(next),
-            _ => return Ok(Some(whole)),
+            _ => return Ok(whole),
         }
     }
 }
 
-async fn report(
-    http: &Http,
+fn report(
     channel: &QueueName,
-    answer: Option<Report>,
+    report: &Report,
     done: &str,
     selection: &Selection,
 ) -> anyhow::Result<ExitCode> {
-    let Some(report) = answer else {
-        return Ok(queues::report_unknown(http, &channel.topic, channel.channel.as_ref()).await);
-    };
-    let mut sentence = format!("{done} {}", summary(&report, channel, selection));
+    let mut sentence = format!("{done} {}", summary(report, channel, selection));
     for Missing { at: node, .. } in &report.missing {
         sentence.push_str(&format!("; {node} did not respond, so its part is missing"));
     }

@@ -12,6 +12,7 @@ use bruit_env::real;
 use bruit_wire::{Endpoint, parse_duration};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -55,6 +56,12 @@ pub(super) fn address(text: &str) -> Result<HttpServer, String> {
     }
     let endpoint = Endpoint::parse(text, None).map_err(|error| error.to_string())?;
     Ok(HttpServer::plain(endpoint))
+}
+
+/// Read a node's answer. `tells` completes "the node ..." in the error.
+pub(super) fn read<T: DeserializeOwned>(document: &Value, tells: &str) -> anyhow::Result<T> {
+    T::deserialize(document)
+        .with_context(|| format!("the node {tells} in a form that this version cannot read"))
 }
 
 /// The HTTP side of a node, or another server.

@@ -85,10 +85,8 @@ pub(super) async fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         queues => queues?,
     };
     let unread = queues.unread_here();
-    if !unread.is_empty()
-        && let Some(code) = consent::refusal(&cut_off(&unread), args.yes)?
-    {
-        return Ok(code);
+    if !unread.is_empty() {
+        consent::obtain(&cut_off(&unread), args.yes)?;
     }
     http.post("/mesh/leave", b"").await?.ensure_success()?;
     println!(

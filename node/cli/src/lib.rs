@@ -80,6 +80,17 @@ const IN_PART: u8 = 4;
 /// Exit code when something was checked and is unhealthy.
 const UNHEALTHY: u8 = 5;
 
+/// Ends a command with this exit code. The command has already said why.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("the command stopped early")]
+struct Stop(ExitCode);
+
+/// Say why a command cannot go on, and return the error that ends it with `code`.
+fn stop(code: u8, why: impl std::fmt::Display) -> anyhow::Error {
+    eprintln!("bruit: {why}");
+    Stop(code.into()).into()
+}
+
 /// Success, or "partly done" if any node is missing.
 fn exit_code(missing: impl IntoIterator) -> ExitCode {
     if missing.into_iter().next().is_none() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
@@ -252,7 +263,7 @@ pub fn main(
             return u8::try_from(error.exit_code()).map_or(ExitCode::from(USAGE), ExitCode::from);
         }
     };
-    let code = outcome.unwrap_or_else(|error| {
+    let code = outcome.or_else(|error| error.downcast().map(|Stop(code)| code)).unwrap_or_else(|error| {
         for line in format!("{error:#}").lines() {
             log::complain(line);
         }

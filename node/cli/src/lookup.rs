@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{
     http::Http,
+    queue_name::QueueName,
     queues,
     table::{self, ShowArgs, Table},
 };
@@ -32,9 +33,8 @@ pub(super) struct LookupArgs {
 /// The node cannot be reached, or gives an invalid answer.
 pub(super) async fn run(args: &LookupArgs) -> anyhow::Result<ExitCode> {
     let http = args.show.node.http();
-    let Some(found) = lookup(&http, &args.topic).await? else {
-        return Ok(queues::report_unknown(&http, &args.topic, None).await);
-    };
+    let found = lookup(&http, &args.topic).await?;
+    let found = queues::known(&http, &QueueName::new(&args.topic, None), found).await?;
     args.show.print(&found, |wide| lookup_table(&found, wide))
 }
 

@@ -17,7 +17,7 @@ use super::{
     copies::{self, Copies},
     http::Http,
     node::NodeArgs,
-    queues,
+    queues, stop,
     system::wall_ms,
     table::{self, Output, Table},
 };
@@ -73,19 +73,13 @@ async fn forget(http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> 
     let queues = queues::all(http).await.unwrap_or_default();
     let held =
         queues.missing.iter().find(|missing| missing.at.host == node || missing.at.node.to_string() == node);
-    if let Some(held) = held.filter(|held| !held.unread().is_empty())
-        && let Some(code) =
-            consent::refusal(&format!("{held}. They are lost unless that node comes back"), yes)?
-    {
-        return Ok(code);
+    if let Some(held) = held.filter(|held| !held.unread().is_empty()) {
+        consent::obtain(&format!("{held}. They are lost unless that node comes back"), yes)?;
     }
     let answer = http.post(&format!("/mesh/forget?node={}", escaped(node)), b"").await?;
     match answer.status {
         200 => println!("{} is forgotten", table::printable(node)),
-        404 => {
-            eprintln!("bruit: {}", answer.message());
-            return Ok(ExitCode::from(NOT_FOUND));
-        }
+        404 => return Err(stop(NOT_FOUND, answer.message())),
         _ => return Err(answer.refusal()),
     }
     Ok(ExitCode::SUCCESS)

@@ -2,21 +2,21 @@
 
 use std::{collections::BTreeMap, env, process::ExitCode};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{Losses, PolicyRow};
 use bruit_broker::KEYS;
 use bruit_cluster::ask::At;
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    NOT_FOUND, consent, exit_code,
-    http::Http,
+    NOT_FOUND, Stop, consent, exit_code,
+    http::{self, Http},
     node::NodeArgs,
     queue_name::QueueName,
+    stop,
     table::{self, ShowArgs, Table, local_time},
 };
 
@@ -92,108 +92,84 @@ pub(super) struct Confirmation {
 pub(super) async fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     match &args.action {
         Action::Set { pattern, policies, careful, node } => {
-            set(&node.http(), pattern, policies, *careful).await
+            let http = node.http();
+            for policy in policies {
+                let (key, value) =
+                    policy.split_once('=').ok_or_else(|| anyhow!("{policy:?}: write POLICY=VALUE"))?;
+                change(&http, (pattern, key, Some(value)), *careful).await?;
+            }
+            Ok(ExitCode::SUCCESS)
         }
         Action::Unset { pattern, policies, careful, node } => {
-            unset(&node.http(), pattern, policies, *careful).await
+            let http = node.http();
+            for key in policies {
+                change(&http, (pattern, key, None), *careful).await?;
+            }
+            Ok(ExitCode::SUCCESS)
         }
         Action::Ls(show) => list(show, "/policies").await,
         Action::Explain { queue, show } => list(show, &format!("/policies?{}", queue.query())).await,
     }
 }
 
-/// Say what a change costs, and ask if it does. Return the exit code of a command that must not go on.
+/// A pattern, a key, and the value to set, or `None` to unset it.
+type Change<'a> = (&'a str, &'a str, Option<&'a str>);
+
+/// Say what a change costs, and ask if it does.
 ///
 /// # Errors
-/// The node cannot be reached, or refuses.
-pub(super) async fn refusal(
-    http: &Http,
-    (pattern, key, value): (&str, &str, Option<&str>),
-    careful: Confirmation,
-) -> anyhow::Result<Option<ExitCode>> {
+/// The command must not go on, or the node cannot be reached or refuses.
+pub(super) async fn confirm(http: &Http, change: Change<'_>, careful: Confirmation) -> anyhow::Result<()> {
+    let (pattern, key, value) = change;
     let value = value.map(|value| format!("&value={}", escaped(value))).unwrap_or_default();
     let target = format!("/policies/losses?pattern={}&key={}{value}", escaped(pattern), escaped(key));
     let answer = http.get(&target).await?;
     if answer.status == 400 {
         bail!("{}", answer.message());
     }
-    let found = Losses::deserialize(&answer.json()?)
-        .context("the node says what the change would cost in a form that this version cannot read")?;
+    let found: Losses = http::read(&answer.json()?, "says what the change would cost")?;
     found.notes.iter().for_each(|note| eprintln!("bruit: {note}"));
     let consequence = format!("{key}: {}", describe(&found));
     if careful.dry_run {
         table::print(&format!("{consequence}\n"))?;
-        return Ok(Some(exit_code(&found.missing)));
+        return if found.missing.is_empty() { Ok(()) } else { Err(Stop(exit_code(&found.missing)).into()) };
     }
-    if found.losses.is_empty() {
-        // Nothing is lost now, so a script goes on.
-        return match found.only {
-            Some(only) if only.fit == 0 && only.messages > 0 && consent::can_ask() => {
-                Ok(consent::refusal(&consequence, careful.yes)?)
-            }
-            Some(_) => {
-                eprintln!("bruit: {consequence}");
-                Ok(None)
-            }
-            None => Ok(None),
-        };
+    if !found.losses.is_empty() {
+        return consent::obtain(&consequence, careful.yes);
     }
-    Ok(consent::refusal(&consequence, careful.yes)?)
+    let Some(only) = found.only else { return Ok(()) };
+    // Nothing is lost now, so a script goes on.
+    let asks = only.fit == 0 && only.messages > 0 && consent::can_ask();
+    consent::obtain(&consequence, careful.yes || !asks)
 }
 
-async fn set(
-    http: &Http,
-    pattern: &str,
-    policies: &[String],
-    careful: Confirmation,
-) -> anyhow::Result<ExitCode> {
-    for policy in policies {
-        let (key, value) = policy.split_once('=').ok_or_else(|| anyhow!("{policy:?}: write POLICY=VALUE"))?;
-        match refusal(http, (pattern, key, Some(value)), careful).await? {
-            Some(code) if careful.dry_run && code == ExitCode::SUCCESS => continue,
-            Some(code) => return Ok(code),
-            None => {}
-        }
-        let answer = http.post(&target(pattern, key, Some(value)), b"").await?;
-        if answer.status == 400 {
-            bail!("{}", answer.message());
-        }
-        answer.ensure_success()?;
-        answer.print_warning();
-        table::print(&format!("{key} is {value} for {pattern} on all nodes\n"))?;
-        let attempts = value.split(' ').next().and_then(|attempts| attempts.parse::<u64>().ok());
-        if key == "max-attempts" && attempts.is_some_and(|attempts| attempts > CLIENTS_GIVE_UP) {
-            eprintln!(
-                "bruit: go-nsq and pynsq drop a message by themselves after {CLIENTS_GIVE_UP} attempts, unless their \
-                 max_attempts or max_tries is higher"
-            );
-        }
+async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyhow::Result<()> {
+    confirm(http, change, careful).await?;
+    if careful.dry_run {
+        return Ok(());
     }
-    Ok(ExitCode::SUCCESS)
-}
-
-async fn unset(
-    http: &Http,
-    pattern: &str,
-    policies: &[String],
-    careful: Confirmation,
-) -> anyhow::Result<ExitCode> {
-    for key in policies {
-        match refusal(http, (pattern, key, None), careful).await? {
-            Some(code) if careful.dry_run && code == ExitCode::SUCCESS => continue,
-            Some(code) => return Ok(code),
-            None => {}
+    let (pattern, key, value) = change;
+    let answer = http.post(&target(pattern, key, value), b"").await?;
+    match answer.status {
+        400 if value.is_some() => bail!("{}", answer.message()),
+        404 if answer.message() == "POLICY_NOT_FOUND" => {
+            return Err(stop(
+                NOT_FOUND,
+                format!("{pattern} has no policy {key}; `bruit policy ls` lists all"),
+            ));
         }
-        let answer = http.post(&target(pattern, key, None), b"").await?;
-        if answer.status == 404 && answer.message() == "POLICY_NOT_FOUND" {
-            eprintln!("bruit: {pattern} has no policy {key}; `bruit policy ls` lists all");
-            return Ok(ExitCode::from(NOT_FOUND));
-        }
-        answer.ensure_success()?;
-        answer.print_warning();
-        table::print(&format!("{key} is unset for {pattern} on all nodes\n"))?;
+        _ => answer.ensure_success()?,
     }
-    Ok(ExitCode::SUCCESS)
+    answer.print_warning();
+    table::print(&format!("{key} is {} for {pattern} on all nodes\n", value.unwrap_or("unset")))?;
+    let attempts = value.and_then(|value| value.split(' ').next()?.parse().ok());
+    if key == "max-attempts" && attempts > Some(CLIENTS_GIVE_UP) {
+        eprintln!(
+            "bruit: go-nsq and pynsq drop a message by themselves after {CLIENTS_GIVE_UP} attempts, unless their \
+             max_attempts or max_tries is higher"
+        );
+    }
+    Ok(())
 }
 
 /// What happens to which queues.
@@ -258,8 +234,7 @@ async fn list(show: &ShowArgs, target: &str) -> anyhow::Result<ExitCode> {
 }
 
 fn read(document: &Value) -> anyhow::Result<Vec<PolicyRow>> {
-    Vec::deserialize(&document["policies"])
-        .context("the node shows its policies in a form that this version cannot read")
+    http::read(&document["policies"], "shows its policies")
 }
 
 fn rendered(policies: &[PolicyRow]) -> String {

@@ -7,7 +7,6 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::Context;
 use bruit_access::http_client::escaped;
 use bruit_admin::watch::rows::{ChannelRow, TopicRow};
 use bruit_cluster::ask::NodeName;
@@ -20,7 +19,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use strsim::damerau_levenshtein;
 
-use super::{NOT_FOUND, exit_code, http::Http, table};
+use super::{
+    NOT_FOUND, exit_code,
+    http::{self, Http},
+    queue_name::QueueName,
+    stop, table,
+};
 
 /// Most queues that a sentence names.
 const NAMED_MAX: usize = 5;
@@ -76,16 +80,17 @@ pub(super) async fn all(http: &Http) -> anyhow::Result<Queues> {
     Queues::read(&document(http).await?)
 }
 
-/// Report a topic or channel that the mesh does not know, with similar names, and return the exit code.
-pub(super) async fn report_unknown(
-    http: &Http,
-    topic: &TopicName,
-    channel: Option<&ChannelName>,
-) -> ExitCode {
+/// Return what was `found` about a queue. If the mesh does not know the queue, suggest similar names and stop the command.
+pub(super) async fn known<T>(http: &Http, queue: &QueueName, found: Option<T>) -> anyhow::Result<T> {
+    if let Some(found) = found {
+        return Ok(found);
+    }
     // Without an answer there are no suggestions, but the name is still unknown.
-    let known = all(http).await.unwrap_or_default();
-    eprintln!("bruit: {}", known.unknown(topic.as_str(), channel.map(ChannelName::as_str)));
-    ExitCode::from(NOT_FOUND)
+    let queues = all(http).await.unwrap_or_default();
+    Err(stop(
+        NOT_FOUND,
+        queues.unknown(queue.topic.as_str(), queue.channel.as_ref().map(ChannelName::as_str)),
+    ))
 }
 
 impl Queues {
@@ -94,8 +99,7 @@ impl Queues {
     /// # Errors
     /// The document has another form.
     pub(super) fn read(document: &Value) -> anyhow::Result<Self> {
-        Self::deserialize(document)
-            .context("the node reports its queues in a form that this version cannot read")
+        http::read(document, "reports its queues")
     }
 
     /// Keep only one topic, or one channel of it.

@@ -79,10 +79,8 @@ pub(super) async fn tail(args: &TailArgs, output: &mut impl Write) -> anyhow::Re
              or a channel to consume with --channel"
         ),
         (Some(channel), http) => {
-            if let Some(http) = http.filter(|_| !args.classic)
-                && let Some(code) = confirm::refusal(&http, args, channel).await?
-            {
-                return Ok(code);
+            if let Some(http) = http.filter(|_| !args.classic) {
+                confirm::ask(&http, args, channel).await?;
             }
             channel.clone()
         }

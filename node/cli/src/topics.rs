@@ -14,6 +14,7 @@ use clap::{Args, ValueEnum};
 use super::{
     members,
     node::NodeArgs,
+    queue_name::QueueName,
     queues::{self, Queues},
     table::{self, Output, Table},
 };
@@ -111,10 +112,10 @@ async fn list(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow:
     loop {
         let document = match topic {
             None => queues::document(&http).await?,
-            Some(topic) => match queues::document_of(&http, topic).await? {
-                Some(document) => document,
-                None => return Ok(queues::report_unknown(&http, topic, None).await),
-            },
+            Some(topic) => {
+                queues::known(&http, &QueueName::new(topic, None), queues::document_of(&http, topic).await?)
+                    .await?
+            }
         };
         let mut queues = Queues::read(&document)?;
         if let Some(topic) = topic {

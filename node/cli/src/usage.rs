@@ -2,16 +2,15 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, process::ExitCode};
 
-use anyhow::Context;
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{DiskUsage, UsageRow};
 use bruit_cluster::ask::At;
 use bruit_wire::TopicName;
 use clap::Args;
-use serde::Deserialize;
 
 use super::{
     exit_code,
+    http::{self},
     table::{ShowArgs, Table, local_time},
 };
 
@@ -40,8 +39,7 @@ pub(super) async fn run(args: &UsageArgs) -> anyhow::Result<ExitCode> {
     let http = args.show.node.http();
     let topic = args.topic.as_ref().map_or_else(String::new, |topic| escaped(topic.as_str()));
     let document = http.json(&format!("/usage?topic={topic}")).await?;
-    let found = DiskUsage::deserialize(&document)
-        .context("the node shows its disk in a form that this version cannot read")?;
+    let found: DiskUsage = http::read(&document, "shows its disk")?;
     args.show
         .print(&document, |_| rendered(&Vec::from_iter(found.usage.into_iter().chain(found.replicas))))?;
     Ok(exit_code(&found.missing))

@@ -1,7 +1,5 @@
 //! What others have in a channel that is about to be consumed: its consumers, and the messages that wait in it.
 
-use std::process::ExitCode;
-
 use bruit_wire::{ChannelName, TopicName, human::counted};
 
 use super::{
@@ -12,35 +10,29 @@ use super::{
     },
     TailArgs,
 };
+use crate::queue_name::QueueName;
 
 /// Tell the user who else uses the channel and what waits in it, and ask whether to go on if there is a terminal.
-/// Return the exit code of a command that must not go on.
 ///
 /// # Errors
-/// The answer cannot be read.
-pub(super) async fn refusal(
-    http: &Http,
-    args: &TailArgs,
-    channel: &ChannelName,
-) -> anyhow::Result<Option<ExitCode>> {
+/// As [`consent::obtain`].
+pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> anyhow::Result<()> {
     let mut stakes = Vec::new();
     for topic in args.topics() {
         match queues::document_of(http, topic).await {
             Ok(Some(document)) => stakes.extend(stakes_of(Queues::read(&document)?, topic, channel)),
             // It may be a typing error, and it may be a topic that this command creates.
-            Ok(None) => {
-                let _ = queues::report_unknown(http, topic, None).await;
-            }
+            Ok(None) => drop(queues::known::<()>(http, &QueueName::new(topic, None), None).await),
             // An nsqd cannot answer this, and is consumed from without a question.
             Err(_) => {}
         }
     }
     if stakes.is_empty() {
-        return Ok(None);
+        return Ok(());
     }
     let consequence =
         format!("{}. Messages printed here are finished, and nobody else gets them", stakes.join(", "));
-    Ok(consent::refusal(&consequence, args.yes || !consent::can_ask())?)
+    consent::obtain(&consequence, args.yes || !consent::can_ask())
 }
 
 /// The consumers and waiting messages of a channel, in words. `None` if it has neither.

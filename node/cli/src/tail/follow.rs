@@ -15,7 +15,7 @@ use super::{
     super::{http::Http, queues, table},
     TailArgs,
 };
-use crate::exit_code;
+use crate::{exit_code, queue_name::QueueName};
 
 /// Time between two questions, at first and after a while without messages.
 const POLL_INTERVAL: Backoff = Backoff::millis(250, 1_000);
@@ -53,7 +53,7 @@ pub(super) async fn follow(
         for view in views.iter_mut().filter(|view| !ends || view.shown < args.count) {
             let Some(answer) = view.ask(http).await? else {
                 if !args.wait {
-                    return Ok(queues::report_unknown(http, view.topic, None).await);
+                    return queues::known(http, &QueueName::new(view.topic, None), None).await;
                 }
                 // Everything that the topic will have is new.
                 (view.after, view.last) = (None, if ends { args.count } else { LAST_MAX });
@@ -184,7 +184,7 @@ mod tests {
         let one = r#"{"messages":[{"node":"000000000000000a","timestamp":1,"body":"one"}],"after":"c","skipped":5}"#;
         let queues = (200, r#"{"topics":[{"topic":"orders"}]}"#);
         let (outcome, output, asked) = followed(&["order"], &[NOTHING, (200, one), UNKNOWN, queues]).await;
-        assert_eq!(outcome.unwrap(), ExitCode::from(NOT_FOUND));
+        assert_eq!(outcome.unwrap_err().downcast_ref(), Some(&crate::Stop(NOT_FOUND.into())));
         assert_eq!(output, b"one\n");
         let expected = ["topic=order&last=0", "topic=order&after=a+b", "topic=order&after=c"];
         assert_eq!(asked[..3], expected.map(|query| format!("GET /mesh/messages?{query}")));
