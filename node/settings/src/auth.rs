@@ -1,17 +1,10 @@
-//! The settings of authorisation: their forms and checks.
+//! The settings of authorisation: their checks.
 
 use std::time::Duration;
 
-use bruit_node::{AuthConfig, AuthServer, HttpGuard};
+use bruit_node::{AuthConfig, HttpGuard};
 
-use super::{
-    check::at_least,
-    choice::Word,
-    form::{Form, parts},
-};
-
-/// Authorisation servers, separated by commas.
-pub(super) struct AuthServers;
+use super::{check::at_least, choice::Word, form::Form};
 
 /// Report invalid settings in `problems`.
 pub(super) fn check(auth: &AuthConfig, problems: &mut Vec<String>) {
@@ -21,25 +14,17 @@ pub(super) fn check(auth: &AuthConfig, problems: &mut Vec<String>) {
     if auth.http != HttpGuard::Off && !auth.is_enabled() {
         problems.push(format!(
             "--http-auth={} lets nobody in: say who may with --auth-tokens-file or --auth-http-address",
-            Word::show(&auth.http)
+            Word.show(&auth.http)
         ));
-    }
-}
-
-impl Form<Vec<AuthServer>> for AuthServers {
-    fn parse(text: &str) -> Result<Vec<AuthServer>, String> {
-        parts(text).map(AuthServer::parse).collect()
-    }
-
-    fn show(value: &Vec<AuthServer>) -> String {
-        let texts: Vec<&str> = value.iter().map(|server| server.text.as_str()).collect();
-        texts.join(",")
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bruit_node::AuthServer;
+
     use super::*;
+    use crate::form::List;
 
     #[test]
     fn a_guard_needs_to_know_whom_to_let_in() {
@@ -68,8 +53,8 @@ mod tests {
     #[test]
     fn values_are_shown_as_they_are_read() {
         for text in ["", "127.0.0.1:4181", "a:1,http://b/x?y=z"] {
-            assert_eq!(AuthServers::show(&AuthServers::parse(text).unwrap()), text);
+            assert_eq!(List(AuthServer::parse).show(&List(AuthServer::parse).parse(text).unwrap()), text);
         }
-        assert!(AuthServers::parse("a:1,b").unwrap_err().contains("\"b\" should be host:port"));
+        assert!(List(AuthServer::parse).parse("a:1,b").unwrap_err().contains("\"b\" should be host:port"));
     }
 }

@@ -11,7 +11,7 @@ use bruit_node::{Config, ReplicationConfig};
 
 use super::{
     auth, figures,
-    form::{Count, Form, GoDuration, Size},
+    form::{Form, GoDuration, Size, count},
     mesh, tls,
 };
 
@@ -33,7 +33,7 @@ pub(super) fn check(config: &Config) -> Vec<String> {
     let mut problems = Vec::new();
     addresses(config, &mut problems);
     mesh::check(&config.mesh, &mut problems);
-    problems.extend(within(Count, "client-threads", config.client_threads, 1..=256));
+    problems.extend(within(count, "client-threads", config.client_threads, 1..=256));
     sizes(&config.limits, &mut problems);
     times(&config.limits, &mut problems);
     let silence = config.classic.inactive_producer_timeout;
@@ -86,9 +86,9 @@ fn addresses(config: &Config, problems: &mut Vec<String>) {
 
 fn copies(copies: &ReplicationConfig, problems: &mut Vec<String>) {
     let ReplicationConfig { copies, synced, .. } = *copies;
-    problems.extend(within(Count, "copies", copies, 1..=COPIES_MAX));
+    problems.extend(within(count, "copies", copies, 1..=COPIES_MAX));
     if synced != ReplicationConfig::default().synced {
-        problems.extend(within(Count, "copies-synced", synced, 1..=copies));
+        problems.extend(within(count, "copies-synced", synced, 1..=copies));
     }
 }
 
@@ -106,8 +106,8 @@ fn sizes(limits: &Limits, problems: &mut Vec<String>) {
         problems.push(format!(
             "--max-unfinished-input is {}, in which a body of {} never fits: raise it, or lower --max-msg-size and \
              --max-body-size",
-            Size::show(&limits.max_unfinished_input),
-            Size::show(&largest)
+            Size.show(&limits.max_unfinished_input),
+            Size.show(&largest)
         ));
     }
     if limits.max_http_connections == 0 {
@@ -143,34 +143,34 @@ fn journal(journal: &JournalConfig, problems: &mut Vec<String>) {
     if let Some(problem) = within(Size, "segment-size", size, SEGMENT_SIZES) {
         problems.push(problem);
     } else if !size.is_multiple_of(ALIGNMENT as u64) {
-        let below = Size::show(&(size - size % ALIGNMENT as u64));
+        let below = Size.show(&(size - size % ALIGNMENT as u64));
         problems.push(format!("--segment-size is {size}, not a multiple of {ALIGNMENT}: write {below}, say"));
     }
     let delays = Duration::ZERO..=FINISH_DELAY_MAX;
     problems.extend(within(GoDuration, "finish-delay", journal.finish_delay, delays));
 }
 
-/// Report a `value` outside `range`, with both written in the form `F`.
-pub(super) fn within<F: Form<T>, T: PartialOrd>(
-    _: F,
+/// Report a `value` outside `range`, with both written in `form`.
+pub(super) fn within<T: PartialOrd>(
+    form: impl Form<T>,
     name: &str,
     value: T,
     range: RangeInclusive<T>,
 ) -> Option<String> {
-    let [shown, least, most] = [&value, range.start(), range.end()].map(F::show);
+    let [shown, least, most] = [&value, range.start(), range.end()].map(|value| form.show(value));
     (!range.contains(&value)).then(|| format!("--{name} is {shown}: write something from {least} to {most}"))
 }
 
 pub(super) fn at_least(name: &str, value: Duration, least: Duration, problems: &mut Vec<String>) {
     if value < least {
-        let (value, least) = (GoDuration::show(&value), GoDuration::show(&least));
+        let (value, least) = (GoDuration.show(&value), GoDuration.show(&least));
         problems.push(format!("--{name} is {value}: write {least} or more"));
     }
 }
 
 fn at_most(name: &str, value: Duration, bound: &str, most: Duration, problems: &mut Vec<String>) {
     if value > most {
-        let (value, most) = (GoDuration::show(&value), GoDuration::show(&most));
+        let (value, most) = (GoDuration.show(&value), GoDuration.show(&most));
         problems.push(format!(
             "--{name} is {value}, more than --{bound}, which is {most}: lower the first or raise the second"
         ));

@@ -17,12 +17,12 @@ pub(super) trait Choice: Copy + PartialEq + 'static {
 pub(super) struct Word;
 
 impl<T: Choice> Form<T> for Word {
-    fn parse(text: &str) -> Result<T, String> {
+    fn parse(&self, text: &str) -> Result<T, String> {
         let found = T::WORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim()));
         found.map(|(_, value)| *value).ok_or_else(|| format!("is not known here: write {}", words::<T>()))
     }
 
-    fn show(value: &T) -> String {
+    fn show(&self, value: &T) -> String {
         T::WORDS.iter().find(|(_, known)| known == value).map_or("", |(word, _)| *word).to_owned()
     }
 }
@@ -31,7 +31,7 @@ impl<T: Choice> Form<T> for Word {
 fn words<T: Choice>() -> String {
     let mut words: Vec<String> = Vec::new();
     for (_, value) in T::WORDS {
-        let word = Word::show(value);
+        let word = Word.show(value);
         if !words.contains(&word) {
             words.push(word);
         }
@@ -125,11 +125,11 @@ mod tests {
 
     fn all<T: Choice + Debug>(expected: &str) {
         for (word, value) in T::WORDS {
-            assert_eq!(Word::parse(word), Ok(*value), "{word}");
-            assert_eq!(Word::parse(&word.to_uppercase()), Ok(*value), "{word}");
-            assert_eq!(Word::parse(&Word::show(value)), Ok(*value), "{word} shown and read again");
+            assert_eq!(Word.parse(word), Ok(*value), "{word}");
+            assert_eq!(Word.parse(&word.to_uppercase()), Ok(*value), "{word}");
+            assert_eq!(Word.parse(&Word.show(value)), Ok(*value), "{word} shown and read again");
         }
-        let error = <Word as Form<T>>::parse("what").unwrap_err();
+        let error = Form::<T>::parse(&Word, "what").unwrap_err();
         assert_eq!(error, format!("is not known here: write {expected}"));
     }
 

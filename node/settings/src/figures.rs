@@ -6,7 +6,7 @@ use bruit_node::Config;
 
 use super::{
     check::{at_least, within},
-    form::{Count, Form, GoDuration, parts},
+    form::{GoDuration, count},
 };
 
 /// Most quantiles that can be shown.
@@ -21,21 +21,18 @@ const WINDOW_MAX: Duration = Duration::from_secs(7 * 86_400);
 /// Longest time before a node judges: it keeps figures of single moments for an hour.
 const SETTLED_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// Numbers above 0 and up to 1, separated by commas.
-pub(super) struct Percentiles;
-
 /// Report invalid settings in `problems`.
 pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
     let (statsd, latency) = (&config.statsd, &config.latency);
     at_least("statsd-interval", statsd.interval, INTERVAL_MIN, problems);
-    problems.extend(within(Count, "statsd-udp-packet-size", statsd.packet_size, PACKET_SIZES));
+    problems.extend(within(count, "statsd-udp-packet-size", statsd.packet_size, PACKET_SIZES));
     at_least("e2e-processing-latency-window-time", latency.window, Duration::from_secs(1), problems);
     if latency.window > WINDOW_MAX {
         let windows = Duration::from_secs(1)..=WINDOW_MAX;
         problems.extend(within(GoDuration, "e2e-processing-latency-window-time", latency.window, windows));
     }
     let alarms = &config.alarms;
-    problems.extend(within(Count, "warn-failing", alarms.failing, 1..=100));
+    problems.extend(within(count, "warn-failing", alarms.failing, 1..=100));
     problems.extend(within(GoDuration, "warn-after", alarms.settled, Duration::ZERO..=SETTLED_MAX));
     if latency.percentiles.len() > PERCENTILES_MAX {
         problems.push(format!(
@@ -45,32 +42,23 @@ pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
     }
 }
 
-impl Form<Vec<f64>> for Percentiles {
-    fn parse(text: &str) -> Result<Vec<f64>, String> {
-        let percentile = |part: &str| {
-            let number = part.parse::<f64>().ok().filter(|number| *number > 0.0 && *number <= 1.0);
-            number.ok_or_else(|| {
-                format!("has {part:?} in it: write numbers over 0 and up to 1, as in 0.99,0.95")
-            })
-        };
-        parts(text).map(percentile).collect()
-    }
-
-    fn show(value: &Vec<f64>) -> String {
-        value.iter().map(f64::to_string).collect::<Vec<_>>().join(",")
-    }
+/// A number above 0 and up to 1.
+pub(super) fn percentile(text: &str) -> Result<f64, String> {
+    let number = text.parse::<f64>().ok().filter(|number| *number > 0.0 && *number <= 1.0);
+    number.ok_or_else(|| format!("has {text:?} in it: write numbers over 0 and up to 1, as in 0.99,0.95"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::form::{Form, List};
 
     #[test]
     fn values_are_read_and_shown() {
-        assert_eq!(Percentiles::parse("1.0, 0.99,0.5"), Ok(vec![1.0, 0.99, 0.5]));
-        assert_eq!(Percentiles::show(&vec![1.0, 0.995]), "1,0.995");
+        assert_eq!(List(percentile).parse("1.0, 0.99,0.5"), Ok(vec![1.0, 0.99, 0.5]));
+        assert_eq!(List(percentile).show(&vec![1.0, 0.995]), "1,0.995");
         for text in ["0", "1.1", "-1", "99", "NaN", "x"] {
-            assert!(Percentiles::parse(text).unwrap_err().contains("up to 1"), "{text}");
+            assert!(List(percentile).parse(text).unwrap_err().contains("up to 1"), "{text}");
         }
     }
 

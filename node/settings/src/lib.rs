@@ -268,7 +268,7 @@ impl Given {
 
     /// Whether the text is a valid switch by Go's rules.
     fn is_switch(&self) -> bool {
-        <choice::Word as form::Form<bool>>::parse(&self.text).is_ok()
+        form::Form::<bool>::parse(&choice::Word, &self.text).is_ok()
     }
 }
 

@@ -7,10 +7,7 @@ use bruit_gossip::Secret;
 use bruit_node::{Config, MeshConfig, Pki, SeedSource};
 use bruit_wire::Endpoint;
 
-use super::{
-    Origin, SettingsError,
-    form::{Form, parts},
-};
+use super::{Origin, SettingsError, form::parts};
 use crate::text;
 
 /// Size limit of a secret file, bytes: the secret takes 64, the rest is white space.
@@ -22,21 +19,13 @@ const GET_A_SECRET: &str = "make a secret with `bruit key generate > secret` and
                             --cluster-secret-file secret";
 
 /// The name of a cluster.
-pub(super) struct ClusterName;
-
-impl Form<String> for ClusterName {
-    fn parse(text: &str) -> Result<String, String> {
-        let is_of_a_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-        let name = text.trim();
-        let is_one = (1..=CLUSTER_NAME_MAX).contains(&name.len()) && name.chars().all(is_of_a_name);
-        is_one.then(|| name.to_owned()).ok_or_else(|| {
-            format!("cannot be used: write 1 to {CLUSTER_NAME_MAX} letters, digits, '.', '_' and '-'")
-        })
-    }
-
-    fn show(value: &String) -> String {
-        value.clone()
-    }
+pub(super) fn cluster_name(text: &str) -> Result<String, String> {
+    let is_of_a_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    let name = text.trim();
+    let is_one = (1..=CLUSTER_NAME_MAX).contains(&name.len()) && name.chars().all(is_of_a_name);
+    is_one.then(|| name.to_owned()).ok_or_else(|| {
+        format!("cannot be used: write 1 to {CLUSTER_NAME_MAX} letters, digits, '.', '_' and '-'")
+    })
 }
 
 /// Set the nodes to join, and the sources of more.

@@ -9,7 +9,7 @@ use super::form::Form;
 pub(super) struct Policies;
 
 impl Form<Vec<Policy>> for Policies {
-    fn parse(text: &str) -> Result<Vec<Policy>, String> {
+    fn parse(&self, text: &str) -> Result<Vec<Policy>, String> {
         let mut parts: Vec<String> = Vec::new();
         for part in text.split(',') {
             match parts.last_mut() {
@@ -21,7 +21,7 @@ impl Form<Vec<Policy>> for Policies {
         parts.iter().filter(|part| !part.trim().is_empty()).map(|part| policy(part.trim())).collect()
     }
 
-    fn show(policies: &Vec<Policy>) -> String {
+    fn show(&self, policies: &Vec<Policy>) -> String {
         let shown = policies.iter().map(|Policy { pattern, key, value }| format!("{pattern}: {key}={value}"));
         shown.collect::<Vec<_>>().join(",")
     }
@@ -69,12 +69,12 @@ mod tests {
     #[test]
     fn a_policy_is_a_pattern_a_key_and_a_value() {
         let text = "orders/*: max-attempts=5 drop,orders: keep=7d";
-        let policies = Policies::parse(text).unwrap();
+        let policies = Policies.parse(text).unwrap();
         assert_eq!((policies.len(), policies[0].value.as_str()), (2, "5 drop"));
-        assert_eq!(Policies::show(&policies), text);
-        assert_eq!(Policies::parse("").unwrap(), []);
+        assert_eq!(Policies.show(&policies), text);
+        assert_eq!(Policies.parse("").unwrap(), []);
         for (wrong, says) in [("orders/*", "PATTERN: KEY=VALUE"), ("orders/*: expire=x", "10m")] {
-            let error = Policies::parse(wrong).unwrap_err();
+            let error = Policies.parse(wrong).unwrap_err();
             assert!(error.contains(says), "{error}");
         }
     }

@@ -3,17 +3,16 @@
 //! Flags, environment, file and `config show` are all derived from this table, so that they cannot differ.
 
 use bruit_gossip::Secret;
-use bruit_node::{Config, Pki};
+use bruit_node::{AuthServer, Config, Pki};
 
 use super::{
-    auth::AuthServers,
     choice::Word,
-    figures::Percentiles,
+    figures::percentile,
     form::{
-        Address, AddressOrOff, Count, Form, GoDuration, HostOrOff, Hosts, LogLevel, LogPrefix, PathOrNone,
-        PathText, Peers, PortOrSame, Rules, Size, Text, Uncopied, WebhookOrNone, socket_path,
+        Form, GoDuration, List, Optional, PathOrNone, PathText, PortOrSame, Rules, Size, Uncopied, Url,
+        address, any_text, count, endpoint, host, level, log_prefix, peer, socket_path,
     },
-    mesh::{self, ClusterName},
+    mesh::{self, cluster_name},
     policies::Policies,
 };
 
@@ -86,7 +85,7 @@ impl Setting {
 }
 
 macro_rules! applied {
-    ($name:literal, $value_name:literal, $form:ident, $shape:ident, $($field:ident).+, $help:literal) => {
+    ($name:literal, $value_name:literal, $form:expr, $shape:ident, $($field:ident).+, $help:literal) => {
         Setting {
             name: $name,
             value_name: $value_name,
@@ -95,10 +94,10 @@ macro_rules! applied {
             shape: Shape::$shape,
             effect: Effect::Applied {
                 apply: |config, text| {
-                    config.$($field).+ = <$form as Form<_>>::parse(text)?;
+                    config.$($field).+ = $form.parse(text)?;
                     Ok(())
                 },
-                show: |config| <$form as Form<_>>::show(&config.$($field).+),
+                show: |config| $form.show(&config.$($field).+),
             },
         }
     };
@@ -106,7 +105,7 @@ macro_rules! applied {
 
 /// An address to listen on, or a Unix socket in its place.
 macro_rules! listener {
-    ($name:literal, $form:ident, $address:ident, $socket:ident, $help:literal) => {
+    ($name:literal, $form:expr, $address:ident, $socket:ident, $help:literal) => {
         Setting {
             name: $name,
             value_name: "ADDR",
@@ -117,12 +116,12 @@ macro_rules! listener {
                 apply: |config, text| {
                     config.sockets.$socket = socket_path(text);
                     config.$address =
-                        $form::parse(if config.sockets.$socket.is_some() { ":0" } else { text })?;
+                        $form.parse(if config.sockets.$socket.is_some() { ":0" } else { text })?;
                     Ok(())
                 },
                 show: |config| match &config.sockets.$socket {
                     Some(path) => path.display().to_string(),
-                    None => $form::show(&config.$address),
+                    None => $form.show(&config.$address),
                 },
             },
         }
@@ -165,29 +164,29 @@ const IDENTITY: &str = "a node chooses its id once and keeps it in its data dire
 /// The settings, in the order of `--help` and `config show`.
 #[rustfmt::skip] // A table reads by rows.
 pub(super) static SETTINGS: &[Setting] = &[
-    listener!("tcp-address", Address, tcp_address, tcp,
+    listener!("tcp-address", address, tcp_address, tcp,
         "Address for clients, or the path of a Unix socket; port 0 takes a free one"),
-    listener!("http-address", AddressOrOff, http_address, http,
+    listener!("http-address", Optional(address), http_address, http,
         "Address for HTTP, or the path of a Unix socket; empty turns it off"),
     applied!("data-path", "DIR", PathText, One, data_path,
         "Directory for messages; created if missing, used by one node at a time"),
-    applied!("broadcast-address", "HOST", Hosts, Many, broadcast_addresses,
+    applied!("broadcast-address", "HOST", List(host), Many, broadcast_addresses,
         "Name or address that clients are told to connect to. May be repeated; each client is told the \
          nearest"),
     applied!("broadcast-tcp-port", "PORT", PortOrSame, One, broadcast_tcp_port,
         "TCP port that clients are told; 0 means the one in use"),
     applied!("broadcast-http-port", "PORT", PortOrSame, One, broadcast_http_port,
         "HTTP port that clients are told; 0 means the one in use"),
-    applied!("ui-host", "HOST", Hosts, Many, ui_hosts,
+    applied!("ui-host", "HOST", List(host), Many, ui_hosts,
         "Name under which browsers reach the web UI, if it is that of a proxy. May be repeated"),
-    applied!("notification-http-endpoint", "URL", WebhookOrNone, One, notification_endpoint,
+    applied!("notification-http-endpoint", "URL", Optional(Url), One, notification_endpoint,
         "Where to POST who changed what, in nsqadmin's format; empty sends nothing"),
-    applied!("topology-region", "NAME", Text, One, topology_region, "Region of this node"),
-    applied!("topology-zone", "NAME", Text, One, topology_zone, "Zone of this node"),
-    applied!("gossip-address", "ADDR", AddressOrOff, One, mesh.gossip_address,
+    applied!("topology-region", "NAME", any_text, One, topology_region, "Region of this node"),
+    applied!("topology-zone", "NAME", any_text, One, topology_zone, "Zone of this node"),
+    applied!("gossip-address", "ADDR", Optional(address), One, mesh.gossip_address,
         "UDP address for gossip with other nodes; empty keeps the node on its own. 0.0.0.0:4160 by default \
          once there is a secret"),
-    applied!("mesh-address", "ADDR", Address, One, mesh.mesh_address,
+    applied!("mesh-address", "ADDR", address, One, mesh.mesh_address,
         "UDP address for QUIC connections of other nodes. By default the port after that of \
          --gossip-address"),
     Setting { name: "join", value_name: "HOST[:PORT]", file_key: None, shape: Shape::Many,
@@ -198,7 +197,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Hand over all messages at SIGTERM, as at SIGUSR2: for a node whose disk goes with it"),
     applied!("remember-drain", "BOOL", Word, Switch, remember_drain,
         "Stay drained after a restart; false where a node is only started if it is wanted, as in a StatefulSet"),
-    applied!("cluster-name", "NAME", ClusterName, One, mesh.cluster_name,
+    applied!("cluster-name", "NAME", cluster_name, One, mesh.cluster_name,
         "Nodes talk only to nodes with the same cluster name"),
     Setting { name: "cluster-secret-file", value_name: "FILE", file_key: None, shape: Shape::One,
         help: "File with the secret that all nodes of the cluster share; make one with `bruit key generate`. The \
@@ -215,31 +214,31 @@ pub(super) static SETTINGS: &[Setting] = &[
     pki!("mesh-ca-file", ca, "Your own authorities for connections between nodes, PEM, instead of certificates from the secret"),
     pki!("mesh-cert-file", cert, "This node's certificate from such an authority, PEM, with its chain"),
     pki!("mesh-key-file", key, "The key to --mesh-cert-file, PEM"),
-    applied!("lookupd-http-address", "ADDR", AddressOrOff, One, mesh.lookupd_http_address,
+    applied!("lookupd-http-address", "ADDR", Optional(address), One, mesh.lookupd_http_address,
         "Additional address for nsqlookupd's HTTP API, such as :4161; --http-address serves it too"),
-    applied!("lookupd-tcp-address", "HOST[:PORT]", Peers, Many, classic.lookupds,
+    applied!("lookupd-tcp-address", "HOST[:PORT]", List(peer), Many, classic.lookupds,
         "An nsqlookupd to register at, port 4160 by default. Not needed within a mesh")
         .with_file_key("nsqlookupd_tcp_addresses"),
-    applied!("lookupd-listen-tcp-address", "ADDR", AddressOrOff, One, classic.listen,
+    applied!("lookupd-listen-tcp-address", "ADDR", Optional(address), One, classic.listen,
         "Address where nsqds can register, as at an nsqlookupd; the whole mesh then knows them"),
     applied!("inactive-producer-timeout", "TIME", GoDuration, Duration, classic.inactive_producer_timeout,
         "An nsqd that registered here is dropped after this much silence"),
-    applied!("log-level", "LEVEL", LogLevel, One, log.level, "debug, info, warn, error or fatal"),
+    applied!("log-level", "LEVEL", level, One, log.level, "debug, info, warn, error or fatal"),
     applied!("log-format", "FORMAT", Word, One, log.format, "text, or json for a JSON object in each line"),
-    applied!("log-prefix", "TEXT", LogPrefix, One, log.prefix,
+    applied!("log-prefix", "TEXT", Optional(log_prefix), One, log.prefix,
         "Writes the log in NSQ's format, each line with this before it; empty for bruit's own format"),
     applied!("durability", "LEVEL", Word, One, journal.durability,
         "What OK promises: fsync (on disk) or os (survives a crash of the node, not of the machine)"),
     applied!("topic-durability", "PATTERN=LEVEL", Rules, Many, journal.rules,
         "Durability of the topics that match, where * stands for anything. May be repeated; the first match \
          counts"),
-    applied!("copies", "N", Count, One, copies.copies,
+    applied!("copies", "N", count, One, copies.copies,
         "Nodes that keep each message, this one included; 1 turns copying off"),
-    applied!("copies-synced", "N", Count, One, copies.synced,
+    applied!("copies-synced", "N", count, One, copies.synced,
         "Of these, nodes that have synced a message before OK. With 1, the other copies trail by a moment"),
     applied!("when-alone", "ACT", Word, One, copies.when_alone,
         "While fewer nodes than --copies-synced are there: accept publishes, or refuse them"),
-    applied!("topic-copies", "PATTERN=1", Uncopied, Many, copies.uncopied,
+    applied!("topic-copies", "PATTERN=1", List(Uncopied), Many, copies.uncopied,
         "Topics that stay on this node alone, where * stands for anything, as in metrics.*=1. May be repeated"),
     applied!("hold-copies", "BOOL", Word, Switch, copies.hold, "This node keeps copies for others"),
     applied!("policy", "PATTERN: KEY=VALUE", Policies, Many, policies,
@@ -256,7 +255,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("tls-cert", "FILE", PathOrNone, One, tls.cert,
         "Certificate for TLS and HTTPS (PEM, with its chain); SIGHUP reads it again"),
     applied!("tls-key", "FILE", PathOrNone, One, tls.key, "Key of --tls-cert (PEM)"),
-    applied!("https-address", "ADDRESS", AddressOrOff, One, https_address,
+    applied!("https-address", "ADDRESS", Optional(address), One, https_address,
         "Where HTTPS is served, given a certificate; empty turns it off"),
     applied!("tls-required", "HOW", Word, Switch, tls.required,
         "true: nothing without TLS; tcp-https: plain HTTP stays open; false"),
@@ -267,13 +266,13 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("tls-min-version", "VERSION", Word, One, tls.min_version, "tls1.2 or tls1.3"),
     applied!("snappy", "BOOL", Word, Switch, limits.snappy, "Allow clients to use snappy"),
     applied!("deflate", "BOOL", Word, Switch, limits.deflate, "Allow clients to use deflate"),
-    applied!("max-deflate-level", "N", Count, One, limits.max_deflate_level,
+    applied!("max-deflate-level", "N", count, One, limits.max_deflate_level,
         "Highest compression level of deflate, 1 to 9"),
-    applied!("client-threads", "N", Count, One, client_threads,
+    applied!("client-threads", "N", count, One, client_threads,
         "Threads that encrypt and compress for clients, 1 to 256. With 1, the thread that serves them does"),
-    applied!("max-connections", "N", Count, One, limits.max_connections,
+    applied!("max-connections", "N", count, One, limits.max_connections,
         "Most client connections; further ones are closed at once"),
-    applied!("max-http-connections", "N", Count, One, limits.max_http_connections,
+    applied!("max-http-connections", "N", count, One, limits.max_http_connections,
         "Most HTTP connections at each address; further ones are closed at once"),
     applied!("max-waiting-output", "SIZE", Size, One, limits.max_waiting_output,
         "Most bytes waiting for slow clients in all; beyond that, each gets only as much as it reads"),
@@ -283,16 +282,16 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Time for a new connection to send the first bytes of the protocol"),
     applied!("command-timeout", "TIME", GoDuration, Duration, limits.command_timeout,
         "Time for a client without heartbeats to complete a command; others have two heartbeat intervals"),
-    applied!("max-topics", "N", Count, One, limits.max_topics, "Most topics; one more is refused"),
-    applied!("max-channels", "N", Count, One, limits.max_channels, "Most channels of a topic; one more is refused"),
-    applied!("max-channel-consumers", "N", Count, One, limits.max_channel_consumers,
+    applied!("max-topics", "N", count, One, limits.max_topics, "Most topics; one more is refused"),
+    applied!("max-channels", "N", count, One, limits.max_channels, "Most channels of a topic; one more is refused"),
+    applied!("max-channel-consumers", "N", count, One, limits.max_channel_consumers,
         "Most consumers of a channel; 0 means no limit"),
-    applied!("max-metrics-series", "N", Count, One, limits.max_metrics_series,
+    applied!("max-metrics-series", "N", count, One, limits.max_metrics_series,
         "Most series of topics and channels in /metrics; the rest are counted"),
     applied!("max-msg-size", "SIZE", Size, One, limits.max_msg_size, "Largest message"),
     applied!("max-body-size", "SIZE", Size, One, limits.max_body_size,
         "Largest body of a command, such as MPUB"),
-    applied!("max-rdy-count", "N", Count, One, limits.max_rdy_count,
+    applied!("max-rdy-count", "N", count, One, limits.max_rdy_count,
         "Largest RDY that a consumer may ask for"),
     applied!("msg-timeout", "TIME", GoDuration, Duration, limits.msg_timeout,
         "Deliver a message again if it is not answered within this time"),
@@ -314,9 +313,9 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Shortest output buffer time-out that a client may ask for"),
     applied!("output-buffer-timeout", "TIME", GoDuration, Duration, limits.output_buffer_timeout,
         "Output buffer time-out that clients are told; the node sends as soon as it is idle anyway"),
-    applied!("mem-queue-size", "N", Count, One, limits.mem_queue_size,
+    applied!("mem-queue-size", "N", count, One, limits.mem_queue_size,
         "Messages in line that an #ephemeral topic or channel keeps; the others are on disk and have no such limit"),
-    applied!("auth-http-address", "ADDR", AuthServers, Many, auth.servers,
+    applied!("auth-http-address", "ADDR", List(AuthServer::parse), Many, auth.servers,
         "An authorisation server, host:port or a URL, that says what a client's AUTH allows; of several, \
          another is asked when one does not answer").with_file_key("auth_http_addresses"),
     applied!("auth-http-request-method", "METHOD", Word, One, auth.method,
@@ -334,22 +333,22 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Warn of a queue whose messages nobody has read for this long (`bruit help troubleshooting`)"),
     applied!("warn-behind", "TIME", GoDuration, Duration, alarms.behind,
         "Warn of a channel that grows while more waits than its consumers finish in this time"),
-    applied!("warn-failing", "PERCENT", Count, One, alarms.failing,
+    applied!("warn-failing", "PERCENT", count, One, alarms.failing,
         "Warn of a channel whose consumers fail this percentage of its messages, 1 to 100"),
     applied!("warn-after", "TIME", GoDuration, Duration, alarms.settled,
         "Warn only once a node has run, and a channel has had consumers, for this long"),
     applied!("events", "BOOL", Word, Switch, events, "Record what happens in the mesh in the topic bruit.events"),
-    applied!("statsd-address", "HOST:PORT", HostOrOff, One, statsd.address,
+    applied!("statsd-address", "HOST:PORT", Optional(endpoint), One, statsd.address,
         "Send metrics to this statsd by UDP; empty sends none"),
-    applied!("statsd-prefix", "TEXT", Text, One, statsd.prefix,
+    applied!("statsd-prefix", "TEXT", any_text, One, statsd.prefix,
         "Prefix of the metric names; %s stands for this node"),
     applied!("statsd-interval", "TIME", GoDuration, Duration, statsd.interval, "How often they are sent"),
     applied!("statsd-mem-stats", "BOOL", Word, Switch, statsd.memory,
         "Also send Go's memory metrics, all 0"),
-    applied!("statsd-udp-packet-size", "N", Count, One, statsd.packet_size, "Largest of these datagrams, bytes"),
+    applied!("statsd-udp-packet-size", "N", count, One, statsd.packet_size, "Largest of these datagrams, bytes"),
     applied!("statsd-exclude-ephemeral", "BOOL", Word, Switch, statsd.exclude_ephemeral,
         "Leaves out topics and channels that are #ephemeral"),
-    applied!("e2e-processing-latency-percentile", "N", Percentiles, Many, latency.percentiles,
+    applied!("e2e-processing-latency-percentile", "N", List(percentile), Many, latency.percentiles,
         "Quantile of the time from publishing to FIN to show in /stats, /metrics and statsd, above 0 and up \
          to 1. May be repeated").with_file_key("e2e_processing_latency_percentiles"),
     applied!("e2e-processing-latency-window-time", "TIME", GoDuration, Duration, latency.window,

@@ -3,7 +3,7 @@
 use bruit_layers::{ClientAuth, TlsConfig, TlsRequired};
 use bruit_node::Config;
 
-use super::{Texts, check::within, form::Count};
+use super::{Texts, check::within, form::count};
 
 /// Compression levels of deflate.
 const DEFLATE_LEVELS: std::ops::RangeInclusive<u32> = 1..=9;
@@ -26,7 +26,7 @@ pub(super) fn settle(tls: &mut TlsConfig, texts: &Texts, warnings: &mut Vec<Stri
 /// Report invalid settings in `problems`.
 pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
     let tls = &config.tls;
-    problems.extend(within(Count, "max-deflate-level", config.limits.max_deflate_level, DEFLATE_LEVELS));
+    problems.extend(within(count, "max-deflate-level", config.limits.max_deflate_level, DEFLATE_LEVELS));
     let (one, other) = match (&tls.cert, &tls.key) {
         (Some(_), Some(_)) => return,
         (None, None) => {

@@ -1,6 +1,6 @@
 //! The configuration of authorisation.
 
-use std::{path::PathBuf, time::Duration};
+use std::{fmt, path::PathBuf, time::Duration};
 
 use bruit_wire::Endpoint;
 
@@ -91,6 +91,12 @@ impl AuthServer {
             format!("is not an authorisation server: {text:?} should be host:port or https://host:port/path")
         })?;
         Ok(Self { text: redacted(text), server, target })
+    }
+}
+
+impl fmt::Display for AuthServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 
