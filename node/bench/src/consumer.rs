@@ -18,7 +18,9 @@ use bruit_wire::{
 
 use super::{
     body::Stamp,
-    clock, nsq,
+    clock, join_all,
+    latency::Latencies,
+    nsq,
     socket::{Received, Socket},
     tally::Tally,
 };
@@ -28,7 +30,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The messages that the consumers of one channel wait for together.
 #[derive(Debug)]
-pub(super) struct Arrivals {
+struct Arrivals {
     expected: u64,
     idle_timeout: Duration,
     arrived: AtomicU64,
@@ -36,14 +38,8 @@ pub(super) struct Arrivals {
 }
 
 impl Arrivals {
-    /// Expect `expected` messages, and give up after `idle_timeout` without any.
-    pub(super) fn new(expected: u64, idle_timeout: Duration) -> Arc<Self> {
-        let (arrived, stopped) = (AtomicU64::new(0), AtomicBool::new(false));
-        Arc::new(Self { expected, idle_timeout, arrived, stopped })
-    }
-
     /// Make all consumers of the channel stop soon.
-    pub(super) fn stop(&self) {
+    fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
@@ -52,8 +48,21 @@ impl Arrivals {
     }
 }
 
+/// Which deliveries of a paced run are timed: those that were due from `measured_from` on.
+#[derive(Clone, Copy)]
+pub(super) struct Timing {
+    pub(super) start: Instant,
+    pub(super) measured_from: Instant,
+}
+
+/// A channel and its consumers.
+pub(super) struct Channel {
+    arrivals: Arc<Arrivals>,
+    consumers: Vec<Consumer>,
+}
+
 /// A connection that consumes.
-pub(super) struct Consumer {
+struct Consumer {
     socket: Socket,
     arrivals: Arc<Arrivals>,
     decoder: FrameDecoder,
@@ -64,50 +73,94 @@ pub(super) struct Consumer {
     closing: bool,
 }
 
-/// What a consumer received.
+/// What one consumer received, or all consumers of a channel.
 #[derive(Debug)]
 pub(super) struct Consumed {
     pub(super) tally: Tally,
     /// When the last message that counts arrived, if one did.
     pub(super) last: Option<Instant>,
+    /// From due time to arrival.
+    pub(super) latencies: Latencies,
 }
 
-impl Consumer {
+/// Drain `channels` while this thread runs `publish`, and wait until everything has arrived.
+///
+/// # Errors
+/// `publish` or a consumer has failed.
+pub(super) fn drain_during<T>(
+    channels: Vec<Channel>,
+    timing: Option<Timing>,
+    publish: impl FnOnce() -> Result<T>,
+) -> Result<(T, Vec<Consumed>)> {
+    std::thread::scope(|scope| {
+        let spawn = |consumer: Consumer| scope.spawn(move || consumer.drain(timing));
+        let start = |Channel { arrivals, consumers }| (arrivals, consumers.into_iter().map(spawn).collect());
+        let (arrivals, threads): (Vec<_>, Vec<_>) = channels.into_iter().map(start).unzip();
+        let published = publish().inspect_err(|_| arrivals.iter().for_each(|arrivals| arrivals.stop()))?;
+        let total = |threads| join_all(threads)?.into_iter().reduce(Consumed::merge).context("no consumer");
+        Ok((published, threads.into_iter().map(total).collect::<Result<_>>()?))
+    })
+}
+
+impl Consumed {
+    fn merge(mut self, other: Self) -> Self {
+        self.tally.merge(other.tally);
+        self.latencies.merge(&other.latencies);
+        Self { last: self.last.max(other.last), ..self }
+    }
+}
+
+impl Channel {
+    /// Expect `expected` messages, and give up after `idle_timeout` without any.
+    pub(super) fn new(expected: u64, idle_timeout: Duration) -> Self {
+        let arrivals = Arrivals { expected, idle_timeout, arrived: 0.into(), stopped: false.into() };
+        Self { arrivals: Arc::new(arrivals), consumers: Vec::new() }
+    }
+
     /// Connect and subscribe; nothing is delivered yet. If `run` is given, only its messages count.
     ///
     /// # Errors
     /// The server cannot be reached, or refuses.
-    pub(super) fn open(
+    pub(super) fn subscribe(
+        &mut self,
         address: &str,
         (topic, channel): (&str, &str),
         rdy: u64,
         run: Option<u32>,
-        arrivals: &Arc<Arrivals>,
-    ) -> Result<Self> {
-        let mut socket = Socket::connect(address)?;
+    ) -> Result<()> {
+        let (mut socket, arrivals) = (Socket::connect(address)?, Arc::clone(&self.arrivals));
         nsq::subscribe(&mut socket, topic, channel, rdy)?;
-        Ok(Self {
+        let tally = Tally::new(run, if arrivals.expected == u64::MAX { 0 } else { arrivals.expected });
+        let decoder = FrameDecoder::new(nsq::FRAME_SIZE_MAX);
+        self.consumers.push(Consumer {
             socket,
-            arrivals: Arc::clone(arrivals),
-            decoder: FrameDecoder::new(nsq::FRAME_SIZE_MAX),
-            tally: Tally::new(run, if arrivals.expected == u64::MAX { 0 } else { arrivals.expected }),
+            arrivals,
+            decoder,
+            tally,
             rdy,
             out: Vec::new(),
             closing: false,
-        })
+        });
+        Ok(())
     }
+}
 
+impl Consumer {
     /// Receive and finish messages until all of the channel's messages have arrived or no more arrive, and leave
-    /// once the server has every FIN. `seen` gets each new message and its arrival time.
+    /// once the server has every FIN.
     ///
     /// # Errors
     /// The server sends an error or closes the connection.
-    pub(super) fn drain(mut self, seen: impl FnMut(&Stamp, Instant)) -> Result<Consumed> {
-        let drained = self.receive_all(seen);
-        if drained.is_err() {
-            self.arrivals.stop();
-        }
-        Ok(Consumed { last: drained?, tally: self.tally })
+    fn drain(mut self, timing: Option<Timing>) -> Result<Consumed> {
+        let mut latencies = Latencies::new();
+        let last = self.receive_all(|stamp, at| {
+            let Some(Timing { start, measured_from }) = timing else { return };
+            let due = start + Duration::from_nanos(stamp.intended_ns);
+            if due >= measured_from {
+                latencies.record(at.saturating_duration_since(due), 1);
+            }
+        });
+        Ok(Consumed { last: last.inspect_err(|_| self.arrivals.stop())?, tally: self.tally, latencies })
     }
 
     fn receive_all(&mut self, mut seen: impl FnMut(&Stamp, Instant)) -> Result<Option<Instant>> {
@@ -225,12 +278,12 @@ mod tests {
 
     #[test]
     fn arrivals_are_over_when_all_came_or_when_told() {
-        let arrivals = Arrivals::new(2, Duration::from_secs(1));
+        let arrivals = Channel::new(2, Duration::from_secs(1)).arrivals;
         arrivals.arrived.store(1, Ordering::Relaxed);
         assert!(!arrivals.are_over());
         arrivals.arrived.store(2, Ordering::Relaxed);
         assert!(arrivals.are_over());
-        let stopped = Arrivals::new(2, Duration::from_secs(1));
+        let stopped = Channel::new(2, Duration::from_secs(1)).arrivals;
         stopped.stop();
         assert!(stopped.are_over());
     }

@@ -1,21 +1,18 @@
 //! `bruit bench e2e`: latency from publish to delivery, at a fixed rate.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Args;
 
 use super::{
     ServerArgs, clock,
-    consumer::{Arrivals, Consumed, Consumer},
+    consumer::{Channel, Timing, drain_during},
     dialect::Protocol,
     join_all,
-    latency::Latencies,
-    pace::Schedule,
     process::Meter,
-    publisher::{PublishArgs, Published, Publisher},
+    publisher::{Pace, PublishArgs},
     report::Report,
-    tally::Tally,
 };
 
 /// How often to look for acknowledgements, which are not timed here.
@@ -75,79 +72,34 @@ pub(super) fn measure(args: &E2eArgs) -> Result<Report> {
         tls: false,
     };
     let address = &args.server.nsqd_tcp_address;
-    let arrivals = Arrivals::new(total, args.idle_timeout);
+    let mut channel = Channel::new(total, args.idle_timeout);
     let consume_from = args.consume_from.as_ref().unwrap_or(address);
-    let consumer = Consumer::open(consume_from, (&topic, "bench"), args.rdy, Some(run), &arrivals)?;
+    channel.subscribe(consume_from, (&topic, "bench"), args.rdy, Some(run))?;
     let publishers = publish.open(address, Protocol::Nsq, &topic, run)?;
-    let outcome = exchange(args, publishers, publish.shares(total), consumer, &arrivals)?;
-
-    let E2eArgs { rate, size, rdy, warm_up, .. } = args;
-    let what = format!("PUB, {size} B, {rate} a second, RDY {rdy}, after a warm-up of {warm_up:?}");
-    let seconds = outcome
-        .consumed
-        .last
-        .map_or(Duration::ZERO, |last| last.saturating_duration_since(outcome.measured_from));
-    let mut report = Report::new("e2e", what, (measured, "message"), seconds.as_secs_f64(), &outcome.meter)?;
-    report.latency = outcome.latencies.summary();
-    report.latency_is = "due time to arrival";
-    report.lateness = outcome.published.lateness.summary();
-    let mut tally = Tally::new(Some(run), 0);
-    tally.merge(outcome.consumed.tally);
-    report.add_channel(tally.verdict(Some(total)));
-    Ok(report)
-}
-
-struct Outcome {
-    published: Published,
-    consumed: Consumed,
-    latencies: Latencies,
-    meter: Meter,
-    measured_from: Instant,
-}
-
-fn exchange(
-    args: &E2eArgs,
-    publishers: Vec<Publisher>,
-    shares: Vec<u64>,
-    consumer: Consumer,
-    arrivals: &Arrivals,
-) -> Result<Outcome> {
     // The threads need a moment to start; without it the first messages would be late.
     let start = clock::now() + Duration::from_millis(50);
     let measured_from = start + args.warm_up;
-    std::thread::scope(|scope| {
-        let consuming = scope.spawn(move || {
-            let mut latencies = Latencies::new();
-            let consumed = consumer.drain(|stamp, at| {
-                let due = start + Duration::from_nanos(stamp.intended_ns);
-                if due >= measured_from {
-                    latencies.record(at.saturating_duration_since(due), 1);
-                }
-            })?;
-            Ok((consumed, latencies))
-        });
-        let connections = u64::from(args.connections);
-        let publish = |(connection, (publisher, share)): (usize, (Publisher, u64))| {
-            let connection = connection as u64;
-            let schedule = Schedule { rate: args.rate, batch: 1, connections, connection };
-            scope.spawn(move || publisher.publish_paced(schedule, share, start, ANSWER_PAUSE))
-        };
-        let publishing = publishers.into_iter().zip(shares).enumerate().map(publish).collect();
-        clock::sleep_until(measured_from, false);
-        let meter = Meter::start(&args.server.pid);
-        let published = join_all(publishing);
-        if published.is_err() {
-            arrivals.stop();
-        }
-        let (consumed, latencies) = join_all(vec![consuming])?.remove(0);
-        Ok(Outcome {
-            published: Published::total(published?),
-            consumed,
-            latencies,
-            meter: meter?,
-            measured_from,
+    let pace = Pace::Scheduled { rate: args.rate, start, answer_pause: ANSWER_PAUSE };
+    let timing = Some(Timing { start, measured_from });
+    let ((published, meter), mut consumed) = drain_during(vec![channel], timing, || {
+        std::thread::scope(|scope| {
+            let publishing = scope.spawn(|| publish.run(publishers, total, pace));
+            clock::sleep_until(measured_from, false);
+            let meter = Meter::start(&args.server.pid);
+            Ok((join_all(vec![publishing])?.remove(0), meter?))
         })
-    })
+    })?;
+    let consumed = consumed.remove(0);
+
+    let E2eArgs { rate, size, rdy, warm_up, .. } = args;
+    let what = format!("PUB, {size} B, {rate} a second, RDY {rdy}, after a warm-up of {warm_up:?}");
+    let seconds = consumed.last.map_or(Duration::ZERO, |last| last.saturating_duration_since(measured_from));
+    let mut report = Report::new("e2e", what, (measured, "message"), seconds.as_secs_f64(), &meter)?;
+    report.latency = consumed.latencies.summary();
+    report.latency_is = "due time to arrival";
+    report.lateness = published.lateness.summary();
+    report.add_channel(consumed.tally.verdict(Some(total)));
+    Ok(report)
 }
 
 #[cfg(test)]

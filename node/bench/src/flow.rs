@@ -1,22 +1,17 @@
 //! `bruit bench flow`.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
 
 use super::{
     ServerArgs, clock,
-    consumer::{Arrivals, Consumed, Consumer},
+    consumer::{Channel, drain_during},
     dialect::Protocol,
-    join_all,
     process::Meter,
-    publisher::{PublishArgs, Published, Publisher, Volume},
+    publisher::{Pace, PublishArgs},
     report::Report,
-    tally::Tally,
 };
 
 /// Publishes and consumes at once until all has arrived everywhere. Figures are per published message,
@@ -50,12 +45,6 @@ pub(super) struct FlowArgs {
     idle_timeout: Duration,
 }
 
-/// One channel and its consumers.
-struct Channel {
-    arrivals: Arc<Arrivals>,
-    consumers: Vec<Consumer>,
-}
-
 /// Run the benchmark and report the result.
 ///
 /// # Errors
@@ -63,69 +52,35 @@ struct Channel {
 pub(super) fn measure(args: &FlowArgs) -> Result<Report> {
     let run = clock::run_id();
     let topic = args.topic.clone().unwrap_or_else(|| format!("bench-{run:08x}"));
-    let shares = args.publish.shares(args.count);
-    let messages = shares.iter().sum::<u64>() * u64::from(args.publish.batch);
+    let messages = args.publish.shares(args.count).iter().sum::<u64>() * u64::from(args.publish.batch);
     let channels = open_channels(args, &topic, run, messages)?;
     let publishers = args.publish.open(&args.server.nsqd_tcp_address, Protocol::Nsq, &topic, run)?;
     let meter = Meter::start(&args.server.pid)?;
     let start = clock::now();
-    let (published, consumed) = exchange(publishers, &shares, channels)?;
-    let last = consumed.iter().flatten().filter_map(|consumed| consumed.last).max().unwrap_or(start);
+    let publish = || args.publish.run(publishers, args.count, Pace::Pipelined);
+    let (published, consumed) = drain_during(channels, None, publish)?;
+    let last = consumed.iter().filter_map(|consumed| consumed.last).max().unwrap_or(start);
     let seconds = last.saturating_duration_since(start).as_secs_f64();
     let mut report = Report::new("flow", describe(args), (messages, "message"), seconds, &meter)?;
     report.latency = published.latencies.summary();
     report.latency_is = "command to acknowledgement";
     for consumed in consumed {
-        let mut tally = Tally::new(Some(run), 0);
-        consumed.into_iter().for_each(|consumed| tally.merge(consumed.tally));
-        report.add_channel(tally.verdict(Some(messages)));
+        report.add_channel(consumed.tally.verdict(Some(messages)));
     }
     Ok(report)
 }
 
 /// Subscribe to every channel before anything is published, so that each channel receives everything.
 fn open_channels(args: &FlowArgs, topic: &str, run: u32, messages: u64) -> Result<Vec<Channel>> {
-    (0..args.channels)
-        .map(|number| {
-            let arrivals = Arrivals::new(messages, args.idle_timeout);
-            let channel = format!("bench-{number}");
-            let open = |_| {
-                let address = args.consume_from.as_ref().unwrap_or(&args.server.nsqd_tcp_address);
-                Consumer::open(address, (topic, &channel), args.rdy, Some(run), &arrivals)
-            };
-            let consumers = (0..args.consumers).map(open).collect::<Result<_>>()?;
-            Ok(Channel { arrivals, consumers })
-        })
-        .collect()
-}
-
-/// Start all publishers and consumers, and wait until everything has arrived. The results of consumers are grouped
-/// by channel.
-fn exchange(
-    publishers: Vec<Publisher>,
-    shares: &[u64],
-    channels: Vec<Channel>,
-) -> Result<(Published, Vec<Vec<Consumed>>)> {
-    let arrivals: Vec<_> = channels.iter().map(|channel| Arc::clone(&channel.arrivals)).collect();
-    std::thread::scope(|scope| {
-        let consuming: Vec<Vec<_>> = channels
-            .into_iter()
-            .map(|channel| {
-                let drain = |consumer: Consumer| scope.spawn(move || consumer.drain(|_, _: Instant| ()));
-                channel.consumers.into_iter().map(drain).collect()
-            })
-            .collect();
-        let publish = |(publisher, share): (Publisher, &u64)| {
-            let share = *share;
-            scope.spawn(move || publisher.publish(Volume::Commands(share)))
-        };
-        let published = join_all(publishers.into_iter().zip(shares).map(publish).collect());
-        if published.is_err() {
-            arrivals.iter().for_each(|arrivals| arrivals.stop());
+    let address = args.consume_from.as_ref().unwrap_or(&args.server.nsqd_tcp_address);
+    let open = |number| {
+        let mut channel = Channel::new(messages, args.idle_timeout);
+        for _ in 0..args.consumers {
+            channel.subscribe(address, (topic, &format!("bench-{number}")), args.rdy, Some(run))?;
         }
-        let consumed: Vec<_> = consuming.into_iter().map(join_all).collect();
-        Ok((Published::total(published?), consumed.into_iter().collect::<Result<_>>()?))
-    })
+        Ok(channel)
+    };
+    (0..args.channels).map(open).collect()
 }
 
 fn describe(args: &FlowArgs) -> String {

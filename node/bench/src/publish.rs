@@ -1,6 +1,6 @@
 //! `bruit bench pub`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
@@ -8,10 +8,8 @@ use clap::Args;
 use super::{
     ServerArgs, clock,
     dialect::Protocol,
-    join_all,
-    pace::Schedule,
     process::Meter,
-    publisher::{PublishArgs, Published, Publisher, Volume},
+    publisher::{Pace, PublishArgs},
     report::Report,
 };
 
@@ -51,7 +49,15 @@ pub(super) fn measure(args: &PubArgs) -> Result<Report> {
     let held_before = publishers[0].held()?;
     let meter = Meter::start(&args.server.pid)?;
     let start = clock::now();
-    let published = Published::total(publish_all(args, publishers, start)?);
+    let (count, pace) = match (args.rate, args.duration) {
+        (Some(rate), duration) => {
+            let count = duration.map_or(args.count, |duration| (duration.as_secs_f64() * rate as f64) as u64);
+            (count, Pace::Scheduled { rate, start, answer_pause: Duration::ZERO })
+        }
+        (None, Some(duration)) => (args.count, Pace::Until(start + duration)),
+        (None, None) => (args.count, Pace::Pipelined),
+    };
+    let published = args.publish.run(publishers, count, pace)?;
     let seconds = published.last.saturating_duration_since(start).as_secs_f64();
     let mut report = Report::new("pub", describe(args), (published.messages, "message"), seconds, &meter)?;
     report.latency = published.latencies.summary();
@@ -67,30 +73,6 @@ pub(super) fn measure(args: &PubArgs) -> Result<Report> {
         }
     }
     Ok(report)
-}
-
-fn publish_all(args: &PubArgs, publishers: Vec<Publisher>, start: Instant) -> Result<Vec<Published>> {
-    let batch = u64::from(args.publish.batch);
-    let connections = u64::from(args.publish.connections);
-    let count = match (args.duration, args.rate) {
-        (Some(duration), Some(rate)) => (duration.as_secs_f64() * rate as f64) as u64,
-        _ => args.count,
-    };
-    let shares = args.publish.shares(count);
-    std::thread::scope(|scope| {
-        let spawn = |(connection, publisher): (usize, Publisher)| {
-            let (share, connection) = (shares[connection], connection as u64);
-            scope.spawn(move || match (args.rate, args.duration) {
-                (Some(rate), _) => {
-                    let schedule = Schedule { rate, batch, connections, connection };
-                    publisher.publish_paced(schedule, share, start, Duration::ZERO)
-                }
-                (None, Some(duration)) => publisher.publish(Volume::Until(start + duration)),
-                (None, None) => publisher.publish(Volume::Commands(share)),
-            })
-        };
-        join_all(publishers.into_iter().enumerate().map(spawn).collect())
-    })
 }
 
 fn describe(args: &PubArgs) -> String {

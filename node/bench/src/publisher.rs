@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    io::{self, Write},
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::{Duration, Instant},
 };
@@ -14,9 +15,10 @@ use super::{
     body::{Stamp, blank},
     clock,
     dialect::{Dialect, Protocol, Template},
+    join_all,
     latency::Latencies,
     pace::Schedule,
-    socket::{Received, Sender, Socket},
+    socket::{Received, Socket},
 };
 
 /// A server that sends no acknowledgement for this long hangs.
@@ -50,13 +52,16 @@ pub(super) struct PublishArgs {
     pub(super) tls: bool,
 }
 
-/// How long a connection publishes.
+/// When commands are sent.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Volume {
-    /// Until it has sent this many commands.
-    Commands(u64),
-    /// Until this time.
+pub(super) enum Pace {
+    /// As fast as acknowledgements arrive.
+    Pipelined,
+    /// The same until this time, however many messages that makes.
     Until(Instant),
+    /// So many messages a second from `start` on, however slow the server is. Acknowledgements are read only every
+    /// `answer_pause`, which saves CPU if they are not timed.
+    Scheduled { rate: u64, start: Instant, answer_pause: Duration },
 }
 
 /// A connection that publishes.
@@ -117,6 +122,28 @@ impl PublishArgs {
             .collect()
     }
 
+    /// Publish `messages`, with a thread for each of the `publishers`.
+    ///
+    /// # Errors
+    /// The server refuses a message, hangs, or closes a connection.
+    pub(super) fn run(&self, publishers: Vec<Publisher>, messages: u64, pace: Pace) -> Result<Published> {
+        let (batch, connections) = (self.batch.into(), self.connections.into());
+        let publish = move |(publisher, commands): (Publisher, u64)| match pace {
+            Pace::Pipelined => publisher.publish(commands, None),
+            Pace::Until(end) => publisher.publish(u64::MAX, Some(end)),
+            Pace::Scheduled { rate, start, answer_pause } => {
+                let connection = publisher.next.publisher.into();
+                let schedule = Schedule { rate, batch, connections, connection };
+                let (sent, failed) = Default::default();
+                publisher.publish_paced(&Paced { schedule, commands, start, answer_pause, sent, failed })
+            }
+        };
+        let shares = publishers.into_iter().zip(self.shares(messages));
+        std::thread::scope(|scope| {
+            join_all(shares.map(|share| scope.spawn(move || publish(share))).collect()).map(Published::total)
+        })
+    }
+
     /// How many commands each connection sends, so that together they publish at least `messages`.
     pub(super) fn shares(&self, messages: u64) -> Vec<u64> {
         let commands = messages.div_ceil(self.batch.into());
@@ -126,25 +153,18 @@ impl PublishArgs {
 }
 
 impl Publisher {
-    /// Publish with a full pipeline.
-    ///
-    /// # Errors
-    /// The server refuses a message, hangs, or closes the connection.
-    pub(super) fn publish(mut self, volume: Volume) -> Result<Published> {
+    /// Publish `commands` with a full pipeline, but none after `end`.
+    fn publish(mut self, commands: u64, end: Option<Instant>) -> Result<Published> {
         let mut published = Published::new();
         let mut in_flight: VecDeque<(Instant, u64)> = VecDeque::new();
         let (mut sent, mut unanswered) = (0, 0);
         loop {
-            let wanted = match volume {
-                Volume::Commands(count) => count - sent,
-                Volume::Until(end) if clock::now() < end => u64::MAX,
-                Volume::Until(_) => 0,
-            };
+            let wanted = if end.is_some_and(|end| clock::now() >= end) { 0 } else { commands - sent };
             let mut room = wanted.min(self.pipeline - unanswered);
             while room > 0 {
                 let count = room.min(self.send_at_once);
                 in_flight.push_back((clock::now(), count));
-                self.stamp(count, |_| 0);
+                stamp(&mut self.template, &mut self.next, count, |_| 0);
                 self.socket.send(self.template.commands(count as usize))?;
                 (sent, unanswered, room) = (sent + count, unanswered + count, room - count);
             }
@@ -152,7 +172,7 @@ impl Publisher {
                 published.messages = sent * self.template.batch();
                 return Ok(published);
             }
-            let acknowledged = self.receive()?;
+            let acknowledged = receive(&mut self.socket, &mut *self.dialect, || true, Socket::send)?;
             published.last = clock::now();
             ensure!(acknowledged <= unanswered, "the server acknowledged more than was sent");
             unanswered -= acknowledged;
@@ -160,35 +180,17 @@ impl Publisher {
         }
     }
 
-    /// Publish `commands` at the times of `schedule`, counted from `start`, however slow the server is.
-    /// Acknowledgements are read only every `answer_pause`, which saves CPU if they are not timed.
-    ///
-    /// # Errors
-    /// As [`Self::publish`].
-    pub(super) fn publish_paced(
-        self,
-        schedule: Schedule,
-        commands: u64,
-        start: Instant,
-        answer_pause: Duration,
-    ) -> Result<Published> {
+    /// Send on another thread, and receive on this one.
+    fn publish_paced(self, paced: &Paced) -> Result<Published> {
         let Self { mut socket, mut dialect, mut template, mut next, .. } = self;
-        let sender = Mutex::new(socket.sender()?);
-        let (sent, failed) = (AtomicU64::new(0), AtomicBool::new(false));
-        let (mut published, lateness) = std::thread::scope(|scope| {
-            let pacing = scope.spawn(|| {
-                let paced = Paced { schedule, commands, start, sent: &sent, failed: &failed };
-                paced.send(&mut template, &mut next, &sender)
-            });
-            let acknowledgements = Acknowledgements { schedule, commands, start, sent: &sent, answer_pause };
-            let published = acknowledgements.receive(&mut socket, dialect.as_mut(), &sender);
-            failed.store(published.is_err(), Ordering::Relaxed);
-            let lateness = pacing.join().unwrap_or_else(|_| bail!("the pacing thread panicked"));
-            Ok::<_, anyhow::Error>((published?, lateness?))
-        })?;
-        published.lateness = lateness;
-        published.messages = commands * template.batch();
-        Ok(published)
+        let (sender, messages) = (Mutex::new(socket.sender()?), paced.commands * template.batch());
+        let send = |bytes: &[u8]| sender.lock().write_all(bytes);
+        std::thread::scope(|scope| {
+            let pacing = scope.spawn(|| paced.send(&mut template, &mut next, &send));
+            let published = paced.receive(&mut socket, dialect.as_mut(), &send);
+            let published = published.inspect_err(|_| paced.failed.store(true, Ordering::Relaxed))?;
+            Ok(Published { messages, lateness: join_all(vec![pacing])?.remove(0), ..published })
+        })
     }
 
     /// Return how many messages the server holds, if the protocol can tell.
@@ -198,32 +200,35 @@ impl Publisher {
     pub(super) fn held(&mut self) -> Result<Option<u64>> {
         self.dialect.held(&mut self.socket)
     }
+}
 
-    fn stamp(&mut self, commands: u64, intended_ns: impl Fn(u64) -> u64) {
-        stamp(&mut self.template, &mut self.next, commands, intended_ns);
-    }
-
-    /// Wait for acknowledgements, and return their number.
-    fn receive(&mut self) -> Result<u64> {
-        let since = clock::now();
-        loop {
-            match self.socket.receive()? {
-                Received::Closed => bail!("the server closed the connection before it had acknowledged all"),
-                Received::Nothing => ensure!(
-                    clock::now() - since < ANSWER_TIMEOUT,
-                    "no answer for {} s with commands in flight",
-                    ANSWER_TIMEOUT.as_secs()
-                ),
-                Received::Bytes => {
-                    let mut owed = Vec::new();
-                    let replies = self.dialect.replies(self.socket.unread(), &mut owed)?;
-                    self.socket.consume(replies.consumed);
-                    if !owed.is_empty() {
-                        self.socket.send(&owed)?;
-                    }
-                    if replies.acknowledged > 0 {
-                        return Ok(replies.acknowledged);
-                    }
+/// Wait for acknowledgements, and return their number. Silence is an error only if `is_owed`. Heartbeats are answered by
+/// `send`.
+fn receive(
+    socket: &mut Socket,
+    dialect: &mut dyn Dialect,
+    is_owed: impl Fn() -> bool,
+    send: impl Fn(&mut Socket, &[u8]) -> io::Result<()>,
+) -> Result<u64> {
+    let mut since = clock::now();
+    loop {
+        match socket.receive()? {
+            Received::Closed => bail!("the server closed the connection before it had acknowledged all"),
+            Received::Nothing if !is_owed() => since = clock::now(),
+            Received::Nothing => ensure!(
+                clock::now() - since < ANSWER_TIMEOUT,
+                "no answer for {} s with commands in flight",
+                ANSWER_TIMEOUT.as_secs()
+            ),
+            Received::Bytes => {
+                let mut owed = Vec::new();
+                let replies = dialect.replies(socket.unread(), &mut owed)?;
+                socket.consume(replies.consumed);
+                if !owed.is_empty() {
+                    send(socket, &owed)?;
+                }
+                if replies.acknowledged > 0 {
+                    return Ok(replies.acknowledged);
                 }
             }
         }
@@ -236,7 +241,7 @@ impl Published {
     }
 
     /// Add up what several connections have published.
-    pub(super) fn total(all: Vec<Self>) -> Self {
+    fn total(all: Vec<Self>) -> Self {
         let mut total = Self::new();
         total.last = all.iter().map(|published| published.last).max().unwrap_or(total.last);
         for published in all {
@@ -248,17 +253,21 @@ impl Published {
     }
 }
 
-/// The sending half of a paced connection.
-struct Paced<'a> {
+/// What the sending and the receiving thread of a paced connection share.
+struct Paced {
     schedule: Schedule,
     commands: u64,
     start: Instant,
-    sent: &'a AtomicU64,
-    failed: &'a AtomicBool,
+    answer_pause: Duration,
+    sent: AtomicU64,
+    failed: AtomicBool,
 }
 
-impl Paced<'_> {
-    fn send(&self, template: &mut Template, next: &mut Stamp, sender: &Mutex<Sender>) -> Result<Latencies> {
+/// Writes to the connection, from either thread.
+type Sender<'a> = &'a dyn Fn(&[u8]) -> io::Result<()>;
+
+impl Paced {
+    fn send(&self, template: &mut Template, next: &mut Stamp, send: Sender<'_>) -> Result<Latencies> {
         clock::sharpen_sleep();
         // With a shorter interval between commands, spinning would take a whole core from the server.
         let exact = self.schedule.interval() >= Duration::from_micros(500);
@@ -277,61 +286,26 @@ impl Paced<'_> {
             (0..count).for_each(|i| lateness.record(elapsed.saturating_sub(due_at(i)), 1));
             // Update the count before sending: the acknowledgement must not overtake it.
             self.sent.store(index + count, Ordering::Release);
-            sender.lock().send(template.commands(count as usize))?;
+            send(template.commands(count as usize))?;
             index += count;
         }
         Ok(lateness)
     }
-}
 
-/// The receiving half of a paced connection.
-struct Acknowledgements<'a> {
-    schedule: Schedule,
-    commands: u64,
-    start: Instant,
-    sent: &'a AtomicU64,
-    answer_pause: Duration,
-}
-
-impl Acknowledgements<'_> {
-    fn receive(
-        &self,
-        socket: &mut Socket,
-        dialect: &mut dyn Dialect,
-        sender: &Mutex<Sender>,
-    ) -> Result<Published> {
-        let mut published = Published::new();
-        let mut acknowledged = 0;
-        let mut owed = Vec::new();
+    fn receive(&self, socket: &mut Socket, dialect: &mut dyn Dialect, send: Sender<'_>) -> Result<Published> {
+        let (mut published, mut acknowledged) = (Published::new(), 0);
+        let sent = || self.sent.load(Ordering::Acquire);
         while acknowledged < self.commands {
-            match socket.receive()? {
-                Received::Closed => bail!("the server closed the connection before it had acknowledged all"),
-                Received::Nothing => {
-                    let waits = self.sent.load(Ordering::Acquire) > acknowledged;
-                    let silent = clock::now().saturating_duration_since(published.last) > ANSWER_TIMEOUT;
-                    ensure!(!(waits && silent), "no answer for {} s", ANSWER_TIMEOUT.as_secs());
-                }
-                Received::Bytes => {
-                    let replies = dialect.replies(socket.unread(), &mut owed)?;
-                    socket.consume(replies.consumed);
-                    if !owed.is_empty() {
-                        sender.lock().send(&owed)?;
-                        owed.clear();
-                    }
-                    published.last = clock::now();
-                    let elapsed = published.last.saturating_duration_since(self.start);
-                    let until = acknowledged + replies.acknowledged;
-                    ensure!(
-                        until <= self.sent.load(Ordering::Acquire),
-                        "the server acknowledged more than was sent"
-                    );
-                    for index in acknowledged..until {
-                        published.latencies.record(elapsed.saturating_sub(self.schedule.due_at(index)), 1);
-                    }
-                    acknowledged = until;
-                    clock::sleep_until(published.last + self.answer_pause, false);
-                }
+            let until =
+                acknowledged + receive(socket, dialect, || sent() > acknowledged, |_, bytes| send(bytes))?;
+            published.last = clock::now();
+            ensure!(until <= sent(), "the server acknowledged more than was sent");
+            let elapsed = published.last.saturating_duration_since(self.start);
+            for index in acknowledged..until {
+                published.latencies.record(elapsed.saturating_sub(self.schedule.due_at(index)), 1);
             }
+            acknowledged = until;
+            clock::sleep_until(published.last + self.answer_pause, false);
         }
         Ok(published)
     }

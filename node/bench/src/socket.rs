@@ -44,12 +44,6 @@ pub(super) struct Socket {
     end: usize,
 }
 
-/// Sends on a connection that another thread receives from.
-#[derive(Debug)]
-pub(super) struct Sender {
-    stream: TcpStream,
-}
-
 impl Socket {
     /// Connect to `address` (`host:port`).
     ///
@@ -77,11 +71,11 @@ impl Socket {
     ///
     /// # Errors
     /// No descriptor is left, or the connection is encrypted, which only one thread can do.
-    pub(super) fn sender(&self) -> io::Result<Sender> {
+    pub(super) fn sender(&self) -> io::Result<TcpStream> {
         if self.tls.is_some() {
             return Err(io::Error::other("a schedule (--rate) and --tls do not go together"));
         }
-        Ok(Sender { stream: self.stream.try_clone()? })
+        self.stream.try_clone()
     }
 
     /// Send all of `bytes`. This blocks while the server does not read.
@@ -165,15 +159,5 @@ impl Socket {
         (self.start, self.end) = (0, unread.len());
         self.inbox = unread;
         self.inbox.resize(self.end.max(1024), 0);
-    }
-}
-
-impl Sender {
-    /// Send all of `bytes`. This blocks while the server does not read.
-    ///
-    /// # Errors
-    /// The connection is broken.
-    pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
     }
 }

@@ -7,11 +7,9 @@ use clap::Args;
 
 use super::{
     ServerArgs, clock,
-    consumer::{Arrivals, Consumer},
-    join_all,
+    consumer::{Channel, drain_during},
     process::Meter,
     report::Report,
-    tally::Tally,
 };
 
 /// Drains a channel and checks what comes.
@@ -47,22 +45,15 @@ pub(super) struct SubArgs {
 /// # Errors
 /// The server cannot be reached, refuses, or goes away.
 pub(super) fn measure(args: &SubArgs) -> Result<Report> {
-    let arrivals = Arrivals::new(args.count.unwrap_or(u64::MAX), args.idle_timeout);
+    let mut channel = Channel::new(args.count.unwrap_or(u64::MAX), args.idle_timeout);
     let servers = std::iter::once(&args.server.nsqd_tcp_address).chain(&args.and_from);
-    let consumers: Vec<Consumer> = servers
-        .flat_map(|address| (0..args.connections).map(move |_| address))
-        .map(|address| Consumer::open(address, (&args.topic, &args.channel), args.rdy, None, &arrivals))
-        .collect::<Result<_>>()?;
+    for address in servers.flat_map(|address| (0..args.connections).map(move |_| address)) {
+        channel.subscribe(address, (&args.topic, &args.channel), args.rdy, None)?;
+    }
     let meter = Meter::start(&args.server.pid)?;
     let start = clock::now();
-    let consumed = std::thread::scope(|scope| {
-        let spawn = |consumer: Consumer| scope.spawn(move || consumer.drain(|_, _| ()));
-        join_all(consumers.into_iter().map(spawn).collect())
-    })?;
-    let last = consumed.iter().filter_map(|consumed| consumed.last).max().unwrap_or(start);
-    let mut tally = Tally::new(None, 0);
-    consumed.into_iter().for_each(|consumed| tally.merge(consumed.tally));
-    let verdict = tally.verdict(args.count);
+    let consumed = drain_during(vec![channel], None, || Ok(()))?.1.remove(0);
+    let (last, verdict) = (consumed.last.unwrap_or(start), consumed.tally.verdict(args.count));
     let SubArgs { topic, channel, rdy, .. } = args;
     let connections = args.connections as usize * (1 + args.and_from.len());
     let what = format!("{topic}/{channel}, {connections} connections, RDY {rdy} each, FIN for each message");

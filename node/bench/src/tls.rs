@@ -12,13 +12,8 @@ use bruit_layers::Verifier;
 use rustls::{ClientConfig, ClientConnection, crypto::ring, pki_types::ServerName};
 
 /// The encryption of a connection.
+#[derive(Debug)]
 pub(super) struct Tls(Box<ClientConnection>);
-
-impl std::fmt::Debug for Tls {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Tls")
-    }
-}
 
 impl Tls {
     /// Prepare a handshake with the server at `address`. The first send and the receives after it carry it out.
