@@ -316,7 +316,7 @@ async fn follow_policies(
     policies::warn_of_patterns(config, broker);
     broker.recover_dedupe().await;
     let (mesh, broker, own) = (mesh.clone(), Arc::clone(broker), config.policies.clone());
-    env.background.spawn(Box::pin(policies::follow(mesh, broker, own, followed, exiting.clone())));
+    env.spawn_until(exiting, policies::follow(mesh, broker, own, followed));
 }
 
 /// What clients are told, and what they may do.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bruit_broker::Broker;
-use bruit_config::MeshConfig;
+use bruit_config::{Config, MeshConfig};
 use bruit_env::{BoxFut, Env, Rising};
 use bruit_gossip::{Input, Keyring, Mesh, NodeId, Now, Peer, SealError, Sealer, View};
 use bytes::Bytes;
@@ -131,13 +131,11 @@ impl Saves {
 }
 
 impl Core {
-    #[expect(clippy::too_many_arguments, reason = "the one place that puts the parts together")]
     pub(super) fn new(
-        env: Env,
-        config: MeshConfig,
-        dir: PathBuf,
+        env: &Env,
+        config: &Config,
+        broker: &Arc<Broker>,
         me: Peer,
-        broker: Arc<Broker>,
         pool: Option<Arc<Pool>>,
         state: Machine,
         start: Instant,
@@ -145,11 +143,11 @@ impl Core {
         let view = watch::Sender::new(Arc::new(View::empty(me.id)));
         Self {
             changing_keys: tokio::sync::Mutex::default(),
-            env,
-            config,
-            dir,
+            env: env.clone(),
+            config: config.mesh.clone(),
+            dir: config.data_path.clone(),
             me,
-            broker,
+            broker: Arc::clone(broker),
             pool,
             view,
             views_shown: Rising::default(),

@@ -5,20 +5,14 @@ use std::{io, sync::Arc};
 use bruit_gossip::{LEG_MAX, NodeId, Peer};
 use bruit_wire::peer::Purpose;
 
-use super::{
-    core::Core,
-    quic::{PeerStream, Pool},
-};
+use super::{core::Core, quic::PeerStream};
 
 /// Begin an exchange with a peer, in the background.
 pub(super) fn begin(core: &Arc<Core>, peer: Peer) {
     let core = Arc::clone(core);
     let spawn = Arc::clone(&core.env.background);
     spawn.spawn(Box::pin(async move {
-        let outcome = match &core.pool {
-            Some(pool) => lead(&core, pool, &peer).await,
-            None => Err(io::Error::other("the mesh is off")),
-        };
+        let outcome = lead(&core, &peer).await;
         if let Err(error) = &outcome {
             tracing::debug!("no exchange with {} at {}: {error}", peer.id, peer.mesh());
             if error.kind() == io::ErrorKind::PermissionDenied {
@@ -30,8 +24,8 @@ pub(super) fn begin(core: &Arc<Core>, peer: Peer) {
 }
 
 /// Run an exchange that this node begins. Return the bytes sent in both directions.
-async fn lead(core: &Core, pool: &Pool, peer: &Peer) -> io::Result<u64> {
-    let mut stream = pool.open(peer, Purpose::Exchange).await?;
+async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
+    let mut stream = core.pool()?.open(peer, Purpose::Exchange).await?;
     let first = core.with_mesh(|mesh, now| mesh.exchange_open(now, peer));
     stream.send(&first).await?;
     let second = stream.recv(LEG_MAX).await?;

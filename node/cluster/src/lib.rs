@@ -199,9 +199,7 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
     let remembered = Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
     let names = read(env, dir, saved::CATALOGUE, saved::CATALOGUE_MAX).await?;
     let notes = read(env, dir, saved::NOTES, saved::CATALOGUE_MAX).await?;
-    let mut random = [0; 36];
-    env.entropy.fill(&mut random);
-    let [seed @ .., s0, s1, s2, s3] = random;
+    let [seed @ .., s0, s1, s2, s3] = env.random::<36>();
     let setup = Setup {
         peer,
         about,
@@ -222,16 +220,7 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         keyring,
         dropped: Dropped::default(),
     };
-    let core = Core::new(
-        env.clone(),
-        config.mesh.clone(),
-        dir.clone(),
-        peer,
-        Arc::clone(broker),
-        pool,
-        state,
-        began,
-    );
+    let core = Core::new(env, config, broker, peer, pool, state, began);
     let handle = MeshHandle {
         core: Arc::new(core),
         seeds: Arc::new(Seeds::new(&config.mesh.join, remembered.awaited.clone())),
@@ -263,7 +252,8 @@ fn spawn(
     core.show();
     if let Some(pool) = &core.pool {
         let (pool, mesh) = (Arc::clone(pool), handle.clone());
-        core.env.background.spawn(Box::pin(pool.accept(move |incoming| serve(mesh.clone(), incoming))));
+        let serve: quic::Serve = Arc::new(move |incoming| Box::pin(serve(mesh.clone(), incoming)));
+        core.env.background.spawn(Box::pin(pool.accept(serve)));
     }
     let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
     [
@@ -334,26 +324,18 @@ async fn bind(config: &Config, env: &Env) -> Result<Option<Bound>, MeshError> {
 async fn bind_some(
     env: &Env,
     flag: &'static str,
-    address: SocketAddr,
+    mut address: SocketAddr,
     any_port: bool,
 ) -> Result<(Arc<dyn quinn::AsyncUdpSocket>, u16), MeshError> {
-    let outcome = bind_one(env, flag, address).await;
-    let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
-    match outcome {
-        Err(MeshError::Bind { error, .. }) if any_port && is_taken(&error) => {
-            bind_one(env, flag, SocketAddr::new(address.ip(), 0)).await
-        }
-        outcome => outcome,
+    let bind = async |address| {
+        let net = Arc::clone(&env.net);
+        env.background.run(async move { net.bind_udp(address).await }).await.flatten()
+    };
+    let mut socket = bind(address).await;
+    if any_port && socket.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
+        address.set_port(0);
+        socket = bind(address).await;
     }
-}
-
-async fn bind_one(
-    env: &Env,
-    flag: &'static str,
-    address: SocketAddr,
-) -> Result<(Arc<dyn quinn::AsyncUdpSocket>, u16), MeshError> {
-    let net = Arc::clone(&env.net);
-    let socket = env.background.run(async move { net.bind_udp(address).await }).await.flatten();
     let named = socket.and_then(|socket| Ok((socket.local_addr()?.port(), socket)));
     let (port, socket) = named.map_err(|error| MeshError::Bind { flag, address, error })?;
     Ok((socket, port))
@@ -483,20 +465,9 @@ impl MeshHandle {
         self.core.report(self.trunks.open.load(Relaxed))
     }
 
-    /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk,
-    /// and return whether the name was ever known.
-    pub async fn delete(&self, name: Name) -> bool {
-        let view = self.core.view();
-        let topic = name.topic.as_str();
-        let known = match &name.channel {
-            None => view.knows(topic) || view.was_deleted(topic),
-            Some(channel) => {
-                let channel = channel.as_str();
-                view.knows_channel(topic, channel) || view.channel_was_deleted(topic, channel)
-            }
-        };
+    /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk.
+    pub async fn delete(&self, name: Name) {
         self.change(Input::Delete(name)).await;
-        known
     }
 
     /// Have every other node that holds the name, now or when it is back, do what a user wants.

@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use bruit_broker::{Broker, Policies, Policy, glob_for};
 use bruit_config::Config;
-use bruit_env::exit::Exiting;
 use bruit_gossip::{Input, View};
 use bruit_wire::ChannelName;
-use tokio::select;
 
 use super::MeshHandle;
 
@@ -45,25 +43,15 @@ pub fn warn_of_patterns(config: &Config, broker: &Broker) {
     }
 }
 
-/// Follow the policies until the node exits, from those of the view `followed` on.
-pub async fn follow(
-    mesh: MeshHandle,
-    broker: Arc<Broker>,
-    configured: Vec<Policy>,
-    mut followed: Arc<View>,
-    exit: Exiting,
-) {
+/// Follow the policies, from those of the view `followed` on.
+pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Policy>, mut followed: Arc<View>) {
     loop {
         // Read the count before the view, so that no newer view is missed.
         let shown = mesh.views_shown();
         if !followed.has_policies_of(&mesh.view()) {
             followed = apply(&mesh, &broker, &configured);
         }
-        select! {
-            biased;
-            () = exit.told() => return,
-            () = mesh.view_after(shown) => {}
-        }
+        mesh.view_after(shown).await;
     }
 }
 

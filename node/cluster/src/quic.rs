@@ -21,7 +21,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bruit_env::{Entropy, Env, QuicRuntime, Rising, WallClock};
+use bruit_env::{BoxFut, Env, QuicRuntime, Rising, WallClock};
 use bruit_gossip::{NodeId, Peer};
 use bruit_wire::peer::{Answer, HELLO_HEAD, Hello, Purpose};
 use bytes::Bytes;
@@ -83,6 +83,9 @@ pub(crate) struct PeerStream {
     pub(super) recv: RecvStream,
 }
 
+/// Serves a stream that a peer has opened.
+pub(super) type Serve = Arc<dyn Fn(Incoming) -> BoxFut<'static, ()> + Send + Sync>;
+
 /// A stream that a peer has opened.
 pub(super) struct Incoming {
     pub(super) from: NodeId,
@@ -102,19 +105,14 @@ impl Pool {
         me: NodeId,
         Certificates { server, client, tcp }: Certificates,
     ) -> io::Result<Self> {
-        let seeded = |entropy: &Arc<dyn Entropy>| {
-            let mut seed = [0; 32];
-            entropy.fill(&mut seed);
-            seed
-        };
-        let ids = Arc::new(Mutex::new(StdRng::from_seed(seeded(&env.entropy))));
-        let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &seeded(&env.entropy));
+        let ids = Arc::new(Mutex::new(StdRng::from_seed(env.random())));
+        let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &env.random::<32>());
         let mut config = EndpointConfig::new(Arc::new(reset_key));
-        config.rng_seed(Some(seeded(&env.entropy)));
+        config.rng_seed(Some(env.random()));
         let shared = Arc::clone(&ids);
         config.cid_generator(move || Box::new(SeededIds(Arc::clone(&shared))));
         let runtime = Arc::new(QuicRuntime::new(Arc::clone(&env.background)));
-        let server = prepare_server(server, env, &seeded(&env.entropy));
+        let server = prepare_server(server, env, &env.random());
         let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
         let dial = Mutex::new(prepare_client(client, &ids));
         let (dialled, to_serve) = mpsc::channel(DIALLED_MAX);
@@ -138,9 +136,7 @@ impl Pool {
 
     /// Use other certificates in handshakes from now on. Open connections stay.
     pub(super) fn set_certificates(&self, Certificates { server, client, tcp }: Certificates) {
-        let mut key = [0; 32];
-        self.env.entropy.fill(&mut key);
-        self.endpoint.set_server_config(Some(prepare_server(server, &self.env, &key)));
+        self.endpoint.set_server_config(Some(prepare_server(server, &self.env, &self.env.random())));
         *self.dial.lock() = prepare_client(client, &self.ids);
         *self.tcp.lock() = tcp;
     }
@@ -271,41 +267,28 @@ impl Pool {
 
     /// Accept connections and streams until the endpoint is closed, and hand each stream to `serve`. Either side
     /// may open streams on a connection, whichever side dialled.
-    pub(super) async fn accept<F, S>(self: Arc<Self>, serve: S)
-    where
-        F: Future<Output = ()> + Send + 'static,
-        S: Fn(Incoming) -> F + Clone + Send + Sync + 'static,
-    {
+    pub(super) async fn accept(self: Arc<Self>, serve: Serve) {
         let Some(mut dialled) = self.to_serve.lock().take() else { return };
         loop {
-            let next = select! {
+            let (pool, serve) = (Arc::clone(&self), Arc::clone(&serve));
+            let task: BoxFut<'static, ()> = select! {
                 biased;
-                incoming = self.endpoint.accept() => incoming.map(Box::new).map(Next::Incoming),
-                // Never `None`: the pool holds the sender.
-                Some(dialled) = dialled.recv() => Some(Next::Dialled(dialled)),
-            };
-            let (pool, serve) = (Arc::clone(&self), serve.clone());
-            match next {
-                None => return,
-                Some(Next::Dialled((connection, trust))) => {
-                    self.env.background.spawn(Box::pin(pool.serve_connection(connection, trust, serve)));
-                }
-                Some(Next::Incoming(incoming)) => {
-                    if self.connections.lock().len() >= CONNECTIONS_MAX {
+                incoming = self.endpoint.accept() => match incoming {
+                    None => return,
+                    Some(incoming) if self.connections.lock().len() >= CONNECTIONS_MAX => {
                         incoming.refuse();
                         continue;
                     }
-                    self.env.background.spawn(Box::pin(pool.serve_incoming(*incoming, serve)));
-                }
-            }
+                    Some(incoming) => Box::pin(pool.serve_incoming(incoming, serve)),
+                },
+                // Never `None`: the pool holds the sender.
+                Some((connection, trust)) = dialled.recv() => Box::pin(pool.serve_connection(connection, trust, serve)),
+            };
+            self.env.background.spawn(task);
         }
     }
 
-    async fn serve_incoming<F, S>(self: Arc<Self>, incoming: quinn::Incoming, serve: S)
-    where
-        F: Future<Output = ()> + Send + 'static,
-        S: Fn(Incoming) -> F + Clone + Send + Sync + 'static,
-    {
+    async fn serve_incoming(self: Arc<Self>, incoming: quinn::Incoming, serve: Serve) {
         // Read the mark before the handshake, so that no connection counts as newer than its certificates.
         let trust = self.trust.load(SeqCst);
         match timeout(STEP, async { incoming.accept()?.await }).await {
@@ -319,11 +302,7 @@ impl Pool {
         }
     }
 
-    async fn serve_connection<F, S>(self: Arc<Self>, connection: Connection, trust: u64, serve: S)
-    where
-        F: Future<Output = ()> + Send + 'static,
-        S: Fn(Incoming) -> F + Clone + Send + Sync + 'static,
-    {
+    async fn serve_connection(self: Arc<Self>, connection: Connection, trust: u64, serve: Serve) {
         let proven = tls::peer_id(&connection);
         loop {
             let accepted = select! {
@@ -433,12 +412,6 @@ impl PeerStream {
         let _ = self.send.finish();
         let _ = timeout(STEP, self.send.stopped()).await;
     }
-}
-
-/// A connection for the accepting task to serve.
-enum Next {
-    Incoming(Box<quinn::Incoming>),
-    Dialled(Dialled),
 }
 
 fn lost(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    super::{MeshHandle, core::Core, quic::Pool},
+    super::{MeshHandle, core::Core},
     ANSWER_MAX, NodeKeys, Offer, Operation, Report, apply, distrust,
     envelope::{Refusal, SealedAnswer},
     held,
@@ -62,13 +62,8 @@ impl MeshHandle {
 async fn change(core: &Arc<Core>, operation: Operation) -> Report {
     let view = core.view();
     let down = view.members().iter().filter(|member| member.state == MemberState::Down).count();
-    let live = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
-    let others: Vec<Peer> = view
-        .members()
-        .iter()
-        .filter(|member| live(member.state) && member.peer.id != core.id())
-        .map(|member| member.peer)
-        .collect();
+    let others = view.members().iter().filter(|member| member.is_live() && member.peer.id != core.id());
+    let others: Vec<Peer> = others.map(|member| member.peer).collect();
     if matches!(operation, Operation::Use { .. } | Operation::Remove { .. }) {
         let nodes = ask_all(core, &others, &Operation::List).await;
         if let Some(refused) = objection(&operation, &nodes) {
@@ -142,24 +137,16 @@ async fn ask_all(core: &Arc<Core>, others: &[Peer], operation: &Operation) -> Ve
 }
 
 async fn ask_one(core: &Core, peer: &Peer, operation: &Operation) -> NodeKeys {
-    let outcome = match &core.pool {
-        Some(pool) => timeout(TIMEOUT, request(pool, peer, operation)).await,
-        None => Ok(Err(io::Error::other("the mesh is off"))),
+    let late = |_| io::Error::other(format!("no answer within {} s", TIMEOUT.as_secs()));
+    let (keys, error) = match timeout(TIMEOUT, request(core, peer, operation)).await.map_err(late).flatten() {
+        Ok(Answer { keys, error }) => (keys, error),
+        Err(error) => (Vec::new(), Some(error.to_string())),
     };
-    let answer = match outcome {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(error)) => Answer { keys: Vec::new(), error: Some(error.to_string()) },
-        Err(_) => {
-            let error = format!("no answer within {} s", TIMEOUT.as_secs());
-            Answer { keys: Vec::new(), error: Some(error) }
-        }
-    };
-    let Answer { keys, error } = answer;
     NodeKeys { node: peer.id, address: peer.gossip.to_string(), keys, error }
 }
 
-async fn request(pool: &Pool, peer: &Peer, operation: &Operation) -> io::Result<Answer> {
-    let request = serde_json::to_vec(operation)?;
+async fn request(core: &Core, peer: &Peer, operation: &Operation) -> io::Result<Answer> {
+    let (pool, request) = (core.pool()?, serde_json::to_vec(operation)?);
     let answer = match pool.request(peer, Purpose::Keys, &request, ANSWER_MAX).await {
         // Either side may just have given up the connection. Repeating an operation is harmless.
         Err(_) => pool.request(peer, Purpose::Keys, &request, ANSWER_MAX).await?,

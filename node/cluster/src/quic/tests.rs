@@ -23,14 +23,17 @@ impl Node {
         let keyring = Keyring::new(Secret::new([secret; 32]));
         let certificates = tls::build(&config, &keyring, me, &env).await.unwrap();
         let pool = Arc::new(Pool::new(&env, socket, cluster.to_owned(), me, certificates).unwrap());
-        env.background.spawn(Box::pin(Arc::clone(&pool).accept(|incoming: Incoming| async {
-            let mut stream = incoming.stream;
-            let Ok(blob) = stream.recv(1_000).await else { return };
-            let mirrored: Vec<u8> = blob.iter().rev().copied().collect();
-            // A test that has ended no longer reads.
-            let _ = stream.send(&mirrored).await;
-            stream.finish().await;
-        })));
+        let mirror: Serve = Arc::new(|incoming| {
+            Box::pin(async {
+                let mut stream = incoming.stream;
+                let Ok(blob) = stream.recv(1_000).await else { return };
+                let mirrored: Vec<u8> = blob.iter().rev().copied().collect();
+                // A test that has ended no longer reads.
+                let _ = stream.send(&mirrored).await;
+                stream.finish().await;
+            })
+        });
+        env.background.spawn(Box::pin(Arc::clone(&pool).accept(mirror)));
         let peer = Peer { id: me, generation: 1, renewal: 0, gossip: address, mesh_port: address.port() };
         Self { pool, peer }
     }
