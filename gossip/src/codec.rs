@@ -212,25 +212,13 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 
 /// Read a number of at most ten bytes. Return `None` if it is cut or exceeds 64 bits.
 pub(crate) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0u64;
-    for shift in (0..64).step_by(7) {
-        let byte = take_byte(rest)?;
-        let bits = u64::from(byte & 0x7f);
-        if shift == 63 && bits > 1 {
-            return None;
-        }
-        number |= bits << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
+    let (number, after) = postcard::take_from_bytes(rest).ok()?;
+    *rest = after;
+    Some(number)
 }
 
 pub(crate) fn take_byte(rest: &mut &[u8]) -> Option<u8> {
-    let (&byte, after) = rest.split_first()?;
-    *rest = after;
-    Some(byte)
+    rest.split_off_first().copied()
 }
 
 pub(crate) fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
@@ -240,9 +228,7 @@ pub(crate) fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 pub(crate) fn take_slice<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
-    let (bytes, after) = rest.split_at_checked(len)?;
-    *rest = after;
-    Some(bytes)
+    rest.split_off(..len)
 }
 
 #[cfg(test)]

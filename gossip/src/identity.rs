@@ -197,8 +197,7 @@ fn damaged(bytes: &[u8]) -> IdentityError {
 
 /// Parse sixteen lower-case hex characters, and no other spelling.
 fn parse_hex(text: &str) -> Option<u64> {
-    let is_hex = text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    if is_hex { u64::from_str_radix(text, 16).ok() } else { None }
+    crate::hex::decode(text).map(u64::from_be_bytes)
 }
 
 #[cfg(test)]

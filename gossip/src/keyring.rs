@@ -6,10 +6,13 @@
 
 use std::{fmt, str::FromStr};
 
-use ring::{digest, hkdf};
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    digest, hkdf,
+};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use crate::Secret;
+use crate::{Secret, hex};
 
 /// Most secrets that a node holds at once. A rotation needs two.
 pub const KEYS_MAX: usize = 8;
@@ -192,9 +195,7 @@ impl FromStr for Fingerprint {
     type Err = InvalidFingerprint;
 
     fn from_str(text: &str) -> Result<Self, InvalidFingerprint> {
-        let is_hex = text.len() == 8 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        let number = if is_hex { u32::from_str_radix(text, 16).ok() } else { None };
-        number.map(Self).ok_or(InvalidFingerprint)
+        hex::decode(text).map(u32::from_be_bytes).map(Self).ok_or(InvalidFingerprint)
     }
 }
 
@@ -258,6 +259,24 @@ impl Secret {
         let material = extracted.expand(&info, hkdf::HKDF_SHA256);
         material.and_then(|material| material.fill(&mut key)).expect("32 bytes are not too many");
         key
+    }
+
+    /// Encrypt and authenticate one message. No other message may ever have the same `purpose`.
+    pub fn seal_once(&self, cluster_name: &str, purpose: &str, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+        let (key, nonce) = self.single_use_key(cluster_name, purpose)?;
+        key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes).ok().map(|()| bytes)
+    }
+
+    /// Open what [`seal_once`](Self::seal_once) returned. `None` if it was altered, or sealed with another key.
+    pub fn open_once(&self, cluster_name: &str, purpose: &str, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+        let (key, nonce) = self.single_use_key(cluster_name, purpose)?;
+        Some(key.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?.to_vec())
+    }
+
+    /// A constant nonce is safe: each key seals only once.
+    fn single_use_key(&self, cluster_name: &str, purpose: &str) -> Option<(LessSafeKey, Nonce)> {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &self.derive(cluster_name, purpose)).ok()?;
+        Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))
     }
 
     /// Return the key from which HKDF expands all others.

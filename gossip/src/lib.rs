@@ -25,6 +25,7 @@ mod fact;
 #[cfg(test)]
 mod golden;
 mod health;
+pub mod hex;
 mod identity;
 mod keyring;
 mod mesh;

@@ -2,6 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
+use crate::hex;
+
 /// A cluster's secret: 32 random bytes, written as 64 lower-case hex characters. Never shown by `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret([u8; 32]);
@@ -22,7 +24,7 @@ impl Secret {
     /// Return the text to keep in a file. Anyone who reads it can join the cluster.
     #[must_use]
     pub fn reveal(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&self.0)
     }
 }
 
@@ -42,22 +44,7 @@ impl FromStr for Secret {
 
     /// Read a secret, ignoring white space around it.
     fn from_str(text: &str) -> Result<Self, InvalidSecret> {
-        let text = text.trim().as_bytes();
-        let (digits, rest) = text.as_chunks::<2>();
-        let pairs: [[u8; 2]; 32] = digits.try_into().map_err(|_| InvalidSecret)?;
-        let mut bytes = [0; 32];
-        for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-            *byte = digit(high)? << 4 | digit(low)?;
-        }
-        if rest.is_empty() { Ok(Self(bytes)) } else { Err(InvalidSecret) }
-    }
-}
-
-fn digit(character: u8) -> Result<u8, InvalidSecret> {
-    match character {
-        b'0'..=b'9' => Ok(character - b'0'),
-        b'a'..=b'f' => Ok(character - b'a' + 10),
-        _ => Err(InvalidSecret),
+        hex::decode(text.trim()).map(Self).ok_or(InvalidSecret)
     }
 }
 

@@ -293,7 +293,7 @@ fn ed25519(seed: &[u8; 32]) -> Result<KeyPair, rcgen::Error> {
 /// is sent in the clear.
 fn alpn(cluster_name: &str) -> Vec<Vec<u8>> {
     let hash = ring::digest::digest(&ring::digest::SHA256, cluster_name.as_bytes());
-    let hash: String = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let hash = bruit_gossip::hex::encode(&hash.as_ref()[..8]);
     VERSIONS.rev().map(|version| format!("bruit/{version}/{hash}").into_bytes()).collect()
 }
 

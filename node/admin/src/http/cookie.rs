@@ -16,7 +16,6 @@ use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::Secret;
 use http::{HeaderMap, header::COOKIE};
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 /// How long a browser stays signed in, s.
 const SESSION: u64 = 12 * 3600;
@@ -47,10 +46,8 @@ impl Cookies {
         let (_, value) = pairs.find(|(name, _)| *name == self.name)?;
         let value = BASE64.decode(value).ok()?;
         let (salt, sealed) = value.split_first_chunk()?;
-        let opened = self.keys(salt).into_iter().find_map(|key| {
-            let mut sealed = sealed.to_vec();
-            key.open_in_place(no_nonce(), Aad::empty(), &mut sealed).ok().map(|opened| opened.to_vec())
-        })?;
+        let open = |secret: &Secret| secret.open_once(&self.cluster, &purpose(salt), sealed.to_vec());
+        let opened = self.secrets().iter().find_map(open)?;
         let (made, token) = opened.split_first_chunk()?;
         // The clock of the node that made the cookie may be ahead.
         let age = self.env.wall_ms().abs_diff(u64::from_be_bytes(*made));
@@ -60,9 +57,8 @@ impl Cookies {
     /// The text of `Set-Cookie` that has a browser keep `token`.
     pub(super) fn keep(&self, token: &[u8]) -> Option<String> {
         let salt = self.env.random();
-        let mut sealed = [&self.env.wall_ms().to_be_bytes(), token].concat();
-        let key = self.keys(&salt).into_iter().next()?;
-        key.seal_in_place_append_tag(no_nonce(), Aad::empty(), &mut sealed).ok()?;
+        let content = [&self.env.wall_ms().to_be_bytes(), token].concat();
+        let sealed = self.secrets().first()?.seal_once(&self.cluster, &purpose(&salt), content)?;
         Some(self.set(&BASE64.encode([&salt[..], &sealed].concat()), SESSION))
     }
 
@@ -75,18 +71,14 @@ impl Cookies {
         format!("{}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict", self.name)
     }
 
-    /// The keys that may have sealed the cookie with this salt, first the one that seals now.
-    fn keys(&self, salt: &[u8; SALT_LEN]) -> Vec<LessSafeKey> {
-        let secrets = self.mesh.secrets().unwrap_or_else(|| vec![self.own.clone()]);
-        let purpose = format!("cookies: {}", BASE64.encode(salt));
-        let keys = secrets.iter().map(|secret| secret.derive(&self.cluster, &purpose));
-        keys.filter_map(|key| UnboundKey::new(&CHACHA20_POLY1305, &key).ok()).map(LessSafeKey::new).collect()
+    /// The secrets that may have sealed a cookie, first the one that seals now.
+    fn secrets(&self) -> Vec<Secret> {
+        self.mesh.secrets().unwrap_or_else(|| vec![self.own.clone()])
     }
 }
 
-/// A constant nonce is safe: each key seals one cookie.
-fn no_nonce() -> Nonce {
-    Nonce::assume_unique_for_key([0; NONCE_LEN])
+fn purpose(salt: &[u8; SALT_LEN]) -> String {
+    format!("cookies: {}", BASE64.encode(salt))
 }
 
 #[cfg(test)]

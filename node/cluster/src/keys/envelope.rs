@@ -13,11 +13,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bruit_env::Env;
-use bruit_gossip::{Keyring, Secret};
-use ring::{
-    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
-    hmac,
-};
+use bruit_gossip::{Keyring, Secret, hex};
+use ring::hmac;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::operation::{Operation, Report};
@@ -86,7 +83,7 @@ enum Direction {
 impl Conversation {
     /// Begin a conversation at the tool's end. `nonce` must be random.
     pub fn new(offer: Offer, secret: Secret, nonce: [u8; NONCE_HEX / 2]) -> Self {
-        Self { secret, cluster: offer.cluster, challenge: offer.challenge, nonce: hex(&nonce) }
+        Self { secret, cluster: offer.cluster, challenge: offer.challenge, nonce: hex::encode(&nonce) }
     }
 
     /// Build the body of the request.
@@ -107,34 +104,24 @@ impl Conversation {
         Ok(SealedAnswer { sealed: self.seal(Direction::Answer, serde_json::to_vec(report)?) })
     }
 
-    fn seal(&self, direction: Direction, mut bytes: Vec<u8>) -> String {
-        let sealed = self
-            .key(direction)
-            .and_then(|key| key.seal_in_place_append_tag(no_nonce(), Aad::empty(), &mut bytes).ok());
+    fn seal(&self, direction: Direction, bytes: Vec<u8>) -> String {
+        let sealed = self.secret.seal_once(&self.cluster, &self.purpose(direction), bytes);
         // Sealing fails for no length that fits into memory. If it did, nothing may be sent in the clear.
-        sealed.map_or_else(String::new, |()| hex(&bytes))
+        sealed.map_or_else(String::new, |sealed| hex::encode(&sealed))
     }
 
     fn open<T: DeserializeOwned>(&self, direction: Direction, sealed: &str) -> Option<T> {
-        let mut bytes = unhex(sealed)?;
-        let opened = self.key(direction)?.open_in_place(no_nonce(), Aad::empty(), &mut bytes).ok()?;
-        serde_json::from_slice(opened).ok()
+        let opened = self.secret.open_once(&self.cluster, &self.purpose(direction), hex::decode(sealed)?)?;
+        serde_json::from_slice(&opened).ok()
     }
 
-    fn key(&self, direction: Direction) -> Option<LessSafeKey> {
+    fn purpose(&self, direction: Direction) -> String {
         let direction = match direction {
             Direction::Request => "request",
             Direction::Answer => "answer",
         };
-        let purpose = format!("keys over HTTP: {direction} {} {}", self.challenge, self.nonce);
-        let key = self.secret.derive(&self.cluster, &purpose);
-        UnboundKey::new(&CHACHA20_POLY1305, &key).ok().map(LessSafeKey::new)
+        format!("keys over HTTP: {direction} {} {}", self.challenge, self.nonce)
     }
-}
-
-/// A constant nonce is safe: each key seals only once.
-fn no_nonce() -> Nonce {
-    Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
 /// Issues a node's challenges and checks them.
@@ -159,7 +146,7 @@ impl Challenges {
     pub(super) fn offer(&self, now: Duration, random: [u8; 8]) -> String {
         let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let stamp = [millis.to_be_bytes(), random].concat();
-        hex(&stamp) + &hex(hmac::sign(&self.key, &stamp).as_ref())
+        hex::encode(&stamp) + &hex::encode(hmac::sign(&self.key, &stamp).as_ref())
     }
 
     /// Open a request. Any held secret will do, as everywhere in the mesh.
@@ -197,27 +184,11 @@ impl Challenges {
 
     /// When this node issued a challenge; `None` if it did not.
     fn issued(&self, challenge: &str) -> Option<Duration> {
-        let bytes = unhex(challenge)?;
+        let bytes: Vec<u8> = hex::decode(challenge)?;
         let (stamp, code) = bytes.split_at_checked(STAMP_LEN)?;
         hmac::verify(&self.key, stamp, code).ok()?;
         Some(Duration::from_millis(u64::from_be_bytes(*stamp.first_chunk()?)))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Read lower-case hex, the only spelling accepted.
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |character: u8| match character {
-        b'0'..=b'9' => Some(character - b'0'),
-        b'a'..=b'f' => Some(character - b'a' + 10),
-        _ => None,
-    };
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let bytes = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    if rest.is_empty() { bytes } else { None }
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ static FOLDER: LazyLock<String> = LazyLock::new(|| {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(STYLE.as_bytes());
     hash.update(SCRIPT.as_bytes());
-    hash.finish().as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    bruit_gossip::hex::encode(&hash.finish().as_ref()[..8])
 });
 
 /// What a page of the UI may do: run its own scripts and styles, and talk to the node from which it came. Text never becomes
