@@ -43,13 +43,13 @@ use tokio::{
 
 use self::data::DataDirectory;
 pub use self::data::DataError;
-pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, AuthServer, HttpGuard};
+pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard};
 pub use bruit_admin::listen::ListenError;
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
     Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, ReplicationConfig, Role,
-    SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, Webhook, WhenAlone,
+    SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, WhenAlone,
 };
 
 /// How long connections may take to close when the node stops.

@@ -59,6 +59,23 @@ pub struct HttpServer {
     login: Option<HeaderValue>,
 }
 
+/// A URL in the settings: an authorisation server or a webhook.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Url {
+    /// As it was written, without its password.
+    pub text: String,
+    /// The server's address and scheme.
+    pub server: HttpServer,
+    /// The target of requests: a path, perhaps with a query.
+    pub target: String,
+}
+
+impl Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
 /// Limits on the time and size of an answer.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {

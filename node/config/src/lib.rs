@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::{auth::AuthConfig, http_client::HttpServer};
+use bruit_access::{auth::AuthConfig, http_client::Url};
 pub use bruit_broker::{LatencyConfig, Limits, Policy, ReplicationConfig, WhenAlone};
 pub use bruit_env::Reload;
 use bruit_gossip::{Profile, Secret};
@@ -62,7 +62,7 @@ pub struct Config {
     /// Names of proxies through which browsers open the web UI.
     pub ui_hosts: Vec<String>,
     /// Where to tell who changed what, as nsqadmin does.
-    pub notification_endpoint: Option<Webhook>,
+    pub notification_endpoint: Option<Url>,
     /// Region of this node, echoed to clients.
     pub topology_region: String,
     /// Zone of this node, echoed to clients.
@@ -153,17 +153,6 @@ impl Default for Alarms {
             settled: Duration::from_secs(60),
         }
     }
-}
-
-/// A URL that receives notifications.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Webhook {
-    /// The server.
-    pub server: HttpServer,
-    /// The path with its query.
-    pub target: String,
-    /// The URL as it was given.
-    pub text: String,
 }
 
 /// How the log is written.

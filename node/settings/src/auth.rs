@@ -21,7 +21,7 @@ pub(super) fn check(auth: &AuthConfig, problems: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use bruit_node::AuthServer;
+    use bruit_access::auth::auth_server;
 
     use super::*;
     use crate::form::List;
@@ -53,8 +53,8 @@ mod tests {
     #[test]
     fn values_are_shown_as_they_are_read() {
         for text in ["", "127.0.0.1:4181", "a:1,http://b/x?y=z"] {
-            assert_eq!(List(AuthServer::parse).show(&List(AuthServer::parse).parse(text).unwrap()), text);
+            assert_eq!(List(auth_server).show(&List(auth_server).parse(text).unwrap()), text);
         }
-        assert!(List(AuthServer::parse).parse("a:1,b").unwrap_err().contains("\"b\" should be host:port"));
+        assert!(List(auth_server).parse("a:1,b").unwrap_err().contains("\"b\" should be host:port"));
     }
 }

@@ -9,10 +9,9 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::{HttpServer, redacted};
+use bruit_access::http_client::{HttpServer, Url, redacted};
 use bruit_cluster::GOSSIP_PORT;
 use bruit_journal::DurabilityRule;
-use bruit_node::Webhook;
 use bruit_wire::{Endpoint, InvalidSize, Listening, parse_duration, parse_size, show_duration, show_size};
 
 use super::choice::Word;
@@ -51,8 +50,6 @@ pub(super) struct PortOrSame;
 pub(super) struct Rules;
 /// A file, or empty.
 pub(super) struct PathOrNone;
-/// A URL that receives notifications.
-pub(super) struct Url;
 
 impl<T, F: Form<T>> Form<Option<T>> for Optional<F> {
     fn parse(&self, text: &str) -> Result<Option<T>, String> {
@@ -120,15 +117,9 @@ pub(super) fn host(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-impl Form<Webhook> for Url {
-    fn parse(&self, text: &str) -> Result<Webhook, String> {
-        let (server, target) = HttpServer::parse(text).ok_or("should be a URL such as http://host/path")?;
-        Ok(Webhook { server, target, text: redacted(text) })
-    }
-
-    fn show(&self, value: &Webhook) -> String {
-        value.text.clone()
-    }
+pub(super) fn url(text: &str) -> Result<Url, String> {
+    let (server, target) = HttpServer::parse(text).ok_or("should be a URL such as http://host/path")?;
+    Ok(Url { server, target, text: redacted(text) })
 }
 
 /// The non-empty parts of a comma-separated list.

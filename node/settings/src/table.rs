@@ -2,15 +2,16 @@
 //!
 //! Flags, environment, file and `config show` are all derived from this table, so that they cannot differ.
 
+use bruit_access::auth::auth_server;
 use bruit_gossip::Secret;
-use bruit_node::{AuthServer, Config, Pki};
+use bruit_node::{Config, Pki};
 
 use super::{
     choice::Word,
     figures::percentile,
     form::{
-        Form, GoDuration, List, Optional, PathOrNone, PathText, PortOrSame, Rules, Size, Uncopied, Url,
-        address, any_text, count, endpoint, host, level, log_prefix, peer, socket_path,
+        Form, GoDuration, List, Optional, PathOrNone, PathText, PortOrSame, Rules, Size, Uncopied, address,
+        any_text, count, endpoint, host, level, log_prefix, peer, socket_path, url,
     },
     mesh::{self, cluster_name},
     policies::Policies,
@@ -179,7 +180,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "HTTP port that clients are told; 0 means the one in use"),
     applied!("ui-host", "HOST", List(host), Many, ui_hosts,
         "Name under which browsers reach the web UI, if it is that of a proxy. May be repeated"),
-    applied!("notification-http-endpoint", "URL", Optional(Url), One, notification_endpoint,
+    applied!("notification-http-endpoint", "URL", Optional(url), One, notification_endpoint,
         "Where to POST who changed what, in nsqadmin's format; empty sends nothing"),
     applied!("topology-region", "NAME", any_text, One, topology_region, "Region of this node"),
     applied!("topology-zone", "NAME", any_text, One, topology_zone, "Zone of this node"),
@@ -315,7 +316,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Output buffer time-out that clients are told; the node sends as soon as it is idle anyway"),
     applied!("mem-queue-size", "N", count, One, limits.mem_queue_size,
         "Messages in line that an #ephemeral topic or channel keeps; the others are on disk and have no such limit"),
-    applied!("auth-http-address", "ADDR", List(AuthServer::parse), Many, auth.servers,
+    applied!("auth-http-address", "ADDR", List(auth_server), Many, auth.servers,
         "An authorisation server, host:port or a URL, that says what a client's AUTH allows; of several, \
          another is asked when one does not answer").with_file_key("auth_http_addresses"),
     applied!("auth-http-request-method", "METHOD", Word, One, auth.method,

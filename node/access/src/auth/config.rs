@@ -1,16 +1,16 @@
 //! The configuration of authorisation.
 
-use std::{fmt, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use bruit_wire::Endpoint;
 
-use crate::http_client::{HttpServer, redacted};
+use crate::http_client::{HttpServer, Url, redacted};
 
 /// Where to look up secrets, and what needs one.
 #[derive(Debug, Clone)]
 pub struct AuthConfig {
     /// Authorisation servers. One is asked, and others if it does not answer.
-    pub servers: Vec<AuthServer>,
+    pub servers: Vec<Url>,
     /// How to ask the servers.
     pub method: AuthMethod,
     /// How long connecting to a server may take.
@@ -21,17 +21,6 @@ pub struct AuthConfig {
     pub tokens_file: Option<PathBuf>,
     /// Which parts of the HTTP API need a token.
     pub http: HttpGuard,
-}
-
-/// An authorisation server.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AuthServer {
-    /// The server as it was written, without its password.
-    pub text: String,
-    /// The server's address and scheme.
-    pub server: HttpServer,
-    /// The target of requests: a path, perhaps with a query.
-    pub target: String,
 }
 
 /// How an authorisation server is asked.
@@ -75,29 +64,21 @@ impl AuthConfig {
     }
 }
 
-impl AuthServer {
-    /// Parse a server: a URL, or `host:port`, which means `http://host:port/auth`.
-    ///
-    /// # Errors
-    /// What is wrong with `text`, as the rest of a sentence.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let found = match text.contains("://") {
-            true => HttpServer::parse(text),
-            false => Endpoint::parse(text, None)
-                .ok()
-                .map(|endpoint| (HttpServer::plain(endpoint), "/auth".to_owned())),
-        };
-        let (server, target) = found.ok_or_else(|| {
-            format!("is not an authorisation server: {text:?} should be host:port or https://host:port/path")
-        })?;
-        Ok(Self { text: redacted(text), server, target })
-    }
-}
-
-impl fmt::Display for AuthServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
+/// Parse a server: a URL, or `host:port`, which means `http://host:port/auth`.
+///
+/// # Errors
+/// What is wrong with `text`, as the rest of a sentence.
+pub fn auth_server(text: &str) -> Result<Url, String> {
+    let found = match text.contains("://") {
+        true => HttpServer::parse(text),
+        false => {
+            Endpoint::parse(text, None).ok().map(|endpoint| (HttpServer::plain(endpoint), "/auth".to_owned()))
+        }
+    };
+    let (server, target) = found.ok_or_else(|| {
+        format!("is not an authorisation server: {text:?} should be host:port or https://host:port/path")
+    })?;
+    Ok(Url { text: redacted(text), server, target })
 }
 
 #[cfg(test)]
@@ -114,7 +95,7 @@ mod tests {
             ("https://auth.example:8000/a/b?k=v", "https://auth.example:8000", "/a/b?k=v"),
             ("[::1]:4181", "http://[::1]:4181", "/auth"),
         ] {
-            let found = AuthServer::parse(text).unwrap();
+            let found = auth_server(text).unwrap();
             assert_eq!(
                 (found.server.to_string().as_str(), found.target.as_str()),
                 (server, target),
@@ -122,7 +103,7 @@ mod tests {
             );
         }
         for text in ["", "host", "host:", "host:0", "ftp://host/", "http://u:p@/", "a b:1"] {
-            assert!(AuthServer::parse(text).unwrap_err().contains("should be host:port"), "{text}");
+            assert!(auth_server(text).unwrap_err().contains("should be host:port"), "{text}");
         }
     }
 }

@@ -23,7 +23,7 @@ use bruit_layers::certificates::TlsError;
 use bruit_wire::auth::Grant;
 use tokio::{sync::oneshot, time::Instant};
 
-pub use self::config::{AuthConfig, AuthMethod, AuthServer, HttpGuard};
+pub use self::config::{AuthConfig, AuthMethod, HttpGuard, auth_server};
 use self::{server::Servers, tokens::Tokens};
 
 /// Longest secret that is looked up or sent to a server, in bytes. nsqd allows secrets as long as an MPUB, but no

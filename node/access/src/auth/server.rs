@@ -19,8 +19,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Asker, AuthConfig, AuthMethod, AuthServer, Undecided};
-use crate::http_client::{Bounds, HttpClient, NSQ_MEDIA_TYPE, RequestError, escaped};
+use super::{Asker, AuthConfig, AuthMethod, Undecided};
+use crate::http_client::{Bounds, HttpClient, NSQ_MEDIA_TYPE, RequestError, Url, escaped};
 
 /// Maximum number of open questions, over all connections. Others wait for as long as an answer may take.
 const QUESTIONS_MAX: usize = 256;
@@ -83,8 +83,9 @@ impl Servers {
         Err(Undecided)
     }
 
-    async fn ask_one(&self, server: &AuthServer, asker: &Asker, secret: &[u8]) -> Result<Grant, String> {
-        let question = Question::new(server, self.config.method, asker, secret).into_request()?;
+    async fn ask_one(&self, server: &Url, asker: &Asker, secret: &[u8]) -> Result<Grant, String> {
+        let question = request(server, self.config.method, asker, secret);
+        let question = question.map_err(|error| format!("cannot build the request: {error}"))?;
         let bounds = Bounds {
             connect: self.config.connect_timeout,
             answer: self.config.request_timeout,
@@ -116,50 +117,30 @@ fn understood(answer: &Response<Bytes>) -> Result<Grant, String> {
 }
 
 /// A question as it is sent.
-struct Question {
-    method: AuthMethod,
-    target: String,
-    body: Bytes,
-}
-
-impl Question {
-    fn new(server: &AuthServer, method: AuthMethod, asker: &Asker, secret: &[u8]) -> Self {
-        // Sorted by name, as Go sends them.
-        let tls = if asker.tls { "true" } else { "false" };
-        let ip = asker.ip.to_string();
-        let named: [(&str, &[u8]); 4] = [
-            ("common_name", asker.common_name.as_bytes()),
-            ("remote_ip", ip.as_bytes()),
-            ("secret", secret),
-            ("tls", tls.as_bytes()),
-        ];
-        let mut target = server.target.clone();
-        let mut body = Bytes::new();
-        match method {
-            AuthMethod::Get => {
-                let separator = if target.contains('?') { '&' } else { '?' };
-                let query: Vec<String> =
-                    named.iter().map(|(key, value)| format!("{key}={}", escaped(value))).collect();
-                target.push(separator);
-                target.push_str(&query.join("&"));
-            }
-            AuthMethod::Post => {
-                let lists = named.map(|(key, value)| (key, [String::from_utf8_lossy(value)]));
-                let object: std::collections::BTreeMap<_, _> = lists.into_iter().collect();
-                // Lists of strings always serialise.
-                body = serde_json::to_vec(&object).unwrap_or_default().into();
-            }
+fn request(server: &Url, method: AuthMethod, asker: &Asker, secret: &[u8]) -> http::Result<Request<Bytes>> {
+    // Sorted by name, as Go sends them.
+    let tls = if asker.tls { "true" } else { "false" };
+    let ip = asker.ip.to_string();
+    let named: [(&str, &[u8]); 4] = [
+        ("common_name", asker.common_name.as_bytes()),
+        ("remote_ip", ip.as_bytes()),
+        ("secret", secret),
+        ("tls", tls.as_bytes()),
+    ];
+    let (target, request) = (&server.target, Request::builder().header(ACCEPT, NSQ_MEDIA_TYPE));
+    match method {
+        AuthMethod::Get => {
+            let separator = if target.contains('?') { '&' } else { '?' };
+            let query = named.map(|(key, value)| format!("{key}={}", escaped(value))).join("&");
+            request.uri(format!("{target}{separator}{query}")).body(Bytes::new())
         }
-        Self { method, target, body }
-    }
-
-    fn into_request(self) -> Result<Request<Bytes>, String> {
-        let builder = Request::builder().uri(self.target).header(ACCEPT, NSQ_MEDIA_TYPE);
-        let builder = match self.method {
-            AuthMethod::Get => builder.method("GET"),
-            AuthMethod::Post => builder.method("POST").header(CONTENT_TYPE, "application/json"),
-        };
-        builder.body(self.body).map_err(|error| format!("cannot build the request: {error}"))
+        AuthMethod::Post => {
+            let lists = named.map(|(key, value)| (key, [String::from_utf8_lossy(value)]));
+            let object: std::collections::BTreeMap<_, _> = lists.into_iter().collect();
+            // Lists of strings always serialise.
+            let body = serde_json::to_vec(&object).unwrap_or_default();
+            request.method("POST").uri(target).header(CONTENT_TYPE, "application/json").body(body.into())
+        }
     }
 }
 
@@ -167,25 +148,26 @@ impl Question {
 mod tests {
     use super::*;
 
-    fn question(method: AuthMethod, target: &str) -> Question {
-        let server = AuthServer::parse(target).unwrap();
+    fn question(method: AuthMethod, target: &str) -> Request<Bytes> {
+        let server = crate::auth::auth_server(target).unwrap();
         let asker = Asker { ip: [10, 0, 0, 7].into(), tls: false, common_name: "a b".to_owned() };
-        Question::new(&server, method, &asker, b"s&\xffcret/1")
+        request(&server, method, &asker, b"s&\xffcret/1").unwrap()
     }
 
     #[test]
     fn a_question_is_put_as_nsqd_puts_it() {
         let get = question(AuthMethod::Get, "127.0.0.1:4181");
-        assert_eq!(get.target, "/auth?common_name=a+b&remote_ip=10.0.0.7&secret=s%26%FFcret%2F1&tls=false");
-        assert!(question(AuthMethod::Get, "http://a/x?y=z").target.starts_with("/x?y=z&common_name="));
+        assert_eq!(get.uri(), "/auth?common_name=a+b&remote_ip=10.0.0.7&secret=s%26%FFcret%2F1&tls=false");
+        assert!(
+            question(AuthMethod::Get, "http://a/x?y=z").uri().to_string().starts_with("/x?y=z&common_name=")
+        );
         let post = question(AuthMethod::Post, "http://a/x");
-        assert_eq!(post.target, "/x");
+        assert_eq!(post.uri(), "/x");
         let body =
             r#"{"common_name":["a b"],"remote_ip":["10.0.0.7"],"secret":["s&\ufffdcret/1"],"tls":["false"]}"#;
         let expected: serde_json::Value = serde_json::from_str(body).unwrap();
-        assert_eq!(serde_json::from_slice::<serde_json::Value>(&post.body).unwrap(), expected);
-        let request = post.into_request().unwrap();
-        assert_eq!(request.headers()[ACCEPT], NSQ_MEDIA_TYPE);
-        assert_eq!(request.headers()[CONTENT_TYPE], "application/json");
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(post.body()).unwrap(), expected);
+        assert_eq!(post.headers()[ACCEPT], NSQ_MEDIA_TYPE);
+        assert_eq!(post.headers()[CONTENT_TYPE], "application/json");
     }
 }

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::http_client::{Bounds, HttpClient};
-use bruit_config::{Config, Webhook};
+use bruit_access::http_client::{Bounds, HttpClient, Url};
+use bruit_config::Config;
 use bruit_env::Env;
 use bruit_layers::{
     Layered,
@@ -38,7 +38,7 @@ pub(super) struct AuditLog {
     watch: Arc<Watch>,
     env: Env,
     host: String,
-    webhook: Option<(Webhook, Arc<HttpClient>)>,
+    webhook: Option<(Url, Arc<HttpClient>)>,
 }
 
 /// What nsqadmin sends to `--notification-http-endpoint`.
@@ -134,7 +134,7 @@ impl AuditLog {
         if let Some((webhook, client)) = &self.webhook
             && let Some(body) = self.action(&event, request)
         {
-            let (Webhook { server, target, .. }, client) = (webhook.clone(), Arc::clone(client));
+            let (Url { server, target, .. }, client) = (webhook.clone(), Arc::clone(client));
             self.env.background.spawn(Box::pin(async move {
                 let request = Request::post(&target).header(CONTENT_TYPE, "application/json").body(body);
                 let Ok(request) = request else { return };
