@@ -14,12 +14,12 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use bruit_wire::{Encoding, Endpoint, NotText, TopicName, nsq};
+use bruit_wire::{Encoding, Endpoint, TopicName, nsq};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::{select, sync::mpsc, time::Instant};
 
-use self::input::{Input, Reading};
+use self::input::Input;
 use super::{
     client::{self, Client, Introduction, Options, Reply},
     lines::{Chunk, Format, TooLong},
@@ -119,7 +119,7 @@ pub(super) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         None => args.node.tcp_address().await?,
     };
     let client = Client::connect(&address, &introduction).await?;
-    let Reading { chunks, name, size } = input.read(args.format());
+    let (name, size, chunks) = (input.name.clone(), input.size, input.read(args.format()));
 
     let mut publisher = Publisher {
         client,
@@ -128,9 +128,6 @@ pub(super) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         pace: args.rate.filter(|rate| *rate > 0.0).map(|rate| Pace::new(rate, Instant::now())),
         chunk: Chunk::default(),
         source: name,
-        was_stripped: false,
-        mark: None,
-        foreign: None,
         failure: None,
         sent: VecDeque::new(),
         in_flight: 0,
@@ -191,16 +188,10 @@ struct Publisher {
     topic: TopicName,
     batch: usize,
     pace: Option<Pace>,
-    /// Lines that are read but not sent.
+    /// Lines that are read but not sent, and what was noticed about all lines so far.
     chunk: Chunk,
     /// Where the lines come from; `None` if the messages are arguments.
     source: Option<String>,
-    /// Whether lines ended in `\r\n`.
-    was_stripped: bool,
-    /// The encoding that the byte-order mark of the lines tells, if there is one.
-    mark: Option<Encoding>,
-    /// The first line that is not text.
-    foreign: Option<NotText>,
     /// Why the lines cannot be read to their end.
     failure: Option<io::Error>,
     /// Unanswered commands, oldest first.
@@ -235,10 +226,9 @@ impl Publisher {
             select! {
                 biased;
                 chunk = chunks.recv(), if wants_lines => match chunk {
-                    Some(Ok(chunk)) => {
-                        self.was_stripped |= chunk.was_stripped;
-                        self.mark = chunk.mark;
-                        self.foreign = self.foreign.or(chunk.foreign);
+                    Some(Ok(mut chunk)) => {
+                        chunk.was_stripped |= self.chunk.was_stripped;
+                        chunk.foreign = self.chunk.foreign.or(chunk.foreign);
                         self.chunk = chunk;
                     }
                     Some(Err(error)) => (self.failure, ended) = (Some(error), true),
@@ -263,7 +253,7 @@ impl Publisher {
     fn tell_changes(&self) {
         let source = self.source.as_deref().unwrap_or_default();
         let keeps = "; --delimiter $'\\n' keeps every byte";
-        match self.mark {
+        match self.chunk.mark {
             Some(Encoding::Utf16 { .. }) => {
                 eprintln!("bruit: {source} is in UTF-16; its messages are in UTF-8")
             }
@@ -272,10 +262,10 @@ impl Publisher {
             }
             None => {}
         }
-        if let Some(foreign) = self.foreign {
+        if let Some(foreign) = self.chunk.foreign {
             eprintln!("bruit: {source} is published as it is, but {foreign}");
         }
-        if self.was_stripped {
+        if self.chunk.was_stripped {
             eprintln!(
                 "bruit: the lines of {source} end in \\r\\n, as on Windows; the \\r is left out{keeps}"
             );

@@ -56,14 +56,6 @@ pub(super) struct Missing {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Unread(BTreeMap<String, u64>);
 
-/// Request every queue of the mesh, as JSON.
-///
-/// # Errors
-/// As [`Http::json`].
-pub(super) async fn document(http: &Http) -> anyhow::Result<Value> {
-    http.json("/mesh/queues").await
-}
-
 /// Request the queues of one topic, as JSON. `None` if the mesh does not know the topic.
 ///
 /// # Errors
@@ -75,9 +67,9 @@ pub(super) async fn document_of(http: &Http, topic: &TopicName) -> anyhow::Resul
 /// Request every queue of the mesh.
 ///
 /// # Errors
-/// As [`document`] and [`Queues::read`].
+/// As [`Http::json`] and [`Queues::read`].
 pub(super) async fn all(http: &Http) -> anyhow::Result<Queues> {
-    Queues::read(&document(http).await?)
+    Queues::read(&http.json("/mesh/queues").await?)
 }
 
 /// Return what was `found` about a queue. If the mesh does not know the queue, suggest similar names and stop the command.
@@ -94,7 +86,7 @@ pub(super) async fn known<T>(http: &Http, queue: &QueueName, found: Option<T>) -
 }
 
 impl Queues {
-    /// Read an answer to [`document`].
+    /// Read an answer to `/mesh/queues`.
     ///
     /// # Errors
     /// The document has another form.
@@ -262,7 +254,7 @@ impl Unread {
     }
 }
 
-/// An answer to [`document`]: `orders/billing` with two consumers, and `h4`, which is down.
+/// An answer to `/mesh/queues`: `orders/billing` with two consumers, and `h4`, which is down.
 #[cfg(test)]
 pub(super) fn example() -> Value {
     serde_json::json!({ "node": "000000000000000a", "new": 1,

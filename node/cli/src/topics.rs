@@ -111,7 +111,7 @@ async fn list(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow:
     let output = Output::or_suitable(args.output);
     loop {
         let document = match topic {
-            None => queues::document(&http).await?,
+            None => http.json("/mesh/queues").await?,
             Some(topic) => {
                 queues::known(&http, &QueueName::new(topic, None), queues::document_of(&http, topic).await?)
                     .await?

@@ -10,8 +10,7 @@ use bruit_wire::{
     compress::Compression,
     nsq::{self, FrameType},
 };
-use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
@@ -77,40 +76,16 @@ impl Introduction {
     }
 }
 
-/// What the node has agreed to. Missing fields mean off: a server other than nsqd may omit them.
-#[derive(Debug, Default)]
-struct Granted {
-    tls: bool,
-    snappy: bool,
-    deflate: Option<u32>,
-    wants_token: bool,
-    msg_timeout: Option<Duration>,
-}
-
-impl Granted {
-    fn parse(reply: &[u8]) -> Self {
-        let reply: Value = serde_json::from_slice(reply).unwrap_or_else(|_| json!({}));
-        let is = |name: &str| reply[name] == true;
-        let level = reply["deflate_level"].as_u64().and_then(|level| u32::try_from(level).ok());
-        Self {
-            tls: is("tls_v1"),
-            snappy: is("snappy"),
-            deflate: is("deflate").then(|| level.unwrap_or(LEVEL)),
-            wants_token: is("auth_required"),
-            msg_timeout: reply["msg_timeout"].as_u64().map(Duration::from_millis),
-        }
-    }
-}
-
 impl Client {
     /// Introduce the client, up to the point where commands can be sent.
     pub(super) async fn introduce(&mut self, introduction: &Introduction) -> anyhow::Result<()> {
         nsq::put_identify(self.out(), &introduction.identify());
-        let granted = match timeout(TIMEOUT, self.identify()).await {
+        // Missing fields mean off: a server other than nsqd may omit them.
+        let granted: Value = match timeout(TIMEOUT, self.exchange()).await {
             Ok(Ok((ERROR, text))) => {
                 bail!("the node at {} refuses us: {}", self.address, String::from_utf8_lossy(&text))
             }
-            Ok(Ok((_, reply))) => Granted::parse(&reply),
+            Ok(Ok((_, reply))) => serde_json::from_slice(&reply).unwrap_or_default(),
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                 return Err(self.not_nsq(&error.to_string()));
             }
@@ -120,26 +95,27 @@ impl Client {
                 return Err(self.not_nsq(&format!("no answer to IDENTIFY within {seconds} s")));
             }
         };
-        self.msg_timeout = granted.msg_timeout.unwrap_or(self.msg_timeout);
+        self.msg_timeout = granted["msg_timeout"].as_u64().map_or(self.msg_timeout, Duration::from_millis);
         let access = &introduction.access;
         self.agree(access, &granted).await?;
-        if granted.wants_token {
+        if granted["auth_required"] == true {
             self.authenticate(access.token.as_deref()).await?;
         }
         Ok(())
     }
 
     /// Put the agreed layers around the connection. The node sends `OK` once in each of them.
-    async fn agree(&mut self, access: &Access, granted: &Granted) -> anyhow::Result<()> {
+    async fn agree(&mut self, access: &Access, granted: &Value) -> anyhow::Result<()> {
         let address = self.address.clone();
-        if access.tls && !granted.tls {
+        if access.tls && granted["tls_v1"] != true {
             bail!("the node at {address} has no TLS: give it --tls-cert and --tls-key, or leave out --tls");
         }
         let compression = match access.compression {
             None => None,
-            Some(Compression::Snappy) if granted.snappy => Some(Compression::Snappy),
-            Some(Compression::Deflate { .. }) if granted.deflate.is_some() => {
-                granted.deflate.map(|level| Compression::Deflate { level })
+            Some(Compression::Snappy) if granted["snappy"] == true => Some(Compression::Snappy),
+            Some(Compression::Deflate { .. }) if granted["deflate"] == true => {
+                let level = granted["deflate_level"].as_u64().and_then(|level| level.try_into().ok());
+                Some(Compression::Deflate { level: level.unwrap_or(LEVEL) })
             }
             Some(_) => bail!("the node at {address} does not support this compression: try without it"),
         };
@@ -193,7 +169,7 @@ impl Client {
 
     /// Send everything in `out`, and return the answer. A node that refuses a connection may answer and close it
     /// before everything is sent.
-    async fn identify(&mut self) -> io::Result<(u32, Vec<u8>)> {
+    async fn exchange(&mut self) -> io::Result<(u32, Vec<u8>)> {
         let out = std::mem::take(&mut self.out);
         let sent = match self.conn.writer.write_all(&out).await {
             Ok(()) => self.conn.writer.flush().await,
@@ -225,7 +201,8 @@ impl Client {
             );
         };
         nsq::put_auth(self.out(), token.as_bytes());
-        match self.answer(AUTH_TIMEOUT).await? {
+        let answer = timeout(AUTH_TIMEOUT, self.wait_for(Self::take_frame)).await;
+        match answer.ok().transpose()? {
             Some((FrameType::Response, _)) => Ok(()),
             Some((_, text)) => {
                 bail!("the node at {address} does not take the token: {}", String::from_utf8_lossy(&text))
@@ -233,26 +210,12 @@ impl Client {
             None => bail!("the node at {address} does not say whether it takes the token"),
         }
     }
-
-    /// Return the next frame that is not a heartbeat, or `None` if none arrives in time.
-    async fn answer(&mut self, time_limit: Duration) -> anyhow::Result<Option<(FrameType, Bytes)>> {
-        let answer = timeout(time_limit, async {
-            loop {
-                match self.take_frame()? {
-                    Some((FrameType::Response, body)) if &body[..] == b"_heartbeat_" => {
-                        nsq::put_nop(self.out());
-                    }
-                    Some(frame) => return anyhow::Ok(frame),
-                    None => self.progress().await?,
-                }
-            }
-        });
-        answer.await.map_or(Ok(None), |frame| frame.map(Some))
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn told(options: &[&str]) -> Value {

@@ -227,27 +227,20 @@ impl Client {
     /// # Errors
     /// The received bytes are not NSQ's protocol.
     pub(super) fn take(&mut self) -> anyhow::Result<Option<Reply>> {
-        while let Some((kind, body)) = self.take_frame()? {
-            let reply = match (kind, &body[..]) {
-                (FrameType::Response, b"_heartbeat_") => {
-                    nsq::put_nop(&mut self.out);
-                    continue;
-                }
-                (FrameType::Response, b"OK") => Reply::Ok,
-                (FrameType::Response, b"CLOSE_WAIT") => Reply::CloseWait,
-                (FrameType::Response, other) => {
-                    bail!("the node at {} sent an unexpected response: {other:?}", self.address)
-                }
-                (FrameType::Error, text) => Reply::Error(String::from_utf8_lossy(text).into_owned()),
-                (FrameType::Message, payload) => {
-                    let message = MessageView::parse_payload(payload);
-                    let message = message.ok_or_else(|| self.not_nsq("a message is too short"))?;
-                    Reply::Message(Delivery { id: *message.id, body: body.slice_ref(message.body) })
-                }
-            };
-            return Ok(Some(reply));
-        }
-        Ok(None)
+        let Some((kind, body)) = self.take_frame()? else { return Ok(None) };
+        Ok(Some(match (kind, &body[..]) {
+            (FrameType::Response, b"OK") => Reply::Ok,
+            (FrameType::Response, b"CLOSE_WAIT") => Reply::CloseWait,
+            (FrameType::Response, other) => {
+                bail!("the node at {} sent an unexpected response: {other:?}", self.address)
+            }
+            (FrameType::Error, text) => Reply::Error(String::from_utf8_lossy(text).into_owned()),
+            (FrameType::Message, payload) => {
+                let message = MessageView::parse_payload(payload);
+                let message = message.ok_or_else(|| self.not_nsq("a message is too short"))?;
+                Reply::Message(Delivery { id: *message.id, body: body.slice_ref(message.body) })
+            }
+        }))
     }
 
     /// Wait for the next reply.
@@ -255,23 +248,40 @@ impl Client {
     /// # Errors
     /// As [`Client::take`] and [`Client::progress`].
     pub(super) async fn next(&mut self) -> anyhow::Result<Reply> {
+        self.wait_for(Self::take).await
+    }
+
+    /// End a subscription, and wait until the node has seen everything that was sent.
+    pub(super) async fn close(&mut self) -> anyhow::Result<()> {
+        nsq::put_close(&mut self.out);
+        while self.next().await? != Reply::CloseWait {}
+        Ok(())
+    }
+
+    async fn wait_for<T>(&mut self, take: fn(&mut Self) -> anyhow::Result<Option<T>>) -> anyhow::Result<T> {
         loop {
-            if let Some(reply) = self.take()? {
+            if let Some(reply) = take(self)? {
                 return Ok(reply);
             }
             self.progress().await?;
         }
     }
 
+    /// Take the next frame that is not a heartbeat, if it has arrived.
     fn take_frame(&mut self) -> anyhow::Result<Option<(FrameType, Bytes)>> {
-        let decoded = FrameDecoder::new(FRAME_MAX).decode(&self.received);
-        let Some((frame, consumed)) = decoded.map_err(|error| self.not_nsq(&error.to_string()))? else {
-            return Ok(None);
-        };
-        let (kind, header) = (frame.kind, consumed - frame.body.len());
-        let mut bytes = self.received.split_to(consumed).freeze();
-        bytes.advance(header);
-        Ok(Some((kind, bytes)))
+        let decoder = FrameDecoder::new(FRAME_MAX);
+        while let Some((frame, consumed)) =
+            decoder.decode(&self.received).map_err(|error| self.not_nsq(&error.to_string()))?
+        {
+            let (kind, header) = (frame.kind, consumed - frame.body.len());
+            let mut bytes = self.received.split_to(consumed).freeze();
+            bytes.advance(header);
+            if kind != FrameType::Response || &bytes[..] != b"_heartbeat_" {
+                return Ok(Some((kind, bytes)));
+            }
+            nsq::put_nop(&mut self.out);
+        }
+        Ok(None)
     }
 
     fn lost(&self, why: &str) -> anyhow::Error {

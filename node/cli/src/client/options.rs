@@ -134,18 +134,12 @@ impl Options {
         let shown = cert.zip(named("tls_key", "consumer-opt tls_key"));
         let authorities = named("tls_root_ca_file", "consumer-opt tls_root_ca_file");
         let anyone = self.flag("tls_insecure_skip_verify")?;
-        let mut access = match authorities.is_some() || shown.is_some() || anyone.is_some() {
-            false => access,
-            true => {
-                let Trust { authorities: theirs, shown: other, anyone: all } = access.trust.clone();
-                let trust = Trust {
-                    authorities: authorities.or(theirs),
-                    shown: shown.or(other),
-                    anyone: anyone.unwrap_or(all),
-                };
-                access.trusting(trust)
-            }
-        };
+        let chosen = access.trust.clone();
+        let mut access = access.trusting(Trust {
+            authorities: authorities.or(chosen.authorities),
+            shown: shown.or(chosen.shown),
+            anyone: anyone.unwrap_or(chosen.anyone),
+        });
         access.tls = self.flag("tls_v1")?.unwrap_or(access.tls);
         if let Some(secret) = self.text("auth_secret") {
             access.token = Some(secret.to_owned());

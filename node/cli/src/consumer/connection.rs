@@ -112,11 +112,7 @@ async fn close(mut client: Client, mut answered: mpsc::UnboundedReceiver<Answer>
     while let Ok(answer) = answered.try_recv() {
         put(&mut client, answer, &mut 0);
     }
-    nsq::put_close(client.out());
-    let grace = timeout(GRACE_PERIOD, async {
-        while client.next().await? != Reply::CloseWait {}
-        anyhow::Ok(())
-    });
+    let grace = timeout(GRACE_PERIOD, client.close());
     grace.await.map_err(|_| anyhow!("the node does not confirm that the messages are finished"))?
 }
 

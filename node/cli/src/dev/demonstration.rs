@@ -119,9 +119,7 @@ async fn receive(address: &Endpoint, topic: &TopicName, body: &[u8]) -> anyhow::
             other => bail!("the node answered the subscription with {other:?}"),
         }
     }
-    nsq::put_close(client.out());
-    while client.next().await? != Reply::CloseWait {}
-    Ok(())
+    client.close().await
 }
 
 async fn connect(address: &Endpoint) -> anyhow::Result<Client> {

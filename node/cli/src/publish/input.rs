@@ -13,23 +13,17 @@ use tokio::{runtime::Handle, sync::mpsc};
 use super::super::lines::{self, Chunk, Format};
 
 /// An input that is not read yet.
-pub(super) enum Input {
-    Arguments(Chunk),
-    Lines {
-        source: Box<dyn Read + Send>,
-        name: String,
-        /// Bytes, if known.
-        size: Option<u64>,
-    },
-}
-
-/// An input that is being read.
-pub(super) struct Reading {
-    pub(super) chunks: mpsc::Receiver<io::Result<Chunk>>,
+pub(super) struct Input {
+    source: Source,
     /// Where the lines come from. `None` for arguments.
     pub(super) name: Option<String>,
     /// Bytes, if known.
     pub(super) size: Option<u64>,
+}
+
+enum Source {
+    Arguments(Chunk),
+    Lines(Box<dyn Read + Send>),
 }
 
 impl Input {
@@ -42,7 +36,7 @@ impl Input {
         if let Some(place) = messages.iter().position(|message| message.is_empty()) {
             bail!("message {} is empty, which NSQ does not allow: write some text", place + 1);
         }
-        Ok(Self::Arguments(Chunk::of(&messages, skip)))
+        Ok(Self { source: Source::Arguments(Chunk::of(&messages, skip)), name: None, size: None })
     }
 
     /// Open a file.
@@ -55,7 +49,7 @@ impl Input {
         let file = fs::OpenOptions::new().read(true).open(path).with_context(wrong)?;
         let metadata = file.metadata().with_context(wrong)?;
         let size = metadata.is_file().then_some(metadata.len());
-        Ok(Self::Lines { source: Box::new(file), name, size })
+        Ok(Self { source: Source::Lines(Box::new(file)), name: Some(name), size })
     }
 
     /// Use standard input.
@@ -63,22 +57,19 @@ impl Input {
         if io::stdin().is_terminal() {
             eprintln!("bruit: every line that you type is published; end with Ctrl-D");
         }
-        Self::Lines { source: Box::new(io::stdin()), name: "standard input".to_owned(), size: None }
+        Self { source: Source::Lines(Box::new(io::stdin())), name: Some("standard input".into()), size: None }
     }
 
     /// Start to read, on a runtime. Do this only with a connection: whoever tries again needs what is not read yet.
-    pub(super) fn read(self, format: Format) -> Reading {
+    pub(super) fn read(self, format: Format) -> mpsc::Receiver<io::Result<Chunk>> {
         let (sender, chunks) = mpsc::channel(2);
-        match self {
-            Self::Arguments(chunk) => {
-                // There is room for two.
-                let _ = sender.try_send(Ok(chunk));
-                Reading { chunks, name: None, size: None }
-            }
-            Self::Lines { source, name, size } => {
+        match self.source {
+            // There is room for two.
+            Source::Arguments(chunk) => drop(sender.try_send(Ok(chunk))),
+            Source::Lines(source) => {
                 Handle::current().spawn_blocking(move || lines::read(source, format, &sender));
-                Reading { chunks, name: Some(name), size }
             }
         }
+        chunks
     }
 }

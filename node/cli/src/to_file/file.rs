@@ -6,6 +6,7 @@ use std::{
     io::{self, BufWriter, Write},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use anyhow::Context;
@@ -35,17 +36,11 @@ struct Current {
     opened: Instant,
 }
 
-enum Output {
-    Plain(BufWriter<File>),
-    Gzip(Box<Gzip>),
-}
-
-/// A file of gzip members, one for each sync, so that synced messages can be read.
-struct Gzip {
-    /// Present while no member is open.
-    file: Option<BufWriter<File>>,
-    member: Option<GzEncoder<BufWriter<File>>>,
-    level: Compression,
+/// A plain file, or one with a gzip member for each sync, so that synced messages can be read.
+struct Output {
+    file: BufWriter<Arc<File>>,
+    level: Option<Compression>,
+    member: Option<GzEncoder<Arc<File>>>,
 }
 
 impl<'a> TopicFile<'a> {
@@ -177,39 +172,19 @@ impl<'a> TopicFile<'a> {
 
 impl Output {
     fn new(file: File, level: Option<Compression>) -> Self {
-        let file = BufWriter::new(file);
-        match level {
-            None => Self::Plain(file),
-            Some(level) => Self::Gzip(Box::new(Gzip { file: Some(file), member: None, level })),
-        }
+        Self { file: BufWriter::new(Arc::new(file)), level, member: None }
     }
 
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        match self {
-            Self::Plain(file) => file.write_all(bytes),
-            Self::Gzip(gzip) => {
-                let Gzip { file, member, level } = &mut **gzip;
-                if let Some(file) = file.take() {
-                    *member = Some(GzEncoder::new(file, *level));
-                }
-                member.as_mut().ok_or_else(ended)?.write_all(bytes)
-            }
-        }
+        let Some(level) = self.level else { return self.file.write_all(bytes) };
+        let begin = || GzEncoder::new(Arc::clone(self.file.get_ref()), level);
+        self.member.get_or_insert_with(begin).write_all(bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let file = match self {
-            Self::Plain(file) => file,
-            Self::Gzip(gzip) => {
-                let Gzip { file, member, .. } = &mut **gzip;
-                if let Some(member) = member.take() {
-                    *file = Some(member.finish()?);
-                }
-                file.as_mut().ok_or_else(ended)?
-            }
-        };
-        file.flush()?;
-        file.get_ref().sync_all()
+        self.member.take().map(GzEncoder::finish).transpose()?;
+        self.file.flush()?;
+        self.file.get_ref().sync_all()
     }
 }
 
@@ -220,10 +195,6 @@ fn end_last_line(path: &Path, mut file: &File, length: u64) -> io::Result<()> {
         File::open(path)?.read_exact_at(&mut last, length - 1)?;
     }
     if &last == b"\n" { Ok(()) } else { file.write_all(b"\n") }
-}
-
-fn ended() -> io::Error {
-    io::Error::other("an earlier write failed")
 }
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
