@@ -24,7 +24,7 @@ use bruit_clients::ServerFacts;
 use bruit_cluster::{MeshHandle, policies};
 use bruit_config::{NSQ_VERSION, Ports};
 use bruit_env::{
-    BoxFut, Env,
+    BoxFut, Env, Listener,
     exit::{self, Exit, Exiting},
 };
 use bruit_gossip::NodeId;
@@ -219,15 +219,11 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let copies = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await;
     let copies = copies.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !copies.is_alone());
-    let retired = retire_on_request(&config, &env, &broker, &mesh, &copies, &exiting);
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
-    let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
-    let registry_address = serve_registry(registry, &config, &env, &mesh, lookup_port, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {
         env.background.spawn(Box::pin(reload_on_request(acceptor, config.reload.clone(), exiting.clone())));
     }
-    let facts = server_facts(&config, &env, auth.clone(), acceptor);
     let config = Arc::new(config);
     let figures = Sources {
         started: env.wall.now(),
@@ -241,6 +237,10 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         copies,
         auth,
     };
+    let retired = retire_on_request(&figures, &exiting);
+    let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
+    let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));
+    let facts = server_facts(&figures, acceptor);
     health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
     let state = HttpState::new(figures, lookups, ports);
@@ -320,17 +320,13 @@ async fn follow_policies(
 }
 
 /// What clients are told, and what they may do.
-fn server_facts(
-    config: &Config,
-    env: &Env,
-    auth: Option<Arc<Auth>>,
-    acceptor: Option<Arc<TlsAcceptor>>,
-) -> Arc<ServerFacts> {
+fn server_facts(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>) -> Arc<ServerFacts> {
+    let Sources { config, env, auth, .. } = node;
     Arc::new(ServerFacts {
         limits: config.limits.clone(),
         version: NSQ_VERSION,
         place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
-        auth,
+        auth: auth.clone(),
         acceptor,
         threads: env.client_threads.clone(),
         tls_required: config.tls.required != TlsRequired::No,
@@ -346,20 +342,12 @@ async fn stays_retired(config: &Config, env: &Env) -> std::io::Result<bool> {
 }
 
 /// Have the node retire once it is asked to. The result tells that it has.
-fn retire_on_request(
-    config: &Config,
-    env: &Env,
-    broker: &Arc<Broker>,
-    mesh: &MeshHandle,
-    copies: &Arc<Replication>,
-    exiting: &Exiting,
-) -> oneshot::Receiver<()> {
+fn retire_on_request(node: &Sources, exiting: &Exiting) -> oneshot::Receiver<()> {
     let (done, retired) = oneshot::channel();
-    let (env, broker, mesh, copies) = (env.clone(), Arc::clone(broker), mesh.clone(), Arc::clone(copies));
-    let background = Arc::clone(&env.background);
+    let Sources { config, env, broker, mesh, copies, .. } = node.clone();
     let retiring = Retiring { env, broker, mesh, copies };
     let (dir, asked) = (Arc::from(config.data_path.as_path()), config.retire.clone());
-    background.spawn(Box::pin(retiring.run(dir, asked, exiting.clone(), done)));
+    node.env.background.spawn(Box::pin(retiring.run(dir, asked, exiting.clone(), done)));
     retired
 }
 
@@ -378,7 +366,7 @@ fn warn_of_open_http(config: &Config, http: Option<SocketAddr>, mesh: Option<&Me
 async fn listen_to_clients(
     config: &Config,
     env: &Env,
-) -> Result<(Option<Box<dyn bruit_env::Listener>>, SocketAddr), RunError> {
+) -> Result<(Option<Box<dyn Listener>>, SocketAddr), RunError> {
     let address = Address::either(config.sockets.tcp.clone(), config.tcp_address);
     let tcp = match config.role {
         Role::Node => Some(listen(env, address, "tcp").await?),
@@ -388,18 +376,10 @@ async fn listen_to_clients(
     Ok((tcp, bound.unwrap_or(SocketAddr::new(config.tcp_address.ip(), 0))))
 }
 
-/// Let classic nsqds register if a listener was opened, and return its address.
-fn serve_registry(
-    listener: Option<Box<dyn bruit_env::Listener>>,
-    config: &Config,
-    env: &Env,
-    mesh: &MeshHandle,
-    http_port: u16,
-    exiting: &Exiting,
-) -> Option<SocketAddr> {
-    let listener = listener?;
-    let address = listener.local_addr().ok();
-    let registry = Registry::new(config, env, mesh, http_port, &*listener);
-    env.background.spawn(Box::pin(registry.serve(listener, exiting.clone())));
+/// Let classic nsqds register at a listener, and return its address.
+fn serve_registry(node: &Sources, tcp: Box<dyn Listener>, http: u16, exit: &Exiting) -> Option<SocketAddr> {
+    let address = tcp.local_addr().ok();
+    let registry = Registry::new(&node.config, &node.env, &node.mesh, http, &*tcp);
+    node.env.spawn_until(exit, registry.serve(tcp, exit.clone()));
     address
 }

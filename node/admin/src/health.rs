@@ -5,7 +5,7 @@ use std::time::Duration;
 use bruit_config::Supervisor;
 use bruit_env::exit::Exiting;
 use serde::Serialize;
-use tokio::{sync::oneshot, time::sleep};
+use tokio::time::sleep;
 
 use crate::figures::Sources;
 
@@ -55,15 +55,7 @@ pub fn supervise(node: &Sources, exit: &Exiting) {
 
 /// Each report also waits for the data plane, so reports stop if either thread hangs.
 async fn report(node: Sources, supervisor: Supervisor) {
-    loop {
-        let (answer, answered) = oneshot::channel();
-        node.env.spawn.spawn(Box::pin(async move {
-            // The receiver is gone if the node has exited.
-            let _ = answer.send(());
-        }));
-        if answered.await.is_err() {
-            return;
-        }
+    while node.env.spawn.run(async {}).await.is_ok() {
         (supervisor.report)(&status(&node));
         sleep(supervisor.interval).await;
     }

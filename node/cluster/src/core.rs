@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::quic::Pool;
+use super::{quic::Pool, report::MeshReport};
 
 /// Log the senders of refused packets at most this often.
 const NAMED_EVERY: Duration = Duration::from_secs(60);
@@ -61,7 +61,8 @@ pub(super) struct Core {
     pub(super) silent: Mutex<BTreeSet<NodeId>>,
     /// Whether the node has left the mesh. It then joins no other node until told to.
     pub(super) left: AtomicBool,
-    pub(super) traffic: Traffic,
+    /// Counters of the gossip socket. A report adds the other figures.
+    pub(super) traffic: Mutex<MeshReport>,
     start: Instant,
 }
 
@@ -71,17 +72,6 @@ pub(super) struct Machine {
     pub(super) sealer: Sealer,
     pub(super) keyring: Keyring,
     pub(super) dropped: Dropped,
-}
-
-/// Counters of the gossip socket.
-#[derive(Default)]
-pub(super) struct Traffic {
-    pub(super) packets_in: AtomicU64,
-    pub(super) packets_out: AtomicU64,
-    pub(super) bytes_in: AtomicU64,
-    pub(super) bytes_out: AtomicU64,
-    /// Packets that the operating system did not accept.
-    pub(super) unsent: AtomicU64,
 }
 
 /// Dropped packets, by reason.
@@ -159,7 +149,7 @@ impl Core {
             answerer: OnceLock::new(),
             silent: Mutex::default(),
             left: AtomicBool::new(false),
-            traffic: Traffic::default(),
+            traffic: Mutex::default(),
             start,
         }
     }
@@ -195,6 +185,18 @@ impl Core {
 
     pub(super) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.borrow())
+    }
+
+    pub(super) fn report(&self, tcp_connections: u64) -> MeshReport {
+        let mut report = MeshReport { tcp_connections, ..self.traffic.lock().clone() };
+        if let Some(pool) = &self.pool {
+            report.enabled = true;
+            report.quic_connections = pool.connections() as u64;
+            report.handshakes_failed = pool.handshakes_failed.load(Relaxed);
+            report.other_cluster = pool.other_cluster.load(Relaxed);
+        }
+        let (now, state) = (self.now(), self.state.lock());
+        MeshReport { mesh: state.mesh.stats(now), dropped_packets: state.dropped.counts.clone(), ..report }
     }
 
     pub(super) const fn id(&self) -> NodeId {

@@ -1,10 +1,6 @@
 //! The gossip task: it owns the socket and does what the machine asks for.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_broker::ChangedNames;
 use bruit_env::exit::Exiting;
@@ -124,8 +120,8 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
     let mut state = core.state.lock();
     let state = &mut *state;
     socket.drain(|from, packet| {
-        core.traffic.packets_in.fetch_add(1, Relaxed);
-        core.traffic.bytes_in.fetch_add(packet.len() as u64, Relaxed);
+        core.traffic.lock().packets_in += 1;
+        core.traffic.lock().sealed_bytes_in += packet.len() as u64;
         match state.sealer.open(from, packet) {
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);
@@ -168,10 +164,10 @@ pub(super) fn act(core: &Arc<Core>, socket: Option<&Datagrams>, local: &mut Loca
 fn send(core: &Core, socket: Option<&Datagrams>, to: SocketAddr, sealed: &[u8]) {
     let Some(socket) = socket else { return };
     if socket.send(to, sealed) {
-        core.traffic.packets_out.fetch_add(1, Relaxed);
-        core.traffic.bytes_out.fetch_add(sealed.len() as u64, Relaxed);
+        core.traffic.lock().packets_out += 1;
+        core.traffic.lock().sealed_bytes_out += sealed.len() as u64;
     } else {
-        core.traffic.unsent.fetch_add(1, Relaxed);
+        core.traffic.lock().packets_unsent += 1;
     }
 }
 

@@ -1,11 +1,9 @@
 //! Figures of the mesh, for `/mesh/stats` and metrics.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use std::collections::BTreeMap;
 
 use bruit_gossip::MeshStats;
 use serde::Serialize;
-
-use super::core::Core;
 
 /// A node's figures on its part in the mesh. Counters run since the start.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -35,30 +33,4 @@ pub struct MeshReport {
     pub(crate) handshakes_failed: u64,
     /// Streams opened by other clusters.
     pub(crate) other_cluster: u64,
-}
-
-impl Core {
-    pub(super) fn report(&self, tcp_connections: u64) -> MeshReport {
-        let now = self.now();
-        let state = self.state.lock();
-        let (mesh, dropped_packets) = (state.mesh.stats(now), state.dropped.counts.clone());
-        drop(state);
-        let pool = self.pool.as_deref();
-        let count = |read: fn(&super::quic::Pool) -> u64| pool.map_or(0, read);
-        let traffic = &self.traffic;
-        MeshReport {
-            enabled: pool.is_some(),
-            mesh,
-            packets_in: traffic.packets_in.load(Relaxed),
-            packets_out: traffic.packets_out.load(Relaxed),
-            sealed_bytes_in: traffic.bytes_in.load(Relaxed),
-            sealed_bytes_out: traffic.bytes_out.load(Relaxed),
-            packets_unsent: traffic.unsent.load(Relaxed),
-            dropped_packets,
-            quic_connections: count(|pool| pool.connections() as u64),
-            tcp_connections,
-            handshakes_failed: count(|pool| pool.handshakes_failed.load(Relaxed)),
-            other_cluster: count(|pool| pool.other_cluster.load(Relaxed)),
-        }
-    }
 }

@@ -27,7 +27,6 @@ use bruit_wire::registration::{
 use bytes::{Buf, BytesMut};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    select,
     sync::Semaphore,
     time::{Instant, timeout, timeout_at},
 };
@@ -84,16 +83,11 @@ impl Registry {
         })
     }
 
-    /// Accept connections until the node exits. Those beyond the limit are closed at once.
+    /// Accept connections, and serve them until the node exits. Those beyond the limit are closed at once.
     pub async fn serve(self: Arc<Self>, mut listener: Box<dyn Listener>, exit: Exiting) {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let accepted = select! {
-                biased;
-                () = exit.told() => return,
-                accepted = listener.accept() => accepted,
-            };
-            match accepted {
+            match listener.accept().await {
                 Ok((conn, peer)) => {
                     let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
                         tracing::warn!(
