@@ -4,7 +4,7 @@ import { keyList } from './dialogs.js'
 import { h, patch } from './dom.js'
 import { clock, count } from './format.js'
 import { Refused, ask, forgetAsides, keepAsking } from './live.js'
-import { button, icon } from './parts.js'
+import { button, heading, icon } from './parts.js'
 import { activity } from './screens/activity.js'
 import { channel } from './screens/channel.js'
 import { clients } from './screens/clients.js'
@@ -79,13 +79,13 @@ function here() {
   return { place, names, path: path.join('/'), screen: places[place]?.screens[names.length] }
 }
 
-const missing = (name) => [h('header.title', h('h1', 'Not found')), h('p.empty', `There is no screen at “${name}”.`)]
+const missing = (name) => [heading('Not found'), h('p.empty', `There is no screen at “${name}”.`)]
 
 function content() {
   const { names, path, screen } = here()
   if (!screen) return missing(path)
   // A screen that is still being asked for is a frame with its title.
-  if (shown?.path !== path) return [h('header.title', h('h1', names.at(-1) ?? places[path || 'overview'].name))]
+  if (shown?.path !== path) return [heading(names.at(-1) ?? places[path || 'overview'].name)]
   return screen.draw(shown.data, state, set, names, { set, refresh })
 }
 

@@ -34,14 +34,19 @@ export const spark = (values, look, axis, least = 1) => {
   )
 }
 
+const looks = { Published: 'in', Finished: 'out', Waiting: 'wait' }
+
 /**
- * Series over one time axis. Under the pointer the legend shows the values of that moment, so no box hides the lines.
- * `series`: `{ name, look, values, filled }`; `hover`: the index under the pointer; `onhover` hears of a new one.
+ * A panel with a chart of one or two quantities, `{ Published: values }`, of which the first is filled. The legends of all
+ * charts of a screen show the values of the moment under the pointer, so no box hides the lines.
  */
-export function chart({ label, series, range, pace_ms, until_ms, since_ms, show = rate, hover, onhover, height }) {
+export function charted(quantities, { chart: { range, pace_ms, until_ms, since_ms } }, { hover }, set, height = 148) {
   const length = { '10m': 60, '1h': 120, '1d': 288 }[range]
+  const names = Object.keys(quantities)
   // Nothing is kept of what never moved.
-  for (const one of series) if (one.values.length === 0) one.values = Array(length).fill(0)
+  const series = names.map((name) => ({ name, look: looks[name], values: quantities[name].length > 0 ? quantities[name] : Array(length).fill(0) }))
+  const show = names[0] === 'Waiting' ? count : rate
+  const onhover = (index) => index !== hover && set({ hover: index })
   const most = Math.max(...series.flatMap((one) => one.values))
   const top = most > 0 ? ceiling(most * 1.13) : 10
   const at = hover ?? length - 1
@@ -49,11 +54,11 @@ export function chart({ label, series, range, pace_ms, until_ms, since_ms, show 
   const when = (i) => until_ms - (length - 1 - i) * pace_ms
   const move = (event) => {
     const box = event.currentTarget.getBoundingClientRect()
-    onhover?.(Math.round(((event.clientX - box.left) / box.width) * (length - 1)))
+    onhover(Math.round(((event.clientX - box.left) / box.width) * (length - 1)))
   }
-  return h(
+  const chart = h(
     'figure.chart',
-    { 'aria-label': label },
+    { 'aria-label': `Messages ${names.join(' and ').toLowerCase()}` },
     h(
       'figcaption',
       series.map((one) => h('span', { class: `key ${one.look}` }, one.name, ' ', h('b', at < first || until_ms < since_ms ? '–' : show(one.values[at])))),
@@ -61,12 +66,12 @@ export function chart({ label, series, range, pace_ms, until_ms, since_ms, show 
     ),
     h(
       'div.plot',
-      { style: { height: `${height ?? 200}px` }, onpointermove: move, onpointerleave: () => onhover?.(null) },
+      { style: { height: `${height}px` }, onpointermove: move, onpointerleave: () => onhover(null) },
       [1, 0.5, 0].map((part) => h('i.rule', { style: { top: `${100 - part * 100}%` } })),
       picture(
         length,
-        series.map((one) => [
-          one.filled && h('path', { class: `area ${one.look}`, d: area(one.values, top, first) }),
+        series.map((one, i) => [
+          i === 0 && h('path', { class: `area ${one.look}`, d: area(one.values, top, first) }),
           h('path', { class: `line ${one.look}`, d: line(one.values, top, first) }),
         ]),
       ),
@@ -78,26 +83,5 @@ export function chart({ label, series, range, pace_ms, until_ms, since_ms, show 
       [0, 0.25, 0.5, 0.75, 1].map((part) => h('span', clock(when(Math.round(part * (length - 1)))).slice(0, 5))),
     ),
   )
-}
-
-const looks = { Published: 'in', Finished: 'out', Waiting: 'wait' }
-
-/**
- * A panel with a chart of one or two quantities, `{ Published: values }`, of which the first is filled. All charts of a screen
- * show the moment under the pointer.
- */
-export const charted = (quantities, { chart: axis }, state, set, height = 148) => {
-  const names = Object.keys(quantities)
-  return panel(
-    {},
-    chart({
-      ...axis,
-      label: `Messages ${names.join(' and ').toLowerCase()}`,
-      height,
-      show: names[0] === 'Waiting' ? count : rate,
-      hover: state.hover,
-      onhover: (hover) => hover !== state.hover && set({ hover }),
-      series: names.map((name, i) => ({ name, look: looks[name], values: quantities[name], filled: i === 0 })),
-    }),
-  )
+  return panel({}, chart)
 }

@@ -5,7 +5,7 @@ import { atOnce, confirm, field } from './confirm.js'
 import { h } from './dom.js'
 import { count, counted } from './format.js'
 import { post } from './live.js'
-import { button, facts, may } from './parts.js'
+import { address, button, facts, may } from './parts.js'
 
 const nodes = (places) => (places.length === 1 ? places[0].host : `${places.length} nodes`)
 
@@ -20,41 +20,36 @@ function told(name, state, report) {
   return `${name} is ${state}${done.length > 0 ? ` on ${nodes(done)}` : ''}.${messages}${follows}`
 }
 
-/** A topic, or a channel of it, as the paths and commands of the node name them. */
-const named = (topic, channel) => ({
-  kind: channel ? 'channel' : 'topic',
-  name: channel ?? topic,
-  parameters: { topic, channel, format: 'json' },
-  words: channel ? `${topic} ${channel}` : topic,
-})
-
-const change = (tools, verb, state, topic, channel) => {
-  const { kind, name, parameters, words } = named(topic, channel)
+/** What all changes to a topic, or to a channel of it, have in common. `verb` is the word on the button. */
+function change(tools, verb, state, topic, channel) {
+  const [kind, name, action] = [channel ? 'channel' : 'topic', channel ?? topic, verb.toLowerCase()]
   return {
     ...tools,
-    command: `bruit ${kind} ${verb} ${words}`,
-    act: async () => told(name, state, await post(`${kind}/${verb}`, parameters)),
+    title: `${verb} ${name}?`,
+    doing: `${verb} ${kind}`,
+    command: `bruit ${kind} ${action} ${channel ? `${topic} ${channel}` : topic}`,
+    act: async () => {
+      const report = await post(`${kind}/${action}`, { topic, channel, format: 'json' })
+      if (action === 'delete') location.hash = address('topics', channel && topic)
+      return told(name, state, report)
+    },
   }
 }
 
 const pausing = (tools, topic, channel) =>
   confirm({
-    ...change(tools, 'pause', 'paused', topic, channel),
-    title: `Pause ${channel ?? topic}?`,
-    doing: channel ? 'Pause channel' : 'Pause topic',
+    ...change(tools, 'Pause', 'paused', topic, channel),
     says: channel
       ? 'Its consumers get nothing until you resume it. Messages wait, and nothing is lost.'
       : 'Its channels get nothing new until you resume it. Publishing goes on, and nothing is lost.',
   })
 
 /** Resuming does no harm, so nobody is asked. */
-const resume = (tools, topic, channel) => atOnce(tools, change(tools, 'unpause', 'running again', topic, channel).act)
+const resume = (tools, topic, channel) => atOnce(tools, change(tools, 'Unpause', 'running again', topic, channel).act)
 
 const emptying = (tools, waiting, topic, channel) =>
   confirm({
-    ...change(tools, 'empty', 'empty', topic, channel),
-    title: `Empty ${channel ?? topic}?`,
-    doing: channel ? 'Empty channel' : 'Empty topic',
+    ...change(tools, 'Empty', 'empty', topic, channel),
     typed: channel ?? topic,
     says: channel
       ? `Drops ${counted(waiting, 'unfinished message')} of this channel on all nodes. Other channels of ${topic} keep theirs.`
@@ -63,15 +58,7 @@ const emptying = (tools, waiting, topic, channel) =>
 
 const deleting = (tools, waiting, topic, channel) =>
   confirm({
-    ...change(tools, 'delete', 'deleted', topic, channel),
-    act: async () => {
-      const { kind, name, parameters } = named(topic, channel)
-      const report = await post(`${kind}/delete`, parameters)
-      location.hash = channel ? `#/topics/${encodeURIComponent(topic)}` : '#/topics'
-      return told(name, 'deleted', report)
-    },
-    title: `Delete ${channel ?? topic}?`,
-    doing: channel ? 'Delete channel' : 'Delete topic',
+    ...change(tools, 'Delete', 'deleted', topic, channel),
     typed: channel ?? topic,
     says: `Deletes ${channel ? 'it' : 'all its channels'} and ${counted(waiting, 'unfinished message')} on all nodes. This cannot be undone.`,
   })
@@ -95,7 +82,7 @@ export const creating = (tools, topic) =>
       doing: 'Create',
       act: async ({ name }) => {
         await post(topic ? 'channel/create' : 'topic/create', topic ? { topic, channel: name } : { topic: name })
-        location.hash = `#/topics/${[topic, name].filter(Boolean).map(encodeURIComponent).join('/')}`
+        location.hash = address('topics', topic, name)
         return `${name} is created.`
       },
     },

@@ -14,7 +14,6 @@ const icons = {
   search: 'M7 2.2a4.8 4.8 0 1 0 0 9.6 4.8 4.8 0 0 0 0-9.6M10.6 10.6 14 14',
   pause: 'M5.5 3.5v9M10.5 3.5v9',
   play: 'M4.5 3v10l8-5z',
-  more: 'M4.2 8a.7.7 0 1 1-1.4 0 .7.7 0 0 1 1.4 0M8.7 8a.7.7 0 1 1-1.4 0 .7.7 0 0 1 1.4 0M13.2 8a.7.7 0 1 1-1.4 0 .7.7 0 0 1 1.4 0',
   theme: 'M8 1.8a6.2 6.2 0 1 0 0 12.4zM8 1.8a6.2 6.2 0 0 1 0 12.4',
   menu: 'M2.5 4.5h11M2.5 8h11M2.5 11.5h11',
 }
@@ -23,7 +22,13 @@ export const icon = (name) => h('svg.icon', { viewBox: '0 0 16 16', 'aria-hidden
 /** A state that is not the usual one. What is well has no badge. */
 export const badge = (look, text) => h('span', { class: `badge ${look}` }, text)
 
-export const link = (to, ...children) => h('a', { href: `#/${to.map(encodeURIComponent).join('/')}` }, children)
+/** The address of a screen. */
+export const address = (...names) => `#/${names.filter(Boolean).map(encodeURIComponent).join('/')}`
+
+export const link = (to, ...children) => h('a', { href: address(...to) }, children)
+
+/** A screen's name, with what stands beside it. */
+export const heading = (name, ...more) => h('header.title', h('h1', name), more)
 
 export const button = (text, onclick, attributes) => h('button', { type: 'button', onclick, ...attributes }, text)
 
@@ -53,15 +58,12 @@ export function copies(node, { nodes }) {
 }
 
 /** The few numbers that say how it goes. Each: `{ name, value: '4.8 k/s', note, alarm }`. */
-export const figures = (all, look) =>
-  h(
-    'dl.figures',
-    { class: look },
-    all.map(({ name, value, note, alarm }) => {
-      const [, number, unit] = /^([\d.,−+]+)(.*)$/.exec(value) ?? [null, value, '']
-      return h('div', { class: alarm }, h('dt', name), h('dd', number, unit && h('small', unit)), h('dd.note', note))
-    }),
-  )
+export const figures = (all, look) => panel({}, h('dl.figures', { class: look }, all.map(figure)))
+
+function figure({ name, value, note, alarm }) {
+  const [, number, unit] = /^([\d.,−+]+)(.*)$/.exec(value) ?? [null, value, '']
+  return h('div', { class: alarm }, h('dt', name), h('dd', number, unit && h('small', unit)), h('dd.note', note))
+}
 
 /** `columns`: `{ name, cell(row), number, small, sort }`; `small` ones go first on a narrow screen, `sort` is what `onsort` hears. */
 export const table = ({ columns, rows, id, label, empty, current, sort, onsort }) =>
@@ -101,6 +103,10 @@ export const table = ({ columns, rows, id, label, empty, current, sort, onsort }
     ),
   )
 const look = ({ number, small }) => [number && 'number', small && 'small'].filter(Boolean).join(' ') || null
+
+/** A panel that holds a table, and a `foot` below it. The table is labelled with the panel's title unless it has a `label`. */
+export const listing = ({ title, note, tools, foot, class: look, ...rest }) =>
+  panel({ title, note, tools, class: look }, table({ label: title, ...rest }), foot && h('p.note.foot', foot))
 
 /** One of a few: `options` are `[value, text]`. */
 export const choice = (label, options, value, onchoose, attributes) =>
@@ -150,15 +156,7 @@ export const crumbs = (...places) =>
     places.map((place) => link(place, place.at(-1) === 'topics' ? 'Topics' : place.at(-1) === 'mesh' ? 'Mesh' : place.at(-1))),
   )
 
+export const search = (attributes) => h('div.field', icon('search'), h('input', { type: 'search', ...attributes }))
+
 export const finder = (state, set, what) =>
-  h(
-    'div.field',
-    icon('search'),
-    h('input', {
-      type: 'search',
-      placeholder: what,
-      'aria-label': what,
-      value: state.find,
-      oninput: (event) => set({ find: event.target.value, rows: 100 }, true),
-    }),
-  )
+  search({ placeholder: what, 'aria-label': what, value: state.find, oninput: (event) => set({ find: event.target.value, rows: 100 }, true) })

@@ -4,7 +4,7 @@ import { h } from './dom.js'
 import { clock, count } from './format.js'
 import { ask, query } from './live.js'
 import { brief, read, size, whole } from './messages.js'
-import { button, icon, panel } from './parts.js'
+import { button, icon, panel, search } from './parts.js'
 
 const EVERY = 1000
 /** Most messages of one look, most that are kept, and most bytes of each. */
@@ -86,11 +86,7 @@ export function liveTail(topic, set) {
       class: 'tail',
       tools: [button([icon(paused ? 'play' : 'pause'), paused ? 'Go on' : 'Pause'], () => toggle(set), { 'aria-keyshortcuts': 'Space' })],
     },
-    h(
-      'div.field',
-      icon('search'),
-      h('input', { type: 'search', placeholder: 'Filter: Lyon, or items > 3', 'aria-label': 'Filter messages', value: filter, oninput: find }),
-    ),
+    search({ placeholder: 'Filter: Lyon, or items > 3', 'aria-label': 'Filter messages', value: filter, oninput: find }),
     h(
       'ol',
       { tabindex: '0', 'aria-label': 'Messages' },

@@ -3,7 +3,7 @@ import { ruling } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, counted, rate, span, trend } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { badge, button, crumbs, figures, findings, link, may, panel, ranges, table } from '../parts.js'
+import { badge, button, crumbs, figures, findings, heading, link, listing, may, ranges } from '../parts.js'
 import { holding } from './policies.js'
 import { absent } from './topic.js'
 
@@ -17,13 +17,11 @@ export const channel = {
     const letters = topic.channels.find((one) => one.channel !== name)
     const unfinished = channel.depth + channel.in_flight + channel.deferred
     const ready = channel.clients.reduce((sum, client) => sum + client.ready, 0)
-    const places = new Set(channel.clients.map((client) => client.node)).size
     const found = data.findings.filter(({ at }) => at[2] === name)
     return [
       crumbs(['topics'], ['topics', topicName]),
-      h(
-        'header.title',
-        h('h1', name),
+      heading(
+        name,
         channel.paused && badge('', 'Paused'),
         letters?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(letters.depth)} dead`)),
         ranges(state, set),
@@ -32,31 +30,25 @@ export const channel = {
         ruling(data, tools, { paused: channel.paused, waiting: unfinished, all: unfinished }, topicName, name),
       ),
       findings(found),
-      panel(
-        {},
-        figures([
-          {
-            name: 'Waiting',
-            value: count(channel.depth),
-            note: trend(channel.change_per_s),
-            alarm: found.length > 0 && channel.depth > 0 && 'warn',
-          },
-          { name: 'Oldest', value: channel.oldest_ms == null ? '–' : span(channel.oldest_ms / 1000), note: 'unfinished' },
-          { name: 'Finished', value: rate(channel.out_per_s), note: channel.in_per_s == null ? `${rate(topic.published_per_s)} published` : `${rate(channel.in_per_s)} came` },
-          { name: 'In flight', value: count(channel.in_flight), note: `of ${count(ready)} asked for` },
-          { name: 'Deferred', value: count(channel.deferred), note: 'until they are due' },
-          { name: 'Requeued', value: count(channel.requeue_count), note: `${count(channel.timeout_count)} timed out` },
-        ]),
-      ),
+      figures([
+        {
+          name: 'Waiting',
+          value: count(channel.depth),
+          note: trend(channel.change_per_s),
+          alarm: found.length > 0 && channel.depth > 0 && 'warn',
+        },
+        { name: 'Oldest', value: channel.oldest_ms == null ? '–' : span(channel.oldest_ms / 1000), note: 'unfinished' },
+        { name: 'Finished', value: rate(channel.out_per_s), note: channel.in_per_s == null ? `${rate(topic.published_per_s)} published` : `${rate(channel.in_per_s)} came` },
+        { name: 'In flight', value: count(channel.in_flight), note: `of ${count(ready)} asked for` },
+        { name: 'Deferred', value: count(channel.deferred), note: 'until they are due' },
+        { name: 'Requeued', value: count(channel.requeue_count), note: `${count(channel.timeout_count)} timed out` },
+      ]),
       h(
         'div.columns',
         charted({ Waiting: channel.waited }, data, state, set, 112),
         charted({ Published: topic.published, Finished: channel.finished }, data, state, set, 112),
       ),
-      panel(
-        { title: 'Consumers', note: channel.clients.length > 0 && `${count(channel.clients.length)} on ${counted(places, 'node')}` },
-        consumers(channel, data.now_ms),
-      ),
+      consumers(channel, data.now_ms),
       holding(data, set, tools, topicName, name, channel.clients.some((client) => client.fails)),
     ]
   },
@@ -70,8 +62,9 @@ const isSlow = (client, clients) => {
 }
 
 const consumers = ({ clients }, now) =>
-  table({
-    label: 'Consumers',
+  listing({
+    title: 'Consumers',
+    note: clients.length > 0 && `${count(clients.length)} on ${counted(new Set(clients.map((client) => client.node)).size, 'node')}`,
     id: (row) => `${row.node} ${row.address}`,
     rows: clients,
     empty: 'No consumer is connected. Messages wait.',

@@ -1,7 +1,7 @@
 import { closing } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, rate, span } from '../format.js'
-import { button, link, may, panel, table } from '../parts.js'
+import { button, heading, link, listing, may } from '../parts.js'
 
 /** One row for each host and program, and the connections of the one that is chosen. */
 export const clients = {
@@ -15,54 +15,49 @@ export const clients = {
       .toSorted((one, other) => other.all.length - one.all.length || (one.id < other.id ? -1 : 1))
     const open = rows.find((row) => row.id === state.group) ?? rows[0]
     return [
-      h('header.title', h('h1', 'Clients')),
-      panel(
-        {},
-        table({
-          label: 'Clients by host and program',
-          id: (row) => row.id,
-          rows,
-          empty: 'No client is connected.',
-          current: open?.id,
-          columns: [
-            {
-              name: 'Host',
-              cell: (row) =>
-                button(row.all[0].host || row.all[0].address, () => set({ group: row.id }), { class: 'row', 'aria-pressed': String(row === open) }),
-            },
-            { name: 'Program', cell: (row) => h('span.soft', row.all[0].agent || 'unknown') },
-            { name: 'Connections', number: true, cell: (row) => count(row.all.length) },
-            { name: 'In flight', number: true, small: true, cell: (row) => (row.in_flight ? count(row.in_flight) : '') },
-            { name: 'Finished', number: true, small: true, cell: (row) => (row.finished ? rate(row.finished) : '') },
-            { name: 'Published so far', number: true, small: true, cell: (row) => (row.published ? count(row.published) : '') },
-          ],
-        }),
-      ),
+      heading('Clients'),
+      listing({
+        label: 'Clients by host and program',
+        id: (row) => row.id,
+        rows,
+        empty: 'No client is connected.',
+        current: open?.id,
+        columns: [
+          {
+            name: 'Host',
+            cell: (row) =>
+              button(row.all[0].host || row.all[0].address, () => set({ group: row.id }), { class: 'row', 'aria-pressed': String(row === open) }),
+          },
+          { name: 'Program', cell: (row) => h('span.soft', row.all[0].agent || 'unknown') },
+          { name: 'Connections', number: true, cell: (row) => count(row.all.length) },
+          { name: 'In flight', number: true, small: true, cell: (row) => (row.in_flight ? count(row.in_flight) : '') },
+          { name: 'Finished', number: true, small: true, cell: (row) => (row.finished ? rate(row.finished) : '') },
+          { name: 'Published so far', number: true, small: true, cell: (row) => (row.published ? count(row.published) : '') },
+        ],
+      }),
       open && connections(open.all, data, set, tools),
     ]
   },
 }
 
 const connections = (all, data, set, tools) =>
-  panel(
-    { title: 'Connections', note: `of ${all[0].agent || 'unknown programs'} on ${all[0].host}` },
-    table({
-      label: 'Connections',
-      id: (row) => `${row.at} ${row.address} ${row.topic}`,
-      rows: all,
-      empty: 'They are all gone.',
-      columns: [
-        { name: 'Client', cell: (row) => h('b', { title: row.address }, row.id || row.address) },
-        {
-          name: 'Consumes',
-          cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${row.topic} / `), row.channel) : h('span.faint', 'publishes')),
-        },
-        { name: 'In flight', number: true, cell: (row) => (row.topic ? `${row.in_flight} of ${row.ready}` : '') },
-        { name: 'Through', small: true, cell: (row) => link(['mesh', row.at], row.node) },
-        { name: 'Wire', small: true, cell: (row) => h('span.soft', [row.tls && 'TLS', row.compression].filter(Boolean).join(', ') || 'plain') },
-        { name: 'Identity', small: true, cell: (row) => row.identity },
-        { name: 'Connected', number: true, small: true, cell: (row) => span((data.now_ms - row.since_ms) / 1000) },
-        { name: h('span.hidden', 'Do'), number: true, cell: (row) => button('Close…', () => set({ dialog: closing(tools, row) }), { ...may(data), class: 'plain' }) },
-      ],
-    }),
-  )
+  listing({
+    title: 'Connections',
+    note: `of ${all[0].agent || 'unknown programs'} on ${all[0].host}`,
+    id: (row) => `${row.at} ${row.address} ${row.topic}`,
+    rows: all,
+    empty: 'They are all gone.',
+    columns: [
+      { name: 'Client', cell: (row) => h('b', { title: row.address }, row.id || row.address) },
+      {
+        name: 'Consumes',
+        cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${row.topic} / `), row.channel) : h('span.faint', 'publishes')),
+      },
+      { name: 'In flight', number: true, cell: (row) => (row.topic ? `${row.in_flight} of ${row.ready}` : '') },
+      { name: 'Through', small: true, cell: (row) => link(['mesh', row.at], row.node) },
+      { name: 'Wire', small: true, cell: (row) => h('span.soft', [row.tls && 'TLS', row.compression].filter(Boolean).join(', ') || 'plain') },
+      { name: 'Identity', small: true, cell: (row) => row.identity },
+      { name: 'Connected', number: true, small: true, cell: (row) => span((data.now_ms - row.since_ms) / 1000) },
+      { name: h('span.hidden', 'Do'), number: true, cell: (row) => button('Close…', () => set({ dialog: closing(tools, row) }), { ...may(data), class: 'plain' }) },
+    ],
+  })

@@ -3,7 +3,7 @@ import { clock, count, counted, span } from '../format.js'
 import { purging, redriving } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, common, read, size, whole } from '../messages.js'
-import { button, facts, link, may, panel, table } from '../parts.js'
+import { address, button, facts, heading, link, may, panel, table } from '../parts.js'
 
 /** Messages that are compared, and recent ones of the topic to which they are compared. */
 const [COMPARED, RECENT] = [1000, 200]
@@ -16,7 +16,7 @@ export const letters = {
     const all = data.letters
     const group = topic ? all.find((one) => one.topic === topic && one.channel === channel) : all[0]
     const sum = all.reduce((sum, one) => sum + one.count, 0)
-    const title = h('header.title', h('h1', 'Dead letters'), sum > 0 && h('p.soft', `${counted(sum, 'message')} that nobody could finish`))
+    const title = heading('Dead letters', sum > 0 && h('p.soft', `${counted(sum, 'message')} that nobody could finish`))
     if (all.length === 0) return [title, panel({}, none())]
     return [
       title,
@@ -43,7 +43,7 @@ const choice = ({ topic, channel, count: number, oldest_ms }, isCurrent) =>
     { key: `${topic}/${channel}` },
     h(
       'a',
-      { href: `#/letters/${encodeURIComponent(topic)}/${encodeURIComponent(channel)}`, 'aria-current': isCurrent && 'true' },
+      { href: address('letters', topic, channel), 'aria-current': isCurrent && 'true' },
       h('b', `${topic} / ${channel}`),
       h('b', count(number)),
       oldest_ms != null && h('span.soft', `oldest published ${span(oldest_ms / 1000)} ago`),

@@ -1,7 +1,7 @@
 import { adding } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, dated, rate, span } from '../format.js'
-import { badge, button, copies, figures, findings, link, panel, table } from '../parts.js'
+import { badge, button, copies, figures, findings, heading, link, listing, panel } from '../parts.js'
 import { full } from './overview.js'
 
 /** Clocks may differ by what an answer takes. */
@@ -18,24 +18,21 @@ export const mesh = {
     const silent = nodes.filter((node) => node.why).length
     const held = nodes.reduce((sum, node) => sum + node.lost, 0)
     return [
-      h('header.title', h('h1', 'Mesh'), h('span.space'), button('Add a node…', () => set({ dialog: adding(tools, data) }))),
+      heading('Mesh', h('span.space'), button('Add a node…', () => set({ dialog: adding(tools, data) }))),
       findings(data.findings),
-      panel(
-        {},
-        figures([
-          {
-            name: 'Nodes',
-            value: silent > 0 ? `${nodes.length - silent} of ${nodes.length}` : count(nodes.length),
-            note: [silent > 0 && `${silent} not responding`, draining > 0 && `${draining} draining`].filter(Boolean).join(', ') || 'all respond',
-          },
-          { name: 'Round trip', value: trips.length > 0 ? span(median(trips) / 1e6) : '–', note: 'median of all pairs' },
-          { name: versions.length === 1 ? 'Version' : 'Versions', value: versions.length === 1 ? versions[0] : count(versions.length), note: versions.length === 1 ? 'on all nodes' : versions.join(', ') },
-          held > 0
-            ? { name: 'Out of reach', value: count(held), note: 'messages on nodes that are down', alarm: 'bad' }
-            : { name: 'Topics', value: count(data.topic_count), note: 'known to all' },
-        ]),
-      ),
-      panel({ title: 'Nodes' }, table({ label: 'Nodes', id: (row) => row.id, rows: nodes.toSorted((one, other) => !!other.why - !!one.why), empty: 'This node is alone.', columns: columns(data, versions) })),
+      figures([
+        {
+          name: 'Nodes',
+          value: silent > 0 ? `${nodes.length - silent} of ${nodes.length}` : count(nodes.length),
+          note: [silent > 0 && `${silent} not responding`, draining > 0 && `${draining} draining`].filter(Boolean).join(', ') || 'all respond',
+        },
+        { name: 'Round trip', value: trips.length > 0 ? span(median(trips) / 1e6) : '–', note: 'median of all pairs' },
+        { name: versions.length === 1 ? 'Version' : 'Versions', value: versions.length === 1 ? versions[0] : count(versions.length), note: versions.length === 1 ? 'on all nodes' : versions.join(', ') },
+        held > 0
+          ? { name: 'Out of reach', value: count(held), note: 'messages on nodes that are down', alarm: 'bad' }
+          : { name: 'Topics', value: count(data.topic_count), note: 'known to all' },
+      ]),
+      listing({ title: 'Nodes', id: (row) => row.id, rows: nodes.toSorted((one, other) => !!other.why - !!one.why), empty: 'This node is alone.', columns: columns(data, versions) }),
       h('div.columns', nodes.length > 1 && panel({ title: 'Round trips', note: 'from row to column' }, matrix(nodes)), panel({ title: 'What happened' }, happened(data))),
     ]
   },

@@ -4,7 +4,7 @@ import { draining, forgetting } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rate, span } from '../format.js'
 import { aside, post } from '../live.js'
-import { button, choice, copies, crumbs, facts, figures, findings, may, panel, ranges, table } from '../parts.js'
+import { button, choice, copies, crumbs, facts, figures, findings, heading, listing, may, panel, ranges } from '../parts.js'
 import { disk, states } from './mesh.js'
 
 export const node = {
@@ -12,14 +12,13 @@ export const node = {
 
   draw(data, state, set, [id], tools) {
     const node = data.nodes.find((one) => one.id === id)
-    if (!node) return [crumbs(['mesh']), h('header.title', h('h1', 'Gone')), panel({}, h('p.empty', 'The mesh has forgotten this node, or never knew it.'))]
+    if (!node) return [crumbs(['mesh']), heading('Gone'), panel({}, h('p.empty', 'The mesh has forgotten this node, or never knew it.'))]
     const { sums, figures: own } = node
     const allowed = may(data)
     return [
       crumbs(['mesh']),
-      h(
-        'header.title',
-        h('h1', node.host),
+      heading(
+        node.host,
         states(node),
         ranges(state, set),
         node.state === 'down'
@@ -30,16 +29,13 @@ export const node = {
       node.draining && !node.why && progress(node, set),
       node.why && panel({}, h('p.empty', `${node.host} ${node.why}. ${node.lost > 0 ? `At least ${counted(node.lost, 'unread message')} will be back with it.` : ''}`)),
       !node.why && [
-        panel(
-          {},
-          figures([
-            { name: 'Published', value: rate(sums.published_per_s), note: `${rate(sums.finished_per_s)} finished` },
-            { name: 'Waiting', value: count(sums.waiting), note: node.draining ? 'left to drain' : `${count(sums.in_flight)} in flight` },
-            { name: 'Connections', value: count(sums.connections), note: 'clients and other nodes' },
-            { name: 'Journal', value: bytes(own.journal_bytes), note: own.free_bytes == null ? '' : `${bytes(own.free_bytes)} free` },
-            { name: 'Up', value: span(own.uptime_s), note: `version ${node.version}` },
-          ]),
-        ),
+        figures([
+          { name: 'Published', value: rate(sums.published_per_s), note: `${rate(sums.finished_per_s)} finished` },
+          { name: 'Waiting', value: count(sums.waiting), note: node.draining ? 'left to drain' : `${count(sums.in_flight)} in flight` },
+          { name: 'Connections', value: count(sums.connections), note: 'clients and other nodes' },
+          { name: 'Journal', value: bytes(own.journal_bytes), note: own.free_bytes == null ? '' : `${bytes(own.free_bytes)} free` },
+          { name: 'Up', value: span(own.uptime_s), note: `version ${node.version}` },
+        ]),
         h(
           'div.columns',
           charted({ Published: sums.published, Finished: sums.finished }, data, state, set),
@@ -93,25 +89,20 @@ function settings({ id }, state, set) {
   const { said, refused } = aside(`../mesh/settings?at=${id}`, set)
   const all = Object.entries(said ?? {}).map(([name, setting]) => ({ name, ...setting }))
   const given = all.filter((one) => one.origin !== 'default')
-  return panel(
-    {
-      title: 'Settings',
-      note: said && `${given.length} of ${all.length} given`,
-      class: 'settings',
-      tools: [button(state.all ? 'Given ones' : 'Show all', () => set({ all: !state.all }))],
-    },
-    table({
-      label: 'Settings',
-      id: (row) => row.name,
-      rows: state.all ? all : given,
-      empty: refused ? refused.message : said ? 'Every setting has its default.' : '',
-      columns: [
-        { name: 'Setting', cell: (row) => h('b', { title: row.help }, row.name) },
-        { name: 'Value', cell: (row) => h('code', row.value) },
-        { name: 'From', small: true, cell: (row) => h('span.soft', row.place ?? { flag: 'a flag', env: 'the environment' }[row.origin]) },
-      ],
-    }),
-  )
+  return listing({
+    title: 'Settings',
+    note: said && `${given.length} of ${all.length} given`,
+    class: 'settings',
+    tools: [button(state.all ? 'Given ones' : 'Show all', () => set({ all: !state.all }))],
+    id: (row) => row.name,
+    rows: state.all ? all : given,
+    empty: refused ? refused.message : said ? 'Every setting has its default.' : '',
+    columns: [
+      { name: 'Setting', cell: (row) => h('b', { title: row.help }, row.name) },
+      { name: 'Value', cell: (row) => h('code', row.value) },
+      { name: 'From', small: true, cell: (row) => h('span.soft', row.place ?? { flag: 'a flag', env: 'the environment' }[row.origin]) },
+    ],
+  })
 }
 
 /** Levels of the log, from the one with the most lines. */

@@ -1,7 +1,7 @@
 import { charted, spark } from '../chart.js'
 import { h } from '../dom.js'
 import { change, count, counted, rate, span, trend } from '../format.js'
-import { badge, button, figures, findings, link, panel, ranges, table, trouble } from '../parts.js'
+import { badge, button, figures, findings, heading, link, listing, panel, ranges, trouble } from '../parts.js'
 
 const sum = (list, value) => list.reduce((total, one) => total + value(one), 0)
 
@@ -49,11 +49,11 @@ export const overview = {
       state.wall && 'wall',
     )
     const fold = button(state.wall ? 'Show all' : 'Figures only', () => set({ wall: !state.wall }), { 'aria-keyshortcuts': 'f', class: 'small' })
-    if (state.wall) return [h('header.title', h('h1', 'Overview'), h('span.space'), fold), findings(data.findings), panel({}, numbers)]
+    if (state.wall) return [heading('Overview', h('span.space'), fold), findings(data.findings), numbers]
     return [
-      h('header.title', h('h1', 'Overview'), ranges(state, set), fold),
+      heading('Overview', ranges(state, set), fold),
       findings(data.findings),
-      panel({}, numbers),
+      numbers,
       h(
         'div.columns.thirds',
         charted({ Published: sums.published }, data, state, set),
@@ -62,42 +62,39 @@ export const overview = {
       ),
       h(
         'div.columns',
-        panel(
-          { title: 'Behind', note: 'channels that do not keep up' },
-          table({
-            label: 'Channels that fall behind',
-            id: (row) => `${row.topic.topic}/${row.channel}`,
-            rows: behind(data),
-            empty: data.unsettled?.length > 0 ? `Not known yet: ${data.unsettled.join(', ')} started just now.` : 'Every channel keeps up.',
-            columns: [
-              {
-                name: 'Channel',
-                cell: (row) => [
-                  link(['topics', row.topic.topic, row.channel], h('span.faint', `${row.topic.topic} / `), row.channel),
-                  (row.paused || row.topic.paused) && badge('', 'Paused'),
-                ],
-              },
-              { name: 'Waiting', number: true, cell: (row) => (row.depth > 0 ? count(row.depth) : `${count(row.in_flight + row.deferred)} to retry`) },
-              { name: 'Change', number: true, cell: (row) => (row.change_per_s == null ? '–' : Math.abs(row.change_per_s) >= 0.1 ? change(row.change_per_s) : '') },
-              { name: 'Oldest', number: true, small: true, cell: (row) => (row.oldest_ms == null ? '–' : span(row.oldest_ms / 1000)) },
-            ],
-          }),
-        ),
-        panel(
-          { title: 'Busiest topics', note: link(['topics'], `all ${count(data.topic_count)}`) },
-          table({
-            label: 'Busiest topics',
-            id: (row) => row.topic,
-            rows: busy,
-            empty: 'There are no topics yet. The first message to a name makes one.',
-            columns: [
-              { name: 'Topic', cell: (row) => link(['topics', row.topic], row.topic) },
-              { name: { '10m': 'Last 10 min', '1h': 'Last hour', '1d': 'Last day' }[state.range], small: true, cell: (row) => spark(row.published, 'in', data.chart) },
-              { name: 'Published', number: true, cell: (row) => rate(row.published_per_s) },
-              { name: 'Waiting', number: true, cell: (row) => (row.waiting ? count(row.waiting) : '') },
-            ],
-          }),
-        ),
+        listing({
+          title: 'Behind',
+          note: 'channels that do not keep up',
+          label: 'Channels that fall behind',
+          id: (row) => `${row.topic.topic}/${row.channel}`,
+          rows: behind(data),
+          empty: data.unsettled?.length > 0 ? `Not known yet: ${data.unsettled.join(', ')} started just now.` : 'Every channel keeps up.',
+          columns: [
+            {
+              name: 'Channel',
+              cell: (row) => [
+                link(['topics', row.topic.topic, row.channel], h('span.faint', `${row.topic.topic} / `), row.channel),
+                (row.paused || row.topic.paused) && badge('', 'Paused'),
+              ],
+            },
+            { name: 'Waiting', number: true, cell: (row) => (row.depth > 0 ? count(row.depth) : `${count(row.in_flight + row.deferred)} to retry`) },
+            { name: 'Change', number: true, cell: (row) => (row.change_per_s == null ? '–' : Math.abs(row.change_per_s) >= 0.1 ? change(row.change_per_s) : '') },
+            { name: 'Oldest', number: true, small: true, cell: (row) => (row.oldest_ms == null ? '–' : span(row.oldest_ms / 1000)) },
+          ],
+        }),
+        listing({
+          title: 'Busiest topics',
+          note: link(['topics'], `all ${count(data.topic_count)}`),
+          id: (row) => row.topic,
+          rows: busy,
+          empty: 'There are no topics yet. The first message to a name makes one.',
+          columns: [
+            { name: 'Topic', cell: (row) => link(['topics', row.topic], row.topic) },
+            { name: { '10m': 'Last 10 min', '1h': 'Last hour', '1d': 'Last day' }[state.range], small: true, cell: (row) => spark(row.published, 'in', data.chart) },
+            { name: 'Published', number: true, cell: (row) => rate(row.published_per_s) },
+            { name: 'Waiting', number: true, cell: (row) => (row.waiting ? count(row.waiting) : '') },
+          ],
+        }),
       ),
     ]
   },

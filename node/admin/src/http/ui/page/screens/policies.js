@@ -2,7 +2,7 @@ import { confirm, field, quoted } from '../confirm.js'
 import { h } from '../dom.js'
 import { count, counted } from '../format.js'
 import { aside, post, query } from '../live.js'
-import { badge, button, facts, finder, may, panel, table } from '../parts.js'
+import { badge, button, facts, finder, heading, listing, may, panel } from '../parts.js'
 
 /** What holds for which topics and channels. The nodes say which policies there are. */
 export const policies = {
@@ -14,39 +14,37 @@ export const policies = {
     const keys = said?.keys ?? []
     const ask = (row) => set({ dialog: setting(tools, data, keys, row) })
     return [
-      h(
-        'header.title',
-        h('h1', 'Policies'),
+      heading(
+        'Policies',
         h('span.space'),
         finder(state, set, 'Explain TOPIC/CHANNEL'),
         // The nodes say first which policies there are to choose from.
         button('Set policy…', () => ask({}), said ? may(data) : { disabled: true }),
       ),
-      panel(
-        { title: topic && `For ${state.find}`, note: topic && 'the most specific pattern decides' },
-        table({
-          label: 'Policies',
-          id: (row) => `${row.pattern} ${row.key}`,
-          rows: said?.policies ?? [],
-          empty: refused ? refused.message : topic ? `No policy speaks of ${state.find}.` : said ? 'No policy is set. Every queue is as NSQ has it.' : '',
-          columns: [
-            { name: 'Pattern', cell: (row) => h('b', row.pattern) },
-            { name: 'Policy', cell: (row) => row.key },
-            { name: 'Value', cell: (row) => [row.value, row.holds === false && badge('', 'Covered')] },
-            { name: 'Set', small: true, cell: (row) => row.set_ms && h('time', new Date(row.set_ms).toLocaleString('en-GB')) },
-            { name: 'By', small: true, cell: (row) => h('span.soft', row.by) },
-            {
-              name: h('span.hidden', 'Do'),
-              number: true,
-              // Others are settings of this node.
-              cell: (row) => row.set_ms && [
-                button('Change…', () => ask(row), { ...may(data), class: 'plain' }),
-                button('Unset…', () => set({ dialog: unsetting(tools, data, row) }), { ...may(data), class: 'plain' }),
-              ],
-            },
-          ],
-        }),
-      ),
+      listing({
+        title: topic && `For ${state.find}`,
+        note: topic && 'the most specific pattern decides',
+        label: 'Policies',
+        id: (row) => `${row.pattern} ${row.key}`,
+        rows: said?.policies ?? [],
+        empty: refused ? refused.message : topic ? `No policy speaks of ${state.find}.` : said ? 'No policy is set. Every queue is as NSQ has it.' : '',
+        columns: [
+          { name: 'Pattern', cell: (row) => h('b', row.pattern) },
+          { name: 'Policy', cell: (row) => row.key },
+          { name: 'Value', cell: (row) => [row.value, row.holds === false && badge('', 'Covered')] },
+          { name: 'Set', small: true, cell: (row) => row.set_ms && h('time', new Date(row.set_ms).toLocaleString('en-GB')) },
+          { name: 'By', small: true, cell: (row) => h('span.soft', row.by) },
+          {
+            name: h('span.hidden', 'Do'),
+            number: true,
+            // Others are settings of this node.
+            cell: (row) => row.set_ms && [
+              button('Change…', () => ask(row), { ...may(data), class: 'plain' }),
+              button('Unset…', () => set({ dialog: unsetting(tools, data, row) }), { ...may(data), class: 'plain' }),
+            ],
+          },
+        ],
+      }),
       panel({ title: 'What can be decided' }, facts(keys.map(({ key, says }) => [h('code', key), says]))),
     ]
   },

@@ -3,7 +3,7 @@ import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rate } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { ailment, badge, button, copies, crumbs, figures, finder, findings, link, may, panel, ranges, table } from '../parts.js'
+import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, panel, ranges } from '../parts.js'
 import { liveTail } from '../tail.js'
 
 export const topic = {
@@ -15,9 +15,8 @@ export const topic = {
     const channels = topic.channels.map((one) => one.channel).filter((one) => !one.endsWith('.dead'))
     return [
       crumbs(['topics']),
-      h(
-        'header.title',
-        h('h1', name),
+      heading(
+        name,
         topic.paused && badge('', 'Paused'),
         ranges(state, set),
         button('Publish…', () => set({ dialog: publishing(tools, name) })),
@@ -37,70 +36,62 @@ function numbers(topic, data, state, set, tools) {
   const size = topic.message_count > 0 ? topic.message_bytes / topic.message_count : 0
   const own = may(data)
   return [
-    panel(
-      {},
-      figures([
-        { name: 'Published', value: rate(topic.published_per_s), note: `${bytes(topic.published_per_s * size)}/s` },
-        { name: 'Since the start', value: count(topic.message_count), note: size > 0 ? `${bytes(size)} each` : '' },
-        {
-          name: 'Waiting',
-          value: count(topic.waiting),
-          note: topic.depth > 0 ? `${count(topic.depth)} not in a channel` : `in ${counted(topic.channel_count, 'channel')}`,
-        },
-        { name: 'Nodes', value: `${holders.length} of ${data.nodes.length}`, note: 'took its messages' },
-      ]),
-    ),
-    charted({ Published: topic.published }, data, state, set),
-    panel(
+    figures([
+      { name: 'Published', value: rate(topic.published_per_s), note: `${bytes(topic.published_per_s * size)}/s` },
+      { name: 'Since the start', value: count(topic.message_count), note: size > 0 ? `${bytes(size)} each` : '' },
       {
-        title: 'Channels',
-        note: 'each gets every message',
-        tools: [
-          topic.channel_count > 20 && finder(state, set, 'Find a channel'),
-          button('New channel…', () => set({ dialog: creating(tools, name) }), own),
-        ],
+        name: 'Waiting',
+        value: count(topic.waiting),
+        note: topic.depth > 0 ? `${count(topic.depth)} not in a channel` : `in ${counted(topic.channel_count, 'channel')}`,
       },
-      table({
-        label: 'Channels',
-        id: (row) => row.channel,
-        rows: topic.channels.toSorted((one, other) => other.depth - one.depth || (one.channel < other.channel ? -1 : 1)),
-        empty: state.find ? `No channel has “${state.find}” in its name.` : unread(name, data),
-        columns: [
-          {
-            name: 'Channel',
-            cell: (row) => [
-              link(['topics', name, row.channel], row.channel),
-              row.paused && badge('', 'Paused'),
-              ailment(data, name, row.channel),
-            ],
-          },
-          { name: 'Waiting', number: true, cell: (row) => (row.depth ? count(row.depth) : '') },
-          { name: 'Last 10 min', small: true, cell: (row) => spark(row.waited, 'wait', data.chart, topic.published_per_s) },
-          { name: 'In flight', number: true, cell: (row) => (row.in_flight ? count(row.in_flight) : '') },
-          { name: 'Finished', number: true, cell: (row) => (row.paused ? '–' : rate(row.out_per_s)) },
-          { name: 'Consumers', number: true, small: true, cell: (row) => (row.consumers ? count(row.consumers) : '') },
-        ],
-      }),
-      topic.channels.length < topic.channel_count &&
-        h('p.note.foot', `${count(topic.channels.length)} of ${count(topic.channel_count)} channels, those with most messages waiting`),
-    ),
-    panel(
-      { title: 'Nodes', note: 'that took its messages' },
-      table({
-        label: 'Nodes with this topic',
-        id: (row) => row.id,
-        rows: holders,
-        empty: 'No node that responds holds this topic.',
-        columns: [
-          { name: 'Node', cell: (row) => row.host },
-          { name: 'Published', number: true, cell: (row) => rate(row.topic.published_per_s) },
-          { name: 'Messages', number: true, small: true, cell: (row) => count(row.topic.message_count) },
-          { name: 'Waiting', number: true, cell: (row) => count(row.topic.waiting) },
-          { name: 'Copies at', small: true, cell: (row) => h('span.soft', row.topic.copied ? copies(row, data) : 'none') },
-          { name: h('span.hidden', 'Do'), number: true, small: true, cell: (row) => button('Hide…', () => set({ dialog: hiding(tools, name, row) }), { ...own, class: 'plain' }) },
-        ],
-      }),
-    ),
+      { name: 'Nodes', value: `${holders.length} of ${data.nodes.length}`, note: 'took its messages' },
+    ]),
+    charted({ Published: topic.published }, data, state, set),
+    listing({
+      title: 'Channels',
+      note: 'each gets every message',
+      tools: [
+        topic.channel_count > 20 && finder(state, set, 'Find a channel'),
+        button('New channel…', () => set({ dialog: creating(tools, name) }), own),
+      ],
+      id: (row) => row.channel,
+      rows: topic.channels.toSorted((one, other) => other.depth - one.depth || (one.channel < other.channel ? -1 : 1)),
+      empty: state.find ? `No channel has “${state.find}” in its name.` : unread(name, data),
+      columns: [
+        {
+          name: 'Channel',
+          cell: (row) => [
+            link(['topics', name, row.channel], row.channel),
+            row.paused && badge('', 'Paused'),
+            ailment(data, name, row.channel),
+          ],
+        },
+        { name: 'Waiting', number: true, cell: (row) => (row.depth ? count(row.depth) : '') },
+        { name: 'Last 10 min', small: true, cell: (row) => spark(row.waited, 'wait', data.chart, topic.published_per_s) },
+        { name: 'In flight', number: true, cell: (row) => (row.in_flight ? count(row.in_flight) : '') },
+        { name: 'Finished', number: true, cell: (row) => (row.paused ? '–' : rate(row.out_per_s)) },
+        { name: 'Consumers', number: true, small: true, cell: (row) => (row.consumers ? count(row.consumers) : '') },
+      ],
+      foot:
+        topic.channels.length < topic.channel_count &&
+        `${count(topic.channels.length)} of ${count(topic.channel_count)} channels, those with most messages waiting`,
+    }),
+    listing({
+      title: 'Nodes',
+      note: 'that took its messages',
+      label: 'Nodes with this topic',
+      id: (row) => row.id,
+      rows: holders,
+      empty: 'No node that responds holds this topic.',
+      columns: [
+        { name: 'Node', cell: (row) => row.host },
+        { name: 'Published', number: true, cell: (row) => rate(row.topic.published_per_s) },
+        { name: 'Messages', number: true, small: true, cell: (row) => count(row.topic.message_count) },
+        { name: 'Waiting', number: true, cell: (row) => count(row.topic.waiting) },
+        { name: 'Copies at', small: true, cell: (row) => h('span.soft', row.topic.copied ? copies(row, data) : 'none') },
+        { name: h('span.hidden', 'Do'), number: true, small: true, cell: (row) => button('Hide…', () => set({ dialog: hiding(tools, name, row) }), { ...own, class: 'plain' }) },
+      ],
+    }),
   ]
 }
 
@@ -115,7 +106,7 @@ export const absent = (name, data) => {
   const away = data.nodes.filter((node) => node.why).map((node) => node.host)
   return [
     crumbs(['topics']),
-    h('header.title', h('h1', name)),
+    heading(name),
     panel(
       {},
       h(

@@ -2,7 +2,7 @@ import { spark } from '../chart.js'
 import { creating } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, counted, rate } from '../format.js'
-import { ailment, badge, button, finder, link, may, panel, table } from '../parts.js'
+import { ailment, badge, button, finder, heading, link, listing, may } from '../parts.js'
 
 /** A page of a hundred; finding and sorting is the nodes' work, so 10,000 topics cost what ten do. */
 export const topics = {
@@ -16,50 +16,44 @@ export const topics = {
     }
     const rows = data.topics.toSorted(orders[state.sort])
     return [
-      h(
-        'header.title',
-        h('h1', 'Topics'),
+      heading(
+        'Topics',
         h('span.space'),
         finder(state, set, 'Find a topic or channel'),
         button('New topic…', () => set({ dialog: creating(tools) }), may(data)),
       ),
-      panel(
-        {},
-        table({
-          label: 'Topics',
-          id: (row) => row.topic,
-          rows,
-          empty: state.find
-            ? `No topic or channel has “${state.find}” in its name.`
-            : 'There are no topics yet. The first message to a name makes one.',
-          sort: state.sort,
-          onsort: (sort) => set({ sort }, true),
-          columns: [
-            {
-              name: 'Topic',
-              sort: 'name',
-              cell: (row) => [
-                link(['topics', row.topic], row.topic),
-                row.paused && badge('', 'Paused'),
-                ailment(data, row.topic),
-              ],
-            },
-            { name: 'Published', number: true, sort: 'published', cell: (row) => rate(row.published_per_s) },
-            { name: 'Last 10 min', small: true, cell: (row) => spark(row.published, 'in', data.chart) },
-            { name: 'Waiting', number: true, sort: 'waiting', cell: (row) => (row.waiting ? count(row.waiting) : '') },
-            { name: 'Channels', number: true, small: true, cell: (row) => count(row.channel_count) },
-          ],
-        }),
-        rows.length > 0 &&
-          h(
-            'p.note.foot',
-            rows.length < data.found
-              ? [`${count(rows.length)} of ${count(data.found)}. `, state.rows < 500 && button('Show more', () => set({ rows: state.rows + 100 }, true))]
-              : data.found < data.topic_count
-                ? `${count(data.found)} of ${count(data.topic_count)} topics`
-                : counted(data.found, 'topic'),
-          ),
-      ),
+      listing({
+        label: 'Topics',
+        id: (row) => row.topic,
+        rows,
+        empty: state.find
+          ? `No topic or channel has “${state.find}” in its name.`
+          : 'There are no topics yet. The first message to a name makes one.',
+        sort: state.sort,
+        onsort: (sort) => set({ sort }, true),
+        columns: [
+          {
+            name: 'Topic',
+            sort: 'name',
+            cell: (row) => [
+              link(['topics', row.topic], row.topic),
+              row.paused && badge('', 'Paused'),
+              ailment(data, row.topic),
+            ],
+          },
+          { name: 'Published', number: true, sort: 'published', cell: (row) => rate(row.published_per_s) },
+          { name: 'Last 10 min', small: true, cell: (row) => spark(row.published, 'in', data.chart) },
+          { name: 'Waiting', number: true, sort: 'waiting', cell: (row) => (row.waiting ? count(row.waiting) : '') },
+          { name: 'Channels', number: true, small: true, cell: (row) => count(row.channel_count) },
+        ],
+        foot: rows.length > 0 && foot(rows, data, state, set),
+      }),
     ]
   },
+}
+
+function foot(rows, { found, topic_count }, state, set) {
+  const more = state.rows < 500 && button('Show more', () => set({ rows: state.rows + 100 }, true))
+  if (rows.length < found) return [`${count(rows.length)} of ${count(found)}. `, more]
+  return found < topic_count ? `${count(found)} of ${count(topic_count)} topics` : counted(found, 'topic')
 }
