@@ -119,7 +119,7 @@ mod tests {
         for profile in [Profile::Lan, Profile::Wan, Profile::Local] {
             let pace = Pace::new(profile);
             for nodes in [1, 2, 3, 8, 16, 5_000] {
-                assert!(pace.rtt(nodes) * 2 < pace.period(nodes), "{profile} {nodes}");
+                assert!(pace.rtt(nodes) * 2 < pace.period(nodes), "{profile:?} {nodes}");
                 assert!(pace.tellings(nodes) > 0);
                 assert!(pace.suspicion_min(nodes) < pace.suspicion_max(nodes));
             }

@@ -56,7 +56,7 @@ pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
 pub use mesh::{ExchangeError, Mesh, Setup};
 pub use peer::Peer;
-pub use profile::{InvalidProfile, Profile};
+pub use profile::Profile;
 pub use seal::{Opened, SEAL_OVERHEAD, SEALED_MAX, SealError, Sealer};
 pub use secret::{InvalidSecret, Secret};
 pub use stats::MeshStats;
