@@ -88,3 +88,26 @@ async fn a_full_disk_is_told_with_one_reason() {
         (500, false, &vec![format!("vm refuses publishes: {why}.")])
     );
 }
+
+#[tokio::test]
+async fn an_emptied_channel_has_no_oldest_message_anywhere() {
+    let (clock, env) = Clock::start();
+    let node = Fixture::start_in(env).await;
+    for target in ["/topic/create?topic=t", "/channel/create?topic=t&channel=c", "/pub?topic=t"] {
+        assert_eq!(node.post(target, "x").await.0, 200);
+    }
+    clock.0.fetch_add(600_000, Ordering::Relaxed);
+    node.watch.measure().await;
+    let has_oldest = async || {
+        let queues: Value = serde_json::from_str(&node.read("/mesh/queues").await.1).unwrap();
+        let zero = "oldest_seconds{topic=\"t\",channel=\"c\"} 0\n";
+        [
+            queues["topics"][0]["channels"][0]["oldest_ms"].is_u64(),
+            node.topics("").await[0]["channels"][0]["oldest_ms"].is_u64(),
+            !node.read("/metrics").await.1.contains(zero),
+        ]
+    };
+    assert_eq!(has_oldest().await, [true; 3]);
+    node.post("/channel/empty?topic=t&channel=c", "").await;
+    assert_eq!(has_oldest().await, [false; 3]);
+}
