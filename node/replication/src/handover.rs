@@ -30,6 +30,9 @@ pub struct Handover {
     pub complete: usize,
     /// How many should have them.
     pub wanted: usize,
+    /// Whether nothing is left but events. These count only while a replica may take them, so `left` can rise from 0 again.
+    #[serde(skip)]
+    pub is_safe: bool,
 }
 
 impl Display for Handover {
@@ -110,7 +113,8 @@ impl Replication {
         }
         handover.auditing = is_sending_events || events > 0;
         // They count last, so that the figures are those of the user's messages.
-        if handover.left + handover.history == 0 {
+        handover.is_safe = handover.left + handover.history == 0;
+        if handover.is_safe {
             handover.history = events;
         }
         handover.left += handover.history;

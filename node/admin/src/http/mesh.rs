@@ -74,7 +74,7 @@ pub(super) async fn join(Call { state, query, .. }: Call) -> Answer {
 /// `POST /mesh/leave?for_good=`: tells the other nodes; this node goes on serving by itself.
 pub(super) async fn leave(Call { state, query, .. }: Call) -> Answer {
     match query.flag("for_good", false) {
-        true if state.copies.handover().await.left == 0 => {
+        true if state.copies.handover().await.is_safe => {
             drain::leave(&state.env, &state.config.data_path, &state.mesh).await
         }
         for_good => state.mesh.leave(for_good),
