@@ -62,6 +62,17 @@ async function until(what, check) {
   throw new Error(`it never came to pass that ${what}`)
 }
 
+async function checkAccessibility(page, what) {
+  for (const colorScheme of ['light', 'dark']) {
+    await page.emulateMedia({ colorScheme })
+    // Only contrast differs between the themes.
+    const only = colorScheme === 'dark' ? { runOnly: ['color-contrast'] } : {}
+    const { violations } = await page.evaluate((only) => globalThis.axe.run({ resultTypes: ['violations'], ...only }), only)
+    const found = violations.map(({ id, nodes: [{ html }] }) => `${id}: ${html}`)
+    assert.deepEqual(found, [], `${what} in ${colorScheme}`)
+  }
+}
+
 const step = async (of, name, work) => {
   if (of !== part) return
   const begun = Date.now()
@@ -93,18 +104,18 @@ await step('looks', 'every screen is sound in both themes and on a phone', async
     await page.setViewportSize({ width: 1280, height: 720 })
     await page.goto(home + place)
     await page.locator(`main[data-place="${place}"] .panel`).first().waitFor()
-    for (const colorScheme of ['light', 'dark']) {
-      await page.emulateMedia({ colorScheme })
-      // Only contrast differs between the themes.
-      const only = colorScheme === 'dark' ? { runOnly: ['color-contrast'] } : {}
-      const { violations } = await page.evaluate((only) => globalThis.axe.run({ resultTypes: ['violations'], ...only }), only)
-      const found = violations.map(({ id, nodes: [{ html }] }) => `${id}: ${html}`)
-      assert.deepEqual(found, [], `${place} in ${colorScheme}`)
-    }
+    await checkAccessibility(page, place)
     await page.setViewportSize({ width: 390, height: 844 })
     const wide = await page.evaluate(() => document.documentElement.scrollWidth)
     assert.ok(wide <= 390, `${place} is ${wide} pixels wide on a phone`)
   }
+  // On a busy machine, any of the screens above may be in this state.
+  await page.setViewportSize({ width: 1280, height: 720 })
+  await page.goto(`${home}overview`)
+  await page.getByText('has 4 dead letters.').waitFor()
+  await page.route('**/ui/data?*', () => {})
+  await page.getByText('has not responded since').waitFor()
+  await checkAccessibility(page, 'the overview of a silent node')
   await page.close()
 })
 
