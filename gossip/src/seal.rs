@@ -165,7 +165,7 @@ impl Sealer {
 
     /// Seal `datagram` once more, to be sent after the other, if the node at `to` may be of the first release and could
     /// not read that.
-    pub fn seal_for_the_first(&mut self, to: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
+    pub fn seal_for_first_release(&mut self, to: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
         let session = self.short.as_mut().filter(|_| !self.modern.contains(&to))?;
         let mut out = Vec::with_capacity(datagram.len() + SEAL_OVERHEAD);
         session.seal(&self.used, self.me, datagram, &mut out);

@@ -325,7 +325,7 @@ fn server_facts(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>) -> Arc<Serve
     Arc::new(ServerFacts {
         limits: config.limits.clone(),
         version: NSQ_VERSION,
-        place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
+        location: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
         auth: auth.clone(),
         acceptor,
         threads: env.client_threads.clone(),

@@ -214,7 +214,7 @@ fn both_older_releases_hear_a_node_that_has_run_the_second() {
     let to = ([10, 0, 0, 2], 4160).into();
     let identity = Identity { id: A, generation: 1_798_000_000_000 };
     let mut a = Sealer::new("bruit", &keyring(1), A, identity.restarted(1_798_000_100_000).generation, 7);
-    let (long, short) = (seal(&mut a, b"x"), a.seal_for_the_first(to, b"x").unwrap());
+    let (long, short) = (seal(&mut a, b"x"), a.seal_for_first_release(to, b"x").unwrap());
     assert_eq!(seen(&long, Identity::SHORT_LAST), None, "the first release reads 28 bits");
     assert_eq!(seen(&short, Identity::SHORT_LAST).unwrap().generation, Identity::SHORT_LAST);
     assert!(
@@ -228,16 +228,16 @@ fn both_older_releases_hear_a_node_that_has_run_the_second() {
     second.session.next.counter = 0;
     for (peer, is_modern) in [(&mut sealer(B), true), (&mut old, false), (&mut second, true)] {
         assert!(a.open(to, &mut seal(peer, b"y")).is_ok());
-        assert_eq!(a.seal_for_the_first(to, b"x").is_none(), is_modern);
+        assert_eq!(a.seal_for_first_release(to, b"x").is_none(), is_modern);
     }
-    assert!(a.seal_for_the_first(([10, 0, 0, 3], 4160).into(), b"x").is_some(), "another node");
+    assert!(a.seal_for_first_release(([10, 0, 0, 3], 4160).into(), b"x").is_some(), "another node");
 }
 
 #[test]
 fn a_node_that_has_not_run_the_second_release_seals_once_for_all() {
     let identity = Identity { id: A, generation: 5 }.restarted(1_798_000_000_000);
     let mut a = Sealer::new("bruit", &keyring(1), A, identity.generation, 7);
-    assert!(a.seal_for_the_first(([10, 0, 0, 2], 4160).into(), b"x").is_none());
+    assert!(a.seal_for_first_release(([10, 0, 0, 2], 4160).into(), b"x").is_none());
     assert!(seen(&seal(&mut a, b"x"), Identity::SHORT_LAST).unwrap().generation > 5);
 }
 
@@ -257,7 +257,7 @@ fn no_number_is_used_twice_under_one_key() {
     let mut used = BTreeSet::new();
     // Salts are random, so they may be the same by chance.
     let mut before = Sealer::new("bruit", &keyring(1), A, 1_797_999_999_999, 7);
-    for packet in [seal(&mut before, b"x"), before.seal_for_the_first(to, b"x").unwrap()] {
+    for packet in [seal(&mut before, b"x"), before.seal_for_first_release(to, b"x").unwrap()] {
         let place = seen(&packet, GENERATION_LAST).unwrap();
         used.insert((place.generation, place.salt, place.counter));
     }
@@ -265,7 +265,7 @@ fn no_number_is_used_twice_under_one_key() {
     for newer in 1..4 {
         let mut copy = Sealer::new("bruit", &keyring(1), A, 1_798_000_000_000 + newer, 9);
         for _ in 0..3 {
-            for packet in [seal(&mut a, b"x"), a.seal_for_the_first(to, b"x").unwrap()] {
+            for packet in [seal(&mut a, b"x"), a.seal_for_first_release(to, b"x").unwrap()] {
                 let place = seen(&packet, GENERATION_LAST).unwrap();
                 assert!(used.insert((place.generation, place.salt, place.counter)), "{place:?}");
             }

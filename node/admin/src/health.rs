@@ -21,7 +21,7 @@ pub(crate) struct Reason {
 }
 
 /// Why the start is not complete. The journal is open, or nobody could ask.
-pub(crate) fn starting(node: &Sources) -> Vec<Reason> {
+pub(crate) fn why_not_started(node: &Sources) -> Vec<Reason> {
     if node.mesh.has_settled() || node.started_at.elapsed() >= JOINING_MAX {
         return Vec::new();
     }
@@ -29,8 +29,8 @@ pub(crate) fn starting(node: &Sources) -> Vec<Reason> {
 }
 
 /// Why publishers should go to another node.
-pub(crate) fn unready(node: &Sources) -> Vec<Reason> {
-    let mut reasons = starting(node);
+pub(crate) fn why_not_ready(node: &Sources) -> Vec<Reason> {
+    let mut reasons = why_not_started(node);
     if let Err(message) = node.broker.health() {
         let view = node.mesh.view();
         let about = view.member(view.me()).and_then(|me| me.about.as_deref());
@@ -62,7 +62,7 @@ async fn report(node: Sources, supervisor: Supervisor) {
 }
 
 fn status(node: &Sources) -> String {
-    if let Some(reason) = unready(node).pop() {
+    if let Some(reason) = why_not_ready(node).pop() {
         return format!("not ready: {}", reason.message);
     }
     let view = node.mesh.view();

@@ -340,7 +340,7 @@ impl Broker {
     /// Ask the connection of the client at `address` to close. Return whether there is one.
     pub fn close_client(&self, address: &str) -> bool {
         let clients = self.clients.lock();
-        let found = clients.values().find(|client| client.is_at(address));
+        let found = clients.values().find(|client| client.has_address(address));
         found.inspect(|client| client.close()).is_some()
     }
 

@@ -1,4 +1,4 @@
-//! One node on its host, so that it can be stopped, killed and started again.
+//! Runs one node on a host, where it can be stopped, killed and restarted.
 
 use std::{io, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
     faulty,
 };
 
-/// What a process runs.
+/// The main function of a process on a [`Host`].
 pub type Software = Box<dyn FnOnce(Env) -> BoxFut<'static, ()> + Send>;
 
 /// A real or simulated machine, which runs one process at a time.
@@ -24,20 +24,21 @@ pub trait Host {
     /// Start a process.
     ///
     /// # Errors
-    /// The operating system refuses.
+    /// The operating system cannot start it.
     fn start(&mut self, software: Software) -> io::Result<()>;
 
-    /// End all tasks of the process, wherever they are. Afterwards it no longer touches its files.
+    /// Kill the process: abort its tasks at whatever await they have reached. Afterwards it no longer touches its files.
     fn halt(&mut self, loses_power: bool) -> BoxFut<'_, ()>;
 
     /// Empty the disk.
     ///
     /// # Errors
-    /// The operating system refuses.
+    /// The files cannot be removed.
     fn wipe(&mut self) -> io::Result<()>;
 }
 
 pub(crate) struct Node {
+    /// The index of the node in the plan.
     position: usize,
     config: Config,
     board: Arc<Board>,
@@ -61,23 +62,25 @@ impl Node {
         let (mut config, board, position) = (self.config.clone(), Arc::clone(&self.board), self.position);
         config.mesh.join = board.now.lock().running.values().map(|other| other.gossip.into()).collect();
         let (terminate, terminating) = exit::channel();
-        let ((greet, ready), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let ((ready_tx, ready), (ended_tx, ended)) = (oneshot::channel(), oneshot::channel());
         self.host.start(Box::new(move |env| {
             Box::pin(async move {
                 let env = faulty::env(env, position, board);
-                let node =
-                    bruit_node::run(config, env, terminating.told(), |ready| drop(greet.send(ready.clone())));
-                drop(end.send(node.await));
+                let node = bruit_node::run(config, env, terminating.told(), |ready| {
+                    drop(ready_tx.send(ready.clone()))
+                });
+                drop(ended_tx.send(node.await));
             })
         }))?;
         self.process = Some(Process { terminate, ended });
+        // The node exited before it was ready. `stop` cleans up and returns its error.
         let Ok(ready) = ready.await else { return self.stop(Kind::Restart).await };
         let (http, mesh) = ready.http_address.zip(ready.mesh).context("a node runs without its addresses")?;
         self.board.change(|now| now.running.insert(position, Addresses { http, gossip: mesh.gossip }));
         Ok(())
     }
 
-    /// End the node as a fault of this kind does. Fails if the node itself has failed.
+    /// Stop the node the way this kind of fault would. If the node exited with an error, return it.
     pub(crate) async fn stop(&mut self, kind: Kind) -> Result<()> {
         let Some(Process { terminate, mut ended }) = self.process.take() else { return Ok(()) };
         self.board.change(|now| now.running.remove(&self.position));

@@ -1,14 +1,15 @@
 //! Chaos testing for users. `bruit dev --chaos` runs this on [`real`] hosts, and `bruit simulate` on simulated ones.
 //!
-//! A [`plan`] lists [`fault`]s, and [`schedule`] draws more from a seed. The [`nemesis`] carries them out: it stops a
-//! node on its [`host`] or the user's [`program`], or posts the fault on the [`board`]. Three things obey the board: the
-//! [`faulty`] disk and network of each node, the [`link`]s between nodes, and the [`valve`] through which clients reach
-//! a node. [`load`] is the plan's own clients.
+//! A [`plan`] lists [`fault`]s, and [`schedule`] generates more from a seed. The [`nemesis`] injects them: it stops a
+//! node on its [`host`], stops the user's [`program`], or records the fault on the [`board`], the run's shared state.
+//! Three things consult the board: each node's [`faulty`] disk and network, the [`link`]s between nodes, and the
+//! [`valve`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
 //!
-//! The valve's [`tap`] reads NSQ's frames into the [`ledger`], and the [`observer`] adds what the nodes say. [`judge`]
-//! turns that into a [`report`], with a [`story`] for notable messages, and [`render`] writes it out.
+//! The valve's [`tap`] decodes the NSQ traffic and records each message's fate in the [`ledger`], and the [`observer`]
+//! adds what the nodes report. [`judge`] turns both into a [`report`], with a timeline ([`story`]) for notable messages,
+//! and [`render`] writes it out.
 //!
-//! **Invariants:** faults reach only what this process has started. During a run, only [`real`] and [`program`] touch
+//! **Invariants:** faults affect only what this process started. During a run, only [`real`] and [`program`] touch
 //! the operating system.
 
 mod board;

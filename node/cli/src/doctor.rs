@@ -1,4 +1,5 @@
-//! `bruit doctor` and `bruit top`: what the web UI's overview shows, in a terminal. The nodes make the diagnosis.
+//! `bruit doctor` and `bruit top`: what the web UI's overview shows, in a terminal. The nodes do the diagnosing;
+//! these commands only print it.
 
 use std::process::ExitCode;
 
@@ -19,7 +20,7 @@ use super::{
     table::{self, Output, Table, printable},
 };
 
-/// Most rows of each table.
+/// Maximum number of rows in each table.
 const ROWS_MAX: usize = 10;
 
 /// Arguments of `bruit doctor`.
@@ -46,17 +47,17 @@ pub(super) struct TopArgs {
     node: NodeArgs,
 }
 
-/// Say what is wrong.
+/// Print the findings, and exit with [`UNHEALTHY`] if there are any or a node is missing.
 ///
 /// # Errors
 /// The node cannot be reached, or gives an invalid answer.
 pub(super) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
-    let document = ask(&http).await?;
-    let mesh = read(&document)?;
+    let document = fetch(&http).await?;
+    let mesh = parse(&document)?;
     match Output::or_suitable(args.output) {
         Output::Json => {
-            // An empty list must not pass for "all is well" when something is not known.
+            // An empty list looks like "all is well", so say on stderr if nodes are missing or too new to judge.
             if mesh.findings.is_empty() && !(is_healthy(&mesh) && mesh.unsettled.is_empty()) {
                 eprint!("{}", diagnosis(&mesh));
             }
@@ -74,7 +75,7 @@ pub(super) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
 pub(super) async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     let http = args.node.http();
     loop {
-        let mesh = read(&ask(&http).await?)?;
+        let mesh = parse(&fetch(&http).await?)?;
         members::repaint(&screen(&mesh))?;
         if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
             return Ok(ExitCode::SUCCESS);
@@ -83,20 +84,20 @@ pub(super) async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-async fn ask(http: &Http) -> anyhow::Result<Value> {
+async fn fetch(http: &Http) -> anyhow::Result<Value> {
     http.json("/ui/data?rows=10&sort=both&again=1").await
 }
 
-fn read(document: &Value) -> anyhow::Result<Snapshot> {
+fn parse(document: &Value) -> anyhow::Result<Snapshot> {
     http::read(document, "describes its mesh")
 }
 
-fn missing(mesh: &Snapshot) -> impl Iterator<Item = &NodeRow> {
+fn missing_nodes(mesh: &Snapshot) -> impl Iterator<Item = &NodeRow> {
     mesh.nodes.iter().filter(|node| !node.why.is_empty())
 }
 
 fn is_healthy(mesh: &Snapshot) -> bool {
-    mesh.findings.is_empty() && missing(mesh).next().is_none()
+    mesh.findings.is_empty() && missing_nodes(mesh).next().is_none()
 }
 
 fn diagnosis(mesh: &Snapshot) -> String {
@@ -116,15 +117,15 @@ fn diagnosis(mesh: &Snapshot) -> String {
         let mark = if finding.severity == Severity::Bad { '!' } else { '-' };
         printable(&format!("{mark} {} {}{since}", finding.what, finding.says)) + "\n"
     });
-    // Those that are down have a finding already.
-    let late = missing(mesh).filter(|node| node.why != "is down");
-    let late = late.map(|node| printable(&format!("- {} {}", node.host, node.why)) + "\n");
-    findings.chain(late).collect()
+    // Nodes that are down already have a finding.
+    let silent = missing_nodes(mesh).filter(|node| node.why != "is down");
+    let silent = silent.map(|node| printable(&format!("- {} {}", node.host, node.why)) + "\n");
+    findings.chain(silent).collect()
 }
 
 fn screen(mesh: &Snapshot) -> String {
     let Sums { published_per_s, finished_per_s, waiting, in_flight, connections, .. } = &mesh.sums;
-    let answered = mesh.nodes.len() - missing(mesh).count();
+    let answered = mesh.nodes.len() - missing_nodes(mesh).count();
     let mut text = format!(
         "{answered} of {}, {}, {}\n{} published/s, {} finished/s, {} waiting, {} in flight\n\n",
         counted(mesh.nodes.len() as u64, "node"),
@@ -136,18 +137,18 @@ fn screen(mesh: &Snapshot) -> String {
         count(*in_flight),
     );
     text.push_str(&diagnosis(mesh));
-    let mut busy: Vec<&TopicRow> = mesh.topics.iter().collect();
-    busy.sort_by(|one, other| other.published_per_s.total_cmp(&one.published_per_s));
+    let mut busiest: Vec<&TopicRow> = mesh.topics.iter().collect();
+    busiest.sort_by(|one, other| other.published_per_s.total_cmp(&one.published_per_s));
     let mut topics = Table::new(&["TOPIC", "IN/S", "WAITING"]);
-    for topic in busy.iter().take(ROWS_MAX) {
+    for topic in busiest.iter().take(ROWS_MAX) {
         let name = format!("{}{}", topic.topic, if topic.paused { " (paused)" } else { "" });
         topics.row([name, rate(topic.published_per_s), count(topic.waiting)]);
     }
     let channels = mesh.topics.iter().flat_map(|topic| topic.channels.iter().map(move |one| (topic, one)));
-    let mut full: Vec<(&TopicRow, &ChannelRow)> = channels.collect();
-    full.sort_by_key(|(_, channel)| std::cmp::Reverse(channel.depth));
+    let mut deepest: Vec<(&TopicRow, &ChannelRow)> = channels.collect();
+    deepest.sort_by_key(|(_, channel)| std::cmp::Reverse(channel.depth));
     let mut waiting = Table::new(&["CHANNEL", "WAITING", "OLDEST", "IN FLIGHT", "OUT/S", "CONSUMERS"]);
-    for (topic, channel) in full.iter().take(ROWS_MAX) {
+    for (topic, channel) in deepest.iter().take(ROWS_MAX) {
         let paused = if channel.paused { " (paused)" } else { "" };
         waiting.row([
             format!("{}/{}{paused}", topic.topic, channel.channel),
@@ -168,24 +169,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_are_told_with_their_age_and_a_mesh_that_is_well_says_so() {
-        let well = read(&json!({"nodes": [{"host": "h1"}], "topic_count": 7})).unwrap();
-        assert_eq!(diagnosis(&well), "Nothing is wrong: 1 node, 7 topics.\n");
-        let young = read(&json!({"nodes": [{"host": "h1"}], "topic_count": 7, "unsettled": ["h1"]})).unwrap();
-        let told = diagnosis(&young);
+    fn findings_show_their_age_and_a_healthy_mesh_says_so() {
+        let healthy = parse(&json!({"nodes": [{"host": "h1"}], "topic_count": 7})).unwrap();
+        assert_eq!(diagnosis(&healthy), "Nothing is wrong: 1 node, 7 topics.\n");
+        let young =
+            parse(&json!({"nodes": [{"host": "h1"}], "topic_count": 7, "unsettled": ["h1"]})).unwrap();
+        let text = diagnosis(&young);
         assert!(
-            is_healthy(&young) && told.starts_with("Nothing is wrong so far: 1 node, 7 topics.\n"),
-            "{told}"
+            is_healthy(&young) && text.starts_with("Nothing is wrong so far: 1 node, 7 topics.\n"),
+            "{text}"
         );
-        assert!(told.ends_with("is not known yet: h1 started just now.\n"), "{told}");
-        let ill = read(&json!({
+        assert!(text.ends_with("is not known yet: h1 started just now.\n"), "{text}");
+        let unhealthy = parse(&json!({
             "nodes": [{"host": "h1"}, {"host": "h2", "why": "is down"}, {"host": "h3", "why": "did not answer"}],
             "findings": [{"gravity": "bad", "what": "h2", "says": "is down.", "for_ms": 61_000}],
             "topics": [{"topic": "t", "published_per_s": 4.2, "channels": [{"channel": "c", "depth": 12_345}]}],
         }));
-        let ill = ill.unwrap();
-        assert_eq!(diagnosis(&ill), "! h2 is down. (1 min 1 s)\n- h3 did not answer\n");
-        let screen = screen(&ill);
+        let unhealthy = unhealthy.unwrap();
+        assert_eq!(diagnosis(&unhealthy), "! h2 is down. (1 min 1 s)\n- h3 did not answer\n");
+        let screen = screen(&unhealthy);
         assert!(screen.starts_with("1 of 3 nodes") && screen.contains("t/c      12.3 k"), "{screen}");
     }
 }

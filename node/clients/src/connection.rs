@@ -127,7 +127,7 @@ pub(super) async fn run(
     let session = Session::new(Arc::clone(&facts));
     let authorization = Authorization::new(facts.auth.clone());
     client.msg_timeout.store(clamp(session.msg_timeout), Ordering::Relaxed);
-    client.locate(&facts.place, "", "", false);
+    client.locate(&facts.location, "", "", false);
     let deadlines = Deadlines::new(Instant::now(), session.heartbeat.unwrap_or_default(), &facts.limits);
     let timer = Box::pin(tokio::time::sleep_until(deadlines.next().unwrap_or_else(Instant::now)));
     let mut connection = Connection {

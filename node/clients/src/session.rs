@@ -18,7 +18,7 @@ pub struct ServerFacts {
     /// The version of nsqd that this node behaves like.
     pub version: &'static str,
     /// Region and zone of the node.
-    pub place: Location,
+    pub location: Location,
     /// Starts TLS handshakes, if TLS is offered.
     pub acceptor: Option<Arc<TlsAcceptor>>,
     /// Where TLS and compression run, if not on the data plane.
@@ -231,8 +231,8 @@ impl Session {
             auth_required: self.facts.auth.is_some(),
             output_buffer_size: identify.output_buffer_size,
             output_buffer_timeout: identify.output_buffer_timeout.map_or(0, millis),
-            topology_region: &self.facts.place.region,
-            topology_zone: &self.facts.place.zone,
+            topology_region: &self.facts.location.region,
+            topology_zone: &self.facts.location.zone,
         };
         reply.to_json()
     }
@@ -247,7 +247,7 @@ mod tests {
             threads: None,
             limits: Limits::default(),
             version: "1.3.0",
-            place: Location::default(),
+            location: Location::default(),
             acceptor: None,
             tls_required: false,
             auth: None,

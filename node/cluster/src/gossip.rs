@@ -141,7 +141,7 @@ pub(super) fn act(core: &Arc<Core>, socket: Option<&Datagrams>, local: &mut Loca
             Output::Send { to, datagram } => {
                 sealed.clear();
                 state.sealer.seal(&datagram, sealed);
-                let again = state.sealer.seal_for_the_first(to, &datagram);
+                let again = state.sealer.seal_for_first_release(to, &datagram);
                 drop(state);
                 for packet in [Some(&*sealed), again.as_ref()].into_iter().flatten() {
                     send(core, socket, to, packet);

@@ -10,7 +10,6 @@
 mod backoff;
 mod buffer;
 mod connect;
-mod elsewhere;
 pub mod exit;
 mod files;
 pub mod memory;
@@ -18,6 +17,7 @@ mod quic;
 pub mod real;
 mod reload;
 mod rising;
+mod spawn;
 mod throttle;
 
 use std::{

@@ -15,7 +15,7 @@ use super::{
     net::{HostId, MESH_PORT, gossip_address},
     poison::Poison,
     release::Release,
-    seals::Seals,
+    seals::ReleaseSealer,
 };
 
 /// Datagrams that a socket keeps for a process that gets no time: as many as fit into 208 KiB, Linux's default.
@@ -62,7 +62,7 @@ pub struct Process<S> {
     /// The node's part of the mesh.
     pub mesh: S,
     /// How it seals its datagrams, if it does.
-    pub seals: Option<Seals>,
+    pub seals: Option<ReleaseSealer>,
     /// The latest view of the mesh.
     pub view: Arc<View>,
     /// When it started.

@@ -1,7 +1,7 @@
 //! How datagrams are sealed in a mesh of several releases.
 //!
-//! What [`Older`] does is a copy of the rules of two releases, never to be changed with the code. The first one reads
-//! generations of 28 bits and counts starts; the second one reads 49 bits and takes the time.
+//! [`LegacySealer`] is a frozen copy of how the first two releases did it: do not update it when the real code changes.
+//! The first release has 28-bit generations, which count restarts. The second has 49-bit ones, taken from the clock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,20 +19,20 @@ use super::release::Release;
 
 const CLUSTER: &str = "bruit";
 const SECRET: [u8; 32] = [7; 32];
-/// Most salts that a node takes from one life of another.
+/// Maximum number of salts that a node accepts from one generation of a peer.
 const SALTS_MAX: usize = 4;
 
-/// The seals of a node.
+/// Seals and opens a node's datagrams the way its release does.
 #[derive(Debug)]
-pub enum Seals {
-    /// Those of a released version.
-    Older(Older),
-    /// Those of the version that is compiled in.
+pub enum ReleaseSealer {
+    /// An earlier release.
+    Legacy(LegacySealer),
+    /// The current code.
     Current(Box<Sealer>),
 }
 
-impl Seals {
-    /// Return the seals of a node that starts, or `None` where all nodes have one version, which saves time.
+impl ReleaseSealer {
+    /// Create the sealer for a starting node. Return `None` if all nodes run the same version: skipping encryption saves time.
     #[must_use]
     pub fn new(release: Release, me: &Peer, salt: u32) -> Option<Self> {
         let bits = match release {
@@ -45,17 +45,17 @@ impl Seals {
             }
             Release::Current => return None,
         };
-        Some(Self::Older(Older::new(bits, SECRET, CLUSTER, me, salt)))
+        Some(Self::Legacy(LegacySealer::new(bits, SECRET, CLUSTER, me, salt)))
     }
 
     /// Return the packets that carry `datagram` to the node at `to`.
     pub fn seal(&mut self, to: SocketAddr, datagram: &[u8]) -> Vec<Bytes> {
         match self {
-            Self::Older(older) => vec![older.seal(datagram).into()],
+            Self::Legacy(legacy) => vec![legacy.seal(datagram).into()],
             Self::Current(sealer) => {
                 let mut packet = Vec::new();
                 sealer.seal(datagram, &mut packet);
-                [Some(packet), sealer.seal_for_the_first(to, datagram)]
+                [Some(packet), sealer.seal_for_first_release(to, datagram)]
                     .into_iter()
                     .flatten()
                     .map(Bytes::from)
@@ -67,7 +67,7 @@ impl Seals {
     /// Return the datagram in `packet`, unless it is dropped.
     pub fn open(&mut self, from: SocketAddr, packet: &[u8]) -> Option<Bytes> {
         match self {
-            Self::Older(older) => older.open(packet).map(Bytes::from),
+            Self::Legacy(legacy) => legacy.open(packet).map(Bytes::from),
             Self::Current(sealer) => {
                 let mut packet = packet.to_vec();
                 sealer.open(from, &mut packet).ok().map(|opened| Bytes::copy_from_slice(opened.bytes))
@@ -76,28 +76,28 @@ impl Seals {
     }
 }
 
-/// The seals of a released version.
+/// The sealer of an earlier release.
 #[derive(Debug)]
-pub struct Older {
-    /// The last generation that it reads and writes.
-    last: u64,
+pub struct LegacySealer {
+    /// The highest generation that it can read and write.
+    generation_max: u64,
     secret: [u8; 32],
     cluster: &'static str,
     me: u64,
     generation: u64,
     salt: u32,
     counter: u64,
-    /// The newest life that was heard of each node, with its salts.
+    /// The newest generation seen from each node, with its salts.
     heard: BTreeMap<u64, (u64, BTreeSet<u32>)>,
 }
 
-impl Older {
-    /// Return the seals of a node of a release that has this many bits for generations.
+impl LegacySealer {
+    /// Create the sealer of a release whose generations are `bits` wide.
     #[must_use]
     pub fn new(bits: u32, secret: [u8; 32], cluster: &'static str, me: &Peer, salt: u32) -> Self {
-        let last = (1 << bits) - 1;
-        let (generation, heard) = (me.generation.min(last), BTreeMap::new());
-        Self { last, secret, cluster, me: me.id.bits(), generation, salt, counter: 0, heard }
+        let generation_max = (1 << bits) - 1;
+        let (generation, heard) = (me.generation.min(generation_max), BTreeMap::new());
+        Self { generation_max, secret, cluster, me: me.id.bits(), generation, salt, counter: 0, heard }
     }
 
     /// Return the packet that carries `datagram`.
@@ -124,7 +124,7 @@ impl Older {
         let (generation, rest) = postcard::take_from_bytes::<u64>(rest).ok()?;
         let (salt, rest) = rest.split_first_chunk()?;
         let (counter, rest) = postcard::take_from_bytes::<u64>(rest).ok()?;
-        if generation > self.last || counter >= 1 << 42 {
+        if generation > self.generation_max || counter >= 1 << 42 {
             return None;
         }
         let (sender, salt) = (u64::from_be_bytes(*sender), u32::from_be_bytes(*salt));
@@ -136,9 +136,9 @@ impl Older {
         if generation > *newest {
             (*newest, *salts) = (generation, BTreeSet::new());
         }
-        let is_taken = generation == *newest && (salts.contains(&salt) || salts.len() < SALTS_MAX);
-        salts.extend(is_taken.then_some(salt));
-        is_taken.then_some(opened)
+        let is_accepted = generation == *newest && (salts.contains(&salt) || salts.len() < SALTS_MAX);
+        salts.extend(is_accepted.then_some(salt));
+        is_accepted.then_some(opened)
     }
 
     fn key_id(&self) -> [u8; 2] {
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn the_copied_rules_read_what_the_releases_wrote_and_write_the_same() {
         for (bits, recorded) in RECORDED {
-            let mut reader = Older::new(bits, SECRET, CLUSTER, &peer(1, 1), 1);
+            let mut reader = LegacySealer::new(bits, SECRET, CLUSTER, &peer(1, 1), 1);
             for line in recorded.lines() {
                 let hex = line.rsplit(' ').next().unwrap().as_bytes();
                 let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
@@ -194,7 +194,7 @@ mod tests {
                 let (generation, rest) = postcard::take_from_bytes(&packet[11..]).unwrap();
                 let (salt, rest) = rest.split_first_chunk().unwrap();
                 let salt = u32::from_be_bytes(*salt);
-                let mut writer = Older::new(bits, SECRET, CLUSTER, &peer(sender, generation), salt);
+                let mut writer = LegacySealer::new(bits, SECRET, CLUSTER, &peer(sender, generation), salt);
                 writer.counter = postcard::from_bytes(rest).unwrap();
                 assert_eq!(writer.seal(&datagram), packet);
             }
@@ -214,19 +214,21 @@ mod tests {
             (Second, &[Second, Upgraded, Second, Upgraded], WALL_MS - 100_000),
             (Upgraded, &[First, Second, First, Upgraded, Second, First], last + 1),
         ] {
-            let mut ears = Seals::new(listener, &peer(1, 1), 1).unwrap();
+            let mut receiver = ReleaseSealer::new(listener, &peer(1, 1), 1).unwrap();
             let (mut generation, mut salt) = (before, 0);
             for release in releases.iter().chain(&[Upgraded]) {
                 salt += 1;
                 generation = release.generation(generation, WALL_MS + u64::from(salt) * 60_000);
-                let mut node = Seals::new(*release, &peer(2, generation), salt).unwrap();
+                let mut node = ReleaseSealer::new(*release, &peer(2, generation), salt).unwrap();
                 let packets = node.seal(gossip_address(1), b"hello");
-                let heard =
-                    packets.iter().filter(|packet| ears.open(gossip_address(0), packet).is_some()).count();
-                let may_be_deaf = (listener, *release) == (First, Second);
-                let is_modern = listener == Upgraded && packets.len() == 2;
+                let heard = packets
+                    .iter()
+                    .filter(|packet| receiver.open(gossip_address(0), packet).is_some())
+                    .count();
+                let may_be_dropped = (listener, *release) == (First, Second);
+                let reads_both = listener == Upgraded && packets.len() == 2;
                 assert!(
-                    heard == 1 || may_be_deaf || is_modern,
+                    heard == 1 || may_be_dropped || reads_both,
                     "{listener:?} {releases:?} {release:?}: {heard}"
                 );
             }

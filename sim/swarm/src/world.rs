@@ -19,7 +19,7 @@ use super::{
     guard::Guard,
     host::{self, Host, Process, Request, Work},
     net::{HostId, Net, Weather, gossip_address, host_at},
-    seals::Seals,
+    seals::ReleaseSealer,
     software::Software,
 };
 
@@ -151,7 +151,7 @@ impl<S: Software> World<S> {
         };
         let mesh = S::new(setup, host::now(self.now, self.now, host.wall_error));
         let mut process = Process::new(self.starts, mesh, host.node, self.now);
-        process.seals = Seals::new(host.release, &host.peer(), u32::from_le_bytes([s0, s1, s2, s3]));
+        process.seals = ReleaseSealer::new(host.release, &host.peer(), u32::from_le_bytes([s0, s1, s2, s3]));
         host.process = Some(process);
         self.trace.event(format_args!("start {id} generation {}", host.generation));
         for change in self.hosts[id].recover() {

@@ -1,4 +1,5 @@
-//! The mesh for bruit's own tools: members, topics and statistics; joining and leaving.
+//! `/mesh/...` endpoints for bruit's own tools: members, topics, statistics, joining, leaving, draining, settings and logs.
+//! `at=` names the node that should handle the request.
 
 use std::net::SocketAddr;
 
@@ -20,22 +21,23 @@ use super::{
 
 /// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.
 pub(super) async fn members(Call { state, .. }: Call) -> Response {
-    let known = Directory::now(&state).await;
-    let me = known.view().me();
+    let directory = Directory::now(&state).await;
+    let me = directory.view().me();
     let mut head = b"{\"node\":".to_vec();
     head.extend_from_slice(&item(&me));
     head.extend_from_slice(b",\"members\":[");
-    let rows: Vec<_> = known.view().members().iter().map(|member| item(&Row::of(member, me))).collect();
+    let rows: Vec<_> =
+        directory.view().members().iter().map(|member| item(&MemberRow::of(member, me))).collect();
     document(head, rows.into_iter(), "]}")
 }
 
 /// `GET /mesh/topics`: every topic with its channels and the nodes that hold it.
 pub(super) async fn topics(Call { state, .. }: Call) -> Response {
-    let known = Directory::now(&state).await;
-    let topics = known.topics().into_iter().map(move |topic| {
-        let producers = known.owners(topic.as_str()).iter().map(|owner| owner.id).collect();
-        let channels = known.view().channels(topic.as_str());
-        item(&Topic { topic, channels, producers, deleted: false })
+    let directory = Directory::now(&state).await;
+    let topics = directory.topics().into_iter().map(move |topic| {
+        let producers = directory.owners(topic.as_str()).iter().map(|owner| owner.id).collect();
+        let channels = directory.view().channels(topic.as_str());
+        item(&TopicRow { topic, channels, producers, deleted: false })
     });
     document(b"{\"topics\":[".to_vec(), topics, "]}")
 }
@@ -71,7 +73,7 @@ pub(super) async fn join(Call { state, query, .. }: Call) -> Answer {
     Ok(reply::json(&Joined { addresses }))
 }
 
-/// `POST /mesh/leave?for_good=`: tells the other nodes; this node goes on serving by itself.
+/// `POST /mesh/leave?for_good=`: announces that this node is leaving. It keeps serving its clients, alone.
 pub(super) async fn leave(Call { state, query, .. }: Call) -> Answer {
     match query.flag("for_good", false) {
         true if state.copies.handover().await.is_safe => {
@@ -88,8 +90,8 @@ pub(super) async fn disconnect(Call { state, query, .. }: Call) -> Answer {
     state.broker.close_client(&address).then(reply::empty).ok_or(ApiError::absent("CLIENT_NOT_FOUND"))
 }
 
-/// `POST /mesh/drain?cancel=&at=`: takes no more publishes, so that the node is empty once consumers have what it holds; or
-/// takes them again.
+/// `POST /mesh/drain?cancel=&at=`: refuses new publishes, so that consumers can empty the node. With `cancel`, accepts
+/// them again.
 pub(super) async fn drain(Call { state, query, .. }: Call) -> Answer {
     let (env, dir) = (&state.env, &state.config.data_path);
     let done = match query.flag("cancel", false) {
@@ -102,17 +104,17 @@ pub(super) async fn drain(Call { state, query, .. }: Call) -> Answer {
     })
 }
 
-/// `GET /mesh/drain?at=`: what would be lost with the node's disk, and how many others have the rest.
+/// `GET /mesh/drain?at=`: how many messages would be lost with this node's disk, and how many replicas are caught up.
 pub(super) async fn handover(Call { state, .. }: Call) -> Response {
     reply::json(&state.copies.handover().await)
 }
 
-/// `GET /mesh/settings?at=`: each setting of a node, with where it was given.
+/// `GET /mesh/settings?at=`: a node's settings, and where each value came from.
 pub(super) async fn settings(Call { state, .. }: Call) -> Response {
     reply::json_bytes(state.config.settings.clone().into())
 }
 
-/// `GET /mesh/log?at=`: the latest lines of a node's log, and from which level on it has them.
+/// `GET /mesh/log?at=`: a node's log level and its latest log lines.
 pub(super) async fn log(Call { state, .. }: Call) -> Response {
     #[derive(Serialize)]
     struct Log {
@@ -122,14 +124,14 @@ pub(super) async fn log(Call { state, .. }: Call) -> Response {
     reply::json(&Log { level: state.options.log_level(), lines: (state.config.log.latest)() })
 }
 
-/// `POST /mesh/log_level?level=&at=`: what `PUT /config/log_level` does, at any node.
+/// `POST /mesh/log_level?level=&at=`: like `PUT /config/log_level`, but for any node.
 pub(super) async fn log_level(Call { state, query, .. }: Call) -> Answer {
     let level = query.required("level")?;
     state.options.set("log_level", level.as_bytes())?;
     Ok(reply::empty())
 }
 
-/// `POST /mesh/forget?node=`: a node that is down, by id or host, will not come back.
+/// `POST /mesh/forget?node=`: declares that a down node, named by id or host, will never come back.
 pub(super) async fn forget(Call { state, query, .. }: Call) -> Answer {
     let text = query.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
@@ -157,7 +159,7 @@ pub(super) async fn forget(Call { state, query, .. }: Call) -> Answer {
 
 /// A member, as `bruit members` shows it.
 #[derive(Serialize)]
-struct Row<'a> {
+struct MemberRow<'a> {
     id: NodeId,
     state: MemberState,
     gossip_address: SocketAddr,
@@ -179,11 +181,11 @@ struct Row<'a> {
     is_self: bool,
 }
 
-impl<'a> Row<'a> {
+impl<'a> MemberRow<'a> {
     fn of(member: &'a Member, me: NodeId) -> Self {
-        static NOTHING_YET: std::sync::LazyLock<About> = std::sync::LazyLock::new(About::default);
+        static UNKNOWN: std::sync::LazyLock<About> = std::sync::LazyLock::new(About::default);
         let Member { peer, state, about, rtt, since_ms } = member;
-        let about = about.as_deref().unwrap_or(&NOTHING_YET);
+        let about = about.as_deref().unwrap_or(&UNKNOWN);
         Self {
             id: peer.id,
             state: *state,
@@ -206,7 +208,7 @@ impl<'a> Row<'a> {
 }
 
 #[derive(Serialize)]
-struct Topic {
+struct TopicRow {
     topic: TopicName,
     channels: Vec<ChannelName>,
     producers: Vec<NodeId>,
@@ -222,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_shown_with_all_that_is_known_of_it() {
+    fn a_row_shows_everything_known_about_a_member() {
         let peer = Peer {
             id: NodeId::new(1),
             generation: 3,
@@ -250,12 +252,12 @@ mod tests {
             since_ms: 1_795_242_404_000,
         };
         assert_eq!(
-            serde_json::to_string(&Row::of(&member, NodeId::new(1))).unwrap(),
+            serde_json::to_string(&MemberRow::of(&member, NodeId::new(1))).unwrap(),
             r#"{"id":"0000000000000001","state":"suspect","gossip_address":"10.0.0.1:4160","mesh_address":"10.0.0.1:4161","broadcast_addresses":["10.0.0.1"],"hostname":"vm","tcp_port":4150,"http_port":4151,"version":"0.3.0","topology_zone":"z","topology_region":"r","draining":false,"rtt_us":180,"since_ms":1795242404000,"generation":3,"self":true}"#
         );
         member.about = None;
         member.rtt = None;
-        let shown = serde_json::to_string(&Row::of(&member, NodeId::new(2))).unwrap();
+        let shown = serde_json::to_string(&MemberRow::of(&member, NodeId::new(2))).unwrap();
         assert!(shown.contains(r#""broadcast_addresses":[],"hostname":"","tcp_port":0,"#), "{shown}");
         assert!(shown.contains(r#""rtt_us":null,"#) && shown.ends_with(r#""self":false}"#), "{shown}");
     }

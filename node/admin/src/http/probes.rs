@@ -7,19 +7,19 @@ use serde_json::json;
 use super::{call::Call, reply};
 use crate::health::{self, Reason};
 
-/// `GET /health/live`: succeeds whatever the disk and the mesh do, since a restart repairs neither.
+/// `GET /health/live`: always succeeds, since a restart would fix neither a bad disk nor a broken mesh.
 pub(super) async fn live(_: Call) -> Response {
     verdict(&[])
 }
 
 /// `GET /health/startup`
 pub(super) async fn startup(Call { state, .. }: Call) -> Response {
-    verdict(&health::starting(&state))
+    verdict(&health::why_not_started(&state))
 }
 
 /// `GET /health/ready`
 pub(super) async fn ready(Call { state, .. }: Call) -> Response {
-    verdict(&health::unready(&state))
+    verdict(&health::why_not_ready(&state))
 }
 
 pub(super) fn is_probe(path: &str) -> bool {

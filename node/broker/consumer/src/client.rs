@@ -19,13 +19,13 @@ use super::{
 };
 use crate::signal::Signal;
 
-/// Lowest rank of a relay.
+/// Added to the rank of a relay. Lower ranks are served first, and direct clients rank 0 to 2 by [`Proximity`].
 const RELAY_RANK: u8 = 3;
 
 /// A connection, shared between its task, its channel and the statistics.
 #[derive(Debug)]
 pub struct Client {
-    /// Unique over the node's life, from 1.
+    /// Starts at 1, and is never reused while the node runs.
     pub id: u64,
     /// Wakes the connection's task.
     pub signal: Arc<Signal>,
@@ -46,7 +46,7 @@ pub struct Client {
     pub requeue_count: AtomicU64,
     closing: AtomicBool,
     remote_ip: IpAddr,
-    about: Mutex<ClientInfo>,
+    info: Mutex<ClientInfo>,
 }
 
 /// What a client says about itself, and what it has published.
@@ -66,23 +66,23 @@ struct ClientInfo {
     identity: Option<Identity>,
 }
 
-/// The owner of a client's secret, as shown to people.
+/// Who a client authenticated as, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The owner's name.
+    /// The name of the user or service.
     pub name: String,
-    /// Address of a page with more about the owner; may be empty.
+    /// A page with more about them; may be empty.
     pub url: String,
 }
 
 /// A connection as `/stats` shows it (PROTOCOL.md, "Figures").
 #[derive(Debug, Clone)]
 pub struct ClientStats {
-    /// Unique over the node's life.
+    /// Never reused while the node runs.
     pub id: u64,
     /// The id that the client gave, or its address if it never identified itself.
     pub client_id: String,
-    /// The client's host name, or likewise its address.
+    /// The client's host name, or its address if it never identified itself.
     pub hostname: String,
     /// The client's user agent.
     pub user_agent: String,
@@ -114,17 +114,17 @@ pub struct ClientStats {
     pub tls: Option<(&'static str, String)>,
     /// Messages published, by topic.
     pub pub_counts: Vec<(TopicName, u64)>,
-    /// The owner of the secret that the client has shown.
+    /// Who the client authenticated as.
     pub identity: Option<Identity>,
     /// Whether this is another node, which consumes for its own clients.
     pub is_relay: bool,
 }
 
 impl Client {
-    /// Describe a new connection.
+    /// Create the record of a new connection.
     pub fn new(id: u64, remote_address: String, remote_ip: String, connected: SystemTime) -> Self {
         let ip = remote_address.parse().map_or(Ipv4Addr::UNSPECIFIED.into(), |from: SocketAddr| from.ip());
-        let about = ClientInfo {
+        let info = ClientInfo {
             remote_address,
             client_id: remote_ip.clone(),
             hostname: remote_ip,
@@ -151,39 +151,39 @@ impl Client {
             requeue_count: AtomicU64::new(0),
             closing: AtomicBool::new(false),
             remote_ip: ip,
-            about: Mutex::new(about),
+            info: Mutex::new(info),
         }
     }
 
-    /// Store what IDENTIFY said.
-    pub fn identified(&self, identify: &bruit_wire::nsq::Identify) {
-        let mut about = self.about.lock();
-        about.client_id = identify.client_id.clone().unwrap_or_default();
-        about.hostname = identify.hostname.clone().unwrap_or_default();
-        about.user_agent.clone_from(&identify.user_agent);
-        about.sample_rate = identify.sample_rate;
-        about.topology_region.clone_from(&identify.topology_region);
-        about.topology_zone.clone_from(&identify.topology_zone);
+    /// Store what the client sent with IDENTIFY.
+    pub fn set_metadata(&self, identify: &bruit_wire::nsq::Identify) {
+        let mut info = self.info.lock();
+        info.client_id = identify.client_id.clone().unwrap_or_default();
+        info.hostname = identify.hostname.clone().unwrap_or_default();
+        info.user_agent.clone_from(&identify.user_agent);
+        info.sample_rate = identify.sample_rate;
+        info.topology_region.clone_from(&identify.topology_region);
+        info.topology_zone.clone_from(&identify.topology_zone);
     }
 
     /// Record how the connection is compressed from now on.
-    pub fn packed(&self, compression: Option<Compression>) {
-        self.about.lock().compression = compression;
+    pub fn set_compression(&self, compression: Option<Compression>) {
+        self.info.lock().compression = compression;
     }
 
     /// Record how the connection is encrypted from now on, if it is.
-    pub fn secured(&self, session: Option<TlsSession>) {
-        self.about.lock().session = session;
+    pub fn set_tls_session(&self, session: Option<TlsSession>) {
+        self.info.lock().session = session;
     }
 
     /// The connection's TLS session; `None` without TLS.
     pub fn session(&self) -> Option<TlsSession> {
-        self.about.lock().session.clone()
+        self.info.lock().session.clone()
     }
 
-    /// Record the owner of the secret that the client has shown.
-    pub fn authorized(&self, identity: Identity) {
-        self.about.lock().identity = Some(identity);
+    /// Record who the client authenticated as.
+    pub fn set_identity(&self, identity: Identity) {
+        self.info.lock().identity = Some(identity);
     }
 
     /// The client's IP address.
@@ -199,12 +199,12 @@ impl Client {
 
     /// Describe the client as a node that consumes for its own clients.
     pub fn relays_for(&self, host: &str, region: &str, zone: &str) {
-        let mut about = self.about.lock();
-        host.clone_into(&mut about.client_id);
-        host.clone_into(&mut about.hostname);
-        about.user_agent = concat!("bruit-relay/", env!("CARGO_PKG_VERSION")).to_owned();
-        region.clone_into(&mut about.topology_region);
-        zone.clone_into(&mut about.topology_zone);
+        let mut info = self.info.lock();
+        host.clone_into(&mut info.client_id);
+        host.clone_into(&mut info.hostname);
+        info.user_agent = concat!("bruit-relay/", env!("CARGO_PKG_VERSION")).to_owned();
+        region.clone_into(&mut info.topology_region);
+        zone.clone_into(&mut info.topology_zone);
     }
 
     /// Whether the client is another node, which consumes for its own clients.
@@ -232,8 +232,8 @@ impl Client {
     }
 
     /// Count messages published to `topic`.
-    pub fn published(&self, topic: &TopicName, count: u64) {
-        *self.about.lock().published.entry(topic.clone()).or_default() += count;
+    pub fn count_published(&self, topic: &TopicName, count: u64) {
+        *self.info.lock().published.entry(topic.clone()).or_default() += count;
     }
 
     /// Ask the connection to close.
@@ -243,8 +243,8 @@ impl Client {
     }
 
     /// Whether the client has this address and port.
-    pub fn is_at(&self, address: &str) -> bool {
-        self.about.lock().remote_address == address
+    pub fn has_address(&self, address: &str) -> bool {
+        self.info.lock().remote_address == address
     }
 
     /// Whether the connection was asked to close.
@@ -252,7 +252,8 @@ impl Client {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// Subtract `count` messages from those in flight, and wake the client, which may have room again.
+    /// Take `count` unanswered messages off the client's in-flight count, as after a timeout, and wake it: it may have
+    /// room again.
     pub fn lost(&self, count: u64) {
         self.in_flight.fetch_sub(count, Ordering::Relaxed);
         self.signal.wake();
@@ -260,28 +261,28 @@ impl Client {
 
     /// A snapshot for `/stats`.
     pub fn stats(&self) -> ClientStats {
-        let about = self.about.lock();
+        let info = self.info.lock();
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         ClientStats {
             id: self.id,
-            client_id: about.client_id.clone(),
-            hostname: about.hostname.clone(),
-            user_agent: about.user_agent.clone(),
-            remote_address: about.remote_address.clone(),
+            client_id: info.client_id.clone(),
+            hostname: info.hostname.clone(),
+            user_agent: info.user_agent.clone(),
+            remote_address: info.remote_address.clone(),
             state: self.state.load(Ordering::Relaxed),
             ready_count: load(&self.ready),
             in_flight_count: load(&self.in_flight),
             message_count: load(&self.message_count),
             finish_count: load(&self.finish_count),
             requeue_count: load(&self.requeue_count),
-            connected: about.connected,
-            sample_rate: about.sample_rate,
-            topology_region: about.topology_region.clone(),
-            topology_zone: about.topology_zone.clone(),
-            compression: about.compression,
-            tls: about.session.as_ref().map(|session| (session.version, session.cipher_suite.clone())),
-            pub_counts: about.published.iter().map(|(topic, count)| (topic.clone(), *count)).collect(),
-            identity: about.identity.clone(),
+            connected: info.connected,
+            sample_rate: info.sample_rate,
+            topology_region: info.topology_region.clone(),
+            topology_zone: info.topology_zone.clone(),
+            compression: info.compression,
+            tls: info.session.as_ref().map(|session| (session.version, session.cipher_suite.clone())),
+            pub_counts: info.published.iter().map(|(topic, count)| (topic.clone(), *count)).collect(),
+            identity: info.identity.clone(),
             is_relay: self.is_relay(),
         }
     }

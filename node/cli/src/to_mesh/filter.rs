@@ -1,4 +1,4 @@
-//! The choice of messages to pass on, and of their fields.
+//! Filters which messages are forwarded, and which of their JSON fields, as `nsq_to_nsq` does.
 
 use bytes::Bytes;
 use clap::Args;
@@ -21,11 +21,11 @@ pub(super) struct Filter {
 /// What to do with a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Pass it on with this body.
+    /// Forward it with this body.
     Pass(Bytes),
-    /// Finish it here.
+    /// Finish it without forwarding it.
     Drop,
-    /// Have it delivered again.
+    /// Requeue it.
     Retry,
 }
 
@@ -46,7 +46,7 @@ impl Filter {
                     return Verdict::Retry;
                 }
                 (None, None) => return Verdict::Drop,
-                (Some(found), Some(wanted)) if !is_value(found, wanted) => return Verdict::Drop,
+                (Some(found), Some(wanted)) if !matches_value(found, wanted) => return Verdict::Drop,
                 (Some(_), _) => {}
             }
         }
@@ -62,7 +62,7 @@ impl Filter {
     }
 }
 
-fn is_value(found: &Value, wanted: &str) -> bool {
+fn matches_value(found: &Value, wanted: &str) -> bool {
     match found {
         Value::String(text) => text == wanted,
         Value::Number(number) => {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_chosen_and_cut_as_nsq_to_nsq_does() {
+    fn messages_and_fields_are_filtered_as_in_nsq_to_nsq() {
         assert_eq!(judge(None, None, &[], "no json"), pass("no json"));
         let body = r#"{"a":"x","b":2,"c":null}"#;
         assert_eq!(judge(Some("a"), None, &[], body), pass(r#"{"a":"x","b":2,"c":null}"#));

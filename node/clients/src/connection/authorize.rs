@@ -193,7 +193,7 @@ impl Connection {
         self.authorization.decision = Some(decision);
         self.session.trust();
         let (name, url) = (grant.identity.clone(), grant.identity_url.clone());
-        self.client.authorized(Identity { name, url });
+        self.client.set_identity(Identity { name, url });
         if first {
             self.reply(FrameType::Response, &grant.to_json());
         }

@@ -123,10 +123,10 @@ impl Connection {
 
     fn identify(&mut self, body: &[u8]) -> Result<(), ClientError> {
         let Identified { identify, reply, granted } = self.session.identify(body)?;
-        self.client.identified(&identify);
+        self.client.set_metadata(&identify);
         self.client.msg_timeout.store(clamp(self.session.msg_timeout), Ordering::Relaxed);
         let (region, zone) = (&identify.topology_region, &identify.topology_zone);
-        self.client.locate(&self.facts.place, region, zone, false);
+        self.client.locate(&self.facts.location, region, zone, false);
         self.deadlines.set_interval(Instant::now(), self.session.heartbeat);
         self.reply(FrameType::Response, &reply);
         self.upgrade = Upgrade::to(granted);
@@ -201,7 +201,7 @@ impl Connection {
 
     pub(super) fn count_published(&mut self) {
         if let Some(topic) = self.topic.as_ref().filter(|_| self.published > 0) {
-            self.client.published(topic.name(), std::mem::take(&mut self.published));
+            self.client.count_published(topic.name(), std::mem::take(&mut self.published));
         }
     }
 

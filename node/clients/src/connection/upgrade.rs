@@ -81,7 +81,7 @@ impl Connection {
                     if session.is_some() {
                         self.session.secured();
                     }
-                    self.client.secured(session);
+                    self.client.set_tls_session(session);
                     true
                 }
                 // A failure shows at the next read.
@@ -100,7 +100,7 @@ impl Connection {
         let stack = Stack::negotiated(tls, compression, &nsq::OK_FRAME);
         let (conn, layered) = wrap(std::mem::take(&mut self.conn), stack);
         self.conn = conn;
-        self.client.packed(compression);
+        self.client.set_compression(compression);
         if matches!(compression, Some(Compression::Deflate { .. })) {
             self.first_delivery = FirstDelivery::AfterPause(None);
         }

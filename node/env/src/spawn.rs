@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::Spawn;
 
-/// Empties its slot when it is dropped.
+/// Drops the future in the shared slot when the caller is dropped, without waiting for the other runtime.
 struct Cancel<F>(Arc<Mutex<Option<F>>>);
 
 impl<F> Drop for Cancel<F> {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_is_gone_as_soon_as_its_caller_is() {
+    async fn dropping_the_caller_drops_the_work_at_once() {
         let spawn = crate::real::spawn(Handle::current());
         assert_eq!(spawn.run(async { 7 }).await.unwrap(), 7);
         let ((started, running), (held, holding)) = (oneshot::channel(), oneshot::channel::<()>());
