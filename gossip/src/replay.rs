@@ -103,7 +103,7 @@ impl Taken {
         self.heard += 1;
         let sender = (sender, place.is_long());
         if !self.senders.contains_key(&sender) {
-            let known = self.recall(sender);
+            let known = self.rebuild_forgotten(sender);
             // Make room only for a datagram that will be taken, so that a replay pushes no sender out.
             if known.as_ref().is_some_and(|known| !known.would_take(place)) {
                 return false;
@@ -120,7 +120,7 @@ impl Taken {
         taken
     }
 
-    fn recall(&self, sender: SenderId) -> Option<Sender> {
+    fn rebuild_forgotten(&self, sender: SenderId) -> Option<Sender> {
         let Position { generation, salt, counter } = self.forgotten.get(&sender)?.last;
         let mut known = Sender::new(generation);
         // Sessions before the last one are forgotten, and must not pass for new ones.

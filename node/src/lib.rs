@@ -216,9 +216,10 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     warn_of_open_http(&config, http_address, mesh_ready.as_ref());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
-    let copies = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await;
-    let copies = copies.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
-    let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !copies.is_alone());
+    let replication = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await;
+    let replication =
+        replication.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
+    let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {
@@ -229,12 +230,12 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         started: env.wall.now(),
         started_at: Instant::now(),
         env: env.clone(),
-        watch: Watch::start(&env, &config, &broker, &mesh, &copies, exiting.clone()),
+        watch: Watch::start(&env, &config, &broker, &mesh, &replication, exiting.clone()),
         config,
         broker: Arc::clone(&broker),
         mesh: mesh.clone(),
         relays: Arc::clone(&relays),
-        copies,
+        replication,
         auth,
     };
     let retired = retire_on_request(&figures, &exiting);
@@ -344,8 +345,8 @@ async fn stays_retired(config: &Config, env: &Env) -> std::io::Result<bool> {
 /// Have the node retire once it is asked to. The result tells that it has.
 fn retire_on_request(node: &Sources, exiting: &Exiting) -> oneshot::Receiver<()> {
     let (done, retired) = oneshot::channel();
-    let Sources { config, env, broker, mesh, copies, .. } = node.clone();
-    let retiring = Retiring { env, broker, mesh, copies };
+    let Sources { config, env, broker, mesh, replication, .. } = node.clone();
+    let retiring = Retiring { env, broker, mesh, replication };
     let (dir, asked) = (Arc::from(config.data_path.as_path()), config.retire.clone());
     node.env.background.spawn(Box::pin(retiring.run(dir, asked, exiting.clone(), done)));
     retired

@@ -92,7 +92,7 @@ fn a_node_that_is_back_delivers_nothing_that_was_finished_elsewhere() {
 }
 
 #[test]
-fn an_adopted_backlog_is_shown_once_with_who_hands_it_out() {
+fn a_failed_over_backlog_is_shown_once_with_who_serves_it() {
     let mut mesh = copying(3, &Options::new());
     fill(&mesh[0], "t", 7);
     let id = mesh[0].id();
@@ -180,7 +180,7 @@ fn a_policy_says_from_any_node_whether_a_topic_is_copied_and_synced() {
 }
 
 #[test]
-fn consumers_without_relays_get_what_their_own_node_has_adopted() {
+fn consumers_without_relays_get_what_their_own_node_has_taken_over() {
     let mut mesh = copying(2, &Options::new().arg("--relay=off"));
     let bodies = fill(&mesh[0], "t", 20);
     mesh[1].wait_for_channel_name("t", "c");

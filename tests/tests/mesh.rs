@@ -194,13 +194,13 @@ fn halves_that_started_apart_merge_when_one_hears_of_the_other() {
 
 #[test]
 fn nobody_waits_for_a_seed_that_comes_late() {
-    let seat = Stranger::new();
-    let address = seat.address();
+    let placeholder = Stranger::new();
+    let address = placeholder.address();
     // The node serves although its seed is silent, as when all nodes of a cluster start at once.
     let early = Options::new().join_address(address).start();
     early.client().publish("t", "x");
     wait::until("the node says whom it misses", || early.log().contains("no answer yet from"));
-    drop(seat);
+    drop(placeholder);
     let late = Options::new().arg(format!("--gossip-address={address}")).start();
     let both = BTreeSet::from([early.id(), late.id()]);
     for node in [&early, &late] {
@@ -211,13 +211,13 @@ fn nobody_waits_for_a_seed_that_comes_late() {
 
 #[test]
 fn a_node_that_is_to_join_an_absent_one_does_so_although_it_is_killed_meanwhile() {
-    let seat = Stranger::new();
-    let address = seat.address();
+    let placeholder = Stranger::new();
+    let address = placeholder.address();
     let mut early = Node::start();
     assert_eq!(early.http().post(&format!("/mesh/join?peer={address}"), "").status, 200);
     early.kill();
     early.start_again();
-    drop(seat);
+    drop(placeholder);
     let late = Options::new().arg(format!("--gossip-address={address}")).start();
     let both = BTreeSet::from([early.id(), late.id()]);
     wait::until("both see both", || early.alive() == both && late.alive() == both);

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_live_node_in_its_present_life_hands_out_messages_of_others() {
+    fn only_a_live_node_in_its_present_life_serves_messages_of_others() {
         let mut one = Catalogue::new(NodeId::new(1), 4, About::default());
         let mut two = Catalogue::new(NodeId::new(2), 1, About::default());
         let (owner, other) = (NodeId::new(8), NodeId::new(9));

@@ -79,7 +79,7 @@ pub(super) struct Exchanging {
     /// How many exchanges in a row failed or brought nothing.
     barren: u32,
     /// Number of changes that the current exchange has brought.
-    brought: usize,
+    changes: usize,
     /// Addresses to which this node has said hello.
     expected: BTreeMap<SocketAddr, ()>,
 }
@@ -145,7 +145,7 @@ impl Mesh {
         let Some(peer) = wanted.or_else(|| self.anybody()) else { return };
         self.exchange.busy = Some(now.elapsed);
         self.exchange.last = Some(now.elapsed);
-        self.exchange.brought = 0;
+        self.exchange.changes = 0;
         self.outputs.push_back(Output::Exchange { peer });
     }
 
@@ -242,7 +242,7 @@ impl Mesh {
             }
             None => self.tally.exchanges_failed += 1,
         }
-        let barren = bytes.is_none() || self.exchange.brought == 0;
+        let barren = bytes.is_none() || self.exchange.changes == 0;
         self.exchange.barren = if barren { (self.exchange.barren + 1).min(8) } else { 0 };
         if self.left {
             return;
@@ -308,7 +308,7 @@ impl Mesh {
                 lasting.push(member);
             }
         }
-        self.exchange.brought += lasting.iter().filter(|member| self.roster.is_news(member)).count();
+        self.exchange.changes += lasting.iter().filter(|member| self.roster.is_news(member)).count();
         self.apply_updates(now, lasting, true);
         self.apply_updates(now, hearsay, false);
         for peer in left {
@@ -353,7 +353,7 @@ impl Mesh {
         if let Some(notes) = later_part(later, NOTES) {
             self.catalogue.merge_notes(now, Items::new(notes), &mut merged);
         }
-        self.exchange.brought += merged.news;
+        self.exchange.changes += merged.news;
         for (why, count) in merged.refused {
             *self.tally.refused.entry(why).or_default() += count;
         }

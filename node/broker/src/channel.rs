@@ -391,7 +391,7 @@ impl Channel {
     }
 
     /// The cursor, and the messages in flight, requeued or deferred; for reclaim.
-    pub(super) fn needs(&self) -> (u64, Vec<HeldRange>) {
+    pub(super) fn cursor_and_held(&self) -> (u64, Vec<HeldRange>) {
         let state = self.state.lock();
         let (next, held) = (state.queue.cursor.next, state.queue.held());
         drop(state);

@@ -95,7 +95,7 @@ pub(crate) struct Queue {
     pub(super) pending: Pending,
     pub(super) requeue_count: u64,
     pub(super) timeout_count: u64,
-    pub(super) given_count: u64,
+    pub(super) redelivery_count: u64,
     pub(super) done_count: u64,
     pub(super) expired_count: u64,
     pub(super) dropped_count: u64,

@@ -401,10 +401,10 @@ impl Topic {
     }
 
     /// Which messages the topic's channels still need.
-    pub(super) fn needs(&self) -> Retention {
+    pub(super) fn retention(&self) -> Retention {
         // Read the mark first: it only grows, and messages above it are needed anyway.
         let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
-        let channels = self.channels().iter().map(|channel| channel.needs()).collect();
+        let channels = self.channels().iter().map(|channel| channel.cursor_and_held()).collect();
         Retention { redeliveries, mark, channels, kept: None }
     }
 

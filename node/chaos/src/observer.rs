@@ -199,5 +199,5 @@ fn backlogs(queues: &Value, since_ms: u64) -> BTreeMap<String, Backlog> {
 }
 
 fn complete_replicas(copies: &Value) -> usize {
-    list(&copies["holders"]).iter().filter(|holder| holder["complete"] == true).count()
+    list(&copies["holders"]).iter().filter(|replica| replica["complete"] == true).count()
 }

@@ -49,8 +49,8 @@ fn describe(report: &ReplicationReport) -> String {
         false => report.have.to_string(),
     };
     if !report.holders.is_empty() {
-        let holders: Vec<String> = report.holders.iter().map(name).collect();
-        text.push_str(&format!(", also on {}", holders.join(" and ")));
+        let replicas: Vec<String> = report.holders.iter().map(name).collect();
+        text.push_str(&format!(", also on {}", replicas.join(" and ")));
     }
     for extra in &report.extra_holders {
         text.push_str(&format!(", some topics on {}", name(extra)));

@@ -84,16 +84,16 @@ pub(super) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
         None => list(args).await,
         Some(Action::Redrive { channel, selector, rate, into, dry_run, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
-            let (own, letters) = both(&http, channel).await?;
+            let (own, dead) = both(&http, channel).await?;
             let target = QueueName::new(&channel.topic, into.as_ref().or(Some(&own)));
-            let more = format!("&create=true&out_of={}", escaped(letters.as_str()));
+            let more = format!("&create=true&out_of={}", escaped(dead.as_str()));
             history::redeliver(&http, &target, &selection, *rate, *dry_run, &more).await
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
-            let (_, letters) = both(&http, channel).await?;
-            let letters = QueueName::new(&channel.topic, Some(&letters));
-            history::drop_selected(&http, &letters, &selection, *dry_run, *yes).await
+            let (_, dead) = both(&http, channel).await?;
+            let dead = QueueName::new(&channel.topic, Some(&dead));
+            history::drop_selected(&http, &dead, &selection, *dry_run, *yes).await
         }
     }
 }
@@ -102,9 +102,9 @@ pub(super) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
 async fn both(http: &Http, named: &QueueName) -> anyhow::Result<(ChannelName, ChannelName)> {
     let (topic, channel) = (&named.topic, named.channel.as_ref().context("name a channel too")?);
     if !is_dead_letter_channel(channel) {
-        let letters = dead_letter_channel(topic, channel)
+        let dead = dead_letter_channel(topic, channel)
             .ok_or_else(|| anyhow::anyhow!("{named} is ephemeral, so it has no dead letters"))?;
-        return Ok((channel.clone(), letters));
+        return Ok((channel.clone(), dead));
     }
     let known = match queues::document_of(http, topic).await? {
         Some(document) => Queues::read(&document)?,

@@ -10,8 +10,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{connection, session::ServerFacts};
 
-/// Pause after a failed accept, for example because the node is out of file descriptors.
-const SHORTAGE_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept, for example because the node is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accept connections until the node exits. Those beyond the limit are closed at once.
 pub async fn serve(
@@ -61,7 +61,7 @@ pub async fn serve(
             },
             Err(error) if connection::is_shortage(&error) => {
                 tracing::warn!("cannot accept connections: {error}");
-                tokio::time::sleep(SHORTAGE_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
             Err(_) => {}
         }

@@ -452,7 +452,7 @@ impl MeshHandle {
         self.core.show();
     }
 
-    /// Tell the mesh of whose messages this node has copies without hearing of them, first those that it hands out.
+    /// Announce the absent owners that this node is a replica of: those whose messages it serves, and the others.
     pub fn announce_failovers(&self, served: Vec<NodeId>, others: Vec<NodeId>) {
         self.core.input(Input::FailedOver { served, others });
     }

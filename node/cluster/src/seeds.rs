@@ -161,12 +161,12 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet
         };
         first = false;
         seeds.settled.fetch_or(!alone, Relaxed);
-        let pause = jittered(&core, if alone { RETRY_ALONE } else { RETRY_JOINED });
+        let delay = jittered(&core, if alone { RETRY_ALONE } else { RETRY_JOINED });
         select! {
             biased;
             () = exit.told() => return,
             () = seeds.woken.notified() => {}
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
         }
     }
 }
@@ -189,12 +189,12 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
             }
             Err(_) => {}
         }
-        let pause = match source {
+        let delay = match source {
             SeedSource::File(_) => RETRY_ALONE,
             _ if is_alone(&core) && !core.left.load(Relaxed) => LIST_ALONE,
             _ => RETRY_JOINED,
         };
-        sleep(jittered(&core, pause)).await;
+        sleep(jittered(&core, delay)).await;
     }
 }
 
@@ -280,11 +280,11 @@ pub(super) async fn resolve(env: &Env, peer: &Endpoint) -> std::io::Result<Vec<S
     Ok(addresses)
 }
 
-/// Vary `pause` by up to a quarter, so that nodes that started together spread out.
-fn jittered(core: &Core, pause: Duration) -> Duration {
+/// Vary `delay` by up to a quarter, so that nodes that started together spread out.
+fn jittered(core: &Core, delay: Duration) -> Duration {
     let mut random = [0];
     core.env.entropy.fill(&mut random);
-    pause.mul_f64(0.75 + f64::from(random[0]) / 512.0)
+    delay.mul_f64(0.75 + f64::from(random[0]) / 512.0)
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ use super::lookups::{LookupdHttp, Lookups};
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to send PING.
 const PING: Duration = Duration::from_secs(15);
-/// Shortest and longest pause before connecting again.
+/// Shortest and longest delay before connecting again.
 const BACKOFF: Backoff = Backoff::millis(1_000, 15_000);
 /// Maximum number of commands sent before their answers are read.
 const AT_A_TIME: usize = 64;
@@ -80,7 +80,7 @@ impl Registrar {
 
     /// Keep this node registered at one lookup, forever.
     async fn keep(&self, address: &Endpoint) {
-        let mut pause = BACKOFF.first;
+        let mut delay = BACKOFF.first;
         let mut said = String::new();
         loop {
             let began = Instant::now();
@@ -93,10 +93,10 @@ impl Registrar {
                 said = text;
             }
             if began.elapsed() > BACKOFF.max {
-                (pause, said) = (BACKOFF.first, String::new());
+                (delay, said) = (BACKOFF.first, String::new());
             }
-            sleep(pause.mul_f64(self.jitter())).await;
-            pause = BACKOFF.after(pause);
+            sleep(delay.mul_f64(self.jitter())).await;
+            delay = BACKOFF.after(delay);
         }
     }
 

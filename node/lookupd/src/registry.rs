@@ -40,8 +40,8 @@ const ALL_NAMES_MAX: usize = 200_000;
 const INTRODUCTION: Duration = Duration::from_secs(30);
 /// How long a producer may take to read its answers.
 const WRITE_STALL_MAX: Duration = Duration::from_secs(10);
-/// Pause after a failed accept, for example when the node is out of file descriptors.
-const SHORTAGE_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept, for example when the node is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Bytes to read at once.
 const READ_SIZE: usize = 16 * 1024;
 
@@ -103,7 +103,7 @@ impl Registry {
                 }
                 Err(error) => {
                     tracing::warn!("cannot accept registrations: {error}");
-                    tokio::time::sleep(SHORTAGE_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }

@@ -89,7 +89,7 @@ pub struct Retiring {
     pub env: Env,
     pub broker: Arc<Broker>,
     pub mesh: MeshHandle,
-    pub copies: Arc<Replication>,
+    pub replication: Arc<Replication>,
 }
 
 impl Retiring {
@@ -109,14 +109,14 @@ impl Retiring {
     }
 
     async fn retire(&self, dir: &Path) {
-        let Self { env, broker, mesh, copies } = self;
+        let Self { env, broker, mesh, replication } = self;
         while let Err(error) = begin(env, dir, broker, mesh).await {
             tracing::error!("cannot note in {} that the node is drained: {error}", dir.display());
             sleep(SAY).await;
         }
         let mut said: Option<Instant> = None;
         loop {
-            let handover = copies.handover().await;
+            let handover = replication.handover().await;
             if handover.left == 0 || has_retired(env, dir).await.unwrap_or(false) {
                 break;
             }

@@ -60,11 +60,11 @@ pub(super) struct Candidate {
 
 /// The replica of `owner` to release, if `wanted` others have everything and stay.
 pub(super) fn surplus(owner: NodeId, replicas: &[Candidate], wanted: usize) -> Option<NodeId> {
-    let keeping = || replicas.iter().filter(|replica| !replica.is_released);
-    let one = keeping().min_by_key(|one| {
+    let unreleased = || replicas.iter().filter(|replica| !replica.is_released);
+    let one = unreleased().min_by_key(|one| {
         (!one.is_leaving, one.has_all, one.has_history == Some(true), rank(owner, one.node))
     })?;
-    let others = keeping().filter(|other| other.node != one.node && other.has_all && !other.is_leaving);
+    let others = unreleased().filter(|other| other.node != one.node && other.has_all && !other.is_leaving);
     // History is given up only where it is known to be incomplete, and the others have taken what they will.
     let others = others.filter(|other| {
         matches!((other.has_history, one.has_history), (Some(true), _) | (Some(false), Some(false)))

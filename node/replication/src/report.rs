@@ -62,12 +62,12 @@ impl Replication {
         let outbox = &self.broker.commits().outbox;
         let config = outbox.config();
         let view = self.mesh.view();
-        let holders = self.replicas();
+        let replicas = self.replicas();
         let (served, on_behalf_of) = {
             let state = self.state.lock();
             (state.failover.served.clone(), state.on_behalf_of.clone())
         };
-        let complete = holders.iter().filter(|holder| holder.complete).count();
+        let complete = replicas.iter().filter(|replica| replica.complete).count();
         let is_whole = complete >= config.others();
         let is_shown =
             |owner: &u64| self.broker.replicas_of(*owner).any(|key| !self.broker.is_replica_hidden(&key));
@@ -103,7 +103,7 @@ impl Replication {
             at_risk,
             history_at_risk,
             extra_holders: self.replicas_that(true),
-            holders,
+            holders: replicas,
             owners,
         }
     }
@@ -118,7 +118,7 @@ impl Replication {
     fn replicas_that(&self, are_partial: bool) -> Vec<ReplicaReport> {
         let view = self.mesh.view();
         let state = self.state.lock();
-        let holders =
+        let replicas =
             state.outbound.iter().filter(|(_, outbound)| outbound.progress.is_partial() == are_partial).map(
                 |(node, outbound)| ReplicaReport {
                     node: *node,
@@ -127,7 +127,7 @@ impl Replication {
                         && outbound.progress.history.lock().1.is_some(),
                 },
             );
-        holders.collect()
+        replicas.collect()
     }
 
     /// Whether another node has everything that this one has taken.
@@ -199,10 +199,10 @@ impl Display for ReplicationReport {
     /// Writes a line such as `2 of 2, also at b; kept for others: 4113 messages of c, served here`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.have, self.wanted)?;
-        for (place, holder) in self.holders.iter().enumerate() {
+        for (place, replica) in self.holders.iter().enumerate() {
             let joint = if place == 0 { ", also at" } else { " and" };
-            let still = if holder.complete { "" } else { " (not everything yet)" };
-            write!(f, "{joint} {}{still}", name(&holder.host, holder.node))?;
+            let still = if replica.complete { "" } else { " (not everything yet)" };
+            write!(f, "{joint} {}{still}", name(&replica.host, replica.node))?;
         }
         if self.at_risk > 0 {
             write!(f, ", {} messages at risk", self.at_risk)?;

@@ -9,9 +9,9 @@ use bruit_env::Env;
 use bruit_gossip::{Identity, NodeId};
 use bruit_journal::replay::LEFT_OUT;
 
-const HOLDERS: &str = "holders";
+const REPLICAS_FILE: &str = "holders";
 /// Longest file, bytes.
-const HOLDERS_MAX: usize = 64 * 1024;
+const REPLICAS_FILE_MAX: usize = 64 * 1024;
 /// Begins the line with the time.
 const WRITTEN: &str = "written=";
 /// A topic takes fewer messages than this each millisecond, on average since the file was written.
@@ -25,14 +25,16 @@ pub(super) async fn read(env: &Env, dir: &Path) -> io::Result<BTreeSet<NodeId>> 
 }
 
 async fn lines(env: &Env, dir: &Path) -> io::Result<Vec<String>> {
-    let content = env.disk.read_small(dir, HOLDERS, HOLDERS_MAX).await?.unwrap_or_default();
+    let content = env.disk.read_small(dir, REPLICAS_FILE, REPLICAS_FILE_MAX).await?.unwrap_or_default();
     Ok(String::from_utf8_lossy(&content).lines().map(str::to_owned).collect())
 }
 
 /// Replace the file.
 pub(super) async fn write(env: &Env, dir: &Path, replicas: &BTreeSet<NodeId>) -> io::Result<()> {
     let lines: String = replicas.iter().map(|replica| format!("{replica}\n")).collect();
-    env.disk.replace_small(dir, HOLDERS, format!("{WRITTEN}{}\n{lines}", env.wall_ms()).as_bytes()).await
+    env.disk
+        .replace_small(dir, REPLICAS_FILE, format!("{WRITTEN}{}\n{lines}", env.wall_ms()).as_bytes())
+        .await
 }
 
 /// How many numbers each topic leaves out at this start. Other nodes may have messages that this one has taken and lost

@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_door_beside_a_locked_one_is_mentioned() {
+    fn an_unprotected_port_beside_a_protected_one_is_mentioned() {
         let warnings = |flags: &[&str]| super::super::tests::resolve(flags, &[]).unwrap().warnings.concat();
         let locked = "--auth-tokens-file=tokens.toml";
         assert!(warnings(&[locked]).contains("see --http-auth"));

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_cut_off_for_long_hands_out_what_was_finished_just_before() {
+    fn a_node_that_was_cut_off_for_long_delivers_what_was_finished_just_before() {
         for (wait, until, expected) in
             [(6_000, 8_000, &[][..]), (2_000, 8_000, &["I7"]), (6_000, 3_000, &["I7"])]
         {

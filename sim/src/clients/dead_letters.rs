@@ -29,7 +29,7 @@ const DEAD_LETTERS: &str = "work.dead";
 /// How old a message may be, and how much later it may arrive.
 const EXPIRE: Duration = Duration::from_secs(2);
 const LATE: Duration = Duration::from_millis(200);
-/// How long after the faults all nodes may take to have the same policies, or to serve all letters.
+/// How long after the faults all nodes may take to have the same policies, or to serve all dead letters.
 const SETTLED_WITHIN: Duration = Duration::from_secs(20);
 
 /// What became of the messages.

@@ -108,7 +108,7 @@ impl Serialize for Nsq<'_, ChannelRow> {
         map.serialize_entry("e2e_processing_latency", &LatencyJson::of(local.latency.as_ref()))?;
         unless_empty(&mut map, "oldest_ms", row.oldest_ms)?;
         // What policies and commands have done since the start.
-        unless_empty(&mut map, "given_count", stats.given_count)?;
+        unless_empty(&mut map, "given_count", stats.redelivery_count)?;
         unless_empty(&mut map, "finish_count", stats.finish_count)?;
         unless_empty(&mut map, "expired_count", stats.expired_count)?;
         unless_empty(&mut map, "dropped_count", stats.dropped_count)?;
@@ -368,7 +368,7 @@ mod tests {
         let none = shown(&figures)["topics"][0]["channels"][0].clone();
         assert!(keys.iter().all(|key| none.get(key).is_none()), "{none}");
         let stats = &mut figures.topics.as_mut().unwrap()[0].channels[0].local.stats;
-        (stats.given_count, stats.expired_count, stats.dropped_count, stats.dead_count) = (1, 2, 3, 4);
+        (stats.redelivery_count, stats.expired_count, stats.dropped_count, stats.dead_count) = (1, 2, 3, 4);
         stats.full = true;
         let some = shown(&figures)["topics"][0]["channels"][0].clone();
         assert_eq!(keys.map(|key| some[key].clone()), [json!(1), json!(2), json!(3), json!(4), json!(true)]);

@@ -52,7 +52,7 @@ pub struct Sources {
     pub broker: Arc<Broker>,
     pub mesh: MeshHandle,
     pub relays: Arc<Relays>,
-    pub copies: Arc<Replication>,
+    pub replication: Arc<Replication>,
     pub watch: Arc<Watch>,
     pub auth: Option<Arc<Auth>>,
     /// When the node started, by the wall clock; for display.
@@ -164,7 +164,7 @@ impl Sources {
             journal: broker.journal_stats(),
             mesh: self.mesh.stats(),
             relay: self.relays.report(),
-            copies: self.copies.report(),
+            copies: self.replication.report(),
             auth: self.auth.as_ref().map(|auth| auth.counts()),
         }
     }

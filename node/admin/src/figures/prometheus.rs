@@ -123,7 +123,7 @@ fn copies(out: &mut Exposition, report: &ReplicationReport) {
     out.gauge("copies_wanted", help).value(report.wanted);
     let help = "Nodes that keep each new message now, this one included.";
     out.gauge("copies", help).value(report.have);
-    let complete = report.holders.iter().filter(|holder| holder.complete).count();
+    let complete = report.holders.iter().filter(|replica| replica.complete).count();
     out.gauge("copies_holders", "Other nodes with copies, by whether they have everything.")
         .by("complete", [("true", complete), ("false", report.holders.len() - complete)]);
     let help = "Unfinished messages that may be on fewer nodes than wanted.";
@@ -162,9 +162,9 @@ mod tests {
         let peer = PeerReport { node, host: "h2".into(), received: 5, sent: 6, credit: 7, rtt };
         let links = [("open", 2)].into();
         relay(&mut out, &RelayReport { links, guests: 3, peers: vec![peer] });
-        let holder = ReplicaReport { node, host: "h2".into(), complete: true };
+        let replica = ReplicaReport { node, host: "h2".into(), complete: true };
         let owner = Owner { node, host: "h2".into(), messages: 9, handed_out: true };
-        let (holders, owners) = (vec![holder], vec![owner]);
+        let (holders, owners) = (vec![replica], vec![owner]);
         copies(
             &mut out,
             &ReplicationReport {

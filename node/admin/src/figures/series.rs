@@ -40,7 +40,7 @@ pub(crate) const CHANNEL: [Figure<ChannelRow>; 8] = [
 /// What policies and commands have done. Shown for channels where they have.
 const POLICIES: [Figure<ChannelRow>; 5] = [
     ("given_total", Counter, "Messages given to the channel: replayed ones and dead letters.", |row| {
-        row.local.stats.given_count
+        row.local.stats.redelivery_count
     }),
     ("expired_total", Counter, "Messages dropped because they were too old.", |row| {
         row.local.stats.expired_count

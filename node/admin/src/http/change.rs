@@ -148,7 +148,7 @@ async fn here(state: &HttpState, name: &Name, action: Action) -> Result<Option<u
     // This node's own topic comes last: deleting it deletes what absent owners have left, which is counted before.
     for topic in state.broker.topics_named(name.topic.as_str()).iter().rev() {
         if let Some(messages) = apply_in(state, topic, name, action) {
-            *dropped.get_or_insert(0) += if state.copies.answers_for(topic) { messages } else { 0 };
+            *dropped.get_or_insert(0) += if state.replication.answers_for(topic) { messages } else { 0 };
         }
     }
     if dropped.is_some() {

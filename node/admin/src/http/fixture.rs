@@ -105,8 +105,8 @@ impl Fixture {
         let mesh = bruit_cluster::start(joining, &exiting).await.unwrap().handle;
         config.log.set = Arc::new(|_| true);
         let config = Arc::new(config);
-        let copies = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await.unwrap();
-        let watch = Watch::start(&env, &config, &broker, &mesh, &copies, exiting.clone());
+        let replication = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await.unwrap();
+        let watch = Watch::start(&env, &config, &broker, &mesh, &replication, exiting.clone());
         let relays = Relays::start(&config, &env, &broker, &mesh, exiting);
         let figures = Sources {
             started: env.wall.now(),
@@ -116,7 +116,7 @@ impl Fixture {
             broker: Arc::clone(&broker),
             mesh: mesh.clone(),
             relays,
-            copies,
+            replication,
             watch: Arc::clone(&watch),
             auth: None,
         };

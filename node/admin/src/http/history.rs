@@ -138,7 +138,7 @@ async fn change(call: Call, verb: Verb) -> Answer {
 async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
     let mut mine: Option<Picked> = None;
     for queue in wanted.local_queues(verb)? {
-        let counts = verb != Verb::Skip || wanted.call.state.copies.answers_for(&queue.0);
+        let counts = verb != Verb::Skip || wanted.call.state.replication.answers_for(&queue.0);
         let picked = change_here(&wanted, queue, verb).await?;
         let sum = mine.get_or_insert_default();
         sum.messages += if counts { picked.messages } else { 0 };
@@ -180,7 +180,7 @@ async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Re
             let why = "another node has just taken over some of these messages: try again";
             return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
         }
-        state.copies.announce_backlog();
+        state.replication.announce_backlog();
     }
     let picked = picked.map_err(|error| unreadable(&topic, &error))?;
     if !dry && picked.messages > 0 {
@@ -232,7 +232,7 @@ impl Wanted {
         let (state, mut queues) = (&self.call.state, Vec::new());
         for topic in state.broker.topics_named(self.topic.as_str()) {
             // Every node that serves a message has to skip it, but only one may show or redeliver it.
-            if verb != Verb::Skip && !state.copies.answers_for(&topic) {
+            if verb != Verb::Skip && !state.replication.answers_for(&topic) {
                 continue;
             }
             // An absent owner does not have the channels that were created since it left.

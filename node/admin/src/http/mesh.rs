@@ -55,7 +55,7 @@ pub(super) async fn stats(Call { state, .. }: Call) -> Response {
 
 /// `GET /mesh/copies`: how well each node's messages are replicated, and who serves those of absent nodes.
 pub(super) async fn copies(call: Call) -> Response {
-    call.reply_per_node(INTERACTIVE, call.state.copies.report()).await
+    call.reply_per_node(INTERACTIVE, call.state.replication.report()).await
 }
 
 /// `POST /mesh/join?peer=host:port`: contacts every address of the name until it gets an answer or the process
@@ -76,7 +76,7 @@ pub(super) async fn join(Call { state, query, .. }: Call) -> Answer {
 /// `POST /mesh/leave?for_good=`: announces that this node is leaving. It keeps serving its clients, alone.
 pub(super) async fn leave(Call { state, query, .. }: Call) -> Answer {
     match query.flag("for_good", false) {
-        true if state.copies.handover().await.is_safe => {
+        true if state.replication.handover().await.is_safe => {
             drain::leave(&state.env, &state.config.data_path, &state.mesh).await
         }
         for_good => state.mesh.leave(for_good),
@@ -106,7 +106,7 @@ pub(super) async fn drain(Call { state, query, .. }: Call) -> Answer {
 
 /// `GET /mesh/drain?at=`: how many messages would be lost with this node's disk, and how many replicas are caught up.
 pub(super) async fn handover(Call { state, .. }: Call) -> Response {
-    reply::json(&state.copies.handover().await)
+    reply::json(&state.replication.handover().await)
 }
 
 /// `GET /mesh/settings?at=`: a node's settings, and where each value came from.

@@ -39,7 +39,7 @@ mod probes;
 mod publish;
 mod query;
 mod queues;
-mod repeats;
+mod recent_changes;
 pub mod reply;
 mod route;
 mod serve;
@@ -59,7 +59,9 @@ use bruit_lookupd::Lookups;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use self::{endpoints::app, guard::Guard, options::LiveOptions, repeats::RecentChanges, reply::ApiError};
+use self::{
+    endpoints::app, guard::Guard, options::LiveOptions, recent_changes::RecentChanges, reply::ApiError,
+};
 use crate::figures::Sources;
 
 pub use self::{

@@ -19,8 +19,8 @@ use super::timeouts::{Phase, TimedConn};
 const IDLE_MAX: Duration = Duration::from_secs(75);
 /// Largest head of a request, and size of a connection's buffers, bytes.
 const BUFFER_MAX: usize = 64 * 1024;
-/// Pause after a failed accept. Descriptors may have run out, and retrying at once does not free any.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept. Descriptors may have run out, and retrying at once does not free any.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long requests in progress may take to finish when the node stops.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -71,7 +71,7 @@ async fn accept(
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "accepting an HTTP connection failed");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -172,9 +172,9 @@ mod tests {
     const CONNECTIONS_MAX: u32 = 100;
 
     /// Hands out the connections that the test creates.
-    struct Door(mpsc::UnboundedReceiver<io::Result<Conn>>);
+    struct FakeListener(mpsc::UnboundedReceiver<io::Result<Conn>>);
 
-    impl Listener for Door {
+    impl Listener for FakeListener {
         fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
             Box::pin(async {
                 let conn = self.0.recv().await.unwrap_or_else(|| Err(io::ErrorKind::NotConnected.into()))?;
@@ -199,14 +199,14 @@ mod tests {
 
     /// A server that accepts bodies of up to ten bytes, and answers with their length.
     struct Server {
-        door: mpsc::UnboundedSender<io::Result<Conn>>,
+        incoming: mpsc::UnboundedSender<io::Result<Conn>>,
         stop: Exit,
         ended: oneshot::Receiver<()>,
     }
 
     impl Server {
         fn start() -> Self {
-            let (door, conns) = mpsc::unbounded_channel();
+            let (incoming, conns) = mpsc::unbounded_channel();
             let (stop, shutdown) = exit::channel();
             let bodies = Bodies::new(&Limits::default());
             let service: Service = Arc::new(move |request| {
@@ -218,21 +218,21 @@ mod tests {
                 })
             });
             let ended = serve_with(
-                Box::new(Door(conns)),
+                Box::new(FakeListener(conns)),
                 None,
                 service,
                 Arc::new(TokioSpawn),
                 shutdown,
                 CONNECTIONS_MAX,
             );
-            Self { door, stop, ended }
+            Self { incoming, stop, ended }
         }
 
         fn connect(&self) -> DuplexStream {
             let (near, far) = duplex(1024);
             let (reader, writer) = split(far);
             let conn = Conn { reader: Box::new(reader), writer: Box::new(writer) };
-            self.door.send(Ok(conn)).unwrap();
+            self.incoming.send(Ok(conn)).unwrap();
             near
         }
     }
@@ -350,7 +350,7 @@ mod tests {
         let server = Server::start();
         let mut held: Vec<_> = (0..CONNECTIONS_MAX).map(|_| server.connect()).collect();
         assert_eq!(read_to_close(&mut server.connect()).await, "");
-        server.door.send(Err(io::ErrorKind::OutOfMemory.into())).unwrap();
+        server.incoming.send(Err(io::ErrorKind::OutOfMemory.into())).unwrap();
         held[0].write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
         assert!(read_to_close(&mut held[0]).await.starts_with("HTTP/1.1 200 "));
         held.clear();

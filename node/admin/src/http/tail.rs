@@ -57,7 +57,9 @@ pub(super) async fn tail(call: Call) -> Answer {
         }
         None => None,
     };
-    for served in state.broker.topics_named(&topic).iter().filter(|topic| state.copies.answers_for(topic)) {
+    for served in
+        state.broker.topics_named(&topic).iter().filter(|topic| state.replication.answers_for(topic))
+    {
         let (Some(owner), Some(mine)) = (served.key().owner().map(NodeId::new), &mut mine) else { continue };
         // An owner that is not in the cursor was already away at the last call.
         let since = follows.then(|| cursor.0.get(&owner).copied().unwrap_or(served.end()));

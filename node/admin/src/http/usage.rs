@@ -43,7 +43,7 @@ pub(super) async fn usage(call: Call) -> Answer {
     let is_wanted = |key: &TopicKey| {
         wanted.as_ref().map_or(!broker.is_reserved(key.name().as_str()), |one| one == key.name().as_str())
     };
-    let is_served = |topic: &Arc<Topic>| call.state.copies.answers_for(topic);
+    let is_served = |topic: &Arc<Topic>| call.state.replication.answers_for(topic);
     let mut mine = DiskUsage::default();
     for topic in broker.topics().chain(broker.failover_topics()) {
         if is_wanted(topic.key()) && is_served(&topic) {

@@ -68,8 +68,9 @@ impl Watch {
         let topics = TopicRow::merge(own.iter().cloned().chain(self.taken_over().filter_map(row)));
         let mut topics: Vec<TopicRow> = topics.into_values().collect();
         topics.iter_mut().for_each(|topic| topic.diagnose(&self.config.alarms));
-        let copies =
-            self.copies.report_with(|| own.iter().filter(|row| row.copied).map(TopicRow::unfinished).sum());
+        let copies = self
+            .replication
+            .report_with(|| own.iter().filter(|row| row.copied).map(TopicRow::unfinished).sum());
         let dead_letters = DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX);
         Arc::clone(last.insert(Arc::new(Active { made: Instant::now(), own, topics, dead_letters, copies })))
     }
@@ -86,7 +87,7 @@ impl Watch {
         if wanted.sums {
             self.add_totals(wanted, &mut report);
         } else {
-            report.copies.holders = self.copies.replicas();
+            report.copies.holders = self.replication.replicas();
         }
         for topic in self.served(Some(&wanted.topics)) {
             report.topics.push(self.detailed_row(&topic, wanted).await);

@@ -41,7 +41,7 @@ fn findings(mesh: &Snapshot) -> Vec<Finding> {
     let mut found: Vec<Finding> = mesh.nodes.iter().flat_map(|node| of_node(mesh, node)).collect();
     found.extend(other_versions(mesh));
     found.extend(mesh.topics.iter().flat_map(of_topic));
-    found.extend(mesh.letters.iter().filter(|letters| letters.count > letters.before).map(of_dead_letters));
+    found.extend(mesh.letters.iter().filter(|dead| dead.count > dead.before).map(of_dead_letters));
     found.sort_by_key(|finding| (finding.severity, finding.for_ms.unwrap_or(u64::MAX)));
     found
 }
@@ -118,8 +118,8 @@ fn other_versions(mesh: &Snapshot) -> Option<Finding> {
 }
 
 /// Only dead letters from the last hour are a finding.
-fn of_dead_letters(letters: &DeadLetters) -> Finding {
-    let DeadLetters { topic, channel, count: all, before, .. } = letters;
+fn of_dead_letters(dead: &DeadLetters) -> Finding {
+    let DeadLetters { topic, channel, count: all, before, .. } = dead;
     let noun = if *all == 1 { "dead letter" } else { "dead letters" };
     let new = if *before > 0 { format!(", {} of them new", count(all - before)) } else { String::new() };
     Finding {
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_down_is_named_with_who_hands_out_its_messages() {
+    fn a_node_that_is_down_is_named_with_who_serves_its_messages() {
         let id = NodeId::new(3);
         let owner = |messages| Owner { node: id, host: "h3".into(), messages, handed_out: true };
         let server = |host: &str, messages| {

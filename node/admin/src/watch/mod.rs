@@ -52,7 +52,7 @@ pub struct Watch {
     broker: Arc<Broker>,
     mesh: MeshHandle,
     started: Instant,
-    copies: Arc<Replication>,
+    replication: Arc<Replication>,
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,
@@ -70,7 +70,7 @@ impl Watch {
         config: &Arc<Config>,
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
-        copies: &Arc<Replication>,
+        replication: &Arc<Replication>,
         exit: Exiting,
     ) -> Arc<Self> {
         let watch = Arc::new(Self {
@@ -79,7 +79,7 @@ impl Watch {
             broker: Arc::clone(broker),
             mesh: mesh.clone(),
             started: Instant::now(),
-            copies: Arc::clone(copies),
+            replication: Arc::clone(replication),
             rates: Mutex::default(),
             charts: Mutex::default(),
             active: Mutex::default(),
@@ -129,7 +129,7 @@ impl Watch {
 
     /// Every queue of this node, or those of one topic.
     pub(crate) async fn queues(&self, only: Option<&String>) -> QueueReport {
-        let (mut rows, is_replicated) = (Vec::new(), self.copies.is_fully_replicated());
+        let (mut rows, is_replicated) = (Vec::new(), self.replication.is_fully_replicated());
         for topic in self.served(only.map(std::slice::from_ref)) {
             let row = self.exact_row(&topic, &topic.channels()).await;
             rows.push(TopicRow { copied: row.copied && is_replicated, ..row });

@@ -57,7 +57,7 @@ impl LastKnown {
 impl Watch {
     /// This node's backlog, for a neighbour to remember.
     pub(crate) fn backlog(&self) -> QueueReport {
-        let (mut topics, is_replicated) = (self.active().own.clone(), self.copies.is_fully_replicated());
+        let (mut topics, is_replicated) = (self.active().own.clone(), self.replication.is_fully_replicated());
         let mut sizes: Vec<u64> =
             topics.iter().flat_map(|topic| &topic.channels).map(ChannelRow::unfinished).collect();
         sizes.sort_unstable_by(|one, other| other.cmp(one));

@@ -94,7 +94,7 @@ fn current(watch: &Watch, host: &str) -> impl Iterator<Item = Event> {
     let unread_events =
         active.topics.iter().find(|row| row.topic == EVENTS).map_or(0, |row| row.unfinished());
     let at_risk = active.copies.at_risk.saturating_sub(unread_events);
-    let risk = (at_risk > 0 && !watch.copies.is_alone()).then(|| {
+    let risk = (at_risk > 0 && !watch.replication.is_alone()).then(|| {
         let text = format!("{host} has {} with too few copies", counted(at_risk, "unread message"));
         Event {
             finding: AT_RISK.to_owned(),

@@ -35,7 +35,7 @@ impl Watch {
     }
 
     pub(super) fn taken_over(&self) -> impl Iterator<Item = Arc<Topic>> {
-        self.broker.failover_topics().filter(|topic| self.copies.answers_for(topic))
+        self.broker.failover_topics().filter(|topic| self.replication.answers_for(topic))
     }
 
     /// The row of a topic with `channels`. Counts are current; rates and ages are from the last measurement.

@@ -170,20 +170,22 @@ impl DeadLetters {
     /// Sum the dead letters of each channel, the largest first.
     pub(crate) fn merge(all: Vec<Self>, most: usize) -> Vec<Self> {
         let mut merged: BTreeMap<(String, String), Self> = BTreeMap::new();
-        for mut letters in all {
-            if letters.held_in.is_empty() {
+        for mut queue in all {
+            if queue.held_in.is_empty() {
                 // Earlier versions do not say, since they have no other names.
-                letters.held_in = format!("{}.dead", letters.channel);
+                queue.held_in = format!("{}.dead", queue.channel);
             }
-            let sum = merged
-                .entry((letters.topic.clone(), letters.channel.clone()))
-                .or_insert_with(|| Self { count: 0, before: 0, ..letters.clone() });
-            sum.count += letters.count;
-            sum.before += letters.before;
-            sum.oldest_ms = sum.oldest_ms.max(letters.oldest_ms);
+            let sum = merged.entry((queue.topic.clone(), queue.channel.clone())).or_insert_with(|| Self {
+                count: 0,
+                before: 0,
+                ..queue.clone()
+            });
+            sum.count += queue.count;
+            sum.before += queue.before;
+            sum.oldest_ms = sum.oldest_ms.max(queue.oldest_ms);
         }
         let mut merged: Vec<Self> = merged.into_values().collect();
-        merged.sort_by_key(|letters| Reverse(letters.count));
+        merged.sort_by_key(|queue| Reverse(queue.count));
         merged.truncate(most);
         merged
     }

@@ -180,7 +180,7 @@ impl Snapshot {
     ) -> Self {
         disambiguate(&mut nodes);
         let (mut sums, mut topics) = (Sums { change_per_s: Some(0.0), ..Sums::default() }, Vec::new());
-        let (mut clients, mut activity, mut letters) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut clients, mut activity, mut dead_letters) = (Vec::new(), Vec::new(), Vec::new());
         let mut events = Vec::new();
         let mut lost: BTreeMap<String, (u64, u64)> = BTreeMap::new();
         for node in &mut nodes {
@@ -193,7 +193,7 @@ impl Snapshot {
             }
             node.trips = report.trips;
             node.copies = report.copies;
-            letters.append(&mut report.letters);
+            dead_letters.append(&mut report.letters);
             events.append(&mut report.events);
             let unnamed = report.activity.iter_mut().filter(|change| change.node.is_empty());
             unnamed.for_each(|event| event.node.clone_from(&node.host));
@@ -245,7 +245,7 @@ impl Snapshot {
             nodes,
             topics,
             clients,
-            letters: DeadLetters::merge(letters, DEAD_LETTER_QUEUES_MAX),
+            letters: DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX),
             activity,
             events: newest(events, LATEST),
             ..Self::default()

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_of_one_key_share_a_lane() {
+    fn messages_of_one_key_are_ordered_together() {
         let order = Order::parse("by json:/id").unwrap();
         let key_hash = |body: &str| order.key_hash(body.as_bytes());
         assert_eq!(key_hash(r#"{"id":"a","n":1}"#), key_hash(r#"{"n":2,"id":"a"}"#));

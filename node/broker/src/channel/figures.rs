@@ -31,7 +31,7 @@ pub struct ChannelStats {
     /// Other nodes that consume for their own clients.
     pub relay_client_count: u64,
     /// Messages that the channel has to redeliver since the start: replayed ones and dead letters.
-    pub given_count: u64,
+    pub redelivery_count: u64,
     /// Messages that were finished since the start: by consumers, by a command, or because nobody wanted them.
     pub finish_count: u64,
     /// Messages that were dropped because they were too old.
@@ -65,7 +65,7 @@ impl Channel {
             message_count: queue.message_count(tail.mark()),
             requeue_count: queue.requeue_count,
             timeout_count: queue.timeout_count,
-            given_count: queue.given_count,
+            redelivery_count: queue.redelivery_count,
             finish_count: queue.done_count.saturating_sub(queue.dead_count),
             expired_count: queue.expired_count,
             dropped_count: queue.dropped_count,

@@ -8,7 +8,7 @@ use bruit_journal::Run;
 use super::{Channel, ChannelCore};
 use crate::queue::Reader;
 
-/// Shortest and longest pause before a failed read from the journal is tried again.
+/// Shortest and longest delay before a failed read from the journal is tried again.
 const BACKOFF: Backoff = Backoff::millis(100, 5_000);
 
 impl Channel {
@@ -22,7 +22,7 @@ impl Channel {
     }
 
     async fn read_back(self: Arc<Self>, run: Run, reader: Reader) {
-        let mut pause = BACKOFF.first;
+        let mut delay = BACKOFF.first;
         // A failed read does not prove that messages are damaged. The channel waits, and drops none.
         let records = loop {
             match self.shared.store.read(&self.topic, &run).await {
@@ -31,11 +31,11 @@ impl Channel {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => break Vec::new(),
                 Err(error) => {
                     tracing::error!(
-                        "cannot read back topic {}: {error}; trying again in {pause:?}",
+                        "cannot read back topic {}: {error}; trying again in {delay:?}",
                         self.topic
                     );
-                    tokio::time::sleep(pause).await;
-                    pause = BACKOFF.after(pause);
+                    tokio::time::sleep(delay).await;
+                    delay = BACKOFF.after(delay);
                 }
             }
             if self.state.lock().deleted {

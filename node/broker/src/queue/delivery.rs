@@ -140,10 +140,10 @@ impl Queue {
         let (is_ordered, is_old) = (self.is_ordered(), again == Some(FRONT));
         let is_crowded = self.requeued.len() >= AGAIN_MAX;
         let has_new = !(is_ordered && (redeliveries || is_old) || is_crowded);
-        let has_given = redeliveries && !(is_ordered && is_old || is_crowded);
+        let has_redeliveries = redeliveries && !(is_ordered && is_old || is_crowded);
         let mut line = [
             again.map(|place| (place.max(self.turns.place(Reader::Again)), Reader::Again)),
-            has_given.then(|| (self.turns.place(Reader::Redeliveries), Reader::Redeliveries)),
+            has_redeliveries.then(|| (self.turns.place(Reader::Redeliveries), Reader::Redeliveries)),
             has_new.then(|| (self.turns.place(Reader::Cursor), Reader::Cursor)),
         ];
         line.sort_unstable();

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_key_that_is_never_done_stops_the_cursor_and_not_the_lanes() {
+    fn one_key_that_is_never_done_stops_the_cursor_but_not_the_other_keys() {
         let mut key_order = KeyOrder::new(Arc::new(Order::parse("by body").unwrap()));
         assert_eq!(key_order.enter(0, b"hot", false), Turn::Now);
         let most = BEHIND_MAX as u64;

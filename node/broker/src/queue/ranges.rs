@@ -200,7 +200,7 @@ impl Queue {
     pub(crate) fn redeliver_at(&mut self, parts: &[(u64, u64, u64, Option<u64>)]) {
         for &(first, end, due, at) in parts {
             self.redeliveries.total += end - first;
-            self.given_count += end - first;
+            self.redelivery_count += end - first;
             self.redeliveries.begin(first, end, due);
             match at {
                 None => self.redeliveries.add(first, end),

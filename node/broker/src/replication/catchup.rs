@@ -39,7 +39,7 @@ impl Broker {
 impl CatchUp {
     /// Read the topic's unfinished messages, except those that the other node `has`.
     pub fn backlog(topic: Arc<Topic>, has: &RangeSet) -> Self {
-        let wanted = topic.needs().backlog().difference(has);
+        let wanted = topic.retention().backlog().difference(has);
         Self::of(topic, wanted, false)
     }
 

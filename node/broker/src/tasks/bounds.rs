@@ -167,7 +167,7 @@ impl Broker {
 impl Topic {
     /// Count the messages that `before` keeps although everybody is done with them, and `after` does not.
     async fn history_between(&self, before: Option<Keep>, after: Option<Keep>) -> u64 {
-        let needed = self.needs().lowest();
+        let needed = self.retention().lowest();
         let mut from = [needed; 2];
         for (from, keep) in from.iter_mut().zip([before, after]) {
             if let Some(keep) = keep {

@@ -65,12 +65,12 @@ async fn next_pass(broker: &Arc<Broker>) {
 
 /// What a topic's channels need, and what its policy keeps.
 pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
-    let mut needs = topic.needs();
+    let mut retention = topic.retention();
     if let Some(keep) = broker.shared().policies().keep(topic.name().as_str()) {
         let from = topic.kept_from(keep).await;
-        needs.kept = Some((from, broker.history_from.load(Ordering::Relaxed)));
+        retention.kept = Some((from, broker.history_from.load(Ordering::Relaxed)));
     }
-    needs
+    retention
 }
 
 /// What a replica retains besides its unfinished messages.
@@ -182,14 +182,14 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     make_room(broker, &sealed).await;
     let mut live: BTreeMap<u64, u64> = BTreeMap::new();
     for topic in broker.topics().filter(|topic| topic.is_journalled()) {
-        let needs = retention_of(broker, &topic).await;
+        let retention = retention_of(broker, &topic).await;
         topic.with_tail(|tail| {
             // A channel may have queued redeliveries since it was asked.
-            if tail.redeliveries == needs.redeliveries {
-                tail.retain_runs(needs.lowest(), |run| needs.needs(run));
+            if tail.redeliveries == retention.redeliveries {
+                tail.retain_runs(retention.lowest(), |run| retention.needs(run));
             }
             for run in tail.runs() {
-                *live.entry(run.segment).or_default() += needs.live_bytes(run);
+                *live.entry(run.segment).or_default() += retention.live_bytes(run);
             }
         });
     }
@@ -250,9 +250,9 @@ fn worst(sealed: &[SealedSegment], live: &BTreeMap<u64, u64>, segment_size: u64)
 async fn clean(broker: &Arc<Broker>, number: u64) {
     let here = |run: &&Run| run.segment == number;
     for topic in broker.topics() {
-        let needs = retention_of(broker, &topic).await;
+        let retention = retention_of(broker, &topic).await;
         let runs: Vec<Run> = topic.with_tail(|tail| tail.runs().filter(here).copied().collect());
-        if !move_forward(broker, topic, &runs, |run, record| needs.needed(run, record)).await {
+        if !move_forward(broker, topic, &runs, |run, record| retention.needed(run, record)).await {
             return;
         }
     }

@@ -186,7 +186,7 @@ impl Topic {
     /// The retained messages that every channel has finished.
     pub async fn history(&self) -> RangeSet {
         let retained = self.retained().await;
-        if retained.is_empty() { retained } else { retained.difference(&self.needs().backlog()) }
+        if retained.is_empty() { retained } else { retained.difference(&self.retention().backlog()) }
     }
 
     /// The numbers that are selected, and where to go on if there may be more.

@@ -32,10 +32,10 @@ pub struct Usage {
 impl Topic {
     /// List who needs messages of the topic on disk.
     pub async fn usage(self: &Arc<Self>) -> Vec<Usage> {
-        let bytes = |needs: &Retention| -> u64 {
-            self.with_tail(|tail| tail.runs().map(|run| needs.live_bytes(run)).sum())
+        let bytes = |retention: &Retention| -> u64 {
+            self.with_tail(|tail| tail.runs().map(|run| retention.live_bytes(run)).sum())
         };
-        let all = self.needs();
+        let all = self.retention();
         let mark = all.mark;
         let waiting = Retention { redeliveries: 0, mark, channels: Vec::new(), kept: None };
         let (total, first) = self.with_tail(|tail| {
@@ -46,8 +46,12 @@ impl Topic {
         });
         let mut usage = Vec::new();
         for channel in self.channels() {
-            let one =
-                Retention { redeliveries: 0, mark: u64::MAX, channels: vec![channel.needs()], kept: None };
+            let one = Retention {
+                redeliveries: 0,
+                mark: u64::MAX,
+                channels: vec![channel.cursor_and_held()],
+                kept: None,
+            };
             let why = Why::Channel(channel.name().as_str().to_owned());
             usage.push(Usage { why, bytes: bytes(&one), since_ms: self.oldest_ms(&channel).await });
         }

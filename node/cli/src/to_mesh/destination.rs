@@ -52,11 +52,11 @@ impl Destination {
 
 /// Keep a connection until the [`Destination`] is dropped. While there is no connection, messages are refused.
 async fn keep(address: Endpoint, introduction: Introduction, mut requests: mpsc::UnboundedReceiver<Request>) {
-    let mut pause = BACKOFF.first;
+    let mut delay = BACKOFF.first;
     loop {
         let why = match Client::connect(&address, &introduction).await {
             Ok(client) => {
-                pause = BACKOFF.first;
+                delay = BACKOFF.first;
                 match publish(client, &mut requests).await {
                     Ok(()) => return,
                     Err(error) => error.to_string(),
@@ -64,8 +64,8 @@ async fn keep(address: Endpoint, introduction: Introduction, mut requests: mpsc:
             }
             Err(error) => error.to_string(),
         };
-        let over = sleep(pause);
-        pause = BACKOFF.after(pause);
+        let over = sleep(delay);
+        delay = BACKOFF.after(delay);
         tokio::pin!(over);
         loop {
             select! {

@@ -69,9 +69,9 @@ pub(in crate::http) struct SnapshotCache(Arc<Mutex<BTreeMap<String, Kept>>>);
 type Kept = (Instant, Arc<OnceCell<Arc<Snapshot>>>);
 
 impl SnapshotCache {
-    async fn share(&self, question: String, gather: impl Future<Output = Snapshot>) -> Arc<Snapshot> {
+    async fn cached(&self, question: String, build: impl Future<Output = Snapshot>) -> Arc<Snapshot> {
         let answer = self.find(question);
-        Arc::clone(answer.get_or_init(|| async { Arc::new(gather.await) }).await)
+        Arc::clone(answer.get_or_init(|| async { Arc::new(build.await) }).await)
     }
 
     /// The snapshot for a query. It may still be in the making.
@@ -99,7 +99,7 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
     // After a change, the page bypasses the cache to show its effect.
     let snapshot = &match query.flag("fresh", false) {
         true => Arc::new(snapshot(&call).await),
-        false => state.snapshots.share(call.peer_query.replace("&again=1", ""), snapshot(&call)).await,
+        false => state.snapshots.cached(call.peer_query.replace("&again=1", ""), snapshot(&call)).await,
     };
     let who = User {
         name: call.grant().map(|grant| grant.identity.clone()).unwrap_or_default(),
@@ -271,13 +271,13 @@ mod tests {
     async fn those_who_ask_the_same_share_an_answer_for_a_moment() {
         let answers = SnapshotCache::default();
         let found = |count| async move { Snapshot { found: count, ..Snapshot::default() } };
-        assert_eq!(answers.share("a".into(), found(1)).await.found, 1);
-        assert_eq!(answers.share("a".into(), found(2)).await.found, 1);
-        assert_eq!(answers.share("b".into(), found(3)).await.found, 3);
+        assert_eq!(answers.cached("a".into(), found(1)).await.found, 1);
+        assert_eq!(answers.cached("a".into(), found(2)).await.found, 1);
+        assert_eq!(answers.cached("b".into(), found(3)).await.found, 3);
         tokio::time::advance(TTL).await;
-        assert_eq!(answers.share("a".into(), found(4)).await.found, 4);
+        assert_eq!(answers.cached("a".into(), found(4)).await.found, 4);
         for question in 0..2 * KEPT_MAX {
-            answers.share(question.to_string(), found(0)).await;
+            answers.cached(question.to_string(), found(0)).await;
         }
         assert!(answers.0.lock().len() <= KEPT_MAX);
     }

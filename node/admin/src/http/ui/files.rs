@@ -38,7 +38,7 @@ static MODULES: [(&str, &str); 21] = files![
     "screens/topic.js",
     "screens/channel.js",
     "screens/clients.js",
-    "screens/letters.js",
+    "screens/dead_letters.js",
     "screens/mesh.js",
     "screens/node.js",
     "screens/topics.js",

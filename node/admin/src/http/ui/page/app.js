@@ -8,7 +8,7 @@ import { button, heading, icon } from './parts.js'
 import { activity } from './screens/activity.js'
 import { channel } from './screens/channel.js'
 import { clients } from './screens/clients.js'
-import { letters } from './screens/letters.js'
+import { deadLetters } from './screens/dead_letters.js'
 import { mesh } from './screens/mesh.js'
 import { node } from './screens/node.js'
 import { overview } from './screens/overview.js'
@@ -24,7 +24,7 @@ import { leave, toggle } from './tail.js'
 const places = {
   overview: { name: 'Overview', key: 'o', screens: [overview] },
   topics: { name: 'Topics', key: 't', screens: [topics, topic, channel] },
-  letters: { name: 'Dead letters', key: 'd', screens: [letters, null, letters] },
+  letters: { name: 'Dead letters', key: 'd', screens: [deadLetters, null, deadLetters] },
   clients: { name: 'Clients', key: 'c', screens: [clients] },
   policies: { name: 'Policies', key: 'p', screens: [policies] },
   mesh: { name: 'Mesh', key: 'm', screens: [mesh, node] },

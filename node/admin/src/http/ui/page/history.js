@@ -7,7 +7,7 @@ import { counted } from './format.js'
 import { ask, query } from './live.js'
 
 /** How long the nodes may take to look into bodies. */
-const PATIENCE = 15_000
+const TIMEOUT = 15_000
 
 const total = (report) => report.done.reduce((sum, place) => sum + place.messages, 0)
 
@@ -26,7 +26,7 @@ async function pick(verb, wanted) {
   let number = 0
   for (;;) {
     const path = `../messages/${verb}?${query(wanted)}`
-    const report = await ask(path, { method: 'POST', signal: AbortSignal.timeout(PATIENCE) })
+    const report = await ask(path, { method: 'POST', signal: AbortSignal.timeout(TIMEOUT) })
     number += total(report)
     if (report.next_ms == null || report.next_ms <= wanted.from) return { number, missing: report.missing }
     wanted = { ...wanted, from: report.next_ms, to: report.to }
@@ -130,7 +130,7 @@ export const skipping = (tools, topic, channel, channels) => {
 }
 
 /** The dead letters of a channel that are meant: with a `text` or an `id`, or all. */
-const letters = ({ topic, held_in, text, id }) => ({ topic, channel: held_in, contains: text, id })
+const deadLetters = ({ topic, held_in, text, id }) => ({ topic, channel: held_in, contains: text, id })
 
 export const redriving = (tools, chosen) => {
   const { topic, channel, text, id } = chosen
@@ -142,7 +142,7 @@ export const redriving = (tools, chosen) => {
       verb: 'give',
       wanted: (form) => {
         const { into, rate } = values(form)
-        return { ...letters(chosen), channel: into, out_of: letters(chosen).channel, create: true, rate }
+        return { ...deadLetters(chosen), channel: into, out_of: deadLetters(chosen).channel, create: true, rate }
       },
       tells: (number) =>
         `${counted(number, 'dead letter')} will be delivered by this channel alone, as if for the first time. Those that fail again come back here.`,
@@ -165,7 +165,7 @@ export const purging = (tools, chosen) =>
     title: `Purge dead letters of ${chosen.channel}?`,
     verb: 'finish',
     typed: chosen.id ? null : chosen.channel,
-    wanted: () => letters(chosen),
+    wanted: () => deadLetters(chosen),
     tells: (number) => `${counted(number, 'dead letter')} will be dropped on all nodes. This cannot be undone.`,
     told: (number) => `${counted(number, 'dead letter')} dropped.`,
     command: `bruit dead purge ${chosen.topic}/${chosen.channel}${flags({ contains: chosen.text, id: chosen.id })}`,

@@ -3,7 +3,7 @@
 
 const EVERY = 2000
 /** A node that does not answer for this long is gone. */
-const PATIENCE = 5000
+const TIMEOUT = 5000
 
 /** An answer that is not 200, with what it says. */
 export class Refused extends Error {
@@ -30,7 +30,7 @@ const refusals = {
 
 /** Every path is relative to the page, which a proxy may serve below any other. */
 export async function ask(path, options) {
-  const answer = await fetch(path, { signal: AbortSignal.timeout(PATIENCE), ...options })
+  const answer = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT), ...options })
   const text = await answer.text()
   const json = (answer.headers.get('content-type') ?? '').includes('json')
   const said = json && text ? JSON.parse(text) : text

@@ -3,8 +3,8 @@
 import { h } from './dom.js'
 import { bytes } from './format.js'
 
-/** Most letters of a body that are shown, and most bytes if it is no text. */
-const [LETTERS, BYTES] = [65_536, 4096]
+/** Most characters of a body that are shown, and most bytes if it is no text. */
+const [CHARACTERS, BYTES] = [65_536, 4096]
 
 /** Deeper JSON is shown as it came: indenting it would take far more room than the text has. */
 const DEEP = 50
@@ -14,7 +14,7 @@ export function read({ id, timestamp, body, body_base64, size, ...more }) {
   const binary = body == null ? atob(body_base64) : null
   const text = body ?? binary.slice(0, BYTES).replace(/[^ -~]+/g, '·')
   const length = size ?? binary?.length ?? new TextEncoder().encode(body).length
-  const cut = size != null || (binary ? binary.length > BYTES : body.length > LETTERS)
+  const cut = size != null || (binary ? binary.length > BYTES : body.length > CHARACTERS)
   return { ...more, id, at: timestamp / 1e6, text, pieces: binary ? null : pieces(text), binary, length, cut }
 }
 
@@ -42,7 +42,7 @@ const said = (piece) => (piece.startsWith('"') ? JSON.parse(piece.replace(/\s*:$
 /** A body over several lines, names of fields in the background. */
 export function whole({ text, pieces, binary, cut }) {
   if (binary) return dump(binary.slice(0, BYTES))
-  if (cut || !pieces) return text.slice(0, LETTERS)
+  if (cut || !pieces) return text.slice(0, CHARACTERS)
   const lines = []
   let [depth, before] = [0, '']
   for (const piece of pieces) {

@@ -14,7 +14,7 @@ export const channel = {
     const topic = data.topics[0]
     const channel = topic?.channels.find((one) => one.channel === name)
     if (!channel) return absent(name, data)
-    const letters = topic.channels.find((one) => one.channel !== name)
+    const dead = topic.channels.find((one) => one.channel !== name)
     const unfinished = channel.depth + channel.in_flight + channel.deferred
     const ready = channel.clients.reduce((sum, client) => sum + client.ready, 0)
     const found = data.findings.filter(({ at }) => at[2] === name)
@@ -23,7 +23,7 @@ export const channel = {
       heading(
         name,
         channel.paused && badge('', 'Paused'),
-        letters?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(letters.depth)} dead`)),
+        dead?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(dead.depth)} dead`)),
         ranges(state, set),
         button('Replay…', () => set({ dialog: replaying(tools, topicName, name) }), may(data)),
         channel.depth > 0 && button('Skip…', () => set({ dialog: skipping(tools, topicName, name) }), may(data)),

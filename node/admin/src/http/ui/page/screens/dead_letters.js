@@ -9,7 +9,7 @@ import { address, button, facts, heading, link, may, panel, table } from '../par
 const [COMPARED, RECENT] = [1000, 200]
 
 /** What failed for good, and what the failures have in common. */
-export const letters = {
+export const deadLetters = {
   ask: () => ({}),
 
   draw(data, state, set, [topic, channel], tools) {
@@ -104,11 +104,11 @@ function chosen({ topic, channel, held_in, count: number }, data, state, set, to
       }),
       rows.length > state.rows && h('p.note.foot', button('Show more', () => set({ rows: state.rows + 100 }))),
     ),
-    open && letter(open, which, data, set, tools),
+    open && deadLetter(open, which, data, set, tools),
   ]
 }
 
-const letter = (one, { topic, channel, held_in }, data, set, tools) => {
+const deadLetter = (one, { topic, channel, held_in }, data, set, tools) => {
   const which = { topic, channel, held_in, id: one.id }
   return panel(
     {
