@@ -196,7 +196,7 @@ impl Mesh {
                 }
                 Some(Item::Notes(hash)) => {
                     if hash != self.catalogue.notes_hash() {
-                        self.knows_else(now, sender);
+                        self.record_mismatch(now, sender);
                     }
                     None
                 }
@@ -279,11 +279,11 @@ impl Mesh {
             }
             return;
         }
-        self.knows_else(now, sender);
+        self.record_mismatch(now, sender);
     }
 
     /// Record that a peer does not know the same as this node, and request an exchange if the difference lasts.
-    fn knows_else(&mut self, now: Now, sender: NodeId) {
+    fn record_mismatch(&mut self, now: Now, sender: NodeId) {
         self.tally.summaries_different += 1;
         self.summaries.different += 1;
         // While news is spreading, all nodes differ from each other. That passes.

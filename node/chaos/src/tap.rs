@@ -62,7 +62,7 @@ impl Tap {
     }
 
     /// Follow what the client sends. Return whether it has finished a message.
-    pub(crate) fn commands(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn read_commands(&mut self, bytes: &[u8]) -> bool {
         let skipped = self.magic.min(bytes.len());
         self.magic -= skipped;
         let mut input = mem::take(&mut self.from_client);
@@ -120,7 +120,7 @@ impl Tap {
     }
 
     /// Follow what the node sends.
-    pub(crate) fn frames(&mut self, bytes: &[u8]) {
+    pub(crate) fn read_frames(&mut self, bytes: &[u8]) {
         if !self.understands {
             return;
         }

@@ -103,7 +103,7 @@ impl Valve {
             chunk.clear();
             let read = from.read_buf(&mut chunk).await;
             self.unblocked(number).await;
-            let has_fin = tap.lock().commands(&chunk);
+            let has_fin = tap.lock().read_commands(&chunk);
             if has_fin && self.board.now.lock().clients[&number].cut == Some(Cut::AtFin) {
                 return Ok(());
             }
@@ -134,7 +134,7 @@ impl Valve {
             if read? == 0 {
                 return Ok(());
             }
-            tap.lock().frames(&chunk);
+            tap.lock().read_frames(&chunk);
             to.write_all(&chunk).await?;
             if self.board.now.lock().clients[&number].cut == Some(Cut::AtDelivery) {
                 return Ok(());

@@ -216,7 +216,7 @@ impl Dropped {
         let count = self.counts.entry(reason).or_default();
         *count += 1;
         let count = *count;
-        if !self.may_name(reason) {
+        if !self.claim_warning(reason) {
             return;
         }
         match why {
@@ -234,7 +234,7 @@ impl Dropped {
 
     /// Warn now and then about a peer that knows the secret but has other certificates.
     pub(super) fn note_certificates(&mut self, peer: &Peer, error: &std::io::Error) {
-        if self.may_name("certificate") {
+        if self.claim_warning("certificate") {
             tracing::warn!(
                 "no connection to node {} at {}: the certificate of one is not accepted by the other ({error}). \
                  Give both certificates of one authority, or stop it from joining here",
@@ -244,7 +244,8 @@ impl Dropped {
         }
     }
 
-    fn may_name(&mut self, reason: &'static str) -> bool {
+    /// Allow one warning per reason every [`NAMED_EVERY`]. Return whether this one may be logged.
+    fn claim_warning(&mut self, reason: &'static str) -> bool {
         let now = Instant::now();
         let may = self.named.get(reason).is_none_or(|named| now - *named >= NAMED_EVERY);
         if may {

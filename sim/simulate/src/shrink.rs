@@ -48,11 +48,11 @@ pub fn shrink(plan: &Plan, failure: &Report, run: &dyn Fn(&Plan) -> Result<Outco
         gave_up: false,
     };
     let mut search = Search { smallest, failure, run, runs: 0, spent: 0 };
-    let mut faults = fewest(faults, |faults| search.fails(faults, plan.length));
+    let mut faults = fewest(faults, |faults| search.keep_if_failing(faults, plan.length));
     let idle = faults.first().map_or(Duration::ZERO, |first| first.at.saturating_sub(LEAD));
     faults.iter_mut().for_each(|fault| fault.at -= idle);
     if !idle.is_zero() {
-        search.fails(&faults, plan.length - idle);
+        search.keep_if_failing(&faults, plan.length - idle);
     }
     search.cut_tail();
     for index in 0..faults.len() {
@@ -67,7 +67,7 @@ impl Search<'_> {
         let length = faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default() + TAIL;
         // Consumers that merely lack the time to catch up are another failure.
         if length < self.smallest.plan.length && self.failure.failed.first() != Some(&"left") {
-            self.fails(&faults, length);
+            self.keep_if_failing(&faults, length);
         }
     }
 
@@ -75,11 +75,11 @@ impl Search<'_> {
     fn halve(&mut self, index: usize) -> bool {
         let mut faults = self.smallest.faults.clone();
         faults[index].lasts = Duration::from_secs(faults[index].lasts.as_secs() / 2);
-        !faults[index].lasts.is_zero() && self.fails(&faults, self.smallest.plan.length)
+        !faults[index].lasts.is_zero() && self.keep_if_failing(&faults, self.smallest.plan.length)
     }
 
     /// Try a smaller plan, and keep it if it fails.
-    fn fails(&mut self, faults: &[Fault], length: Duration) -> bool {
+    fn keep_if_failing(&mut self, faults: &[Fault], length: Duration) -> bool {
         let mut plan = self.smallest.plan.with_faults(faults.to_vec());
         plan.length = length;
         self.runs += 1;
