@@ -9,8 +9,8 @@ use crate::{
     dice::Dice,
     disk::{Failing, Pace},
     plan::{
-        Action, Cable, Channel, Clients, Consumer, Ending, Errand, Joining, Keeping, Place, Plan, Publisher,
-        Setting, Stranger, Topic,
+        Action, Cable, Channel, Clients, Consumer, Durability, Ending, Errand, Joining, Place, Plan,
+        Publisher, Setting, Stranger, Topic,
     },
     world::Weather,
 };
@@ -488,7 +488,7 @@ fn fair(plan: &mut Plan, dice: &mut Dice) {
     plan.nodes.starts = vec![Duration::ZERO; plan.nodes.members];
     plan.faults.nodes = vec![Vec::new(); plan.nodes.members];
     let channels = vec![Channel { name: "archive".to_owned(), ephemeral: false }];
-    plan.topics = vec![Topic { name: "orders".to_owned(), keeping: Keeping::Fsync, channels }];
+    plan.topics = vec![Topic { name: "orders".to_owned(), durability: Durability::Fsync, channels }];
     let owner = |node| {
         // From a few to hundreds.
         let longest = 4 << dice.below(8);

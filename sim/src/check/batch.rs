@@ -1,7 +1,7 @@
 //! I3: an MPUB arrives whole or not at all, whatever happens in the middle of it.
 
 use super::{Finding, Ledger, Operation, ledger::Outcome};
-use crate::plan::Keeping;
+use crate::plan::Durability;
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
     let delivered = ledger.delivered_keys();
@@ -9,7 +9,7 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
     let is_judged = |operation: &Operation| {
         let owner = &ledger.lives[operation.owner];
         // Messages that were only written may be delivered in part before a power loss takes the rest.
-        let synced = ledger.plan.topic(operation.topic).keeping == Keeping::Fsync;
+        let synced = ledger.plan.topic(operation.topic).durability == Durability::Fsync;
         // When a segment is freed, the rest of a batch may be copied elsewhere, so a damaged record there costs
         // only part of the batch.
         let is_whole = !owner.flipped && (synced || !owner.power_went_after(operation.sent_at));

@@ -9,7 +9,7 @@ use std::{
 use bruit_wire::MessageId;
 
 use super::{Delivery, Finding, Ledger, in_flight::let_go_at};
-use crate::{body::Key, history::Conn, plan::Keeping};
+use crate::{body::Key, history::Conn, plan::Durability};
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
     let mut names = Names::default();
@@ -90,10 +90,10 @@ fn mistaken(ledger: &Ledger<'_>) -> Vec<Finding> {
 fn is_forgotten(ledger: &Ledger<'_>, key: Key) -> bool {
     let Some(operation) = ledger.published_by(key) else { return true };
     ledger.suspects.contains(&key)
-        || match ledger.plan.topic(operation.topic).keeping {
-            Keeping::Fsync => false,
-            Keeping::Os => ledger.lives[operation.owner].power_went_after(operation.sent_at),
-            Keeping::Memory => true,
+        || match ledger.plan.topic(operation.topic).durability {
+            Durability::Fsync => false,
+            Durability::Os => ledger.lives[operation.owner].power_went_after(operation.sent_at),
+            Durability::Memory => true,
         }
 }
 

@@ -10,7 +10,7 @@ use super::{Consumer, Finding, Ledger, Operation, Outcome};
 use crate::{
     body::Key,
     history::Conn,
-    plan::{Keeping, Place},
+    plan::{Durability, Place},
 };
 
 /// How long before and after a publish a consumer of an ephemeral channel must be there to be owed the message.
@@ -72,10 +72,10 @@ fn is_promised(ledger: &Ledger<'_>, operation: &Operation) -> bool {
     let owner = &ledger.lives[operation.owner];
     matches!(operation.outcome, Outcome::Published(_))
         && !owner.amnesia
-        && match ledger.plan.topic(operation.topic).keeping {
-            Keeping::Fsync => true,
-            Keeping::Os => !owner.power_went_after(operation.sent_at),
-            Keeping::Memory => false,
+        && match ledger.plan.topic(operation.topic).durability {
+            Durability::Fsync => true,
+            Durability::Os => !owner.power_went_after(operation.sent_at),
+            Durability::Memory => false,
         }
 }
 
@@ -129,7 +129,7 @@ fn came_so_far(ledger: &Ledger<'_>, conn: Conn, consumer: &Consumer, operation: 
 /// memory may be lost, but a consumer that stays undisturbed must hear of every such node.
 fn unheard(ledger: &Ledger<'_>) -> Vec<Finding> {
     let mut silent: BTreeSet<(usize, Place)> = BTreeSet::new();
-    let in_memory = |of: &&Consumer| ledger.plan.topic(of.place.topic).keeping == Keeping::Memory;
+    let in_memory = |of: &&Consumer| ledger.plan.topic(of.place.topic).durability == Durability::Memory;
     for consumer in ledger.conns.values().filter(in_memory) {
         let left_at = consumer.left_at.unwrap_or(Duration::MAX);
         let owed = ledger.ops.values().filter(|of| {

@@ -12,7 +12,7 @@ use super::life::{Life, RETURNING};
 use crate::{
     body::Key,
     history::{Conn, Event, Op, Record},
-    plan::{Keeping, Place, Plan, faults::Cut},
+    plan::{Durability, Place, Plan, faults::Cut},
     record::Hit,
 };
 
@@ -184,7 +184,7 @@ impl<'p> Ledger<'p> {
             ledger.enter(record, &mut latest);
         }
         for operation in ledger.ops.values() {
-            let synced = plan.topic(operation.topic).keeping == Keeping::Fsync;
+            let synced = plan.topic(operation.topic).durability == Durability::Fsync;
             if synced && operation.outcome == Outcome::Published(operation.incarnation) {
                 ledger.lives[operation.owner].witness(operation.incarnation, operation.sent_at);
             }

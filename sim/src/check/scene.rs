@@ -9,7 +9,7 @@ use crate::{
     body::Key,
     dice::Dice,
     history::{Conn, Down, Event, Op, Record},
-    plan::{Cable, Channel, Keeping, Place, Plan, Setting, Topic},
+    plan::{Cable, Channel, Durability, Place, Plan, Setting, Topic},
 };
 
 /// A lasting channel of a topic that is synced.
@@ -44,16 +44,16 @@ impl Scene {
     pub(super) fn new() -> Self {
         let mut plan = Plan::new(Setting::Relay, &mut Dice::new(1));
         let channel = |name: &str| Channel { name: name.to_owned(), ephemeral: name.ends_with("#ephemeral") };
-        let topic = |name: &str, keeping, channels: &[&str]| Topic {
+        let topic = |name: &str, durability, channels: &[&str]| Topic {
             name: name.to_owned(),
-            keeping,
+            durability,
             channels: channels.iter().map(|name| channel(name)).collect(),
         };
         plan.nodes.members = NODES;
         plan.topics = vec![
-            topic("orders", Keeping::Fsync, &["archive", "tail#ephemeral"]),
-            topic("others", Keeping::Fsync, &["first", "second"]),
-            topic("clicks", Keeping::Os, &["archive"]),
+            topic("orders", Durability::Fsync, &["archive", "tail#ephemeral"]),
+            topic("others", Durability::Fsync, &["first", "second"]),
+            topic("clicks", Durability::Os, &["archive"]),
         ];
         plan.clients.trouble_per_mille = 0;
         plan.faults.end = Duration::from_secs(60);

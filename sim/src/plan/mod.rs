@@ -91,7 +91,7 @@ pub struct Topic {
     /// Its name on the wire.
     pub name: String,
     /// What `OK` promises.
-    pub keeping: Keeping,
+    pub durability: Durability,
     /// Its channels.
     pub channels: Vec<Channel>,
 }
@@ -107,7 +107,7 @@ pub struct Channel {
 
 /// How a node keeps a topic's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keeping {
+pub enum Durability {
     /// Synced before `OK`.
     Fsync,
     /// Written before `OK`: a power loss may take them.
@@ -179,7 +179,7 @@ impl Plan {
     /// Whether a channel's messages are promised to be kept.
     #[must_use]
     pub fn is_kept(&self, place: Place) -> bool {
-        self.topic(place.topic).keeping != Keeping::Memory && !self.channel(place).ephemeral
+        self.topic(place.topic).durability != Durability::Memory && !self.channel(place).ephemeral
     }
 }
 
@@ -228,15 +228,15 @@ impl Nodes {
 }
 
 fn topic(index: u64, dice: &mut Dice) -> Topic {
-    let keeping = match dice.below(10) {
-        0 => Keeping::Memory,
-        1 | 2 => Keeping::Os,
-        _ => Keeping::Fsync,
+    let durability = match dice.below(10) {
+        0 => Durability::Memory,
+        1 | 2 => Durability::Os,
+        _ => Durability::Fsync,
     };
-    let name = match keeping {
-        Keeping::Fsync => format!("orders{index}"),
-        Keeping::Os => format!("os-clicks{index}"),
-        Keeping::Memory => format!("live{index}#ephemeral"),
+    let name = match durability {
+        Durability::Fsync => format!("orders{index}"),
+        Durability::Os => format!("os-clicks{index}"),
+        Durability::Memory => format!("live{index}#ephemeral"),
     };
     let channels = (0..dice.between(1, 3)).map(|index| {
         // The first channel is never ephemeral, so that every topic has one for its backlog.
@@ -244,5 +244,5 @@ fn topic(index: u64, dice: &mut Dice) -> Topic {
         let name = if ephemeral { format!("tail{index}#ephemeral") } else { format!("archive{index}") };
         Channel { name, ephemeral }
     });
-    Topic { name, keeping, channels: channels.collect() }
+    Topic { name, durability, channels: channels.collect() }
 }

@@ -8,7 +8,7 @@ use super::{Scenario, copies, mesh, node};
 use crate::{
     dice::Dice,
     disk::Failing,
-    plan::{Action, Cable, Ending, Errand, Keeping, Place, Plan},
+    plan::{Action, Cable, Durability, Ending, Errand, Place, Plan},
     world::Weather,
 };
 
@@ -90,7 +90,9 @@ fn half_heard(plan: &mut Plan, dice: &mut Dice) {
 
 /// Whoever resumes the channel does not reach its owner any more, and nobody has taken over the messages yet.
 fn burnt_in_a_pause(plan: &mut Plan, dice: &mut Dice) {
-    let Some(topic) = plan.topics.iter().position(|topic| topic.keeping == Keeping::Fsync) else { return };
+    let Some(topic) = plan.topics.iter().position(|topic| topic.durability == Durability::Fsync) else {
+        return;
+    };
     let paused = Place { topic, channel: 0 };
     let (at, until) = (Duration::from_millis(1_500), Duration::from_millis(3_500));
     plan.clients.errands = vec![(at, Errand::Pause(paused, until))];
