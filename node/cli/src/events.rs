@@ -12,8 +12,7 @@ use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 
 use super::{
-    exit_code,
-    http::{self},
+    exit_code, http,
     system::wall_ms,
     table::{ShowArgs, printable},
 };

@@ -9,8 +9,7 @@ use bruit_wire::TopicName;
 use clap::Args;
 
 use super::{
-    exit_code,
-    http::{self},
+    exit_code, http,
     table::{ShowArgs, Table, local_time},
 };
 

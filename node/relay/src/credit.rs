@@ -72,7 +72,7 @@ fn give(
     evenly(capacity, own.is_some(), owners, meant, shares)
 }
 
-/// Give equal parts to all that wait, the smallest wishes first, so that what they leave goes to the others.
+/// Give equal parts to all that wait, the smallest demands first, so that what they leave goes to the others.
 /// Return what is left over.
 fn evenly(
     capacity: u64,
@@ -81,17 +81,17 @@ fn evenly(
     meant: impl Fn(&Owner) -> bool,
     shares: &mut [u64],
 ) -> u64 {
-    let mut wishes: Vec<(u64, Option<usize>)> = owners
+    let mut demands: Vec<(u64, Option<usize>)> = owners
         .iter()
         .enumerate()
         .filter(|(_, owner)| meant(owner))
         .map(|(at, owner)| (owner.waiting, Some(at)))
         .chain(own.then_some((u64::MAX, None)))
         .collect();
-    wishes.sort_unstable();
-    let (mut left, mut sharers) = (capacity, wishes.len() as u64);
-    for (wish, at) in wishes {
-        let share = wish.min(left / sharers);
+    demands.sort_unstable();
+    let (mut left, mut sharers) = (capacity, demands.len() as u64);
+    for (demand, at) in demands {
+        let share = demand.min(left / sharers);
         sharers -= 1;
         left -= share;
         if let Some(share_of) = at.and_then(|at| shares.get_mut(at)) {
@@ -122,12 +122,12 @@ fn in_turn(
     let mut due: Vec<(u64, Option<usize>)> = unserved.chain(own.map(|turn| (turn, None))).collect();
     due.sort_unstable();
     for (_, at) in due {
-        let wish = at.and_then(|at| owners.get(at)).map_or(chunk, |owner| owner.waiting.min(chunk));
-        if left < wish && !is_idle {
+        let demand = at.and_then(|at| owners.get(at)).map_or(chunk, |owner| owner.waiting.min(chunk));
+        if left < demand && !is_idle {
             break;
         }
         is_idle = false;
-        let share = wish.min(left);
+        let share = demand.min(left);
         left -= share;
         if let Some(share_of) = at.and_then(|at| shares.get_mut(at)) {
             *share_of = share;

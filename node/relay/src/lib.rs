@@ -4,7 +4,7 @@
 //! the other end of a link, the [`owner`] treats this node as one more consumer. [`inbound`] is what a link has
 //! brought, [`grant`] the credit that it has, [`credit`] how credit is divided, [`keep_alive`] whether its connection
 //! still works, [`report`] what is shown of all this. This module keeps the wanted links: it compares them with
-//! the existing ones whenever the view of the mesh changes, a consumer comes or goes, or a pause is over.
+//! the existing ones whenever the view of the mesh changes, a consumer comes or goes, or a backoff is over.
 //!
 //! **Invariants:** a message stays with its owner until the consumer's FIN has reached it. A relay creates no
 //! topic, and creates a channel on another node only if the channel or its topic is `#ephemeral`. Consumers of
@@ -52,7 +52,7 @@ pub use self::{
     report::{LinkReport, PeerReport, RelayReport},
 };
 
-/// Shortest and longest pause before a failed or lost link is tried again.
+/// Shortest and longest delay before a failed or lost link is tried again.
 const BACKOFF: Backoff = Backoff::millis(50, 2_000);
 /// Compare the wanted links with the existing ones at least this often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -117,7 +117,7 @@ struct Attempt {
     origin: Origin,
     stop: Arc<Stop>,
     state: LinkState,
-    pause: Duration,
+    backoff: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -256,9 +256,9 @@ impl Relays {
                     None if count >= self.limits.max_links => missing += 1,
                     known => {
                         count += usize::from(known.is_none());
-                        let pause = fed.links.get(&owner).map_or(BACKOFF.first, |attempt| attempt.pause);
+                        let backoff = fed.links.get(&owner).map_or(BACKOFF.first, |attempt| attempt.backoff);
                         let attempt =
-                            Attempt { origin, stop: Arc::default(), state: LinkState::Opening, pause };
+                            Attempt { origin, stop: Arc::default(), state: LinkState::Opening, backoff };
                         self.open(key.clone(), owner, Arc::clone(&fed.feed), &attempt);
                         fed.links.insert(owner, attempt);
                     }
@@ -285,7 +285,7 @@ impl Relays {
             let stood = || {
                 relays.with_attempt(&key, &stop, |attempt| {
                     attempt.state = LinkState::Open;
-                    attempt.pause = BACKOFF.first;
+                    attempt.backoff = BACKOFF.first;
                 })
             };
             let ended = link::run(&relays, &feed, (link, &origin), &stop, stood).await;
@@ -293,8 +293,8 @@ impl Relays {
                 tracing::debug!("the link to {} for {}/{} is lost: {error}", origin.at.id, key.0, key.1);
             }
             relays.with_attempt(&key, &stop, |attempt| {
-                attempt.state = LinkState::Waiting(Instant::now() + attempt.pause);
-                attempt.pause = BACKOFF.after(attempt.pause);
+                attempt.state = LinkState::Waiting(Instant::now() + attempt.backoff);
+                attempt.backoff = BACKOFF.after(attempt.backoff);
             });
             relays.woken.notify_one();
         }));

@@ -15,9 +15,9 @@ use super::{
     saved, send,
 };
 
-/// The same for a node to which the stream broke off.
+/// How long a node is passed over after its stream broke off.
 const AVOID_BRIEFLY: Duration = Duration::from_millis(250);
-/// The same for a node that does not keep copies.
+/// How long a node is passed over that refuses to keep copies.
 const AVOID_LONG: Duration = Duration::from_secs(60);
 /// How many further nodes a drain tries when its replicas will not take the history.
 const HISTORY_TRIES: usize = 3;

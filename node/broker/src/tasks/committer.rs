@@ -33,7 +33,7 @@ use crate::{
     registry::Broker,
 };
 
-/// Shortest and longest pause before a failed disk is tried again.
+/// Shortest and longest delay before a failed disk is tried again.
 const RETRY: Backoff = Backoff::millis(100, 5_000);
 /// How long records of finished messages may stay written but not synced. After a power cut, a few more messages
 /// are delivered again, but a slow consumer does not cost one sync per message.
@@ -451,8 +451,8 @@ impl Committer {
             return Refused::DiskFull(why);
         }
         tracing::error!("cannot write to the journal: {error}");
-        let pause = self.retry.map_or(RETRY.first, |(_, pause)| RETRY.after(pause));
-        self.retry = Some((Instant::now() + pause, pause));
+        let delay = self.retry.map_or(RETRY.first, |(_, delay)| RETRY.after(delay));
+        self.retry = Some((Instant::now() + delay, delay));
         // If sealing the last segment failed, the next one is already open. Publishes must not be refused then,
         // because no write would follow that accepts them again.
         if !self.writer.is_open() {
