@@ -2,7 +2,7 @@
 
 use bruit_tests::{Mesh, Node, Options, command::bruit_with, wait};
 
-use crate::cli_mesh::asked;
+use crate::{cli_mesh::asked, copies::copying};
 
 fn assert_retired(node: &Node) {
     assert_eq!(node.members().into_values().collect::<Vec<_>>(), ["left"]);
@@ -93,4 +93,14 @@ fn a_node_that_leaves_with_the_only_copy_of_a_message_has_not_retired() {
     node.http().post_ok("/mesh/leave?for_good=1", "");
     node.restart();
     assert!(node.log().contains("is still being drained"), "{}", node.log());
+}
+
+#[test]
+fn a_node_that_leaves_while_only_events_are_unconfirmed_has_retired() {
+    let mut mesh = copying(2, &Options::new());
+    mesh[0].signal("STOP");
+    mesh[1].http().post_ok("/mesh/drain", "");
+    mesh[1].http().post_ok("/mesh/leave?for_good=1", "");
+    mesh[1].crash();
+    assert_retired(&mesh[1]);
 }
