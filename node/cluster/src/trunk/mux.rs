@@ -41,6 +41,8 @@ const BURST: usize = 256 * 1024;
 const QUEUED_MAX: usize = 64 * 1024;
 /// Memory for the frames of one large write, bytes. A journal record or a batch of relayed messages usually fits.
 const BLOCK: usize = 6 * DATA_MAX as usize;
+/// Most blocks that are kept for reuse, until the peer's next heartbeat.
+const BLOCKS_KEPT: usize = 32;
 
 /// One end of a connection.
 pub(crate) struct Mux {
@@ -185,19 +187,19 @@ impl Mux {
         mut reader: impl AsyncRead + Unpin,
         serve: impl Fn(Purpose, Stream),
     ) -> io::Result<()> {
-        let (mut head, mut block, mut burst) = ([0; HEAD], Block::default(), 0);
+        let (mut head, mut blocks, mut burst) = ([0; HEAD], Blocks::default(), 0);
         while self.queue.lock().len() <= QUEUED_MAX {
             reader.read_exact(&mut head).await?;
             self.silent.store(0, Relaxed);
             let (frame, number) = Frame::decode(head).ok_or_else(|| invalid("an invalid frame"))?;
             match frame {
-                Frame::Heartbeat => {}
+                Frame::Heartbeat => blocks.used.clear(),
                 Frame::Open(purpose) => match self.add(number) {
                     Some(stream) => serve(purpose, stream),
                     None => self.send(Frame::Close, number),
                 },
                 Frame::Data(len) => {
-                    let data = block.read(&mut reader, number, len as usize).await?;
+                    let data = blocks.read(&mut reader, number, len as usize).await?;
                     burst += data.len();
                     self.with(number, |inlet| inlet.receive(data, cost(len))).transpose()?;
                 }
@@ -229,12 +231,24 @@ impl Mux {
 
 /// Receives the frames of one write side by side, so that their reader can join them without a copy.
 #[derive(Default)]
-struct Block {
+struct Blocks {
     stream: u64,
     room: BytesMut,
+    /// An empty handle on each recent block. The allocator would return them to the kernel after every commit.
+    used: Vec<BytesMut>,
 }
 
-impl Block {
+impl Blocks {
+    /// An empty block: the latest one that nobody reads any more, or else a new one.
+    fn take(&mut self) -> BytesMut {
+        let free = self.used.iter_mut().rposition(|block| block.try_reclaim(BLOCK));
+        let mut block = free.map_or_else(|| BytesMut::with_capacity(BLOCK), |at| self.used.remove(at));
+        if self.used.len() < BLOCKS_KEPT {
+            self.used.push(block.split());
+        }
+        block
+    }
+
     async fn read(
         &mut self,
         reader: &mut (impl AsyncRead + Unpin),
@@ -245,7 +259,8 @@ impl Block {
         let is_last = len < DATA_MAX as usize;
         // Streams share no block: one that is not read would hold on to the other's memory.
         if stream != self.stream || self.room.capacity() < len {
-            *self = Self { stream, room: BytesMut::with_capacity(if is_last { len } else { BLOCK }) };
+            self.room = if is_last { BytesMut::with_capacity(len) } else { self.take() };
+            self.stream = stream;
         }
         let mut missing = (&mut self.room).limit(len);
         while missing.has_remaining_mut() {

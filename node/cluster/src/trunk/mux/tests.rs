@@ -106,3 +106,26 @@ async fn the_frames_of_one_write_arrive_side_by_side() {
     let (first, last) = (incoming.read().await.unwrap(), incoming.read().await.unwrap());
     assert_eq!(first.as_ptr_range().end, last.as_ptr());
 }
+
+#[tokio::test]
+async fn a_block_is_used_again_only_once_its_reader_is_done() {
+    async fn write(blocks: &mut Blocks, byte: u8) -> BytesMut {
+        let mut socket = tokio::io::repeat(byte);
+        let mut data = blocks.read(&mut socket, 1, DATA_MAX as usize).await.unwrap();
+        data.unsplit(blocks.read(&mut socket, 1, 1).await.unwrap());
+        data
+    }
+    let mut blocks = Blocks::default();
+    let held = write(&mut blocks, 0).await;
+    for byte in 1..10 {
+        assert!(write(&mut blocks, byte).await == vec![byte; held.len()]);
+    }
+    assert_eq!(blocks.used.len(), 2);
+
+    let mut unread = Vec::new();
+    for _ in 0..2 * BLOCKS_KEPT {
+        unread.push(write(&mut blocks, 1).await);
+    }
+    assert_eq!(blocks.used.len(), BLOCKS_KEPT);
+    assert!(held.iter().all(|byte| *byte == 0));
+}
