@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bruit_env::AlignedBuf;
 use bruit_journal::{
     NewRecord, Op,
+    checkpoint::{HeldRange, TopicState},
     ranges::{RangeMap, RangeSet},
     record::Record,
     replicas,
@@ -131,10 +132,27 @@ impl Broker {
     ///
     /// Take `changes` by [`reserve_changes`](Self::reserve_changes) before anything that the state may contain.
     pub fn describe(&self, topic: &Topic, changes: u64, stamp: u64) -> Option<Chunk> {
-        let state = topic.state_to_replicate()?;
+        let mut state = topic.state_to_replicate()?;
+        if topic.key().is_replica() {
+            self.hold_what_is_lacking(topic, &mut state);
+        }
         let mut records = AlignedBuf::default();
         replicas::describe(&state, changes, stamp, &mut records);
         Some(Chunk { stamp, records: records.freeze() })
+    }
+
+    /// A served topic's cursors pass over the messages that this node never received. Add those to what the channels
+    /// hold, or other nodes would be told that they are finished.
+    fn hold_what_is_lacking(&self, topic: &Topic, state: &mut TopicState) {
+        let absent: RangeSet = topic.with_tail(|tail| tail.gaps(0, state.next)).into_iter().collect();
+        let known = self.replica_state(topic.key()).map(|replica| replica.channels).unwrap_or_default();
+        let mut finished: BTreeMap<String, RangeSet> =
+            known.into_iter().map(|channel| (channel.name, channel.finished.into_iter().collect())).collect();
+        for channel in state.channels.iter_mut().filter(|channel| channel.next < u64::MAX) {
+            let lacking = absent.difference(&finished.remove(&channel.name).unwrap_or_default());
+            let held = |(first, end)| HeldRange { first, count: end - first, due: 0, attempts: 0 };
+            channel.held.extend(lacking.iter().map(held));
+        }
     }
 
     /// Say that a topic is gone, or one of its channels.

@@ -185,6 +185,27 @@ async fn two_replicas_with_different_parts_merge_without_cancelling_a_replay() {
     assert_eq!(consumer.channel.stats().depth, 0, "the same replay is not resumed twice");
 }
 
+/// Found by the simulation: scenario `relay-crash`, seed 568.
+#[tokio::test]
+async fn a_replica_that_lacks_messages_does_not_tell_the_next_one_that_they_are_finished() {
+    let start = || Fixture::start(Limits::default());
+    let (owner, first, second) = (start().await, start().await, start().await);
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    owner.publish(&topic, &["finished", "lacking", "served", "waiting", "lacking too"]).await;
+    consumer.consume(1).await;
+    replicate(&owner, &topic, &first, (3, 5)).await;
+    first.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
+    let served = first.broker.served_for(OWNER).next().unwrap();
+    assert_eq!(first.consumer(&served, "c").consume(1).await, ["served"]);
+    replicate(&first, &served, &second, (0, u64::MAX)).await;
+
+    let told = Description::parse(&second.broker.describe_replica(served.key()).unwrap());
+    owner.broker.merge(&topic, &told[served.key()], |_| false).await.unwrap();
+    assert_eq!(consumer.channel.stats().depth, 3);
+    assert_eq!(consumer.consume(3).await, ["lacking", "waiting", "lacking too"]);
+}
+
 #[tokio::test]
 async fn filters_order_and_expiry_apply_during_a_failover() {
     let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
