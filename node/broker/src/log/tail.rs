@@ -74,6 +74,8 @@ pub(crate) struct Tail {
     mark: u64,
     /// Messages that the journal has lost and some channel has not finished. Other nodes may have them.
     pub(crate) lost: RangeSet,
+    /// Messages that every channel has finished, and that are being fetched from another node as history.
+    pub(crate) requested: RangeSet,
     /// How often messages were queued for redelivery in a channel. What was not needed before may be needed since.
     pub(crate) redeliveries: u64,
     /// Messages published over the topic's life.
@@ -365,10 +367,11 @@ impl Tail {
     /// Return whether the mark has passed them, so that each channel has to redeliver them; `None` if they were not lost.
     pub(crate) fn restore(&mut self, run: Run) -> Option<bool> {
         let Run { span, due, .. } = run;
-        if !self.lost.contains(span.first) {
+        if !self.lost.contains(span.first) && !self.requested.contains(span.first) {
             return None;
         }
         self.lost.remove(span.first, span.end());
+        self.requested.remove(span.first, span.end());
         self.runs.push(run);
         self.redeliveries += 1;
         let is_passed = span.first < self.mark;

@@ -52,12 +52,13 @@ impl Broker {
     pub async fn missing_from_topic(&self, topic: &Topic, theirs: &mut Description) -> RangeSet {
         let mut useful = theirs.redeliveries();
         useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
-        let (gaps, missing) = topic.with_tail(|tail| {
+        let (gaps, mut missing) = topic.with_tail(|tail| {
             let gaps: RangeSet = tail.gaps(0, tail.mark()).into_iter().collect();
             let gaps = gaps.intersection(&useful).intersection(&theirs.present).difference(&tail.lost);
-            tail.lost.extend(gaps.iter());
+            tail.requested.extend(gaps.iter());
             (gaps, theirs.present.intersection(&tail.lost))
         });
+        missing.extend(gaps.iter());
         // Every channel here has finished these, whatever the replica believes.
         for channel in theirs.channels.values_mut() {
             channel.finished.extend(gaps.iter());

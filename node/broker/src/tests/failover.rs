@@ -206,6 +206,31 @@ async fn a_replica_that_lacks_messages_does_not_tell_the_next_one_that_they_are_
     assert_eq!(consumer.consume(3).await, ["lacking", "waiting", "lacking too"]);
 }
 
+/// Found by the simulation: scenario `relay-retire`, seed 683.
+#[tokio::test]
+async fn history_stays_finished_when_its_fetch_is_interrupted() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    [&owner, &replica].into_iter().for_each(|node| follow(node, &[("t", "keep", "7d")]));
+    let topic = owner.topic("t");
+    let (consumer, key) = (owner.consumer(&topic, "c"), TopicKey::replica(OWNER, topic.name()).unwrap());
+    for body in ["1", "2", "3"] {
+        owner.publish(&topic, &[body]).await;
+        owner.publish(&owner.topic("between"), &["x".repeat(300_000).as_str()]).await;
+    }
+    replicate(&owner, &topic, &replica, (1, 4)).await;
+    consumer.consume(3).await;
+    topic.with_tail(|tail| tail.retain_runs(0, |run| run.span.first != 2));
+
+    let greet = || Description::parse(&replica.broker.describe_replica(&key).unwrap()).remove(&key).unwrap();
+    let interrupted = owner.broker.missing_from_topic(&topic, &mut greet()).await;
+    let mut theirs = greet();
+    let missing = owner.broker.missing_from_topic(&topic, &mut theirs).await;
+    assert_eq!([&interrupted, &missing], [&RangeSet::from_iter([(2, 3)]); 2]);
+    let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs)).await.unwrap();
+    assert_eq!((topic.retained().await.count(), consumer.channel.unfinished()), (3, 0));
+}
+
 #[tokio::test]
 async fn filters_order_and_expiry_apply_during_a_failover() {
     let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
