@@ -126,7 +126,8 @@ impl Broker {
     /// Hold back all deliveries, or go on with them.
     pub fn hold_back(&self, holds: bool) {
         if self.shared().holds_back.swap(holds, Ordering::Relaxed) && !holds {
-            self.topics().flat_map(|topic| topic.channels()).for_each(|channel| channel.wake());
+            let topics = self.topics().chain(self.failover_topics());
+            topics.flat_map(|topic| topic.channels()).for_each(|channel| channel.wake());
         }
     }
 }

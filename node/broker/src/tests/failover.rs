@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bruit_consumer::wait_queue::WaitState;
 use bruit_journal::{JournalConfig, ranges::RangeSet};
 use bruit_wire::{ChannelName, TopicKey};
 
@@ -229,6 +230,22 @@ async fn history_stays_finished_when_its_fetch_is_interrupted() {
     let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
     owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs)).await.unwrap();
     assert_eq!((topic.retained().await.count(), consumer.channel.unfinished()), (3, 0));
+}
+
+/// Found by the simulation: scenario `copies-all`, seed 696.
+#[tokio::test]
+async fn a_node_that_takes_over_while_it_holds_back_wakes_those_consumers_too() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    owner.consumer(&topic, "c");
+    owner.publish(&topic, &["1"]).await;
+    replica.broker.hold_back(true);
+    let consumer = replica.consumer(&take_over(&owner, &topic, &replica).await, "c");
+    assert_eq!(consumer.take(1), []);
+    assert_eq!(consumer.client.wait_state(), WaitState::Waiting);
+    replica.broker.hold_back(false);
+    assert_ne!(consumer.client.wait_state(), WaitState::Waiting);
+    assert_eq!(consumer.consume(1).await, ["1"]);
 }
 
 #[tokio::test]
