@@ -85,7 +85,9 @@ fn policies_for_other_names_change_nothing() {
 #[test]
 fn what_was_once_broken_stays_fixed() {
     for scenario in REGRESSIONS {
-        for seed in 1..=3 {
+        // Only one seed in fifty meets that situation.
+        let seeds: &[u64] = if scenario.name == "late-keep" { &[43, 89] } else { &[1, 2, 3] };
+        for &seed in seeds {
             let verdict = run(seed, &scenario, false);
             assert!(verdict.is_good(), "{}: {verdict}", scenario.about);
         }

@@ -100,8 +100,8 @@ struct Streams {
     partial: BTreeMap<NodeId, usize>,
     /// The policies of the current epoch, and whether this node is being drained in it.
     epoch_of: (Arc<Policies>, bool),
-    /// The epoch for which streams and served topics were last reviewed.
-    reviewed: u64,
+    /// The epoch for which streams and served topics were last reviewed, and its policies.
+    reviewed: (u64, Arc<Policies>),
 }
 
 /// A stream to a replica.

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_broker::Policies;
 use bruit_env::exit;
 use bruit_gossip::{NodeId, Peer, View, rank};
 use tokio::time::Instant;
@@ -29,9 +30,10 @@ impl Replication {
         let outbox = &self.broker.commits().outbox;
         let late = self.late();
         let (epoch, _) = self.audit_epoch();
-        let is_new_epoch = std::mem::replace(&mut self.state.lock().reviewed, epoch) != epoch;
-        // A new `keep` can make a finished topic worth serving.
-        let serves_more = is_new_epoch && self.serve_all(view) > 0;
+        let before = self.review(epoch);
+        let is_new_epoch = before.is_some();
+        // A new `keep` can make a finished topic worth serving, and the history that other replicas have worth fetching.
+        let serves_more = before.is_some_and(|before| self.serve_all(view) > 0 || self.retains_more(&before));
         let missing = {
             let mut state = self.state.lock();
             let generation = |node: &NodeId| view.member(*node).map(|member| member.peer.generation);
@@ -69,6 +71,22 @@ impl Replication {
             self.open(peer).await;
         }
         self.tell_whether_alone();
+    }
+
+    /// Mark `epoch` as reviewed. If it is new, return the policies of the one that was reviewed before.
+    fn review(&self, epoch: u64) -> Option<Arc<Policies>> {
+        let mut state = self.state.lock();
+        let current = (epoch, Arc::clone(&state.epoch_of.0));
+        (state.reviewed.0 != epoch).then(|| std::mem::replace(&mut state.reviewed, current).1)
+    }
+
+    /// Whether a topic of an absent owner that this node serves retains history now, and did not `before`.
+    fn retains_more(&self, before: &Policies) -> bool {
+        let served: Vec<NodeId> = self.state.lock().failover.served.keys().copied().collect();
+        let now = self.broker.policies();
+        served.iter().flat_map(|owner| self.broker.replicas_of(owner.bits())).any(|key| {
+            now.history(key.name().as_str()).is_some() && before.history(key.name().as_str()).is_none()
+        })
     }
 
     /// Nodes that have copies and hear nothing of the owner, although it is this node, or one for which this node sends

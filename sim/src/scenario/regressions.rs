@@ -8,12 +8,12 @@ use super::{Scenario, copies, mesh, node};
 use crate::{
     dice::Dice,
     disk::Failing,
-    plan::{Action, Cable, Durability, Ending, Errand, Place, Plan},
+    plan::{Action, Cable, Clients, Durability, Ending, Errand, Place, Plan},
     world::Weather,
 };
 
 /// All regressions, oldest first.
-pub const REGRESSIONS: [Scenario; 9] = [
+pub const REGRESSIONS: [Scenario; 10] = [
     node(
         "sync-at-seal",
         "a sync that failed while a segment was sealed refused publishes for ever",
@@ -46,6 +46,11 @@ pub const REGRESSIONS: [Scenario; 9] = [
         "slow-clock-burnt",
         "the checker expected a replica to know that a burnt owner's clock was behind",
         slow_clock_burnt,
+    ),
+    copies(
+        "late-keep",
+        "a replica that heard of `keep` after it had taken over never fetched the history",
+        late_keep,
     ),
 ];
 
@@ -125,4 +130,16 @@ fn refused_pause(plan: &mut Plan, dice: &mut Dice) {
 fn slow_clock_burnt(plan: &mut Plan, dice: &mut Dice) {
     let burn = (dice.millis(4_000, 5_000), Action::Burn { down: dice.millis(20, 200) });
     plan.faults.nodes[1] = vec![(Duration::from_millis(1), Action::ClockJump(-700)), burn];
+}
+
+/// The owner is cut off while it gets its policy, so the others hear of it one by one, and it is lost right afterwards.
+fn late_keep(plan: &mut Plan, dice: &mut Dice) {
+    let (owner, at) = (plan.nodes.members - 1, dice.millis(1_200, 1_500));
+    plan.nodes.gone = Some(owner);
+    plan.clients = Clients::new(plan, dice);
+    plan.clients.errands = vec![(at, Errand::Outlive([owner, 0]))];
+    plan.faults.cables = vec![
+        (Duration::from_millis(50), Cable::Split(vec![owner])),
+        (at + dice.millis(100, 300), Cable::Heal),
+    ];
 }
