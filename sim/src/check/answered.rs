@@ -1,19 +1,26 @@
 //! I18: whatever the disk does, a publish is answered within a second, even if with an error. Only a slow disk, or
-//! a node that is down, is an excuse.
+//! a node that is down or stopping, is an excuse.
 
 use std::time::Duration;
 
 use super::{Finding, Ledger, Life};
+use crate::history::Down;
 
 /// How long a publisher may be kept waiting.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long a node that is cut off takes to stop. Meanwhile it cannot answer a publish that waits for a replica.
+const STOPPING: Duration = Duration::from_secs(2);
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, life) in ledger.lives.iter().enumerate() {
         for (at, op, waited) in life.silences.iter().filter(|(.., waited)| *waited >= ANSWERED_WITHIN) {
             let process = ledger.ops.get(op).map(|operation| operation.incarnation);
-            let down = life.downs.iter().any(|(when, ended, _)| Some(*ended) == process && when <= at);
+            let down = life.downs.iter().any(|(when, ended, how)| {
+                let stopping = if *how == Down::Stopped { STOPPING } else { Duration::ZERO };
+                Some(*ended) == process && *when <= *at + stopping
+            });
             if !down && !was_slow(life, at.saturating_sub(*waited), *at) {
                 let text =
                     format!("node{node} left a publish without any answer until {at:?}, for {waited:?}");
@@ -37,10 +44,7 @@ fn was_slow(life: &Life, from: Duration, until: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        check::scene::Scene,
-        history::{Down, Event},
-    };
+    use crate::{check::scene::Scene, history::Event};
 
     #[test]
     fn a_publisher_that_is_kept_waiting_is_found_unless_there_is_an_excuse() {

@@ -122,7 +122,15 @@ fn came_so_far(ledger: &Ledger<'_>, conn: Conn, consumer: &Consumer, operation: 
     let left_at = consumer.left_at.unwrap_or(Duration::MAX);
     let times: Vec<Duration> = [since].into_iter().chain(got().map(|of| of.at)).chain([left_at]).collect();
     let overtaken = got().filter_map(|of| ledger.published_by(of.key?)).any(is_later);
-    overtaken || times.windows(2).any(|pair| pair[1].saturating_sub(pair[0]) > IDLE)
+    // A node that cannot be reached may be sitting on the consumer's RDY.
+    let is_undisturbed = |from, until| {
+        (0..ledger.lives.len()).all(|other| {
+            !serves(ledger, other, consumer) || ledger.held_together(other, consumer.node, from, until)
+        })
+    };
+    let is_idle =
+        |pair: &[Duration]| pair[1].saturating_sub(pair[0]) > IDLE && is_undisturbed(pair[0], pair[0] + IDLE);
+    overtaken || times.windows(2).any(is_idle)
 }
 
 /// Find channels of a topic in memory that never got anything from a node that has the topic. Single messages in
