@@ -37,7 +37,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// ... or, if longer, this many times the duration of the last save, so that a large catalogue is not written all
 /// the time.
 const IDLE_FACTOR: u32 = 20;
-/// Pause before a failed write is repeated.
+/// Delay before a failed write is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What is on disk, and what could not be written.
