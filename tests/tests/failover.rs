@@ -176,6 +176,7 @@ fn every_tool_works_on_the_messages_of_a_retired_node() {
     says("dead -o table", "t/c.dead 5 ");
     says("peek t/c --contains 42", "t 42");
     says("skip t/c --to now --dry-run", "100 messages");
+    says("policy set t/c expire=1ms --dry-run", "100 messages of t/c will be dropped");
     assert_eq!(list(&http.get("/mesh/messages?topic=t&last=7").json()["messages"]).len(), 7);
     let id = peek("contains=42")["messages"][0]["id"].as_str().expect("an id").to_owned();
     says(&format!("skip t/c --id {id} --yes"), "1 message");

@@ -1,6 +1,6 @@
 //! `/policies`: mesh-wide settings for the topics and channels that match a pattern.
 
-use bruit_broker::{KEYS, Loss, Policies, Policy, Sifted, dead_letter_channel, glob_for};
+use bruit_broker::{Broker, KEYS, Loss, Policies, Policy, Sifted, dead_letter_channel, glob_for};
 use bruit_cluster::{
     ask::{At, Missing, SCAN, Who},
     policies,
@@ -115,10 +115,11 @@ pub(super) async fn losses(call: Call) -> Answer {
     let view = &state.mesh.current_view().await;
     let others = policies::of(view, &state.config.policies);
     let others = others.filter(|policy| policy.pattern != pattern || policy.key != key);
-    let found = state.broker.losses(&Policies::new(others.chain(changed.clone()))).await;
+    let topics: Vec<_> = state.broker.topics().chain(state.watch.taken_over()).collect();
+    let found = state.broker.losses(&topics, &Policies::new(others.chain(changed.clone()))).await;
     let mut report = Losses::default();
     if let Some(policy) = changed {
-        report.only = state.broker.sift(&policy).await;
+        report.only = Broker::sift(&topics, &policy).await;
         report.notes = notes(&policy, view);
         report.value = Some(policy.value);
     }

@@ -34,7 +34,8 @@ impl Watch {
         topics
     }
 
-    pub(super) fn taken_over(&self) -> impl Iterator<Item = Arc<Topic>> {
+    /// The topics of absent owners for which this node answers.
+    pub(crate) fn taken_over(&self) -> impl Iterator<Item = Arc<Topic>> {
         self.broker.failover_topics().filter(|topic| self.replication.answers_for(topic))
     }
 

@@ -112,11 +112,11 @@ pub struct Sifted {
 }
 
 impl Broker {
-    /// What the policy would have made of the last messages of its topics. `None` if it lets all through.
-    pub async fn sift(&self, policy: &Policy) -> Option<Sifted> {
+    /// What the policy would have made of the last messages of those `topics` that it matches. `None` if it lets all through.
+    pub async fn sift(topics: &[Arc<Topic>], policy: &Policy) -> Option<Sifted> {
         let only = policy.only()?;
         let mut sifted = Sifted::default();
-        for topic in self.topics().filter(|topic| policy.matches_topic(topic.name().as_str())).take(SIFTED.0)
+        for topic in topics.iter().filter(|topic| policy.matches_topic(topic.name().as_str())).take(SIFTED.0)
         {
             let first = topic.end().saturating_sub(SIFTED.1);
             // What cannot be read says nothing.
@@ -130,11 +130,11 @@ impl Broker {
         Some(sifted)
     }
 
-    /// What this node would lose at once if these policies held, and not those that do.
-    pub async fn losses(&self, policies: &Policies) -> Vec<Loss> {
+    /// What `topics` would lose at once if `policies` replaced the current ones.
+    pub async fn losses(&self, topics: &[Arc<Topic>], policies: &Policies) -> Vec<Loss> {
         let now = self.shared().policies();
         let mut losses = Vec::new();
-        for topic in self.topics() {
+        for topic in topics {
             let name = topic.name().as_str();
             let mut note = |channel: Option<&Channel>, messages, then| {
                 if messages > 0 {
