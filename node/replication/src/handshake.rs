@@ -135,7 +135,7 @@ impl Replication {
                 .keys()
                 .filter(|channel| !view.channel_was_deleted(name.as_str(), channel.as_str()));
             for channel in known.chain(&view.lasting_channels(name.as_str())) {
-                drop(topic.channel_or_create(channel));
+                topic.restore_channel(channel);
             }
             tracing::info!(
                 "another node may have messages of {name} that this one has lost: asking for them"

@@ -78,8 +78,8 @@ impl Topic {
         }
     }
 
-    /// Create a channel that an absent owner had, unless it exists.
-    pub(crate) fn restore_channel(self: &Arc<Self>, name: &ChannelName) {
+    /// Create a channel that another node remembers, unless it exists. This does not undo a deletion in the mesh.
+    pub fn restore_channel(self: &Arc<Self>, name: &ChannelName) {
         let mut core = self.core.lock();
         if core.channels.contains_key(name) {
             return;
@@ -91,7 +91,7 @@ impl Topic {
         }
     }
 
-    /// The channels that were made because an absent owner had them. They must not outlive an earlier delete.
+    /// The channels that were made because another node remembered them. They must not outlive an earlier delete.
     pub fn restored_channels(&self) -> Vec<ChannelName> {
         self.core.lock().restored.clone()
     }
