@@ -82,12 +82,19 @@ fn policies_for_other_names_change_nothing() {
     }
 }
 
+/// Few seeds meet these races. A change to the scenario or to the node's timing may move them to other seeds.
+#[test]
+fn rare_races_stay_fixed() {
+    for (name, seed) in [("late-keep", 43), ("late-keep", 89), ("copies-all", 1504), ("copies-all", 1712)] {
+        let verdict = run(seed, &Scenario::find(name).expect("a scenario"), false);
+        assert!(verdict.is_good(), "{verdict}");
+    }
+}
+
 #[test]
 fn what_was_once_broken_stays_fixed() {
     for scenario in REGRESSIONS {
-        // Only one seed in fifty meets that situation.
-        let seeds: &[u64] = if scenario.name == "late-keep" { &[43, 89] } else { &[1, 2, 3] };
-        for &seed in seeds {
+        for seed in 1..=3 {
             let verdict = run(seed, &scenario, false);
             assert!(verdict.is_good(), "{}: {verdict}", scenario.about);
         }

@@ -213,6 +213,9 @@ impl Replication {
             let shown = self.mesh.views_shown();
             let view = self.mesh.view();
             self.reconcile(&view).await;
+            // A takeover has to know of every deletion that the broker has carried out, or it would undo one.
+            let is_pending = self.state.lock().failover.is_pending();
+            let view = if is_pending { self.mesh.current_view().await } else { view };
             self.fail_over(&view);
             self.tell_risk(&view);
             if !self.is_returning() || started.elapsed() >= RETURNING {
