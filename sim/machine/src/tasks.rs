@@ -1,6 +1,7 @@
 //! The tasks of a simulated process, kept so that they can be ended in the order in which they began.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     fmt,
     future::poll_fn,
@@ -10,6 +11,33 @@ use std::{
 
 use bruit_env::{BoxFut, Spawn};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+thread_local! {
+    /// How many tasks of a [`SimSpawn`] the runtime on this thread still holds.
+    static HELD: Cell<usize> = const { Cell::new(0) };
+}
+
+/// How many of the current runtime's tasks were started by something other than a [`SimSpawn`].
+pub fn foreign_tasks() -> usize {
+    Handle::current().metrics().num_alive_tasks().saturating_sub(HELD.get())
+}
+
+/// Counts a task for as long as the runtime holds it, which may be longer than its process lives.
+struct Held;
+
+impl Held {
+    fn new() -> Self {
+        HELD.set(HELD.get() + 1);
+        Self
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        HELD.set(HELD.get().saturating_sub(1));
+    }
+}
 
 /// A task, or `None` once the task or its process has ended.
 type Slot = Mutex<Option<BoxFut<'static, ()>>>;
@@ -48,8 +76,9 @@ impl Spawn for SimSpawn {
             tasks.insert(number, Arc::downgrade(&slot));
             number
         };
-        let tasks = self.0.clone();
+        let (tasks, counted) = (self.0.clone(), Held::new());
         let task = poll_fn(move |cx| {
+            let _counted = &counted;
             let mut held = slot.lock();
             let Some(task) = held.as_mut() else { return Poll::Ready(()) };
             ready!(task.as_mut().poll(cx));

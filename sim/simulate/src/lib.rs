@@ -10,9 +10,11 @@
 
 mod host;
 mod mesh;
+mod names;
 mod network;
 mod run;
 mod shrink;
+mod strays;
 mod testing;
 
 pub use bruit_chaos::{ChannelReport, Message, Report};

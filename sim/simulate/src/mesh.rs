@@ -14,11 +14,15 @@ use bruit_env::exit::{self, Exiting};
 use bruit_wire::is_valid_name;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    task::{JoinHandle, spawn_local},
+    task::{JoinHandle, LocalSet, spawn_local},
     time::sleep,
 };
 
-use crate::host::World;
+use crate::{
+    host::World,
+    names::Names,
+    strays::{Owner, Strays},
+};
 
 /// A simulated mesh while its plan runs. All clones are the same mesh.
 #[derive(Clone)]
@@ -32,6 +36,9 @@ struct Shared {
     consumers: Cell<usize>,
     /// What each consumer was given last. It is gone once the handler has returned or was killed.
     jobs: RefCell<BTreeMap<usize, Weak<Job>>>,
+    names: Rc<RefCell<Names>>,
+    strays: Rc<Strays>,
+    has_programs: Cell<bool>,
 }
 
 struct Job {
@@ -49,13 +56,16 @@ pub struct Net {
 
 impl Mesh {
     pub(crate) fn new(nemesis: &Rc<Nemesis>, world: &Arc<World>, ended: Exiting) -> Self {
-        let (consumers, jobs) = Default::default();
+        let (consumers, jobs, names, has_programs) = Default::default();
         Self(Rc::new(Shared {
             nemesis: Rc::clone(nemesis),
             world: Arc::clone(world),
             ended,
             consumers,
             jobs,
+            names,
+            strays: Rc::new(Strays::new()),
+            has_programs,
         }))
     }
 
@@ -66,6 +76,7 @@ impl Mesh {
     /// The topic's name is invalid, or the body is empty or too long.
     pub async fn publish(&self, topic: &str, body: impl Into<Vec<u8>>) {
         assert!(is_valid_name(topic.as_bytes()), "{topic:?} is not a valid topic");
+        self.0.names.borrow_mut().published.insert(topic.to_owned());
         if let Err(error) = self.0.nemesis.publish(topic, body.into()).await {
             panic!("cannot publish to {topic}: {error}");
         }
@@ -87,6 +98,7 @@ impl Mesh {
             [topic, group].iter().all(|name| is_valid_name(name.as_bytes())),
             "{channel:?} is not a valid topic/channel"
         );
+        self.0.names.borrow_mut().consumed.insert(channel.to_owned());
         let handler = Rc::new(handler);
         for nth in 1..=count {
             let (mesh, handler, queue) = (self.clone(), Rc::clone(&handler), channel.to_owned());
@@ -109,11 +121,27 @@ impl Mesh {
         }
     }
 
-    /// Run your own client code. The faults `kill program` and `restart program` drop its future, and call `program`
-    /// again when they are over.
+    /// Run your own client code. The faults `kill program` and `restart program` drop its future and the tasks that it
+    /// has started with [`Net::spawn`], and call `program` again when they are over. A program whose future and tasks
+    /// have all ended is not started again.
+    ///
+    /// Nothing can end a task of `tokio::spawn` from outside, so the run fails if one outlives the program.
     pub fn host<F: Future<Output = ()> + 'static>(&self, name: &str, program: impl Fn(Net) -> F + 'static) {
-        let net = Net { mesh: self.clone(), name: name.to_owned() };
-        self.spawn(name, async move { net.mesh.0.nemesis.supervise(|| program(net.clone())).await });
+        if !self.0.has_programs.replace(true) {
+            let mesh = self.clone();
+            spawn_local(async move { mesh.0.strays.forbid(&mesh.0.nemesis).await });
+        }
+
+        let (net, program) = (Net { mesh: self.clone(), name: name.to_owned() }, Rc::new(program));
+        let life = move || {
+            let (net, program) = (net.clone(), Rc::clone(&program));
+            // The set is the process: it ends with its last task, and takes all of them along when it is dropped.
+            let process = LocalSet::new();
+            process.spawn_local(async move { program(net).await });
+            process
+        };
+        let nemesis = Rc::clone(&self.0.nemesis);
+        self.spawn_for(Owner::Program, name, async move { nemesis.supervise(life).await });
     }
 
     /// Wait until the plan has ended, and consumers have finished everything or used up the plan's `settle` time.
@@ -138,8 +166,23 @@ impl Mesh {
         self.0.nemesis.report("", false)
     }
 
-    pub(crate) fn spawn(&self, owner: &str, task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
-        spawn_local(self.0.world.watch(owner.into(), Box::pin(task)))
+    /// The names that the test uses. They outlive the run.
+    pub(crate) fn names(&self) -> Rc<RefCell<Names>> {
+        Rc::clone(&self.0.names)
+    }
+
+    pub(crate) fn spawn(&self, name: &str, task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+        self.spawn_for(Owner::Test, name, task)
+    }
+
+    fn spawn_for(
+        &self,
+        owner: Owner,
+        name: &str,
+        task: impl Future<Output = ()> + 'static,
+    ) -> JoinHandle<()> {
+        let task = self.0.strays.count(owner, Box::pin(task));
+        spawn_local(self.0.world.watch(name.into(), task))
     }
 
     /// Give a consumer a job, and record it if another one is at work on the same body.
@@ -160,6 +203,13 @@ impl Mesh {
 }
 
 impl Net {
+    /// Start a task of the program. It ends when a fault stops the program, wherever it waits.
+    ///
+    /// Call this from the program or from one of its tasks. `tokio::task::spawn_local` does the same there.
+    pub fn spawn<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+        spawn_local(task)
+    }
+
     /// Connect to the NSQ port of one of the plan's nodes, by its name.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Runs a user's test with many seeds, and explains the first that fails.
 
-use std::{env, path::Path};
+use std::{cell::RefCell, env, path::Path, rc::Rc};
 
 use anyhow::{Context, Result, bail, ensure};
 use bruit_chaos::{Mode, Plan};
@@ -10,6 +10,19 @@ use crate::{
     run::{Test, run_with},
     shrink::shrink,
 };
+
+/// Words of the panics of things that cannot work inside a simulation, and what to do instead.
+const HINTS: [(&str, &str); 2] = [
+    (
+        "IO is disabled",
+        "tokio::net does not work in a simulation. Give your client the stream of Net::connect, or test it on real \
+         sockets with bruit dev --chaos.",
+    ),
+    (
+        "scoped thread local",
+        "turmoil's sockets do not work inside simulate. The crate bruit-turmoil adds nodes to a turmoil simulation.",
+    ),
+];
 
 /// Run `test` against the mesh and the faults of a plan, once for each of `seeds` seeds.
 ///
@@ -33,7 +46,8 @@ pub fn simulate<F: Future<Output = ()> + 'static>(
 fn search(path: &Path, count: u64, test: Test<'_>) -> Result<()> {
     ensure!(
         tokio::runtime::Handle::try_current().is_err(),
-        "simulate brings its own runtime: call it from a plain #[test]"
+        "simulate brings its own runtime: call it from a plain #[test]. For nodes inside turmoil, use the crate \
+         bruit-turmoil"
     );
     ensure!(count > 0, "0 seeds would test nothing");
     let plan = Plan::load(path, Mode::Test)?;
@@ -42,12 +56,26 @@ fn search(path: &Path, count: u64, test: Test<'_>) -> Result<()> {
         Err(_) => (plan.seed.unwrap_or(1), count),
     };
     for seed in (0..count).map(|nth| first.wrapping_add(nth)) {
-        let run = |plan: &Plan| run_with(plan, seed, Some("repeated"), Some(test));
+        let names = RefCell::new(Rc::default());
+        let test = |mesh: Mesh| {
+            names.replace(mesh.names());
+            test(mesh)
+        };
+        let run = |plan: &Plan| run_with(plan, seed, Some("repeated"), Some(&test));
         let outcome = run(&plan)?;
+        let findings = outcome.report.findings.join("\n");
+
+        // These mistakes are the test's own, so no search for the fewest faults would help.
+        if let Some((_, hint)) = HINTS.iter().find(|(words, _)| findings.contains(words)) {
+            bail!("seed {seed} fails: {findings}\n{hint}");
+        }
+        if let Some(mistake) = names.take().borrow().misspelt(&plan, &outcome.report) {
+            bail!("{}", format!("seed {seed} fails: {mistake}\n{findings}").trim_end());
+        }
+
         if outcome.report.findings.is_empty() {
             continue;
         }
-        let findings = outcome.report.findings.join("\n");
         if run(&plan)?.report.to_text() != outcome.report.to_text() {
             bail!(
                 "seed {seed} fails: {findings}\nA second run of that seed went differently, so the test is not deterministic. \

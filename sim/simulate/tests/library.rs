@@ -6,6 +6,10 @@ use std::{
     future::pending,
     panic::{AssertUnwindSafe, catch_unwind},
     rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -13,8 +17,8 @@ use bruit_simulate::{Mesh, Message, simulate};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::Mutex,
-    task::yield_now,
-    time::sleep,
+    task::{JoinSet, spawn_local, yield_now},
+    time::{Instant, sleep},
 };
 
 /// How often each order was charged. It stands for the database, and outlives the consumers.
@@ -119,4 +123,100 @@ fn a_test_that_spins_or_differs_from_run_to_run_is_told_so() {
         || simulate("tests/kills.toml", 1, spin_once),
         &["the test never waits", "not deterministic"],
     );
+}
+
+/// Publish one order, and see it finished.
+async fn one_order(mesh: &Mesh) {
+    mesh.consume("orders/billing", 1, async |_| {});
+    mesh.publish("orders", "order 1").await;
+    mesh.settled().await;
+}
+
+#[test]
+fn a_killed_program_takes_its_tasks_along() {
+    simulate("tests/kills.toml", 1, |mesh| async move {
+        let (began, ticks) = (Instant::now(), Rc::new(RefCell::new(Vec::new())));
+        let log = ticks.clone();
+        mesh.host("shop", move |net| {
+            let log = log.clone();
+            let tick = async move {
+                loop {
+                    sleep(Duration::from_millis(600)).await;
+                    log.borrow_mut().push(began.elapsed().as_millis() / 100);
+                }
+            };
+            // The task that ticks is a grandchild, and both its ancestors have ended before the fault.
+            net.spawn(async { drop(spawn_local(tick)) });
+            async {}
+        });
+        one_order(&mesh).await;
+        // The program is dead from 2 s to 3 s, and takes 0.2 s to start.
+        assert_eq!(ticks.borrow()[..4], [6, 12, 18, 38]);
+    });
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "users do call tokio::spawn")]
+fn a_task_of_tokio_spawn_must_not_outlive_its_program() {
+    for awaits_it in [true, false] {
+        let test = |mesh: Mesh| async move {
+            mesh.host("shop", move |_| async move {
+                let task = tokio::spawn(pending::<()>());
+                if awaits_it {
+                    task.await.unwrap();
+                }
+            });
+            one_order(&mesh).await;
+        };
+        assert_fails(|| simulate("tests/kills.toml", 1, test), &["1 task", "Net::spawn", "kill program"]);
+    }
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "users do call tokio::spawn")]
+fn tasks_of_the_test_and_tasks_that_end_with_their_program_are_harmless() {
+    simulate("tests/kills.toml", 1, |mesh| async move {
+        let starts = Arc::new(AtomicUsize::new(0));
+        let counter = starts.clone();
+        tokio::spawn(pending::<()>());
+        mesh.host("shop", move |net| {
+            let counter = counter.clone();
+            async move {
+                let stream = net.connect("n1").await.unwrap();
+                let mut tasks = JoinSet::new();
+                tasks.spawn(async move {
+                    let _stream = stream;
+                    counter.fetch_add(1, Ordering::Relaxed);
+                    pending::<()>().await;
+                });
+                tasks.join_all().await;
+            }
+        });
+        one_order(&mesh).await;
+        assert_eq!(starts.load(Ordering::Relaxed), 2);
+    });
+}
+
+#[test]
+fn a_consumer_of_a_misspelt_channel_fails_the_test() {
+    let consuming = |topic: &'static str, channel: &'static str| {
+        simulate("tests/kills.toml", 1, move |mesh| async move {
+            mesh.consume(channel, 1, async |_| {});
+            mesh.publish(topic, "order 1").await;
+            mesh.settled().await;
+        });
+    };
+    assert_fails(|| consuming("orders", "order/billing"), &["order/billing", "mean orders/billing?"]);
+    assert_fails(|| consuming("orders", "orders/biling"), &["orders/biling", "mean orders/billing?"]);
+    assert_fails(|| consuming("refunds", "refund/audit"), &["refund/audit", "mean refunds/audit?"]);
+    assert_fails(|| consuming("orders", "payments/audit"), &["payments/audit", "no consumer got a message"]);
+    // A plan need not name every channel, nor a test consume all that it names.
+    consuming("orders", "orders/audit");
+}
+
+#[test]
+#[expect(clippy::disallowed_types, reason = "client libraries do open sockets")]
+fn a_client_that_opens_its_own_socket_is_told_what_to_do() {
+    let test = async |_| drop(tokio::net::TcpListener::bind("127.0.0.1:0").await);
+    assert_fails(|| simulate("tests/kills.toml", 1, test), &["Give your client the stream of Net::connect"]);
 }

@@ -42,7 +42,7 @@ pub struct Plan {
     pub(crate) distance: Duration,
     pub(crate) mode: Mode,
     /// The channels that exist from the start, as `topic/channel`.
-    pub(crate) channels: Vec<String>,
+    pub channels: Vec<String>,
     /// The requests that create its policies, topics and channels.
     pub(crate) setup: Vec<String>,
     /// The key and the value of each policy.
