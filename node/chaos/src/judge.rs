@@ -1,5 +1,8 @@
 //! Turns the ledger into figures and findings. Pure.
 
+mod copies;
+mod work;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_wire::human::{counted, grouped};
@@ -7,8 +10,7 @@ use bruit_wire::human::{counted, grouped};
 use crate::{
     figure::Figure,
     ledger::{Backlog, Delivered, Event, Ledger, Messages},
-    observer::SAMPLE_MS,
-    plan::{Plan, topic_of},
+    plan::Plan,
     report::{ChannelReport, Report, Series},
     waits::{Axis, Waits, recovery},
 };
@@ -201,61 +203,6 @@ impl Report {
             ));
         }
         took
-    }
-
-    fn judge_copies(&mut self, Run { plan, ledger, axis, .. }: &Run<'_>) {
-        let mut series = vec![0; axis.steps];
-        if plan.config.copies.others() == 0 {
-            // Nodes that want no replica miss none, so count the longest backlog of each topic.
-            let channels = Vec::from_iter(&self.timeline.channels);
-            for topic in channels.chunk_by(|one, next| topic_of(one.0) == topic_of(next.0)) {
-                for (step, sum) in series.iter_mut().enumerate() {
-                    *sum += topic.iter().map(|(_, it)| it.waiting[step]).max().unwrap_or(0);
-                }
-            }
-            self.on_one_disk_ms = self.length_ms;
-        } else {
-            let mut before = 0;
-            for &(at_ms, messages) in &ledger.on_one_disk {
-                let most = &mut series[((at_ms / axis.step_ms) as usize).min(axis.steps - 1)];
-                *most = (messages * self.bundle).max(*most);
-                self.on_one_disk_ms += if messages > 0 { SAMPLE_MS } else { 0 };
-                let down = ledger
-                    .outages
-                    .iter()
-                    .filter(|it| (it.from_ms..it.until_ms.unwrap_or(u64::MAX)).contains(&at_ms));
-                if plan.nodes.len() > down.count() + 1
-                    && std::mem::replace(&mut before, messages) > 0
-                    && messages == 0
-                {
-                    self.events.push(Event { at_ms, text: "every message is on two disks again".to_owned() });
-                }
-            }
-        }
-        self.on_one_disk = series.iter().copied().max().unwrap_or(0);
-        self.timeline.on_one_disk = series;
-    }
-
-    /// Compare the work that the program has logged with the messages that it has finished.
-    fn judge_work(&mut self, queue: &str, ids: &[&str], messages: &Messages) {
-        if let Some(id) = ids.iter().find(|id| !messages.contains_key(id.as_bytes())) {
-            let finding = format!(
-                "CHAOS_DONE_FILE has the line \"{queue} {id}\", which is not \"topic/channel ID\" of a delivered message"
-            );
-            return self.fail("work", &finding);
-        }
-        let mut once = BTreeSet::new();
-        let twice = BTreeSet::from_iter(ids.iter().map(|id| id.as_bytes()).filter(|id| !once.insert(*id)));
-        // A retried publish has a new id, and a consumer may rightly skip it.
-        let worked = BTreeSet::from_iter(once.iter().map(|id| messages[*id].body));
-        let skipped = messages.iter().filter(|(_, it)| it.finished.is_some() && !worked.contains(&it.body));
-        let skipped = BTreeSet::from_iter(skipped.map(|(id, _)| &id[..]));
-        for (ids, what) in [(twice, "worked on twice"), (skipped, "finished without the work being done")] {
-            if let Some(first) = ids.first() {
-                let (many, first) = (counted(ids.len() as u64, "message"), String::from_utf8_lossy(first));
-                self.fail("work", &format!("{queue}: {many} {what}, such as {first}"));
-            }
-        }
     }
 }
 
