@@ -93,6 +93,45 @@ class Simulate(Case):
         self.assertEqual((report["bundle"], report["failed"]), (2, ["left"]))
         self.assertAlmostEqual(report["channels"]["orders/billing"]["left"], 52_000, delta=2_000)
 
+    def test_the_size_of_messages_changes_the_disks_and_not_the_waits(self):
+        busy = plan("10s").replace("24/s", "500/s").replace('count = 3, takes = "100ms"', 'count = 10, takes = "15ms"')
+        small, large = (self.report(busy.replace('/s"', f'/s", size = "{size}"')) for size in ("200", "500KiB"))
+        self.assertEqual((large["bundle"], large["repeated"]), (1, 0))
+        self.assertAlmostEqual(large["longest_wait_ms"], small["longest_wait_ms"], delta=50)
+        kept = plan("10s", "0s kill billing for 10s").replace('"24/s"', '"200/s", size = "500KiB"')
+        kept = self.report(kept.replace('"100ms"', '"1ms"'))
+        # Each of three nodes has its own third of 2,000 messages, and the copies of one or both others.
+        self.assertTrue(0.6e9 < kept["fullest_disk"]["used"] < 1.5e9, kept["fullest_disk"])
+
+    def test_a_consumer_that_works_long_on_large_messages_keeps_its_connection(self):
+        slow = plan("1s").replace('"24/s"', '"12/s", size = "900KiB"').replace('"100ms", ready = 2', '"6s", ready = 4')
+        self.assertEqual(self.report(slow)["repeated"], 0)
+
+    def test_nodes_can_be_counted_instead_of_named(self):
+        for nodes, names in {
+            '{ a = 2, eu-1 = 1, c = ["x"] }': ["a1", "a2", "x", "eu-1-1"],
+            "{ all = 2 }": ["n1", "n2"],
+            "2": ["n1", "n2"],
+        }.items():
+            text = re.sub("nodes = .*", f"nodes = {nodes}", plan("1s", f"0s delay {names[-1]} by 5ms"))
+            self.assertEqual(self.report(text)["nodes"], names)
+        for count in (0, -1, 101, 10**18):
+            said = self.simulate(re.sub("nodes = .*", f"nodes.a = {count}", plan("1s")), code=2)
+            self.assertIn("nodes: write a whole number from 1 to 100", said)
+
+    def test_a_rate_may_be_slower_than_one_a_second(self):
+        self.assertEqual(self.report(plan("35s").replace("24/s", "6/m"))["published"], 3)
+        self.assertIn('such as "100/s"', self.simulate(PLAN.replace("24/s", "0,5/s"), code=2))
+
+    def test_a_disk_that_is_full_from_the_start_is_refused(self):
+        said = self.simulate(plan("1s", more='hosts.disk = "1MiB"'), code=2)
+        self.assertIn("plan.toml:3: disk: a node keeps 256MiB free", said)
+
+    def test_a_costly_plan_says_so_before_it_runs(self):
+        (self.dir / "huge.toml").write_text(re.sub("nodes = .*", "nodes = 100", plan("24h")))
+        self.start(BRUIT, "simulate", "huge.toml").says(r"may take about \d+ hours: 1 run of 100 nodes for 24h")
+        self.assertNotIn("may take", self.simulate(plan("1s")))
+
     def test_bad_plans_and_flags_are_refused(self):
         lines = {
             "expect.caught_up = 3": "with a unit",

@@ -88,9 +88,10 @@ impl Outbox {
 }
 
 /// Publish at the producer's rate. The nodes take turns, and one that hangs holds up only its own batch.
-pub(crate) async fn produce(board: Arc<Board>, producer: Producer) {
+pub(crate) async fn produce(board: Arc<Board>, mut producer: Producer) {
+    producer.size /= board.plan.thinning() as usize;
     let (began, outbox, nodes) = (Instant::now(), Mutex::new(Outbox::default()), board.plan.nodes.len());
-    let per_ms = producer.per_second as f64 / board.plan.bundle() as f64 / 1000.0;
+    let per_ms = producer.per_second / board.plan.bundle() as f64 / 1000.0;
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // This lock is fair, so the nodes that are ready get equal shares.
@@ -257,7 +258,7 @@ struct Connection {
 
 impl Connection {
     fn open(board: &Arc<Board>, node: usize, name: &str) -> Result<Self> {
-        let conn = Valve::connect(board, node, name)?;
+        let conn = Valve::connect_reading_ahead(board, node, name)?;
         Ok(Self { reader: BufReader::new(conn.reader), writer: conn.writer, out: nsq::MAGIC_V2.to_vec() })
     }
 

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use bruit_env::Conn;
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex},
     select,
     time::sleep,
 };
@@ -13,7 +13,7 @@ use tokio::{
 use crate::{
     board::{Board, Client, Conditions, Cut},
     ledger::Party,
-    link::{CHUNK, pipe},
+    link::CHUNK,
     tap::Tap,
 };
 
@@ -30,13 +30,24 @@ pub(crate) struct Valve {
 impl Valve {
     /// Connect a client in this process to a node. Stories call it `name`.
     pub(crate) fn connect(board: &Arc<Board>, node: usize, name: &str) -> io::Result<Conn> {
+        Self::connect_with(board, node, name, CHUNK)
+    }
+
+    /// Connect a client that reads while it works, as libraries do. The node would give up one that leaves large
+    /// messages unread.
+    pub(crate) fn connect_reading_ahead(board: &Arc<Board>, node: usize, name: &str) -> io::Result<Conn> {
+        // RDY bounds what it holds.
+        Self::connect_with(board, node, name, usize::MAX)
+    }
+
+    fn connect_with(board: &Arc<Board>, node: usize, name: &str, unread_max: usize) -> io::Result<Conn> {
         let valve = Self { board: Arc::clone(board), node, is_http: false };
         if !valve.accepts(&board.now.lock()) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        let (theirs, ours) = pipe();
-        valve.attach(ours, name);
-        Ok(theirs)
+        let (commands, answers) = (duplex(CHUNK), duplex(unread_max));
+        valve.attach(Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) }, name);
+        Ok(Conn { reader: Box::new(answers.0), writer: Box::new(commands.0) })
     }
 
     /// A host without power refuses nothing: connections to it hang.

@@ -13,6 +13,7 @@ use anyhow::{Context, Result, anyhow};
 use bruit_chaos::{Mode, Plan, Report, annotations};
 use bruit_settings::SettingsError;
 use bruit_simulate::command::{self, Outcome};
+use bruit_wire::{human::counted, show_duration};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
@@ -72,6 +73,9 @@ pub(super) fn run(args: &SimulateArgs) -> Result<ExitCode> {
         (Err(one), Err(other)) => return Err(SettingsError([one.0, other.0].concat()).into()),
         (plan, other) => (plan?, other?),
     };
+    for plan in [&plan].into_iter().chain(&other) {
+        warn_of_cost(plan, args.seeds);
+    }
     let first = args.seed.or(plan.seed).unwrap_or(1);
     if let Some(subject) = &args.explain {
         let Some(story) = command::run(&plan, first, Some(subject))?.story else {
@@ -91,6 +95,27 @@ pub(super) fn run(args: &SimulateArgs) -> Result<ExitCode> {
         shrink(&plan, &report, &args.plan.with_extension(SHRUNK))?;
     }
     Ok(if has_passed { ExitCode::SUCCESS } else { UNHEALTHY.into() })
+}
+
+/// Say so before a simulation takes long. Without a terminal, nothing else is printed until it ends.
+fn warn_of_cost(plan: &Plan, seeds: u64) {
+    let seconds = plan.cost().as_secs_f64() * seeds.div_ceil(cores() as u64) as f64;
+    let about = match seconds as u64 {
+        0..120 => return,
+        seconds @ 120..7200 => counted(seconds / 60, "minute"),
+        seconds => counted(seconds / 3600, "hour"),
+    };
+    eprintln!(
+        "bruit: {} may take about {about}: {} of {} for {}. Fewer nodes save the most time and memory",
+        plan.name,
+        counted(seeds, "run"),
+        counted(plan.nodes.len() as u64, "node"),
+        show_duration(plan.length),
+    );
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Write a report to each of `paths`. On GitHub, also mark its findings in the plan.
@@ -123,9 +148,8 @@ fn sweep(plan: &Plan, first: u64, count: u64, dull: impl Fn(&Report) -> bool + S
         }
         Ok(())
     };
-    let cores = thread::available_parallelism().map_or(1, usize::from).min(count as usize);
     thread::scope(|scope| {
-        let workers = Vec::from_iter((0..cores).map(|_| scope.spawn(work)));
+        let workers = Vec::from_iter((0..cores().min(count as usize)).map(|_| scope.spawn(work)));
         workers
             .into_iter()
             .try_for_each(|it| it.join().unwrap_or_else(|_| Err(anyhow!("the simulation has crashed"))))

@@ -158,8 +158,8 @@ impl Spawn for Process {
     }
 }
 
-/// Give the node at `position` its addresses. It stores one message of each `bundle`, so its sizes shrink to match.
-pub(crate) fn place(mut config: Config, position: u16, bundle: u64) -> Config {
+/// Give the node at `position` its addresses. Each byte that it stores stands for `scale`, so its sizes shrink to match.
+pub(crate) fn place(mut config: Config, position: u16, scale: u64) -> Config {
     let [tcp, http, gossip, quic] =
         [0, 1, 2, 3].map(|port| SocketAddr::new(LOOPBACK, 10_000 + 4 * position + port));
     (config.tcp_address, config.http_address) = (tcp, Some(http));
@@ -168,8 +168,8 @@ pub(crate) fn place(mut config: Config, position: u16, bundle: u64) -> Config {
     let journal = &mut config.journal;
     // Every segment lies in memory, twice.
     journal.segment_size =
-        (journal.segment_size / bundle).clamp(64 << 10, 1 << 20).next_multiple_of(ALIGNMENT as u64);
-    journal.min_free_bytes = journal.min_free_bytes.div_ceil(bundle);
-    journal.cache_bytes /= bundle as usize;
+        (journal.segment_size / scale).clamp(64 << 10, 1 << 20).next_multiple_of(ALIGNMENT as u64);
+    journal.min_free_bytes = journal.min_free_bytes.div_ceil(scale);
+    journal.cache_bytes /= scale as usize;
     config
 }

@@ -78,7 +78,7 @@ pub(crate) fn run_with(
             (report.findings, report.failed) = (vec![trouble.describe(&report, test.is_some())], vec!["run"]);
         }
         let (used, node) = guard.fullest;
-        report.set_fullest_disk(&plan.nodes[node].0, used * plan.bundle(), plan.disk);
+        report.set_fullest_disk(&plan.nodes[node].0, used * plan.disk_scale(), plan.disk);
         if plan.messages() > RATE_MAX * plan.nodes.len() as u64 * plan.length.as_secs().max(1) {
             report.notes.push("CPU is not simulated, and a node may not manage this rate: bruit help sizing".to_owned());
         }
@@ -87,7 +87,7 @@ pub(crate) fn run_with(
 }
 
 async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, Vec<SimDisk>)> {
-    let (dice, bundle, mut disks) = (Dice::new(seed), plan.bundle(), Vec::new());
+    let (dice, scale, mut disks) = (Dice::new(seed), plan.disk_scale(), Vec::new());
     let mut nemesis =
         Nemesis::new(plan.clone(), seed, SimHost::new(world, "a client", dice.fork(0), None).env());
     for (config, position) in plan.configs().zip(1_u16..) {
@@ -95,10 +95,10 @@ async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, V
             world,
             &config.hostname,
             dice.fork(position.into()),
-            plan.disk.map(|size| size / bundle),
+            plan.disk.map(|size| size / scale),
         );
         disks.push(host.disk.clone());
-        nemesis.add(place(config, position, bundle), Box::new(host)).await?;
+        nemesis.add(place(config, position, scale), Box::new(host)).await?;
     }
     nemesis.prepare().await?;
     // Each seed's faults meet the nodes' timers in another phase.

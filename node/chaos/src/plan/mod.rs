@@ -1,6 +1,8 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
+mod rate;
 mod reader;
+mod scale;
 mod settings;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -15,10 +17,6 @@ use crate::{
 
 /// The keys that a plan has besides `topics` and `policies`, separated by spaces.
 pub const KEYS: &str = "length settle seed faults expect nodes hosts settings producers consumers";
-
-/// A simulation bundles messages once there are more of them, or more bytes, than this.
-const UNBUNDLED_MESSAGES: u64 = 30_000;
-const UNBUNDLED_BYTES: u64 = 64 << 20;
 
 /// A checked plan.
 #[derive(Debug, Clone, Default)]
@@ -80,7 +78,7 @@ pub(crate) enum Intensity {
 pub(crate) struct Producer {
     pub(crate) name: String,
     pub(crate) topic: String,
-    pub(crate) per_second: u64,
+    pub(crate) per_second: f64,
     pub(crate) size: usize,
     /// Bodies to publish in turn. If there are none, bodies are numbered.
     pub(crate) bodies: Arc<[String]>,
@@ -128,7 +126,7 @@ impl Plan {
     }
 
     fn messages_of(&self, producer: &Producer) -> u64 {
-        producer.per_second * self.length.as_millis() as u64 / 1000
+        (producer.per_second * self.length.as_millis() as f64 / 1000.0) as u64
     }
 
     /// How many deliveries a run makes, if each message is delivered once to each channel of its topic.
@@ -136,22 +134,6 @@ impl Plan {
         let channels = |topic: &str| self.channels.iter().filter(|queue| topic_of(queue) == topic).count();
         let each = self.producers.iter().map(|it| self.messages_of(it) * channels(&it.topic).max(1) as u64);
         each.fold(0, u64::saturating_add) / self.bundle()
-    }
-
-    /// How many messages one simulated message stands for. A consumer takes that many times as long over it.
-    pub fn bundle(&self) -> u64 {
-        // Such a policy would count bundles.
-        if self.mode != Mode::Simulation || self.policies.iter().any(|(key, _)| key == "max-depth") {
-            return 1;
-        }
-        let bytes = self.producers.iter().map(|it| self.messages_of(it).saturating_mul(it.size as u64));
-        let bytes = bytes.fold(0, u64::saturating_add);
-        let wanted = self.messages().div_ceil(UNBUNDLED_MESSAGES).max(bytes.div_ceil(UNBUNDLED_BYTES));
-        // A bundle must not come near its timeout, and each producer has to publish several.
-        let time = self.config.limits.msg_timeout.as_nanos() as u64 / 10;
-        let in_time = self.consumers.iter().filter_map(|it| time.checked_div(it.takes.as_nanos() as u64));
-        let several = self.producers.iter().map(|it| self.messages_of(it) / 10);
-        in_time.chain(several).fold(wanted, u64::min).max(1)
     }
 
     /// The same plan with exactly these faults.

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration
 use bruit_access::http_client::escaped;
 use bruit_node::Policy;
 use bruit_settings::{SettingsError, text};
-use bruit_wire::{human::count, is_valid_name, parse_size};
+use bruit_wire::{human::count, is_valid_name, parse_size, show_size};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
-use super::{Consumer, Intensity, KEYS, Mode, Plan, Producer, settings};
+use super::{Consumer, Intensity, KEYS, Mode, Plan, Producer, rate, settings};
 use crate::{
     fault::{Fault, Target, time, unknown},
     figure::Figure,
@@ -105,6 +105,21 @@ impl<'a> Reader<'a> {
         self.expectations(part("expect"));
         if self.plan.is_simulated() {
             self.check_load(part("producers").unwrap_or(root), part("consumers").unwrap_or(root));
+            self.check_disk(part("hosts").and_then(|hosts| hosts.get_ref().get("disk")));
+        }
+    }
+
+    /// A node with too little free space creates no topic, so the run could not begin.
+    fn check_disk(&mut self, written: Option<&Value<'_>>) {
+        let reserved = self.plan.config.journal.min_free_bytes;
+        let is_too_small = self.plan.disk.is_some_and(|disk| disk <= reserved) && !self.plan.setup.is_empty();
+        if let Some(written) = written.filter(|_| is_too_small) {
+            let problem = format!(
+                "disk: a node keeps {} free, so this one is full from the start: write a larger size, or a smaller \
+                 min_free_disk under [settings]",
+                show_size(reserved)
+            );
+            self.complain(written, problem);
         }
     }
 
@@ -174,23 +189,47 @@ impl<'a> Reader<'a> {
             Mode::Real { nodes, .. } => (nodes, REAL_NODES_MAX),
             _ => (3, SIMULATED_NODES_MAX),
         };
-        for (zone, nodes) in self.table(zones, "") {
+        // `nodes = 5` is a mesh without zones.
+        let count = zones.filter(|value| value.get_ref().is_integer());
+        let unnamed = count.and_then(|count| self.node_count(count, limit));
+        for (zone, nodes) in self.table(zones.filter(|_| count.is_none()), "") {
             let first = self.plan.nodes.len();
-            for node in items(nodes) {
-                let (name, position) = (self.text_of(node), self.plan.nodes.len());
+            for (written, name) in self.node_names(zone, nodes, limit) {
+                let position = self.plan.nodes.len();
                 if position == limit {
-                    self.complain(node, format!("a plan has at most {limit} nodes"));
+                    self.complain(written, format!("a plan has at most {limit} nodes"));
                 }
-                self.name(node, name, Target::Nodes(vec![position]));
-                self.plan.nodes.push((name.to_owned(), zone.to_owned()));
+                self.name(written, &name, Target::Nodes(vec![position]));
+                self.plan.nodes.push((name, zone.to_owned()));
             }
             self.name(nodes, zone, Target::Nodes((first..self.plan.nodes.len()).collect()));
         }
         if self.plan.nodes.is_empty() {
-            self.plan.nodes = (1..=by_default).map(|n| (format!("n{n}"), String::new())).collect();
-            self.names.extend((0..by_default).map(|at| (format!("n{}", at + 1), Target::Nodes(vec![at]))));
+            let count = unnamed.unwrap_or(by_default);
+            self.plan.nodes = (1..=count).map(|n| (format!("n{n}"), String::new())).collect();
+            self.names.extend((0..count).map(|at| (format!("n{}", at + 1), Target::Nodes(vec![at]))));
         }
         self.names.insert("all".to_owned(), Target::Nodes((0..self.plan.nodes.len()).collect()));
+    }
+
+    /// The nodes of a zone, each with the value that names it. `a = 2` stands for `a = ["a1", "a2"]`.
+    fn node_names(&mut self, zone: &str, nodes: &'a Value<'a>, limit: usize) -> Vec<(&'a Value<'a>, String)> {
+        if !nodes.get_ref().is_integer() {
+            return items(nodes).iter().map(|node| (node, self.text_of(node).to_owned())).collect();
+        }
+        let stem = match zone {
+            "all" => "n".to_owned(),
+            _ if zone.ends_with(|c: char| c.is_ascii_digit()) => format!("{zone}-"),
+            _ => zone.to_owned(),
+        };
+        let count = self.node_count(nodes, limit).unwrap_or(1);
+        (1..=count).map(|number| (nodes, format!("{stem}{number}"))).collect()
+    }
+
+    fn node_count(&mut self, count: &'a Value<'a>, limit: usize) -> Option<usize> {
+        let parsed = number(1..=limit as u64)(self.text_of(count));
+        let parsed = parsed.map_err(|problem| self.complain(count, format!("nodes: {problem}")));
+        parsed.ok().map(|count| count as usize)
     }
 
     fn settings(&mut self, table: Option<&'a Value<'a>>) {
@@ -248,8 +287,8 @@ impl<'a> Reader<'a> {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
         }
         self.name(value, name, Target::Producers(Some(topic.clone())));
-        let fastest = if self.plan.is_simulated() { 10_000_000 } else { 100_000 };
-        let rate = |text: &str| number(1..=fastest)(text.trim_end_matches("/s"));
+        let fastest = if self.plan.is_simulated() { 1e7 } else { 1e5 };
+        let rate = |text: &str| rate::parse(text, fastest);
         let size = |text: &str| {
             parse_size(text)
                 .ok()
@@ -263,7 +302,7 @@ impl<'a> Reader<'a> {
             let lines = Vec::from_iter(text.lines().filter(|line| !line.is_empty()).map(str::to_owned));
             if lines.is_empty() { Err(format!("{path} is empty")) } else { Ok(lines) }
         };
-        let per_second = self.field(&table, "rate", rate).unwrap_or(100);
+        let per_second = self.field(&table, "rate", rate).unwrap_or(100.0);
         let size = self.field(&table, "size", size).unwrap_or_default() as usize;
         let bodies = self.field(&table, "file", lines).unwrap_or_default();
         let size = bodies.iter().map(String::len).sum::<usize>().checked_div(bodies.len()).unwrap_or(size);
