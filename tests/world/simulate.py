@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import unittest
 from xml.etree import ElementTree
 
@@ -132,6 +133,23 @@ class Simulate(Case):
         self.start(BRUIT, "simulate", "huge.toml").says(r"may take about \d+ hours: 1 run of 100 nodes for 24h")
         self.assertNotIn("may take", self.simulate(plan("1s")))
 
+    def test_a_wait_goes_on_in_the_consumers_buffer(self):
+        slow = plan("10s").replace("24/s", "60/s")
+        small, large = (self.report(slow.replace("ready = 2", f"ready = {ready}")) for ready in (2, 500))
+        self.assertAlmostEqual(large["longest_wait_ms"], 10_000, delta=1_500)
+        self.assertAlmostEqual(large["caught_up_ms"], small["caught_up_ms"], delta=1_500)
+        self.assertIn("work on it begins", self.simulate(slow.replace("ready = 2", "ready = 500"), "--explain=longest_wait"))
+
+    def test_a_recovery_is_told_once_and_when_it_has_happened(self):
+        def told(fault, what):
+            text = plan("30s", fault).replace("24/s", "100/s").replace('"100ms", ready = 2', '"10ms"')
+            return [event["at_ms"] for event in self.report(text)["events"] if what in event["text"]]
+
+        (safe,) = told("2s partition a1 for 20s", "on two disks again")
+        self.assertGreaterEqual(safe, 22_000)
+        (caught_up,) = told("2s slow-disk a1 by 2s for 20s", "has caught up")
+        self.assertGreaterEqual(caught_up, 20_000)
+
     def test_bad_plans_and_flags_are_refused(self):
         lines = {
             "expect.caught_up = 3": "with a unit",
@@ -176,6 +194,27 @@ class Simulate(Case):
         other = self.node(data="other")
         self.call(BRUIT, "import", "plan.toml", "--node", other.address())
         until("it has the channel", lambda: request(other.address(), "/channels?topic=orders")[1]["channels"] == ["all"])
+
+    def test_a_consumer_that_works_on_many_at_once_is_not_exported_as_fully_busy(self):
+        node = self.node()
+        host, port = node.address("TCP").split(":")
+        with socket.create_connection((host, port)) as holder, holder.makefile("rb") as frames:
+            # It always holds about twelve messages, and finishes the oldest for each new one.
+            holder.sendall(b"  V2SUB orders mail\nRDY 100\n")
+            frames.read(10)
+            held = []
+
+            def turn():
+                node.post("/pub?topic=orders", "x")
+                held.append(frames.read(35)[18:34])
+                if len(held) > 12:
+                    holder.sendall(b"FIN " + held.pop(0) + b"\n")
+
+            for _ in range(12):
+                turn()
+            export = self.start(BRUIT, "export", "--plan", "--node", node.address())
+            until("the plan is written", lambda: turn() or export.poll() is not None)
+        self.assertRegex(export.log(), r"takes = .* each holds 1[23] messages for .* assumed to manage 100 at once")
 
 
 unittest.main()

@@ -12,7 +12,7 @@ use crate::{
     ledger::{Backlog, Delivered, Event, Ledger, Messages},
     plan::Plan,
     report::{ChannelReport, Report, Series},
-    waits::{Axis, Waits, recovery},
+    waits::{Axis, Waits, catch_ups, recovery},
 };
 
 /// A channel is behind while a message has been waiting for longer than this.
@@ -137,7 +137,7 @@ impl Report {
                 counted(late, "message")
             ));
         }
-        let waits = ledger.messages(queue).map(|it| (it.published, it.first));
+        let waits = ledger.messages(queue).map(|it| (it.published, it.waited_until()));
         let waits = Waits::new(waits.chain(left.iter().map(|it| (it.sent, run.now))).collect());
         let series = series(run, queue, &waits);
         if ledger.channels.contains_key(queue) && !backlog.is_paused {
@@ -176,8 +176,8 @@ impl Report {
         let periods = waits
             .behind(LATE_MS.max(takes.unwrap_or_default().mul_f64(self.bundle as f64).as_millis() as u64));
         let over =
-            periods.iter().filter(|period| (period.start + 2 * LATE_MS..run.now).contains(&period.end));
-        self.events.extend(over.map(|it| Event { at_ms: it.end, text: format!("{queue} has caught up") }));
+            catch_ups(&periods, 2 * LATE_MS, &self.timeline.faults).into_iter().filter(|at| *at < run.now);
+        self.events.extend(over.map(|at_ms| Event { at_ms, text: format!("{queue} has caught up") }));
         let Some(worst) = periods.iter().max_by_key(|it| recovery(it, &self.timeline.faults)) else {
             return 0;
         };

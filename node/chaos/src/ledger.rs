@@ -73,6 +73,8 @@ pub(crate) struct Delivered {
     pub(crate) published: u64,
     /// When it was first delivered.
     pub(crate) first: u64,
+    /// When a consumer in this process first took it out of its buffer. Other programs do not tell.
+    begun: Option<u64>,
     attempts: u16,
     pub(crate) repeated: bool,
     /// The time and the attempt at which a consumer first sent FIN, whether or not that reached the node.
@@ -171,6 +173,12 @@ impl Ledger {
         }
     }
 
+    pub(crate) fn begun(&mut self, queue: &str, id: &Id, at: u64) {
+        if let Some(message) = self.channel(queue).get_mut(id) {
+            message.begun.get_or_insert(at);
+        }
+    }
+
     pub(crate) fn finished(&mut self, queue: &str, id: &Id, party: &Arc<Party>, now: u64) {
         if let Some(message) = self.channel(queue).get_mut(id) {
             message.finished.get_or_insert((now, message.attempts));
@@ -221,6 +229,11 @@ impl Ledger {
 }
 
 impl Delivered {
+    /// When its wait ended: when work on it began, as far as that is known.
+    pub(crate) fn waited_until(&self) -> u64 {
+        self.begun.unwrap_or(0).max(self.first)
+    }
+
     fn step(&mut self, at: u64, party: &Arc<Party>, attempt: Option<u16>) {
         if self.steps.len() < STEPS_MAX {
             self.steps.push(Step { at, party: Arc::clone(party), attempt });

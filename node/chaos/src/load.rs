@@ -234,6 +234,8 @@ async fn consume_at<F: Future<Output = ()>>(
     );
     nsq::put_subscribe(&mut connection.out, topic, channel);
     nsq::put_ready(&mut connection.out, consumer.ready.min(limits.max_rdy_count));
+    // A bundle waits for the whole bundle before it, where a message would have waited for one message.
+    let blur_ms = consumer.takes.mul_f64((board.plan.bundle() - 1) as f64).as_millis() as u64;
     loop {
         let (kind, payload) = connection.next().await?;
         if kind != FrameType::Message as u32 {
@@ -241,6 +243,8 @@ async fn consume_at<F: Future<Output = ()>>(
         }
         let MessageView { id, attempts, body, .. } =
             MessageView::parse_payload(&payload).context("a short message")?;
+        let begun = board.clock().saturating_sub(blur_ms);
+        board.ledger.lock().begun(&consumer.queue, id, begun);
         let mut working = pin!(work(Message { id: *id, attempts, body: body.to_vec() }));
         while timeout(heartbeat, &mut working).await.is_err() {
             // The work goes on without a connection, as it does with real libraries.

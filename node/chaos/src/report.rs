@@ -35,7 +35,7 @@ pub struct Report {
     pub(crate) slowest_publish_ms: u64,
     /// Messages that were delivered more than once.
     pub repeated: u64,
-    /// The longest time from a publish to its first delivery.
+    /// The longest time from a publish until work on it began, or for a program of the user, until its first delivery.
     pub longest_wait_ms: u64,
     /// The longest time for which a channel was still behind after a fault had ended.
     pub caught_up_ms: u64,
@@ -92,7 +92,7 @@ pub(crate) struct Timeline {
     pub(crate) channels: BTreeMap<String, Series>,
 }
 
-/// Rates per second, and the messages that wait for their first delivery.
+/// Rates per second, and the messages that wait for a consumer.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Series {
     pub(crate) published: Vec<u64>,

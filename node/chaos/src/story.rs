@@ -30,7 +30,7 @@ pub(crate) fn tell(plan: &Plan, ledger: &Ledger, subject: &str) -> Option<String
             ))
         }),
         "longest_wait" => {
-            let (queue, id, _) = all().max_by_key(|(.., it)| it.first - it.published)?;
+            let (queue, id, _) = all().max_by_key(|(.., it)| it.waited_until() - it.published)?;
             delivered(plan, ledger, queue, id)
         }
         "repeated" => match &ledger.overlap {
@@ -74,6 +74,9 @@ fn delivered(plan: &Plan, ledger: &Ledger, queue: &str, id: &Id) -> Option<Strin
             Some(_) => gets,
         };
         events.push(Event { at_ms: *at, text });
+    }
+    if message.waited_until() > message.first {
+        events.push(Event { at_ms: message.waited_until(), text: "work on it begins".to_owned() });
     }
     events.extend(ledger.overlap.iter().filter(|it| it.0 == queue && it.1 == *id).map(|it| it.2.clone()));
     let id = String::from_utf8_lossy(id);

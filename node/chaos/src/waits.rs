@@ -2,7 +2,12 @@
 
 use std::ops::Range;
 
-/// When each message was published and first delivered, in order.
+/// A recovery that holds for this long is worth telling, even if the same fault brings the trouble back.
+const LASTING_MS: u64 = 30_000;
+/// The same, if a fault has ended meanwhile, which may bring trouble of its own.
+const LASTING_TO_AN_END_MS: u64 = 5000;
+
+/// When each message was published and when its wait ended, in order.
 pub(crate) struct Waits(Vec<(u64, u64)>);
 
 /// The steps of the page's time axis.
@@ -56,6 +61,23 @@ pub(crate) fn recovery(behind: &Range<u64>, faults: &[(u64, u64, String)]) -> u6
     behind.end.saturating_sub(causes.map(|(_, end, _)| *end).max().unwrap_or(0))
 }
 
+/// The times at which a channel caught up and stayed so, after one of its `periods` behind was `notable` or longer.
+pub(crate) fn catch_ups(periods: &[Range<u64>], notable: u64, faults: &[(u64, u64, String)]) -> Vec<u64> {
+    let troubles = periods.chunk_by(|one, next| !is_lasting(one.end..next.start, faults));
+    let notable =
+        troubles.filter(|trouble| trouble.iter().any(|period| period.start + notable <= period.end));
+    notable.filter_map(|trouble| Some(trouble.last()?.end)).collect()
+}
+
+/// Whether a `calm` between two troubles is a recovery, and not a gap in one trouble.
+pub(crate) fn is_lasting(calm: Range<u64>, faults: &[(u64, u64, String)]) -> bool {
+    let length = calm.end.saturating_sub(calm.start);
+    let is_new_trouble = |(begin, end, _): &(u64, u64, String)| {
+        (calm.start..=calm.end).contains(begin) || (calm.contains(end) && length >= LASTING_TO_AN_END_MS)
+    };
+    length >= LASTING_MS || faults.iter().any(is_new_trouble)
+}
+
 impl Axis {
     /// Count the `times` in each step.
     pub(crate) fn tally(self, times: impl Iterator<Item = u64>) -> Vec<u64> {
@@ -76,6 +98,13 @@ mod tests {
         let waits = Waits::new(vec![(90, 120), (0, 5), (10, 40), (35, 60), (61, 62)]);
         assert_eq!((waits.longest(), waits.behind(10)), (30, vec![20..60, 100..120]));
         assert_eq!(waits.waiting(Axis { step_ms: 20, steps: 5 }), [1, 2, 1, 0, 1]);
+    }
+
+    #[test]
+    fn a_gap_within_one_fault_is_no_recovery() {
+        let faults = [(10_000, 60_000, String::new()), (70_000, 71_000, String::new())];
+        let calms = [20_000..25_000, 59_000..61_000, 20_000..55_000, 50_000..61_000, 69_000..70_500];
+        assert_eq!(calms.map(|calm| is_lasting(calm, &faults)), [false, false, true, true, true]);
     }
 
     #[test]
