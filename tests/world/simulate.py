@@ -83,6 +83,31 @@ class Simulate(Case):
         self.assertRegex(story, r"(?s)never reached orders/billing.*publishes it at b1.*destroy b1")
         self.assertIn("no message", self.simulate(safe, "--explain=lost", code=3))
 
+    def test_dead_letters_do_not_hide_a_loss(self):
+        faults = ["0s kill billing for 6s", "3s destroy all for 1s"]
+        more = 'settings = { msg_timeout = "2s", policy = "orders/*: max-attempts=1" }'
+        without = self.report(plan("14s", *faults, more=more), code=5)
+        with_dead = self.report(plan("14s", *faults, "9s partition billing for 4s", more=more), code=5)
+        self.assertGreater(with_dead["channels"]["orders/billing"]["dead"], 0)
+        self.assertGreater(without["lost"], 50)
+        self.assertEqual(with_dead["lost"], without["lost"])
+
+    def test_a_long_backlog_is_listed_to_tell_what_is_left_from_what_is_lost(self):
+        text = plan("5s", "3s destroy b1 for 1s", more="settings.copies = 1").replace("24/s", "900/s").split("consumers.")[0]
+        channel = self.report(text, code=5)["channels"]["orders/billing"]
+        self.assertGreater(channel["left"], 2000)
+        self.assertAlmostEqual(channel["lost"], 900, delta=50)
+        self.assertNotIn("at least", self.simulate(text, code=5))
+
+    def test_losses_are_not_counted_only_where_a_policy_drops_messages(self):
+        faults = ["0s kill billing for 5s", "3s destroy all for 1s"]
+        elsewhere = self.report(plan("6s", *faults, more='policies."metrics/*".expire = "10m"'), code=5)
+        self.assertEqual((elsewhere["failed"], elsewhere["not_counted"]), (["lost"], {}))
+        said = self.simulate(plan("6s", *faults, more='policies."orders/*".expire = "10m"'), "--report=run.xml")
+        self.assertRegex(said, r"lost +not counted\n")
+        self.assertIn("orders/billing: losses are not counted, because its policy expire drops messages", said)
+        self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='lost']/skipped"))
+
     def test_hosts_decide_how_long_a_publish_takes_and_when_a_disk_is_full(self):
         story = self.simulate(plan("1s", more='hosts = { sync = "30ms", distance = "40ms" }'), "--explain=longest_wait")
         self.assertGreaterEqual(int(re.search(r"answers OK after (\d+) ms", story)[1]), 110)

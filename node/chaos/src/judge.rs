@@ -10,6 +10,7 @@ use bruit_wire::human::{counted, grouped};
 use crate::{
     figure::Figure,
     ledger::{Backlog, Delivered, Event, Ledger, Messages},
+    loss::{self, Loss},
     plan::Plan,
     report::{ChannelReport, Report, Series},
     waits::{Axis, Waits, catch_ups, recovery},
@@ -45,7 +46,6 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
         published: ledger.acknowledged.values().flatten().map(|it| it.bodies.len() as u64 * bundle).sum(),
         refused: ledger.refused,
         slowest_publish_ms: ledger.slowest_publish,
-        verdict: verdict(plan, ledger),
         events: ledger.events.clone(),
         repeated_messages: ledger.repeats.clone(),
         ..Report::default()
@@ -69,11 +69,16 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
         report.judge_work(queue, &ids, ledger.channels.get(queue).unwrap_or(&Messages::new()));
     }
     report.judge_figures(plan);
+    report.verdict = verdict(&report, ledger);
     report
 }
 
-fn verdict(plan: &Plan, ledger: &Ledger) -> String {
-    let outcome = if plan.drops_messages() { "All goes as expected" } else { "Nothing is lost" };
+fn verdict(report: &Report, ledger: &Ledger) -> String {
+    let outcome = match (report.counts_losses(), report.not_counted.is_empty()) {
+        (true, true) => "Nothing is lost",
+        (true, false) => "Some channels are not counted, and the others lose nothing",
+        (false, _) => "Losses are not counted, and all else goes as expected",
+    };
     match ledger.faults.values().map(|(fault, _)| fault).max_by_key(|fault| fault.lasts) {
         Some(longest) if ledger.faults.len() <= 3 => format!("{outcome} when {}.", longest.clause()),
         Some(_) => format!("{outcome} through {} faults.", ledger.faults.len()),
@@ -91,10 +96,6 @@ impl Report {
             };
             self.fail("tested", &format!("nothing was published, so nothing was tested{hint}"));
         }
-        if plan.drops_messages() {
-            self.notes
-                .push("Losses are not counted, because a policy of the plan drops messages.".to_owned());
-        }
         for (&figure, &(worst, _)) in &plan.expect {
             self.expected.insert(figure, worst);
             if self.figure(figure) > worst && figure != Figure::Lost {
@@ -105,7 +106,7 @@ impl Report {
     }
 
     fn judge_channel(&mut self, run: &Run<'_>, queue: &String) {
-        let (Run { plan, ledger, .. }, bundle) = (run, self.bundle);
+        let (ledger, bundle) = (run.ledger, self.bundle);
         let backlog = ledger.backlogs.as_ref().and_then(|all| all.get(queue)).copied().unwrap_or_default();
         let those = |holds: fn(&Delivered) -> bool| {
             ledger.messages(queue).filter(|it| holds(it)).count() as u64 * bundle
@@ -115,18 +116,12 @@ impl Report {
             published: those(|_| true).max(acknowledged.max(backlog.left) * bundle),
             finished: those(|it| it.finished.is_some()),
             repeated: those(|it| it.repeated),
+            lost: self.judge_losses(run, queue),
             dead: backlog.dead * bundle,
             left: backlog.left * bundle,
             ..ChannelReport::default()
         };
-        let [lost, left] = ledger.lost_and_left(plan, queue);
-        let lost = lost.len() as u64 * bundle;
-        if lost > 0 {
-            self.fail(
-                "lost",
-                &format!("{queue}: {} acknowledged and never delivered", counted(lost, "message")),
-            );
-        }
+        let left = loss::waiting(ledger, queue);
         if backlog.is_behind || (backlog.is_paused && backlog.left > 0) {
             self.judge_backlog(run, queue, backlog);
         }
@@ -144,12 +139,27 @@ impl Report {
             channel.longest_wait_ms = waits.longest();
             channel.caught_up_ms = self.judge_recovery(run, queue, &waits, &series);
         }
-        self.lost += lost;
         self.repeated += channel.repeated;
         self.longest_wait_ms = self.longest_wait_ms.max(channel.longest_wait_ms);
         self.caught_up_ms = self.caught_up_ms.max(channel.caught_up_ms);
         self.channels.insert(queue.clone(), channel);
         self.timeline.channels.insert(queue.clone(), series);
+    }
+
+    /// Return how many messages the channel has lost, if that can be told.
+    fn judge_losses(&mut self, Run { plan, ledger, .. }: &Run<'_>, queue: &str) -> Option<u64> {
+        let loss = loss::judge(plan, ledger, queue);
+        if let Loss::NotCounted(reason) = &loss {
+            self.notes.push(format!("{queue}: losses are not counted, because {reason}"));
+            self.not_counted.insert(queue.to_owned(), reason.to_string());
+        }
+        let lost = loss.count()? * self.bundle;
+        if lost > 0 {
+            let bound = if matches!(loss, Loss::AtLeast(_)) { "at least " } else { "" };
+            self.fail("lost", &format!("{queue}: {bound}{} acknowledged and lost", counted(lost, "message")));
+        }
+        self.lost += lost;
+        Some(lost)
     }
 
     fn judge_backlog(&mut self, Run { plan, ledger, .. }: &Run<'_>, queue: &str, backlog: Backlog) {

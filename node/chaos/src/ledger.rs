@@ -10,10 +10,7 @@ use std::{
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
-use crate::{
-    fault::Fault,
-    plan::{Plan, topic_of},
-};
+use crate::{fault::Fault, plan::topic_of};
 
 /// Most repeated messages that are listed, and the bytes of each body that are kept. The rest are only counted.
 const LISTED_MAX: usize = 100_000;
@@ -40,6 +37,8 @@ pub(crate) struct Ledger {
     pub(crate) slowest_publish: u64,
     /// The messages of each `topic/channel` that has had a consumer.
     pub(crate) channels: BTreeMap<String, Messages>,
+    /// Messages whose id a later message of the channel had too.
+    pub(crate) displaced: BTreeMap<String, Vec<Delivered>>,
     pub(crate) repeats: Vec<Repeat>,
     /// The last time that two consumers were known to work on one message: its channel, its id and who they were.
     pub(crate) overlap: Option<(String, Id, Event)>,
@@ -51,6 +50,8 @@ pub(crate) struct Ledger {
     pub(crate) on_one_disk: Vec<(u64, u64)>,
     /// What the nodes said of each `topic/channel` at the end.
     pub(crate) backlogs: Option<BTreeMap<String, Backlog>>,
+    /// The messages of those backlogs, where they were needed and could be listed.
+    pub(crate) held: BTreeMap<String, Held>,
 }
 
 /// The two ends of a connection, by name.
@@ -63,12 +64,15 @@ pub(crate) struct Publish {
     pub(crate) party: Arc<Party>,
     pub(crate) sent: u64,
     pub(crate) answered: u64,
+    /// For how long its messages are deferred.
+    pub(crate) defer: u64,
     /// Their fingerprints.
     pub(crate) bodies: Vec<u64>,
 }
 
 #[derive(Default)]
 pub(crate) struct Delivered {
+    pub(crate) id: Id,
     pub(crate) body: u64,
     pub(crate) published: u64,
     /// When it was first delivered.
@@ -120,8 +124,17 @@ pub(crate) struct Backlog {
     /// Whether some of those were published before the faults ended.
     pub(crate) is_behind: bool,
     pub(crate) is_paused: bool,
+    /// Whether some of them wait in the topic.
+    pub(crate) is_held_back: bool,
     pub(crate) dead: u64,
     pub(crate) consumers: u64,
+}
+
+/// The id and the fingerprint of each message that the nodes have in a channel.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) waiting: Vec<(Id, u64)>,
+    pub(crate) dead: Vec<(Id, u64)>,
 }
 
 impl Ledger {
@@ -161,7 +174,12 @@ impl Ledger {
     pub(crate) fn delivered(&mut self, queue: &str, message: &MessageView<'_>, party: &Arc<Party>, now: u64) {
         let MessageView { timestamp, attempts, id, body } = *message;
         let published = self.clock(timestamp.unsigned_abs() / 1_000_000).min(now);
-        let new = || Delivered { body: fingerprint(body), published, first: now, ..Delivered::default() };
+        let print = fingerprint(body);
+        if self.channel(queue).get(id).is_some_and(|known| known.body != print) {
+            let earlier = self.channel(queue).remove(id);
+            self.displaced.entry(queue.to_owned()).or_default().extend(earlier);
+        }
+        let new = || Delivered { id: *id, body: print, published, first: now, ..Delivered::default() };
         let known = self.channel(queue).entry(*id).or_insert_with(new);
         let is_first_repeat = !known.steps.is_empty() && !std::mem::replace(&mut known.repeated, true);
         known.attempts = attempts;
@@ -187,44 +205,14 @@ impl Ledger {
     }
 
     /// The messages that a channel has delivered.
-    pub(crate) fn messages(&self, queue: &str) -> impl Iterator<Item = &Delivered> {
-        self.channels.get(queue).into_iter().flat_map(BTreeMap::values)
+    pub(crate) fn messages(&self, queue: &str) -> impl Iterator<Item = &Delivered> + use<'_> {
+        let displaced = self.displaced.get(queue).into_iter().flatten();
+        self.channels.get(queue).into_iter().flat_map(BTreeMap::values).chain(displaced)
     }
 
     /// The publishes to the topic of a `topic/channel`.
     pub(crate) fn publishes(&self, queue: &str) -> &[Publish] {
         self.acknowledged.get(topic_of(queue)).map_or(&[], Vec::as_slice)
-    }
-
-    /// The publishes of a channel's undelivered messages: those that are lost, and those that are left.
-    pub(crate) fn lost_and_left(&self, plan: &Plan, queue: &String) -> [Vec<&Publish>; 2] {
-        let mut lost = self.undelivered(queue);
-        let backlog = self.backlogs.as_ref().map(|all| all.get(queue).copied().unwrap_or_default());
-        // Until the nodes have been asked, all of them may still be there.
-        let left = lost.split_off(backlog.map_or(0, |it| lost.len().saturating_sub(it.left as usize)));
-        lost.truncate(lost.len().saturating_sub(backlog.unwrap_or_default().dead as usize));
-        // A channel that the plan does not have came later, and has missed some.
-        if plan.drops_messages() || !plan.channels.contains(queue) || queue.contains("#ephemeral") {
-            lost.clear();
-        }
-        [lost, left]
-    }
-
-    /// The publish of each message that was acknowledged during the plan, and that a channel has not delivered.
-    fn undelivered(&self, queue: &str) -> Vec<&Publish> {
-        let mut seen = BTreeMap::<u64, i64>::new();
-        self.messages(queue).for_each(|message| *seen.entry(message.body).or_default() += 1);
-        let mut missing = Vec::new();
-        for publish in
-            self.publishes(queue).iter().filter(|it| self.ended.is_none_or(|end| it.answered <= end))
-        {
-            for body in &publish.bodies {
-                let unmatched = seen.entry(*body).or_default();
-                *unmatched -= 1;
-                missing.extend((*unmatched < 0).then_some(publish));
-            }
-        }
-        missing
     }
 }
 

@@ -6,7 +6,8 @@
 //! [`valve`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
 //!
 //! The valve's [`tap`] decodes the NSQ traffic and records each message's fate in the [`ledger`], and the [`observer`]
-//! adds what the nodes report. [`judge`] turns both into a [`report`], with a timeline ([`story`]) for notable messages,
+//! adds what the nodes report. [`loss`] decides for each message whether it is lost, given the
+//! [`leftovers`] on the nodes. [`judge`] turns all that into a [`report`], with a timeline ([`story`]) for notable messages,
 //! and [`render`] writes it out.
 //!
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`] and [`program`] touch
@@ -20,8 +21,10 @@ mod host;
 pub mod json;
 mod judge;
 mod ledger;
+mod leftovers;
 mod link;
 mod load;
+pub mod loss;
 mod nemesis;
 mod observer;
 mod plan;
@@ -29,6 +32,8 @@ mod program;
 mod real;
 mod render;
 mod report;
+#[cfg(test)]
+mod scene;
 mod schedule;
 mod story;
 mod tap;

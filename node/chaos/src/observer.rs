@@ -12,7 +12,7 @@ use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
 use bruit_env::exit::Exiting;
 use bruit_wire::human::counted;
 use bytes::Bytes;
-use http::{Method, Request};
+use http::{Method, Request, Response};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,6 +20,8 @@ use crate::{
     board::Board,
     json::{list, number, text},
     ledger::Backlog,
+    leftovers,
+    loss::{self, Loss, Reason},
 };
 
 /// How long the nodes may take to find each other.
@@ -109,8 +111,9 @@ impl Observer {
             let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
             let backlogs = backlogs(&queues, since_ms);
             let is_done = list(&queues["missing"]).is_empty() && backlogs.values().all(|it| !it.is_behind);
-            self.board.ledger.lock().backlogs = Some(backlogs);
+            self.board.ledger.lock().backlogs = Some(backlogs.clone());
             if is_done || cut_short.is_told() || began.elapsed() >= self.board.plan.settle {
+                self.list_backlogs(node, &backlogs).await;
                 // The messages of a node that was just destroyed are in no queue until its replica takes over.
                 if began.elapsed() >= FAILOVER_TIMEOUT || !self.misses_messages() {
                     return Ok(());
@@ -120,9 +123,30 @@ impl Observer {
         }
     }
 
+    /// Record which messages are left, wherever that decides whether any are lost.
+    async fn list_backlogs(&self, node: SocketAddr, backlogs: &BTreeMap<String, Backlog>) {
+        self.board.ledger.lock().held.clear();
+        for (queue, backlog) in backlogs {
+            let is_open = matches!(
+                loss::judge(&self.board.plan, &self.board.ledger.lock(), queue),
+                Loss::AtLeast(_) | Loss::NotCounted(Reason::NotListed)
+            );
+            if !is_open {
+                continue;
+            }
+            let get = async |target: String| match self.exchange(Method::GET, node, &target).await.ok()? {
+                answer if answer.status() == 404 => Some(Value::Null),
+                answer if answer.status() == 200 => serde_json::from_slice(answer.body()).ok(),
+                _ => None,
+            };
+            let held = leftovers::held(queue, backlog.is_held_back, get).await;
+            self.board.ledger.lock().held.extend(held.map(|held| (queue.clone(), held)));
+        }
+    }
+
     fn misses_messages(&self) -> bool {
         let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
-        plan.channels.iter().any(|queue| !ledger.lost_and_left(plan, queue)[0].is_empty())
+        plan.channels.iter().any(|queue| loss::judge(plan, &ledger, queue).count() > Some(0))
     }
 
     fn is_whole(&self, nodes: &Value) -> bool {
@@ -145,9 +169,13 @@ impl Observer {
         timeout(JOIN_TIMEOUT, poll).await.ok().context("gave up after a minute")?
     }
 
-    async fn ask(&self, method: Method, node: SocketAddr, target: &str) -> Result<Value> {
+    async fn exchange(&self, method: Method, node: SocketAddr, target: &str) -> Result<Response<Bytes>> {
         let request = Request::builder().method(method).uri(target).body(Bytes::new())?;
-        let answer = self.http.ask(&HttpServer::plain(node.into()), request, BOUNDS).await?;
+        Ok(self.http.ask(&HttpServer::plain(node.into()), request, BOUNDS).await?)
+    }
+
+    async fn ask(&self, method: Method, node: SocketAddr, target: &str) -> Result<Value> {
+        let answer = self.exchange(method, node, target).await?;
         ensure!(
             answer.status() == 200,
             "a node refuses {target}: {}",
@@ -192,6 +220,7 @@ fn backlogs(queues: &Value, since_ms: u64) -> BTreeMap<String, Backlog> {
             backlog.is_behind =
                 left > 0 && channel["oldest_ms"].as_u64().is_none_or(|age| age + 100 >= since_ms);
             backlog.is_paused = topic["paused"] == true || channel["paused"] == true;
+            backlog.is_held_back = number(&topic["depth"]) > 0;
             backlog.consumers = number(&channel["consumers"]);
         }
     }

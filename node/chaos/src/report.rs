@@ -24,8 +24,10 @@ pub struct Report {
     pub faults: Vec<String>,
     /// Messages that got `OK`.
     pub published: u64,
-    /// Acknowledged messages that never reached a channel, summed over the channels.
+    /// Acknowledged messages that no consumer finished and no node has, summed over the channels that could be judged.
     pub lost: u64,
+    /// The channels that `lost` leaves out, each with the reason.
+    pub not_counted: BTreeMap<String, String>,
     /// The most unfinished messages that were on one disk only at one time.
     pub on_one_disk: u64,
     /// For how long there were any.
@@ -68,6 +70,8 @@ pub struct ChannelReport {
     pub published: u64,
     pub finished: u64,
     pub repeated: u64,
+    /// `None` if they could not be counted.
+    pub lost: Option<u64>,
     pub dead: u64,
     pub left: u64,
     pub longest_wait_ms: u64,
@@ -131,6 +135,19 @@ impl Report {
     pub(crate) const fn figure(&self, figure: Figure) -> u64 {
         [self.lost, self.on_one_disk, self.refused, self.repeated, self.longest_wait_ms, self.caught_up_ms]
             [figure as usize]
+    }
+
+    /// Whether the losses of any channel were counted.
+    pub(crate) fn counts_losses(&self) -> bool {
+        self.channels.values().any(|channel| channel.lost.is_some())
+    }
+
+    /// A value of a figure, as people read it.
+    pub(crate) fn show(&self, figure: Figure, value: u64) -> String {
+        if figure == Figure::Lost && value == 0 && !self.counts_losses() {
+            return "not counted".to_owned();
+        }
+        figure.show(value)
     }
 
     /// Add a finding of a `check`.

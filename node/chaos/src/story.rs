@@ -4,6 +4,7 @@ use bruit_wire::human::{counted, span};
 
 use crate::{
     ledger::{Event, Id, Ledger, Publish, Step},
+    loss::{self, Loss},
     plan::Plan,
     report::clock,
 };
@@ -22,12 +23,8 @@ pub(crate) fn tell(plan: &Plan, ledger: &Ledger, subject: &str) -> Option<String
     match subject {
         "lost" => plan.channels.iter().find_map(|queue| {
             let title = format!("A message that never reached {queue}");
-            Some(write(
-                &title,
-                vec![published(ledger.lost_and_left(plan, queue)[0].first()?)],
-                ledger,
-                u64::MAX,
-            ))
+            let Loss::Counted(lost) = loss::judge(plan, ledger, queue) else { return None };
+            Some(write(&title, vec![published(lost.first()?)], ledger, u64::MAX))
         }),
         "longest_wait" => {
             let (queue, id, _) = all().max_by_key(|(.., it)| it.waited_until() - it.published)?;

@@ -87,11 +87,12 @@ impl Tap {
 
     fn command(&mut self, command: Command<'_>) {
         match command {
-            Command::Publish { topic, body } | Command::DeferredPublish { topic, body, .. } => {
-                self.publish(topic, vec![fingerprint(body)])
+            Command::Publish { topic, body } => self.publish(topic, 0, vec![fingerprint(body)]),
+            Command::DeferredPublish { topic, body, delay_ms } => {
+                self.publish(topic, delay_ms, vec![fingerprint(body)])
             }
             Command::MultiPublish { topic, messages } => {
-                self.publish(topic, messages.iter().map(fingerprint).collect())
+                self.publish(topic, 0, messages.iter().map(fingerprint).collect())
             }
             Command::Subscribe { topic, channel } => {
                 (self.rules.phase, self.queue) = (Phase::Subscribed, format!("{topic}/{channel}"));
@@ -108,10 +109,10 @@ impl Tap {
         }
     }
 
-    fn publish(&mut self, topic: &str, bodies: Vec<u64>) {
+    fn publish(&mut self, topic: &str, defer: u64, bodies: Vec<u64>) {
         self.describe(|client| client.publishes.extend([topic.to_owned()]));
         let publish =
-            Publish { party: Arc::clone(&self.party), sent: self.board.clock(), answered: 0, bodies };
+            Publish { party: Arc::clone(&self.party), sent: self.board.clock(), answered: 0, defer, bodies };
         self.awaited.push_back(Some((topic.to_owned(), publish)));
     }
 

@@ -8,6 +8,7 @@ mod settings;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_node::Config;
+use bruit_policy::{Policies, Policy};
 use bruit_wire::show_duration;
 
 use crate::{
@@ -43,8 +44,7 @@ pub struct Plan {
     pub channels: Vec<String>,
     /// The requests that create its policies, topics and channels.
     pub(crate) setup: Vec<String>,
-    /// The key and the value of each policy.
-    policies: Vec<(String, String)>,
+    policies: Vec<Policy>,
     pub(crate) faults: Vec<Fault>,
     pub(crate) random: Option<Intensity>,
     pub(crate) producers: Vec<Producer>,
@@ -156,13 +156,12 @@ impl Plan {
         !matches!(self.mode, Mode::Real { .. })
     }
 
-    /// Whether a policy may keep messages from a channel on purpose.
-    pub(crate) fn drops_messages(&self) -> bool {
-        self.policies.iter().any(|(key, value)| match key.as_str() {
-            "copies" | "durability" | "keep" | "order" | "start" => false,
-            "max-attempts" => value.contains("drop"),
-            _ => true,
-        })
+    /// The policies that decide for a `topic/channel`, one for each key.
+    pub(crate) fn policies_of(&self, queue: &str) -> Vec<Policy> {
+        let all = Policies::new(self.policies.iter().cloned());
+        let mut deciding = all.about(topic_of(queue), queue.split_once('/').map(|(_, channel)| channel));
+        deciding.dedup_by_key(|policy| &policy.key);
+        deciding.into_iter().cloned().collect()
     }
 
     /// How long a packet takes between two nodes. Simulated time passes in milliseconds.

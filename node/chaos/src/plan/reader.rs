@@ -179,7 +179,7 @@ impl<'a> Reader<'a> {
                 }
                 let [pattern, key, value] = [pattern, key, value].map(escaped);
                 self.plan.setup.push(format!("/policies/set?pattern={pattern}&key={key}&value={value}"));
-                self.plan.policies.push((policy.key, policy.value));
+                self.plan.policies.push(policy);
             }
         }
     }
@@ -237,9 +237,7 @@ impl<'a> Reader<'a> {
         let texts = settings.iter().map(|(name, value)| (name.replace('-', "_"), self.text_of(value)));
         let problems = match settings::resolve(&texts.collect(), self.plan.is_simulated()) {
             Ok(config) => {
-                self.plan
-                    .policies
-                    .extend(config.policies.iter().map(|it| (it.key.clone(), it.value.clone())));
+                self.plan.policies.extend(config.policies.iter().cloned());
                 return self.plan.config = config;
             }
             Err(problems) => problems,

@@ -130,7 +130,14 @@ impl Report {
     fn detail(&self, figure: Figure) -> String {
         let mut channels = self.channels.iter().filter(|_| self.figure(figure) > 0);
         let channel = match figure {
-            Figure::Lost => return format!("of {}", counted(self.published, "message")),
+            Figure::Lost if !self.counts_losses() => return String::new(),
+            Figure::Lost => {
+                let others = match self.not_counted.len() as u64 {
+                    0 => String::new(),
+                    count => format!("; not counted in {}", counted(count, "channel")),
+                };
+                return format!("of {}{others}", counted(self.published, "message"));
+            }
             Figure::OnOneDisk if self.on_one_disk > 0 => {
                 return format!("at most, for {}", span(self.on_one_disk_ms));
             }
@@ -155,10 +162,10 @@ impl Report {
         for report in [self].into_iter().chain(self.compared.as_deref()) {
             let heading =
                 if self.compared.is_some() { report.plan.clone() } else { format!("seed {}", report.seed) };
-            column(&heading, &|figure| figure.show(report.figure(figure)));
+            column(&heading, &|figure| report.show(figure, report.figure(figure)));
             if let Some(seeds) = &report.seeds {
-                column("median", &|figure| figure.show(seeds.figures[&figure].median));
-                column("worst", &|figure| figure.show(seeds.figures[&figure].worst));
+                column("median", &|figure| report.show(figure, seeds.figures[&figure].median));
+                column("worst", &|figure| report.show(figure, seeds.figures[&figure].worst));
             }
         }
         if !self.expected.is_empty() {
@@ -193,14 +200,26 @@ impl Report {
         checks.extend(self.expected.keys().map(|figure| figure.key()).chain(["lost", "left"]));
         let mut text = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"{plan}\" tests=\"{}\" failures=\"{}\">\n",
-            checks.len(),
+            checks.len() + self.not_counted.len(),
             failed.len()
         );
         for check in checks {
             let why =
                 Vec::from_iter(failures.iter().filter(|it| it.0 == check).map(|it| xml(&it.1))).join("; ");
-            let failure = if why.is_empty() { why } else { format!("<failure message=\"{why}\"/>") };
+            let failure = match why.as_str() {
+                "" if check == "lost" && !self.counts_losses() => {
+                    "<skipped message=\"not counted\"/>".to_owned()
+                }
+                "" => why,
+                _ => format!("<failure message=\"{why}\"/>"),
+            };
             text += &format!("  <testcase classname=\"{plan}\" name=\"{check}\">{failure}</testcase>\n");
+        }
+        for (queue, reason) in &self.not_counted {
+            let (queue, reason) = (xml(queue), xml(reason));
+            text += &format!(
+                "  <testcase classname=\"{plan}\" name=\"lost in {queue}\"><skipped message=\"not counted: {reason}\"/></testcase>\n"
+            );
         }
         format!("{text}  <system-out>{}</system-out>\n</testsuite>\n", xml(&self.to_text()))
     }
@@ -215,11 +234,11 @@ impl Report {
             });
             json!({
                 "label": figure.label(),
-                "value": figure.show(self.figure(figure)),
+                "value": self.show(figure, self.figure(figure)),
                 "detail": range.unwrap_or_else(|| self.detail(figure)),
                 "limit": self.expected.get(&figure).map(|limit| figure.show(*limit)),
                 "missed": failures.iter().any(|it| it.0 == figure.key()),
-                "other": self.compared.as_ref().map(|other| figure.show(other.figure(figure))),
+                "other": self.compared.as_ref().map(|other| other.show(figure, other.figure(figure))),
             })
         });
         let mut report = json!(self);

@@ -1,0 +1,75 @@
+//! Lists the messages that the nodes still have in a channel, a page at a time, without consuming them.
+
+use std::collections::BTreeSet;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bruit_access::http_client::escaped;
+use serde_json::Value;
+
+use crate::{
+    json::{list, number, text},
+    ledger::{Held, Id, fingerprint},
+};
+
+/// The most messages that `/messages` returns.
+const PAGE_MAX: usize = 1000;
+/// A node ends its share of a page at about twice as many bytes, and does not say so. Smaller pages are whole.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// A channel with more than this is not listed: that would take longer than the run.
+const PAGES_MAX: usize = 200;
+
+/// List a `topic/channel` and its dead letters. `get` fetches a target, and returns `Null` for a queue that does not exist.
+/// If a paused topic `is_held_back`, the messages of the topic count too. The result is `None` unless the list is known to be whole.
+pub(crate) async fn held(
+    queue: &str,
+    is_held_back: bool,
+    get: impl AsyncFn(String) -> Option<Value>,
+) -> Option<Held> {
+    let (topic, channel) = queue.split_once('/')?;
+    let of = |channel: &str| format!("/messages?topic={}&channel={}", escaped(topic), escaped(channel));
+    // Messages move from the first to the second, so in this order none is missed.
+    let mut waiting = unfinished(&of(channel), &get).await?;
+    let dead = unfinished(&of(&format!("{channel}.dead")), &get).await?;
+    if is_held_back {
+        waiting.extend(unfinished(&format!("/messages?topic={}", escaped(topic)), &get).await?);
+    }
+    Some(Held { waiting, dead })
+}
+
+async fn unfinished(target: &str, get: &impl AsyncFn(String) -> Option<Value>) -> Option<Vec<(Id, u64)>> {
+    let (mut found, mut from_ms, mut size) = (BTreeSet::new(), None, PAGE_MAX);
+    for _ in 0..PAGES_MAX {
+        let from = from_ms.map(|ms| format!("&from={ms}")).unwrap_or_default();
+        let page = get(format!("{target}&n={size}{from}")).await?;
+        if !list(&page["missing"]).is_empty() {
+            return None;
+        }
+        let messages = list(&page["messages"]);
+        let bodies: Vec<Vec<u8>> = messages.iter().map(body).collect::<Option<_>>()?;
+        if bodies.iter().map(Vec::len).sum::<usize>() > PAGE_BYTES_MAX && messages.len() > 2 {
+            size = messages.len() / 2;
+            continue;
+        }
+
+        for (message, body) in messages.iter().zip(&bodies).filter(|(it, _)| it["state"] != "done") {
+            found.insert((text(&message["id"]).as_bytes().try_into().ok()?, fingerprint(body)));
+        }
+        if messages.len() < size {
+            return Some(found.into_iter().collect());
+        }
+
+        // The next page begins with the last millisecond of this one. A page of one millisecond leads nowhere.
+        let last_ms = number(&messages.last()?["timestamp"]) / 1_000_000;
+        if from_ms.replace(last_ms) == Some(last_ms) {
+            return None;
+        }
+    }
+    None
+}
+
+fn body(message: &Value) -> Option<Vec<u8>> {
+    match message["body"].as_str() {
+        Some(body) => Some(body.into()),
+        None => BASE64.decode(message["body_base64"].as_str()?).ok(),
+    }
+}
