@@ -6,7 +6,7 @@
 //! see in one [`history`]; [`mod@check`] judges it. [`bruit_swarm`] simulates the gossip of many nodes, without the rest
 //! of the nodes.
 //!
-//! **Invariant:** this is the only crate that names turmoil, and the seed makes every decision in it and under it.
+//! **Invariant:** only this crate and [`bruit_turmoil`] name turmoil, and the seed makes every decision in them.
 
 pub mod body;
 pub mod cables;
@@ -25,6 +25,6 @@ pub mod record;
 pub mod run;
 pub mod scenario;
 mod verdict;
-pub mod world;
 
 pub use bruit_machine::{dice, disk, panics, trace};
+pub use bruit_turmoil::world;

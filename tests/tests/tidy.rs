@@ -81,7 +81,7 @@ fn wire_and_gossip_name_neither_runtime_nor_clock_nor_socket() {
 /// The crates that only test bruit.
 const TESTING: [&str; 5] = ["sim", "sim/model", "sim/swarm", "sim/sweep", "tests"];
 
-/// The folders of the crates that make up the binary.
+/// The folders of the crates that users get: those of the binary, and the libraries.
 fn crates() -> Vec<String> {
     let files = tree::files();
     let folders = files.iter().filter_map(|path| path.strip_suffix("/src/lib.rs"));
@@ -91,7 +91,10 @@ fn crates() -> Vec<String> {
 /// The crates of this workspace that the one in `folder` depends on, without their prefix.
 fn dependencies(folder: &str) -> BTreeSet<String> {
     let manifest = tree::text(&format!("{folder}/Cargo.toml"));
-    assert!(!manifest.contains("turmoil"), "only the simulation names turmoil, not {folder}");
+    assert!(
+        folder == "sim/turmoil" || !manifest.contains("turmoil"),
+        "only the simulation names turmoil, not {folder}"
+    );
     let names = manifest.lines().filter_map(|line| line.strip_prefix("bruit-")?.split(['.', ' ']).next());
     names.map(str::to_owned).collect()
 }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bruit_env::BoxFut;
+use bruit_machine::dice::{Dice, digest};
 use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket, UdpPoller,
@@ -17,10 +18,9 @@ use quinn::{
 };
 use turmoil::net::UdpSocket;
 
-use super::ether::{Ether, Host};
-use crate::dice::{Dice, digest};
+use crate::ether::{Ether, Host};
 
-pub(super) struct SimUdp {
+pub(crate) struct SimUdp {
     socket: Arc<UdpSocket>,
     /// The requested address, with the port that was taken.
     local: SocketAddr,
@@ -35,7 +35,7 @@ pub(super) struct SimUdp {
 
 impl SimUdp {
     /// Bind a socket on the host with the address `here`. turmoil knows only the unspecified address and loopback.
-    pub(super) async fn bind(
+    pub(crate) async fn bind(
         address: SocketAddr,
         here: IpAddr,
         ether: Ether,

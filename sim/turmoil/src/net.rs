@@ -12,18 +12,18 @@ use std::{
 };
 
 use bruit_env::{BoxFut, Conn, Listener, Net};
+use bruit_machine::dice::Dice;
 use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream};
 
-use super::{
-    HTTP_PORT,
+use crate::{
     datagram::SimUdp,
     ether::{Ether, Host},
+    machine::HTTP_PORT,
     stream::{self, SimListener},
 };
-use crate::dice::Dice;
 
-pub(super) struct SimNet {
+pub(crate) struct SimNet {
     /// turmoil's name for the host.
     host: Arc<str>,
     dice: Dice,
@@ -33,7 +33,7 @@ pub(super) struct SimNet {
 }
 
 impl SimNet {
-    pub(super) fn new(host: Arc<str>, dice: Dice, ether: Ether) -> Self {
+    pub(crate) fn new(host: Arc<str>, dice: Dice, ether: Ether) -> Self {
         Self { host, dice, ether, opened: AtomicU64::new(0) }
     }
 
@@ -124,15 +124,15 @@ mod tests {
     };
 
     use bruit_env::Env;
+    use bruit_machine::{
+        disk::SimDisk,
+        trace::{SimClock, Trace},
+    };
     use quinn::udp::{RecvMeta, Transmit};
     use tokio::time::timeout;
 
     use super::*;
-    use crate::{
-        disk::SimDisk,
-        trace::{SimClock, Trace},
-        world::{Machine, epoch},
-    };
+    use crate::machine::{Machine, epoch};
 
     const PORT: u16 = 4160;
     const TIMEOUT: Duration = Duration::from_millis(500);

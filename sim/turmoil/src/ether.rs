@@ -11,9 +11,8 @@ use std::{
     sync::Arc,
 };
 
+use bruit_machine::trace::Trace;
 use parking_lot::Mutex;
-
-use crate::trace::Trace;
 
 /// The network of one run. Cheap to clone; all clones are the same network.
 #[derive(Debug, Clone)]
@@ -189,7 +188,7 @@ impl Ether {
         self.state.lock().weather = weather;
     }
 
-    pub(super) fn trace(&self) -> &Trace {
+    pub(crate) fn trace(&self) -> &Trace {
         &self.trace
     }
 }

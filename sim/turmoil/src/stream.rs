@@ -8,18 +8,17 @@ use std::{
 };
 
 use bruit_env::{BoxFut, Conn, Listener};
+use bruit_machine::{
+    dice::{Dice, digest},
+    trace::Trace,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{
     TcpListener, TcpStream,
     tcp::{OwnedReadHalf, OwnedWriteHalf},
 };
 
-use crate::{
-    dice::{Dice, digest},
-    trace::Trace,
-};
-
-pub(super) struct SimListener {
+pub(crate) struct SimListener {
     listener: TcpListener,
     dice: Dice,
     trace: Trace,
@@ -30,7 +29,7 @@ pub(super) struct SimListener {
 }
 
 impl SimListener {
-    pub(super) fn new(listener: TcpListener, dice: Dice, trace: Trace, readable: bool) -> Self {
+    pub(crate) fn new(listener: TcpListener, dice: Dice, trace: Trace, readable: bool) -> Self {
         Self { listener, dice, trace, readable, accepted: 0 }
     }
 }
@@ -52,7 +51,7 @@ impl Listener for SimListener {
 }
 
 /// Return a connection to `peer` with randomness from `dice`.
-pub(super) fn conn(stream: TcpStream, peer: SocketAddr, dice: &Dice, trace: &Trace, readable: bool) -> Conn {
+pub(crate) fn conn(stream: TcpStream, peer: SocketAddr, dice: &Dice, trace: &Trace, readable: bool) -> Conn {
     let (reader, writer) = stream.into_split();
     let half = |label| Half { dice: dice.fork(label), trace: trace.clone(), peer, readable };
     let reader = Box::new(SimReader { reader, half: half(1) });

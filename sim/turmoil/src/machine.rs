@@ -1,11 +1,6 @@
 //! The environment that the simulation gives to a node: turmoil's network, a simulated disk, a clock that can
 //! jump, and randomness from the seed.
 
-mod datagram;
-mod ether;
-mod net;
-mod stream;
-
 use std::{
     sync::{
         Arc,
@@ -17,13 +12,14 @@ use std::{
 use bruit_env::{Entropy, Env, WallClock};
 use bruit_machine::{
     crypto,
+    dice::Dice,
+    disk::SimDisk,
     tasks::{SimSpawn, Tasks},
+    trace::SimClock,
 };
 use parking_lot::Mutex;
 
-pub use self::ether::{Ether, Host, Weather};
-use self::net::SimNet;
-use crate::{dice::Dice, disk::SimDisk, trace::SimClock};
+use crate::{ether::Ether, net::SimNet};
 
 /// Return the time at which every simulation begins: 2026-01-01T00:00:00Z.
 #[must_use]
@@ -156,10 +152,10 @@ const NODE_ID_LEN: usize = 8;
 mod tests {
     use std::{net::SocketAddr, path::Path};
 
+    use bruit_machine::trace::Trace;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::trace::Trace;
 
     fn machine(seed: u64) -> Machine {
         let trace = Trace::new(SimClock::default(), false);
