@@ -7,9 +7,8 @@ use std::{
 };
 
 use crate::{
-    nodes::MESH_PORT,
     plan::{Cable, Faults},
-    world::{Ether, Weather},
+    world::{Ether, MESH_PORT, Weather},
 };
 
 /// Carries out a plan's faults of the network, and heals everything in the end.

@@ -1,12 +1,6 @@
 //! The nodes of a run: their machines and their configuration.
 
-use std::{
-    cell::Cell,
-    future::pending,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{cell::Cell, future::pending, net::IpAddr, sync::Arc};
 
 use bruit_gossip::{Profile, Secret};
 use bruit_node::{Config, Durability, DurabilityRule, Relay, WhenAlone};
@@ -22,14 +16,8 @@ use crate::{
     nemesis::Nemesis,
     plan::{Joining, Plan, Stranger},
     process::{Life, Process, host},
-    world::{Ether, HTTP_PORT, Machine, TCP_PORT},
+    world::{Ether, GOSSIP_PORT, Machine, placed},
 };
-
-/// Port on which a simulated node takes sealed datagrams.
-pub const GOSSIP_PORT: u16 = 4160;
-
-/// Port on which a simulated node takes QUIC connections.
-pub const MESH_PORT: u16 = 4161;
 
 /// One node of a run. Cheap to clone; all clones are the same node.
 #[derive(Debug, Clone)]
@@ -112,15 +100,8 @@ pub(crate) fn raise(
 }
 
 fn config(plan: &Plan, at: usize, name: &str) -> Config {
-    let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-    let mut config = Config {
-        hostname: name.to_owned(),
-        tcp_address: any(TCP_PORT),
-        http_address: Some(any(HTTP_PORT)),
-        data_path: PathBuf::from("/data"),
-        relay: if plan.nodes.relays { Relay::Auto } else { Relay::Off },
-        ..Config::default()
-    };
+    let mut config = placed(name, Config::default());
+    config.relay = if plan.nodes.relays { Relay::Auto } else { Relay::Off };
     if plan.nodes.refuses_alone {
         config.copies.when_alone = WhenAlone::Refuse;
     }
@@ -128,12 +109,10 @@ fn config(plan: &Plan, at: usize, name: &str) -> Config {
     config.journal.cache_bytes = plan.nodes.cache_bytes;
     config.journal.min_free_bytes = 128 * 1024;
     config.journal.rules = vec![DurabilityRule { pattern: "os-*".to_owned(), durability: Durability::Os }];
-    config.mesh.gossip_address = (plan.nodes.members > 1).then_some(any(GOSSIP_PORT));
-    config.mesh.mesh_address = any(MESH_PORT);
+    config.mesh.gossip_address.take_if(|_| plan.nodes.members == 1);
     // One node takes messages over QUIC, as older releases do, so that faults hit both transports.
     config.mesh.tcp = at != 2;
     config.mesh.profile = Profile::Lan;
-    config.mesh.secret = Some(Secret::new([1; 32]));
     let half = plan.nodes.half();
     let seed = match plan.nodes.joining {
         _ if at >= plan.nodes.members => "mesh".to_owned(),

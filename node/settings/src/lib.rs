@@ -133,12 +133,29 @@ impl Settings {
         }
 
         persona.translate(&mut texts);
-        let config = apply(defaults, &texts, &mut warnings)?;
+        Self::from_texts(defaults, &texts, warnings)
+    }
+
+    /// Resolve the contents of settings `files`, each with a name for messages, on top of `defaults`. A later file beats
+    /// an earlier one.
+    ///
+    /// # Errors
+    /// As [`resolve`](Self::resolve).
+    pub fn from_files(defaults: Config, files: &[(&str, &str)]) -> Result<Self, SettingsError> {
+        let (mut texts, mut warnings) = (Texts::new(), Vec::new());
+        for (name, content) in files {
+            texts.extend(parse_file(Persona::Bruit, Path::new(name), content, &mut warnings)?);
+        }
+        Self::from_texts(defaults, &texts, warnings)
+    }
+
+    fn from_texts(defaults: Config, texts: &Texts, mut warnings: Vec<String>) -> Result<Self, SettingsError> {
+        let config = apply(defaults, texts, &mut warnings)?;
         let problems = check::check(&config);
         if !problems.is_empty() {
             return Err(SettingsError(problems));
         }
-        let rows = rows(&config, &texts);
+        let rows = rows(&config, texts);
         Ok(Self { config, warnings, rows })
     }
 }
@@ -147,7 +164,16 @@ fn read_file(persona: Persona, path: &Path, warnings: &mut Vec<String>) -> Resul
     let content = text::read(path, FILE_MAX).map_err(|error| {
         SettingsError(vec![format!("cannot read the configuration file {}: {error}", path.display())])
     })?;
-    let file = file::parse(path, &content).map_err(SettingsError)?;
+    parse_file(persona, path, &content, warnings)
+}
+
+fn parse_file(
+    persona: Persona,
+    path: &Path,
+    content: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Texts, SettingsError> {
+    let file = file::parse(path, content).map_err(SettingsError)?;
     if persona == Persona::Bruit {
         if !file.unknown.is_empty() {
             return Err(SettingsError(file.unknown));

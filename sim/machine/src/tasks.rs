@@ -23,19 +23,28 @@ pub fn foreign_tasks() -> usize {
     Handle::current().metrics().num_alive_tasks().saturating_sub(HELD.get())
 }
 
-/// Counts a task for as long as the runtime holds it, which may be longer than its process lives.
-struct Held;
+/// A task, for as long as the runtime holds it. That may be longer than its process lives.
+struct Held {
+    slot: Arc<Slot>,
+    tasks: Tasks,
+}
 
 impl Held {
-    fn new() -> Self {
+    fn new(slot: Arc<Slot>, tasks: Tasks) -> Self {
         HELD.set(HELD.get() + 1);
-        Self
+        Self { slot, tasks }
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
         HELD.set(HELD.get().saturating_sub(1));
+
+        // The runtime is shutting down, as it does when turmoil crashes a host. It would drop the tasks in an order that
+        // depends on how many tasks this program has started before, so two runs of one seed would differ.
+        if !std::thread::panicking() && self.slot.try_lock().is_some_and(|task| task.is_some()) {
+            self.tasks.end();
+        }
     }
 }
 
@@ -76,9 +85,9 @@ impl Spawn for SimSpawn {
             tasks.insert(number, Arc::downgrade(&slot));
             number
         };
-        let (tasks, counted) = (self.0.clone(), Held::new());
+        let whole = Held::new(slot, self.0.clone());
         let task = poll_fn(move |cx| {
-            let _counted = &counted;
+            let Held { slot, tasks } = &whole;
             let mut held = slot.lock();
             let Some(task) = held.as_mut() else { return Poll::Ready(()) };
             ready!(task.as_mut().poll(cx));

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
-use crate::{clients::Snapshot, nodes::GOSSIP_PORT, world::TCP_PORT};
+use crate::{
+    clients::Snapshot,
+    world::{GOSSIP_PORT, TCP_PORT},
+};
 
 /// The facts that the nodes' answers must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -124,6 +124,11 @@ impl Ether {
         self.state.lock().hosts.insert(host, Host::Up);
     }
 
+    /// Have `host` refuse streams and drop datagrams, until it is added again.
+    pub(crate) fn idle(&self, host: IpAddr) {
+        self.state.lock().hosts.insert(host, Host::Idle);
+    }
+
     /// Take the power from `host` before its software is torn down, so that no other host hears it go. Call this
     /// on that host, while the simulation runs.
     pub fn darken(&self, host: IpAddr) {

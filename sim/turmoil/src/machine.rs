@@ -33,6 +33,12 @@ pub const TCP_PORT: u16 = 4150;
 /// Port on which a simulated node serves HTTP.
 pub const HTTP_PORT: u16 = 4151;
 
+/// Port on which a simulated node takes sealed datagrams.
+pub const GOSSIP_PORT: u16 = 4160;
+
+/// Port on which a simulated node takes QUIC connections.
+pub const MESH_PORT: u16 = 4161;
+
 /// What outlives a node's processes: its disk, and the wall clock with its jumps. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Machine {
@@ -43,6 +49,8 @@ pub struct Machine {
     ether: Ether,
     tasks: Tasks,
     has_a_common_name: bool,
+    /// Whether somebody else steps the simulation and adds its hosts, so that only turmoil knows the time and the names.
+    is_guest: bool,
 }
 
 impl Machine {
@@ -51,13 +59,27 @@ impl Machine {
     #[must_use]
     pub fn new(host: &str, dice: Dice, disk: SimDisk, ether: Ether) -> Self {
         let wall = SimWall { clock: ether.trace().clock().clone(), jumped_millis: Arc::default() };
-        Self { dice, disk, wall, host: host.into(), ether, tasks: Tasks::default(), has_a_common_name: false }
+        Self {
+            dice,
+            disk,
+            wall,
+            host: host.into(),
+            ether,
+            tasks: Tasks::default(),
+            has_a_common_name: false,
+            is_guest: false,
+        }
     }
 
     /// Return the same machine, but make its node draw an id with the tag that all such machines share.
     #[must_use]
     pub fn with_a_common_name(self) -> Self {
         Self { has_a_common_name: true, ..self }
+    }
+
+    /// Return the same machine, for a user's simulation.
+    pub(crate) fn into_guest(self) -> Self {
+        Self { is_guest: true, ..self }
     }
 
     /// Return the environment of the machine's `incarnation`-th process.
@@ -67,14 +89,14 @@ impl Machine {
         let spawn = Arc::new(SimSpawn(self.tasks.clone()));
         Env {
             client_threads: None,
-            net: Arc::new(SimNet::new(self.host.clone(), dice.fork(1), self.ether.clone())),
+            net: Arc::new(SimNet::new(self.host.clone(), dice.fork(1), self.ether.clone(), self.is_guest)),
             disk: Arc::new(self.disk.mount()),
             entropy: Arc::new(SimEntropy {
                 dice: Mutex::new(dice.fork(2)),
                 draws_a_common_name: AtomicBool::new(self.has_a_common_name),
             }),
             crypto: crypto::provider(dice.fork(3)),
-            wall: Arc::new(self.wall.clone()),
+            wall: if self.is_guest { Arc::new(TurmoilWall) } else { Arc::new(self.wall.clone()) },
             spawn: spawn.clone(),
             background: spawn,
         }
@@ -126,6 +148,16 @@ impl WallClock for SimWall {
         let distance = Duration::from_millis(jumped.unsigned_abs());
         let true_time = epoch() + self.clock.now();
         if jumped < 0 { true_time - distance } else { true_time + distance }
+    }
+}
+
+/// The time since the epoch of turmoil's builder.
+struct TurmoilWall;
+
+impl WallClock for TurmoilWall {
+    fn now(&self) -> SystemTime {
+        // There is no time while a simulation is torn down.
+        UNIX_EPOCH + turmoil::since_epoch().unwrap_or_default()
     }
 }
 

@@ -30,11 +30,13 @@ pub(crate) struct SimNet {
     ether: Ether,
     /// Number of sockets that this process has opened so far, listeners aside. Each has its own dice.
     opened: AtomicU64,
+    /// Whether turmoil is asked for the names that the ether does not know. It makes up an address for any name.
+    asks_turmoil: bool,
 }
 
 impl SimNet {
-    pub(crate) fn new(host: Arc<str>, dice: Dice, ether: Ether) -> Self {
-        Self { host, dice, ether, opened: AtomicU64::new(0) }
+    pub(crate) fn new(host: Arc<str>, dice: Dice, ether: Ether, asks_turmoil: bool) -> Self {
+        Self { host, dice, ether, opened: AtomicU64::new(0), asks_turmoil }
     }
 
     /// Return this host's address. Call this only on the host.
@@ -98,7 +100,10 @@ impl Net for SimNet {
 
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFut<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
-            let found = self.ether.resolve(host);
+            let mut found = self.ether.resolve(host);
+            if found.is_empty() && self.asks_turmoil {
+                found.push(turmoil::lookup(host));
+            }
             if found.is_empty() {
                 return Err(io::Error::new(
                     io::ErrorKind::NotFound,
