@@ -8,12 +8,12 @@ use std::{
 
 use bruit_env::Env;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     fault::{Fault, Kind, Target},
     ledger::Ledger,
-    plan::Plan,
+    plan::{Plan, topic_of},
 };
 
 pub(crate) struct Board {
@@ -31,6 +31,14 @@ pub(crate) struct Conditions {
     pub(crate) faults: BTreeMap<usize, Fault>,
     /// The addresses of the nodes that are running. They change with each start.
     pub(crate) running: BTreeMap<usize, Addresses>,
+    /// The nodes that the plan has yet to add.
+    pub(crate) absent: BTreeSet<usize>,
+    /// When a failing disk last gave each node an error.
+    pub(crate) disk_errors: BTreeMap<usize, Instant>,
+    /// The nodes that have exited because of that, and what they said.
+    pub(crate) exited: BTreeMap<usize, String>,
+    /// The node whose disk is being copied.
+    pub(crate) frozen: Option<usize>,
     /// The node that has each UDP port.
     pub(crate) udp_ports: BTreeMap<u16, usize>,
     /// The node that announces each TCP port.
@@ -45,10 +53,13 @@ pub(crate) struct Conditions {
     pub(crate) met: BTreeSet<usize>,
 }
 
-#[derive(Clone, Copy)]
+/// Where one process of a node is reached.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Addresses {
     pub(crate) http: SocketAddr,
     pub(crate) gossip: SocketAddr,
+    /// When it became ready.
+    pub(crate) since: Instant,
 }
 
 /// A connection through a valve.
@@ -89,7 +100,14 @@ impl Board {
     /// How long a packet between two nodes takes now.
     pub(crate) fn transit(&self, from: usize, to: usize) -> Duration {
         let delay = self.now.lock().on_node(from, Kind::Delay).map(|fault| fault.by);
-        self.plan.latency(from, to) + delay.unwrap_or_default()
+        // A clone is in the zone of its original.
+        let nodes = self.plan.nodes.len();
+        self.plan.latency(from % nodes, to % nodes) + delay.unwrap_or_default()
+    }
+
+    /// The position of a node's clone. It is beyond those of the plan, so no fault names it.
+    pub(crate) fn clone_of(&self, node: usize) -> usize {
+        self.plan.nodes.len() + node
     }
 
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Conditions) -> T) -> T {
@@ -120,11 +138,11 @@ impl Conditions {
         self.on_node(node, Kind::PowerOff).or(self.on_node(node, Kind::Destroy)).is_some()
     }
 
-    /// Whether packets pass between two nodes.
-    pub(crate) fn connects(&self, one: usize, other: usize) -> bool {
+    /// Whether packets pass from one node to another.
+    pub(crate) fn connects(&self, from: usize, to: usize) -> bool {
         let is_cut =
-            self.faults.values().any(|fault| fault.kind == Kind::Partition && fault.separates(one, other));
-        !is_cut && !self.is_dark(one) && !self.is_dark(other)
+            self.faults.values().any(|fault| fault.kind == Kind::Partition && fault.separates(from, to));
+        !is_cut && !self.is_dark(from) && !self.is_dark(to)
     }
 
     /// Whether nothing passes on a connection. Clients stay on the side of their node when nodes are partitioned.
@@ -155,6 +173,11 @@ impl Client {
             Target::Producers(topic) => {
                 self.publishes.iter().any(|it| topic.as_ref().is_none_or(|topic| it == topic))
             }
+            Target::Queue(queue) => match (&self.consumes, &queue.channel) {
+                (Some(consumed), Some(_)) => *consumed == fault.name,
+                (Some(consumed), None) => topic_of(consumed) == queue.topic,
+                (None, channel) => channel.is_none() && self.publishes.contains(&queue.topic),
+            },
             _ => fault.nodes().contains(&self.node),
         }
     }

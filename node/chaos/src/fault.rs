@@ -1,33 +1,14 @@
-//! The vocabulary of faults: `TIME FAULT WHOM [from WHOM] [by TIME] [for TIME]`. Pure.
+//! The vocabulary of faults: `TIME FAULT WHOM`, and clauses such as `for TIME`. Pure.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+mod kind;
+mod parse;
+
+use std::{fmt, time::Duration};
 
 use bruit_wire::{parse_duration, show_duration};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Restart,
-    Kill,
-    PowerOff,
-    Destroy,
-    Partition,
-    Disconnect,
-    Delay,
-    SlowDisk,
-    FillDisk,
-}
-
-const KINDS: [(&str, Kind); 9] = [
-    ("restart", Kind::Restart),
-    ("kill", Kind::Kill),
-    ("power-off", Kind::PowerOff),
-    ("destroy", Kind::Destroy),
-    ("partition", Kind::Partition),
-    ("disconnect", Kind::Disconnect),
-    ("delay", Kind::Delay),
-    ("slow-disk", Kind::SlowDisk),
-    ("fill-disk", Kind::FillDisk),
-];
+use self::kind::KINDS;
+pub(crate) use self::{kind::Kind, parse::Scope};
 
 /// What a name in a plan stands for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +23,33 @@ pub(crate) enum Target {
     Producers(Option<String>),
     /// The user's program.
     Program,
+    /// A topic or a channel itself.
+    Queue(Queue),
+}
+
+/// A topic, or one of its channels.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Queue {
+    pub(crate) topic: String,
+    pub(crate) channel: Option<String>,
+}
+
+/// The nodes that a clause names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Side {
+    pub(crate) name: String,
+    pub(crate) nodes: Vec<usize>,
+}
+
+/// Whom a partition cuts its nodes off from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Beyond {
+    Others,
+    /// There are no others, so each node is alone.
+    EachOther,
+    From(Side),
+    /// Only the packets to this side are lost.
+    To(Side),
 }
 
 /// One line of a plan's `faults`.
@@ -53,84 +61,57 @@ pub struct Fault {
     /// The target as it was written.
     pub(crate) name: String,
     pub(crate) target: Target,
-    /// The other side of a partition. `None` means all other nodes.
-    pub(crate) from: Option<(String, Vec<usize>)>,
+    pub(crate) beyond: Beyond,
     pub(crate) by: Duration,
+    /// Whether a clock jumps back.
+    pub(crate) is_backwards: bool,
+    /// The node that gets a request about a queue. `None` means any that runs.
+    pub(crate) asked: Option<Side>,
+    /// Whether it waits until the mesh says that the disks of its nodes can be lost.
+    pub(crate) when_safe: bool,
     /// How long it lasts.
     pub lasts: Duration,
 }
 
+impl Queue {
+    /// From `topic` or `topic/channel`.
+    pub(crate) fn named(name: &str) -> Self {
+        let (topic, channel) = name.split_once('/').map_or((name, None), |(topic, it)| (topic, Some(it)));
+        Self { topic: topic.to_owned(), channel: channel.map(str::to_owned) }
+    }
+}
+
 impl Kind {
-    /// Whether the fault ends a process.
-    pub(crate) const fn stops(self) -> bool {
-        matches!(self, Self::Restart | Self::Kill | Self::PowerOff | Self::Destroy)
-    }
-
-    pub(crate) const fn slows(self) -> bool {
-        matches!(self, Self::Delay | Self::SlowDisk)
-    }
-
-    /// Whether the fault is over at once, unless it says otherwise.
-    const fn is_brief(self) -> bool {
-        matches!(self, Self::Restart | Self::Kill | Self::Disconnect)
-    }
-
     const fn applies_to(self, target: &Target) -> bool {
         match target {
-            Target::Nodes(_) | Target::AnyNode => true,
+            Target::Nodes(_) => true,
+            // Whether a plan with these makes sense must not depend on the seed.
+            Target::AnyNode => !matches!(self, Self::Add | Self::Restore),
             Target::Program => matches!(self, Self::Restart | Self::Kill),
-            Target::Consumers(_) if self.is_brief() => true,
+            Target::Consumers(_) if matches!(self, Self::Restart | Self::Kill) => true,
             Target::Consumers(_) | Target::Producers(_) => {
                 matches!(self, Self::Partition | Self::Disconnect | Self::Delay)
             }
+            Target::Queue(queue) => queue.channel.is_some() || !matches!(self, Self::Replay),
         }
     }
 }
 
 impl Fault {
-    /// Parse a line of a plan that is `length` long.
-    pub(crate) fn parse(
-        text: &str,
-        names: &BTreeMap<String, Target>,
-        length: Duration,
-    ) -> Result<Self, String> {
-        let words: Vec<&str> = text.split_whitespace().collect();
-        let (at, words) = match words.as_slice() {
-            [first, rest @ ..] if first.starts_with(|c: char| c.is_ascii_digit()) => (time(first)?, rest),
-            words => (Duration::ZERO, words),
-        };
-        let [verb, name, clauses @ ..] = words else {
-            return Err("write when, what and whom, such as \"10s kill n1 for 5s\"".to_owned());
-        };
-        let kind = KINDS.iter().find(|(known, _)| known == verb).map(|(_, kind)| *kind);
-        let kind = kind.ok_or_else(|| unknown("fault", verb, KINDS.iter().map(|(known, _)| *known)))?;
-        let find = |name: &str| {
-            names.get(name).ok_or_else(|| unknown("node or client", name, names.keys().map(String::as_str)))
-        };
-        let left = length.checked_sub(at).filter(|left| !left.is_zero());
-        let left = left.ok_or_else(|| format!("the plan ends after {}", show_duration(length)))?;
-        let (target, lasts) = (find(name)?.clone(), if kind.is_brief() { Duration::ZERO } else { left });
-        if !kind.applies_to(&target) {
-            return Err(format!("{verb} does not apply to {name}"));
+    /// A fault without clauses, which is over at once.
+    pub(crate) fn new(at: Duration, kind: Kind, name: &str, target: Target) -> Self {
+        Self {
+            at,
+            kind,
+            name: name.to_owned(),
+            target,
+            beyond: Beyond::Others,
+            by: Duration::ZERO,
+            is_backwards: false,
+            asked: None,
+            when_safe: false,
+            lasts: Duration::ZERO,
         }
-        let mut fault =
-            Self { at, kind, name: (*name).to_owned(), target, from: None, by: Duration::ZERO, lasts };
-        for clause in clauses.chunks(2) {
-            match *clause {
-                ["for", lasts] if kind != Kind::Disconnect => fault.lasts = time(lasts)?.min(left),
-                ["by", by] if kind.slows() => fault.by = time(by)?,
-                ["from", other] if kind == Kind::Partition && !fault.nodes().is_empty() => match find(other)?
-                {
-                    Target::Nodes(nodes) => fault.from = Some((other.to_owned(), nodes.clone())),
-                    _ => return Err(format!("{other} is not a node or a zone")),
-                },
-                _ => return Err(format!("{verb} {name} does not take {:?}", clause.join(" "))),
-            }
-        }
-        if kind.slows() && fault.by.is_zero() {
-            return Err(format!("say by how much, such as \"{verb} {name} by 80ms\""));
-        }
-        Ok(fault)
     }
 
     pub(crate) fn nodes(&self) -> &[usize] {
@@ -160,8 +141,22 @@ impl Fault {
             Kind::Delay => "answers late",
             Kind::SlowDisk => "has a slow disk",
             Kind::FillDisk => "has a full disk",
+            Kind::FailDisk => "has a failing disk",
+            Kind::HangDisk => "has a disk that hangs",
+            Kind::Damage => "has a damaged record",
+            Kind::Stall => "stalls",
+            Kind::Clock => "has a wrong clock",
+            Kind::Drain => "is drained",
+            Kind::Add => "is added",
+            Kind::Backup => "is backed up",
+            Kind::Restore => "is restored from a backup",
+            Kind::Clone => "is cloned",
+            Kind::Replay => "is replayed",
+            Kind::Empty => "is emptied",
+            Kind::Delete => "is deleted",
         };
         match self.name.as_str() {
+            queue if self.kind.is_of_queues() => format!("{queue} {what}"),
             "all" => format!("every node {what}"),
             "consumers" | "producers" => format!("every {} {what}", self.name.trim_end_matches('s')),
             zone if self.nodes().len() > 1 => format!("zone {zone} {what}"),
@@ -169,24 +164,43 @@ impl Fault {
         }
     }
 
-    /// Whether both faults stop the same process at the same time.
+    /// Whether one of the faults would find its process down, if neither has to wait.
     pub(crate) fn clashes_with(&self, other: &Self) -> bool {
-        let is_same = self.nodes().iter().any(|node| other.nodes().contains(node))
-            || (self.target == Target::Program && other.target == Target::Program);
-        is_same
-            && self.kind.stops()
+        let is_early = other.kind == Kind::Add && self.at <= other.at;
+        let overlaps = self.kind.stops()
             && other.kind.stops()
             && self.at < other.at + other.lasts
-            && other.at < self.at + self.lasts
+            && other.at < self.at + self.lasts;
+        let is_same = self.nodes().iter().any(|node| other.nodes().contains(node))
+            || (self.target == Target::Program && other.target == Target::Program);
+        is_same && (is_early || overlaps)
     }
 
-    /// Whether the fault lies between two nodes.
-    pub(crate) fn separates(&self, one: usize, other: usize) -> bool {
-        let is_beyond =
-            |node| self.from.as_ref().map_or(!self.nodes().contains(&node), |(_, far)| far.contains(&node));
-        [(one, other), (other, one)]
-            .into_iter()
-            .any(|(near, far)| self.nodes().contains(&near) && is_beyond(far))
+    /// Whether both faults stop the same process at the same time, however the run goes.
+    pub(crate) fn surely_clashes_with(&self, other: &Self) -> bool {
+        let stops_on_time =
+            |fault: &Self| fault.kind.stops() && fault.kind != Kind::Drain && !fault.when_safe;
+        stops_on_time(self) && stops_on_time(other) && self.clashes_with(other)
+    }
+
+    /// Whether this restores a node of which none of `faults` makes a backup before.
+    pub(crate) fn lacks_backup(&self, faults: &[Self]) -> bool {
+        let backups = || faults.iter().filter(|fault| fault.kind == Kind::Backup && fault.at < self.at);
+        self.kind == Kind::Restore
+            && self.nodes().iter().any(|node| !backups().any(|backup| backup.nodes().contains(node)))
+    }
+
+    /// Whether the fault stops the packets from one node to another.
+    pub(crate) fn separates(&self, from: usize, to: usize) -> bool {
+        let is_hit = |node| self.nodes().contains(&node);
+        let leads_to = |side: &Side, near, far| is_hit(near) && side.nodes.contains(&far);
+        from != to
+            && match &self.beyond {
+                Beyond::Others => is_hit(from) != is_hit(to),
+                Beyond::EachOther => true,
+                Beyond::From(side) => leads_to(side, from, to) || leads_to(side, to, from),
+                Beyond::To(side) => leads_to(side, from, to),
+            }
     }
 
     /// What a client should do about it.
@@ -209,7 +223,19 @@ impl Fault {
             }
             (Kind::Delay, _) => "Raise RDY, and wait longer than a round trip.",
             (Kind::SlowDisk, _) => "OK is late. Allow 5 s for a publish.",
-            (Kind::FillDisk, _) => "Publishes are refused. Retry later, or use another node.",
+            (Kind::FillDisk | Kind::FailDisk, _) => {
+                "Publishes are refused. Retry later, or use another node."
+            }
+            (Kind::HangDisk, _) => "OK does not come. Give up on the publish, and use another node.",
+            (Kind::Stall, _) => "The node is silent, and then goes on. Expect duplicates.",
+            (Kind::Clock, _) => "Timestamps jump. Do not order messages by them.",
+            (Kind::Drain, _) => "Publishes are refused, and then the node goes. Use another node.",
+            (Kind::Add, _) => "Look up nodes again from time to time.",
+            (Kind::Backup | Kind::Clone | Kind::Damage, _) => "Clients should notice nothing.",
+            (Kind::Restore, _) => "Reconnect. Messages that were finished since the backup may come again.",
+            (Kind::Replay, _) => "Finished messages come again. Make doing the work twice harmless.",
+            (Kind::Empty, _) => "Messages in flight are gone. Ignore E_FIN_FAILED.",
+            (Kind::Delete, _) => "Consumers are disconnected. Subscribing makes the channel again.",
         }
     }
 }
@@ -219,14 +245,23 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = KINDS.iter().find(|(_, kind)| *kind == self.kind).map_or("", |(verb, _)| verb);
         write!(f, "{verb} {}", self.name)?;
-        if let Some((other, _)) = &self.from {
-            write!(f, " from {other}")?;
+        match &self.beyond {
+            Beyond::From(side) => write!(f, " from {}", side.name)?,
+            Beyond::To(side) => write!(f, " to {}", side.name)?,
+            Beyond::Others | Beyond::EachOther => {}
+        }
+        if let Some(asked) = &self.asked {
+            write!(f, " at {}", asked.name)?;
         }
         if !self.by.is_zero() {
-            write!(f, " by {}", show_duration(self.by))?;
+            let sign = if self.is_backwards { "-" } else { "" };
+            write!(f, " by {sign}{}", show_duration(self.by))?;
         }
         if !(self.lasts.is_zero() && self.kind.is_brief()) {
             write!(f, " for {}", show_duration(self.lasts))?;
+        }
+        if self.when_safe {
+            write!(f, " when safe")?;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit},
 };
+use rustix::io::Errno;
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
@@ -46,6 +47,32 @@ impl<T: ?Sized> Faulty<T> {
     fn wrap<U: ?Sized>(&self, inner: Arc<U>) -> Arc<Faulty<U>> {
         Arc::new(Faulty { inner, node: self.node, board: Arc::clone(&self.board) })
     }
+
+    /// Wait while the disk hangs or is being copied, and fail if it does.
+    async fn reach_disk(&self) -> io::Result<()> {
+        let node = self.node;
+        self.board.until(|now| now.on_node(node, Kind::HangDisk).is_none() && now.frozen != Some(node)).await;
+        let mut now = self.board.now.lock();
+        if now.on_node(node, Kind::FailDisk).is_none() {
+            return Ok(());
+        }
+        now.disk_errors.insert(node, Instant::now());
+        Err(Errno::IO.into())
+    }
+
+    /// Do an operation that the kernel cannot answer from memory.
+    fn on_disk<'a, R>(
+        &'a self,
+        operation: impl FnOnce() -> BoxFut<'a, io::Result<R>> + Send + 'a,
+    ) -> BoxFut<'a, io::Result<R>>
+    where
+        T: Send + Sync,
+    {
+        Box::pin(async move {
+            self.reach_disk().await?;
+            operation().await
+        })
+    }
 }
 
 impl Net for Faulty<dyn Net> {
@@ -69,7 +96,8 @@ impl Net for Faulty<dyn Net> {
         Box::pin(async move {
             let port = if self.board.plan.is_simulated() { address.port() } else { 0 };
             let inner = self.inner.listen(SocketAddr::new(address.ip(), port)).await?;
-            self.board.now.lock().listening.insert(self.node, inner.local_addr()?);
+            let inside = inner.local_addr()?;
+            self.board.change(|now| now.listening.insert(self.node, inside));
             Ok(Box::new(BehindValve { inner, address, node: self.node, board: Arc::clone(&self.board) }) as _)
         })
     }
@@ -108,7 +136,7 @@ impl Listener for BehindValve {
 
 impl Drop for BehindValve {
     fn drop(&mut self) {
-        self.board.now.lock().listening.remove(&self.node);
+        self.board.change(|now| now.listening.remove(&self.node));
     }
 }
 
@@ -191,7 +219,12 @@ impl fmt::Debug for Socket {
 
 impl Disk for Faulty<dyn Disk> {
     fn open<'a>(&'a self, path: &'a Path, how: Open) -> BoxFut<'a, io::Result<Arc<dyn DiskFile>>> {
-        Box::pin(async move { Ok(self.wrap(self.inner.open(path, how).await?) as _) })
+        Box::pin(async move {
+            if how.writes() {
+                self.reach_disk().await?;
+            }
+            Ok(self.wrap(self.inner.open(path, how).await?) as _)
+        })
     }
 
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
@@ -208,15 +241,15 @@ impl Disk for Faulty<dyn Disk> {
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        self.inner.rename(from, to)
+        self.on_disk(move || self.inner.rename(from, to))
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        self.inner.remove(path)
+        self.on_disk(move || self.inner.remove(path))
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<()>> {
-        self.inner.sync_dir(dir)
+        self.on_disk(move || self.inner.sync_dir(dir))
     }
 
     fn lock(&self, path: PathBuf) -> BoxFut<'_, io::Result<Box<dyn DirLock>>> {
@@ -235,23 +268,27 @@ impl DiskFile for Faulty<dyn DiskFile> {
         let delay = delay.unwrap_or_default() + if sync { self.board.plan.sync } else { Duration::ZERO };
         Box::pin(async move {
             arrival(Instant::now() + delay).await;
-            self.inner.write_at(offset, data, sync).await
+            match self.reach_disk().await {
+                Ok(()) => self.inner.write_at(offset, data, sync).await,
+                Err(error) => (data, Err(error)),
+            }
         })
     }
 
     fn read_at(&self, offset: u64, len: usize) -> BoxFut<'_, io::Result<Bytes>> {
-        self.inner.read_at(offset, len)
+        self.on_disk(move || self.inner.read_at(offset, len))
     }
 
     fn sync(&self) -> BoxFut<'_, io::Result<()>> {
         Box::pin(async move {
             arrival(Instant::now() + self.board.plan.sync).await;
+            self.reach_disk().await?;
             self.inner.sync().await
         })
     }
 
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>> {
-        self.inner.set_len(len)
+        self.on_disk(move || self.inner.set_len(len))
     }
 
     fn size(&self) -> BoxFut<'_, io::Result<u64>> {

@@ -1,6 +1,6 @@
 //! Runs one node on a host, where it can be stopped, killed and restarted.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use bruit_env::{
@@ -8,13 +8,17 @@ use bruit_env::{
     exit::{self, Exit},
 };
 use bruit_node::{Config, RunError};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     board::{Addresses, Board},
+    drive::Drive,
     fault::Kind,
-    faulty,
+    faulty, process,
 };
+
+/// A node that exits within this time after an error of a failing disk does so because of it.
+const EXIT_TIME: Duration = Duration::from_secs(5);
 
 /// The main function of a process on a [`Host`].
 pub type Software = Box<dyn FnOnce(Env) -> BoxFut<'static, ()> + Send>;
@@ -30,16 +34,19 @@ pub trait Host {
     /// Kill the process: abort its tasks at whatever await they have reached. Afterwards it no longer touches its files.
     fn halt(&mut self, loses_power: bool) -> BoxFut<'_, ()>;
 
-    /// Empty the disk.
+    /// Its data directory.
+    fn drive(&self) -> Box<dyn Drive>;
+
+    /// Another host beside this one, with an empty disk. Give `config` the addresses and paths of that host.
     ///
     /// # Errors
-    /// The files cannot be removed.
-    fn wipe(&mut self) -> io::Result<()>;
+    /// The operating system has no port or directory for it.
+    fn another(&self, config: &mut Config) -> io::Result<Box<dyn Host>>;
 }
 
 pub(crate) struct Node {
-    /// The index of the node in the plan.
-    position: usize,
+    /// The index of the node in the plan, or the position of a clone.
+    pub(crate) position: usize,
     config: Config,
     board: Arc<Board>,
     host: Box<dyn Host>,
@@ -57,44 +64,74 @@ impl Node {
         Self { position, config, board, host, process: None }
     }
 
-    /// Start the node, and have it join those that are running.
-    pub(crate) async fn start(&mut self) -> Result<()> {
+    pub(crate) fn drive(&self) -> Box<dyn Drive> {
+        self.host.drive()
+    }
+
+    /// A node with the same settings on another host.
+    pub(crate) fn clone_elsewhere(&self) -> io::Result<Self> {
+        let mut config = self.config.clone();
+        let host = self.host.another(&mut config)?;
+        Ok(Self::new(self.board.clone_of(self.position), config, host, Arc::clone(&self.board)))
+    }
+
+    /// Start the node, and have it join those that are running. Return false if a failing disk has prevented that.
+    pub(crate) async fn start(&mut self) -> Result<bool> {
         let (mut config, board, position) = (self.config.clone(), Arc::clone(&self.board), self.position);
         config.mesh.join = board.now.lock().running.values().map(|other| other.gossip.into()).collect();
         let (terminate, terminating) = exit::channel();
         let ((ready_tx, ready), (ended_tx, ended)) = (oneshot::channel(), oneshot::channel());
         self.host.start(Box::new(move |env| {
-            Box::pin(async move {
-                let env = faulty::env(env, position, board);
+            let env = process::env(faulty::env(env, position, Arc::clone(&board)), position, &board);
+            let shared = Arc::clone(&board);
+            let main = async move {
                 let node = bruit_node::run(config, env, terminating.told(), |ready| {
                     drop(ready_tx.send(ready.clone()))
                 });
-                drop(ended_tx.send(node.await));
-            })
+                drop(ended_tx.send(node.await.or_else(|error| excuse(&shared, position, error))));
+            };
+            process::stalling(Box::pin(main), position, board)
         }))?;
         self.process = Some(Process { terminate, ended });
+
         // The node exited before it was ready. `stop` cleans up and returns its error.
-        let Ok(ready) = ready.await else { return self.stop(Kind::Restart).await };
+        let Ok(ready) = ready.await else { return self.stop(Kind::Restart).await.map(|()| false) };
         let (http, mesh) = ready.http_address.zip(ready.mesh).context("a node runs without its addresses")?;
-        self.board.change(|now| now.running.insert(position, Addresses { http, gossip: mesh.gossip }));
-        Ok(())
+        // Nobody is told of a clone.
+        if position < self.board.plan.nodes.len() {
+            let addresses = Addresses { http, gossip: mesh.gossip, since: Instant::now() };
+            self.board.change(|now| now.running.insert(position, addresses));
+        }
+        Ok(true)
     }
 
     /// Stop the node the way this kind of fault would. If the node exited with an error, return it.
     pub(crate) async fn stop(&mut self, kind: Kind) -> Result<()> {
         let Some(Process { terminate, mut ended }) = self.process.take() else { return Ok(()) };
         self.board.change(|now| now.running.remove(&self.position));
-        let outcome = if kind == Kind::Restart {
+        let outcome = if matches!(kind, Kind::Restart | Kind::Drain) {
             terminate.tell();
             ended.await.with_context(|| format!("node {} has crashed", self.config.hostname))?
         } else {
             ended.try_recv().unwrap_or(Ok(()))
         };
         self.host.halt(kind == Kind::PowerOff).await;
-        self.board.now.lock().udp_ports.retain(|_, node| *node != self.position);
-        if kind == Kind::Destroy {
-            self.host.wipe()?;
-        }
+
+        let mut now = self.board.now.lock();
+        now.udp_ports.retain(|_, node| *node != self.position);
+        now.disk_errors.remove(&self.position);
+        now.exited.remove(&self.position);
         outcome.with_context(|| format!("node {}", self.config.hostname))
     }
+}
+
+/// A node may exit because its disk fails. Put that on the board, and return any other error.
+fn excuse(board: &Board, node: usize, error: RunError) -> Result<(), RunError> {
+    board.change(|now| {
+        if now.disk_errors.get(&node).is_none_or(|at| at.elapsed() > EXIT_TIME) {
+            return Err(error);
+        }
+        now.exited.insert(node, error.to_string());
+        Ok(())
+    })
 }

@@ -10,7 +10,11 @@ use std::{
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
-use crate::{fault::Fault, plan::topic_of};
+use crate::{
+    fault::{Fault, Kind},
+    operations::Operation,
+    plan::topic_of,
+};
 
 /// Most repeated messages that are listed, and the bytes of each body that are kept. The rest are only counted.
 const LISTED_MAX: usize = 100_000;
@@ -42,9 +46,11 @@ pub(crate) struct Ledger {
     pub(crate) repeats: Vec<Repeat>,
     /// The last time that two consumers were known to work on one message: its channel, its id and who they were.
     pub(crate) overlap: Option<(String, Id, Event)>,
-    /// The faults that have begun, by position, each with its end.
+    /// The faults that have begun, by position, each with the time at which it really struck, and with its end.
     pub(crate) faults: BTreeMap<usize, (Fault, u64)>,
     pub(crate) outages: Vec<Outage>,
+    /// The requests about topics and channels, in the order in which they were sent.
+    pub(crate) operations: Vec<Operation>,
     pub(crate) events: Vec<Event>,
     /// Times, and how many unfinished messages were on one disk only.
     pub(crate) on_one_disk: Vec<(u64, u64)>,
@@ -111,6 +117,9 @@ pub(crate) struct Event {
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Outage {
     pub(crate) node: String,
+    /// The fault that took it down.
+    #[serde(skip)]
+    pub(crate) kind: Kind,
     pub(crate) from_ms: u64,
     /// When another node took over its messages.
     pub(crate) failover_ms: Option<u64>,

@@ -1,8 +1,9 @@
 //! Chaos testing for users. `bruit dev --chaos` runs this on [`real`] hosts, and `bruit simulate` on simulated ones.
 //!
 //! A [`plan`] lists [`fault`]s, and [`schedule`] generates more from a seed. The [`nemesis`] injects them: it stops a
-//! node on its [`host`], stops the user's [`program`], or records the fault on the [`board`], the run's shared state.
-//! Three things consult the board: each node's [`faulty`] disk and network, the [`link`]s between nodes, and the
+//! node on its [`host`], copies or damages its [`drive`], stops the user's [`program`], or records the fault on the
+//! [`board`], the run's shared state. Each node's [`faulty`] disk and network and its [`process`] consult the board, as do
+//! the [`link`]s between nodes, and the
 //! [`valve`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
 //!
 //! The valve's [`tap`] decodes the NSQ traffic and records each message's fate in the [`ledger`], and the [`observer`]
@@ -14,6 +15,8 @@
 //! the operating system.
 
 mod board;
+mod damage;
+mod drive;
 mod fault;
 mod faulty;
 mod figure;
@@ -27,7 +30,9 @@ mod load;
 pub mod loss;
 mod nemesis;
 mod observer;
+mod operations;
 mod plan;
+mod process;
 mod program;
 mod real;
 mod render;
@@ -41,6 +46,7 @@ mod valve;
 mod waits;
 
 pub use self::{
+    drive::{Drive, Image},
     fault::Fault,
     host::{Host, Software},
     link::pipe,

@@ -32,7 +32,7 @@ pub(crate) async fn connect(board: &Arc<Board>, from: usize, port: u16) -> io::R
     let refused = io::ErrorKind::ConnectionRefused;
     let to = *board.now.lock().tcp_ports.get(&port).ok_or(refused)?;
     arrival(Instant::now() + board.transit(from, to) + board.transit(to, from)).await;
-    board.until(|now| now.connects(from, to)).await;
+    board.until(|now| now.connects(from, to) && now.connects(to, from)).await;
     let address = *board.now.lock().listening.get(&to).ok_or(refused)?;
     let ((accept, accepted), shared) = (oneshot::channel(), Arc::clone(board));
     // The link outlives both processes, since a host that loses power closes nothing.
@@ -70,9 +70,14 @@ async fn carry(
         }
     };
     let receive = async move {
+        let mut unacknowledged = 0;
         while let Some((due, chunk)) = travelling.recv().await {
             arrival(due).await;
-            board.until(|now| now.connects(from, to)).await;
+            // Where only the way back is cut, a sender goes on until its window is full.
+            let has_room = unacknowledged < CHUNK;
+            board.until(|now| now.connects(from, to) && (has_room || now.connects(to, from))).await;
+            let is_acknowledged = board.now.lock().connects(to, from);
+            unacknowledged = if is_acknowledged { 0 } else { unacknowledged + chunk.len() };
             if writer.write_all(&chunk).await.is_err() {
                 return;
             }

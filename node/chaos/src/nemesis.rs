@@ -1,37 +1,49 @@
 //! Starts the nodes and the clients of a plan, and carries out its faults.
 
+mod disks;
+mod drain;
+mod outage;
+mod queues;
+mod safety;
+mod strike;
+
 use std::{io, sync::Arc, time::Duration};
 
-use anyhow::Result;
-use bruit_env::{Conn, Env, exit::Exiting};
+use anyhow::{Context, Result};
+use bruit_env::{
+    Conn, Env,
+    exit::{self, Exiting},
+};
 use bruit_node::Config;
-use bruit_wire::human::counted;
 use futures_util::future::try_join_all;
+use http::Method;
+use serde_json::Value;
 use tokio::{
     sync::Mutex,
     task::JoinSet,
     time::{Instant, timeout, timeout_at},
+    try_join,
 };
 
+use self::{
+    disks::Disk,
+    safety::Safety,
+    strike::{Stage, Strike},
+};
 use crate::{
-    board::{Board, Cut},
-    fault::{Fault, Kind, Target},
+    board::{Addresses, Board},
+    fault::{Kind, Target},
     host::{Host, Node},
     judge,
-    ledger::{Event, Outage},
+    ledger::Event,
     load::{self, Message, Publisher},
     observer::Observer,
     plan::{Consumer, Plan},
     program::Program,
-    report::{Report, clock},
+    report::Report,
     story,
     valve::Valve,
 };
-
-/// The pause between two nodes of a rolling restart.
-const ROLLING_PAUSE: Duration = Duration::from_secs(1);
-/// Every fault stays on the board for this long, so that those whom it hits see it.
-const MOMENT: Duration = Duration::from_millis(2);
 
 /// A mesh under a plan.
 pub struct Nemesis {
@@ -39,6 +51,11 @@ pub struct Nemesis {
     seed: u64,
     /// Each is locked for as long as a fault keeps it down.
     nodes: Vec<Mutex<Node>>,
+    /// Their data directories, which faults reach also while they are down.
+    disks: Vec<Disk>,
+    safety: Safety,
+    /// What the report has to say about the faults.
+    notes: parking_lot::Mutex<Vec<String>>,
     /// Nodes start one at a time, so that each finds those before it.
     starting: Mutex<()>,
     /// The idle publishers of a test.
@@ -48,17 +65,33 @@ pub struct Nemesis {
 impl Nemesis {
     /// A mesh without nodes. `env` is the world around them.
     pub fn new(plan: Plan, seed: u64, env: Env) -> Self {
-        let (nodes, starting, publishers) = Default::default();
-        Self { board: Arc::new(Board::new(plan, env)), seed, nodes, starting, publishers }
+        let (nodes, disks, safety, notes, starting, publishers) = Default::default();
+        Self {
+            board: Arc::new(Board::new(plan, env)),
+            seed,
+            nodes,
+            disks,
+            safety,
+            notes,
+            starting,
+            publishers,
+        }
     }
 
-    /// Start the plan's next node on `host`.
+    /// Start the plan's next node on `host`, unless a fault is to add it.
     ///
     /// # Errors
     /// It does not start.
     pub async fn add(&mut self, config: Config, host: Box<dyn Host>) -> Result<()> {
-        let mut node = Node::new(self.nodes.len(), config, host, Arc::clone(&self.board));
-        node.start().await?;
+        let (plan, position) = (&self.board.plan, self.nodes.len());
+        let mut node = Node::new(position, config, host, Arc::clone(&self.board));
+        if plan.adds(position) {
+            self.board.now.lock().absent.insert(position);
+        } else {
+            node.start().await?;
+        }
+        let clone = plan.may_hit(position, Kind::Clone).then(|| node.clone_elsewhere()).transpose()?;
+        self.disks.push(Disk::new(node.drive(), clone));
         self.nodes.push(Mutex::new(node));
         Ok(())
     }
@@ -94,110 +127,37 @@ impl Nemesis {
         }
         let _producers =
             JoinSet::from_iter(plan.producers.iter().map(|it| load::produce(Arc::clone(board), it.clone())));
-        let carry_out = async |(position, fault): (usize, Fault)| {
-            if timeout_at(began + fault.at, cut_short.told()).await.is_err() {
-                tell(&self.post(position, &fault));
-                self.inflict(position, &fault, program, cut_short).await?;
-                let now = board.clock();
-                board.ledger.lock().faults.insert(position, (fault, now));
-            }
+        self.inflict_all(&Stage { program, cut_short, tell, began, end: began + plan.length }).await
+    }
+
+    /// Carry out all faults. Return once the plan has ended, and all its nodes are running.
+    async fn inflict_all(&self, stage: &Stage<'_>) -> Result<()> {
+        let (plan, (end, over)) = (&self.board.plan, exit::channel());
+        let faults = async {
+            let strikes = plan.schedule(self.seed).into_iter().enumerate();
+            try_join_all(strikes.map(|(position, fault)| self.carry_out(Strike { stage, position, fault })))
+                .await?;
+            let _ = timeout_at(stage.end, stage.cut_short.told()).await;
+            // Their `add` was skipped, or the run was cut short before it.
+            let absent = self.board.now.lock().absent.clone();
+            try_join_all(absent.into_iter().map(|node| self.start_absent(stage, node))).await?;
+            end.tell();
             anyhow::Ok(())
         };
-        try_join_all(plan.schedule(self.seed).into_iter().enumerate().map(|it| carry_out(it))).await?;
-        let _ = timeout_at(began + plan.length, cut_short.told()).await;
-        Ok(())
+        let frail = (0..plan.nodes.len()).filter(|node| plan.may_hit(*node, Kind::FailDisk));
+        let supervisors = try_join_all(frail.map(|node| self.revive(stage, node, &over)));
+        try_join!(biased; faults, supervisors).map(drop)
     }
 
-    /// Put a fault on the board, and describe it.
-    fn post(&self, position: usize, fault: &Fault) -> String {
-        let [at, end] = [fault.at, fault.at + fault.lasts].map(|time| time.as_millis() as u64);
-        self.board.ledger.lock().faults.insert(position, (fault.clone(), end));
-        self.board.ledger.lock().note(at, fault.to_string());
-        let met = self.board.change(|now| {
-            now.faults.insert(position, fault.clone());
-            let mut hit = 0;
-            for client in now.clients.values_mut().filter(|client| client.is_hit_by(fault)) {
-                if fault.kind == Kind::Disconnect {
-                    client.cut = Some(if hit % 2 == 0 { Cut::AtFin } else { Cut::AtDelivery });
-                }
-                hit += 1;
-            }
-            let whom = match (hit, &fault.target) {
-                (_, Target::Program) => String::new(),
-                (0, _) => return ": met nobody".to_owned(),
-                _ => format!(": {}", counted(hit, "connection")),
-            };
-            now.met.insert(position);
-            format!("{whom}\n      {}", fault.advice())
-        });
-        format!("{}  {fault}{met}", clock(at))
+    /// Where a node runs now, if it does.
+    fn process_of(&self, node: usize) -> Option<Addresses> {
+        self.board.now.lock().running.get(&node).copied()
     }
 
-    async fn inflict(
-        &self,
-        position: usize,
-        fault: &Fault,
-        program: Option<&Program>,
-        cut_short: &Exiting,
-    ) -> Result<()> {
-        let endure = async || {
-            let _ = timeout(fault.lasts.max(MOMENT), cut_short.told()).await;
-            self.board.change(|now| now.faults.remove(&position));
-        };
-        match (fault.kind, program.filter(|_| fault.target == Target::Program)) {
-            (kind, Some(program)) => {
-                if kind == Kind::Restart {
-                    program.terminate().await;
-                }
-                program.kill();
-                endure().await;
-                program.start()?;
-            }
-            (kind, _) if !kind.stops() || fault.nodes().is_empty() => endure().await,
-            (Kind::Restart, _) => {
-                for (turn, node) in fault.nodes().iter().enumerate() {
-                    if turn > 0 {
-                        let _ = timeout(ROLLING_PAUSE, cut_short.told()).await;
-                    }
-                    self.outage(&[*node], fault.kind, endure()).await?;
-                }
-            }
-            (kind, _) => self.outage(fault.nodes(), kind, endure()).await?,
-        }
-        Ok(())
-    }
-
-    /// Keep the nodes at `positions` down until `over`.
-    async fn outage(&self, positions: &[usize], kind: Kind, over: impl Future) -> Result<()> {
-        let names = Vec::from_iter(positions.iter().map(|at| self.board.plan.nodes[*at].0.clone()));
-        let mut nodes = Vec::new();
-        for position in positions {
-            nodes.push(self.nodes[*position].lock().await);
-        }
-        let from_ms = self.board.clock();
-        let outages =
-            names.iter().cloned().map(|node| Outage { node, from_ms, failover_ms: None, until_ms: None });
-        self.board.ledger.lock().outages.extend(outages);
-        try_join_all(nodes.iter_mut().map(|node| node.stop(kind))).await?;
-        over.await;
-        let _one_at_a_time = self.starting.lock().await;
-        for node in &mut nodes {
-            node.start().await?;
-        }
-        let (now, mut ledger) = (self.board.clock(), self.board.ledger.lock());
-        for name in &names {
-            ledger.outage(name).into_iter().for_each(|outage| outage.until_ms = Some(now));
-        }
-        ledger.note(
-            now,
-            match names.as_slice() {
-                [others @ .., last] if !others.is_empty() => {
-                    format!("{} and {last} are back", others.join(", "))
-                }
-                _ => format!("{} is back", names.concat()),
-            },
-        );
-        Ok(())
+    /// Send a request as an operator with this much `patience` would.
+    async fn ask(&self, method: Method, node: Addresses, target: &str, patience: Duration) -> Result<Value> {
+        let observer = Observer::new(&self.board);
+        timeout(patience, observer.ask(method, node.http, target)).await.ok().context("there is no answer")?
     }
 
     /// Give consumers the plan's time to catch up, unless that is `cut_short`.
@@ -214,6 +174,7 @@ impl Nemesis {
     pub fn report(&self, done: &str, ended_early: bool) -> Report {
         let (plan, now) = (&self.board.plan, self.board.clock());
         let mut report = judge::report(plan, self.seed, &self.board.ledger.lock(), now, done);
+        report.notes.extend(self.notes.lock().iter().cloned());
         if ended_early && !plan.producers.is_empty() {
             report.fail(
                 "program",

@@ -47,8 +47,6 @@ impl Observer {
     /// Wait until the nodes know each other, give each the plan's topics and policies, and wait for their replicas.
     pub(crate) async fn prepare(&self) -> Result<()> {
         let plan = &self.board.plan;
-        let copies = &plan.config.copies;
-        let replicas = if copies.hold { copies.others().min(plan.nodes.len() - 1) } else { 0 };
         for (_, node) in self.running() {
             self.until(node, "/nodes", |nodes| self.is_whole(nodes))
                 .await
@@ -58,6 +56,8 @@ impl Observer {
             }
         }
         for (name, node) in self.running() {
+            let position = plan.nodes.iter().position(|(it, _)| it == name);
+            let replicas = position.map_or(0, |position| plan.first_replicas(position));
             let replicated = self.until(node, COPIES, |copies| complete_replicas(copies) >= replicas);
             replicated.await.with_context(|| format!("{name} finds no replica: are the disks too small?"))?;
         }
@@ -150,7 +150,7 @@ impl Observer {
     }
 
     fn is_whole(&self, nodes: &Value) -> bool {
-        list(&nodes["producers"]).len() == self.board.plan.nodes.len()
+        list(&nodes["producers"]).len() + self.board.now.lock().absent.len() == self.board.plan.nodes.len()
     }
 
     /// The name and the HTTP address of each running node.
@@ -174,7 +174,7 @@ impl Observer {
         Ok(self.http.ask(&HttpServer::plain(node.into()), request, BOUNDS).await?)
     }
 
-    async fn ask(&self, method: Method, node: SocketAddr, target: &str) -> Result<Value> {
+    pub(crate) async fn ask(&self, method: Method, node: SocketAddr, target: &str) -> Result<Value> {
         let answer = self.exchange(method, node, target).await?;
         ensure!(
             answer.status() == 200,

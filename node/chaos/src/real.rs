@@ -2,8 +2,10 @@
 //! restarts. Nodes announce it as their own, so lookups lead there too.
 
 use std::{
+    fs::{self, OpenOptions},
     io,
     net::{Ipv4Addr, SocketAddr},
+    os::unix::fs::FileExt,
     path::PathBuf,
     sync::Arc,
     thread,
@@ -16,6 +18,7 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
 };
 use bruit_node::Config;
+use tempfile::TempDir;
 use tokio::{
     net::TcpSocket,
     runtime::{Builder, Handle},
@@ -24,6 +27,7 @@ use tokio::{
 };
 
 use crate::{
+    drive::{Drive, Image},
     host::{Host, Software},
     nemesis::Nemesis,
     plan::Plan,
@@ -60,7 +64,7 @@ pub async fn start(
         };
         let (tcp, http) = (open(false)?, open(true)?);
         (config.tcp_address, config.broadcast_http_port) = (tcp, Some(http.port()));
-        let host = Threads { name: config.hostname.clone(), data: config.data_path.clone(), running: None };
+        let host = Threads::new(&config, None);
         nemesis.add(config, Box::new(host)).await?;
         ports.push(Ports { tcp, http });
     }
@@ -72,6 +76,16 @@ struct Threads {
     data: PathBuf,
     /// Kills the process, and tells that it is gone.
     running: Option<(Exit, Exiting)>,
+    _borrowed: Option<Borrowed>,
+}
+
+/// The directory of a clone, and the port that it announces. Nobody listens there, so no client reaches it.
+type Borrowed = (TempDir, TcpSocket);
+
+impl Threads {
+    fn new(config: &Config, _borrowed: Option<Borrowed>) -> Self {
+        Self { name: config.hostname.clone(), data: config.data_path.clone(), running: None, _borrowed }
+    }
 }
 
 impl Host for Threads {
@@ -94,8 +108,53 @@ impl Host for Threads {
         })
     }
 
-    fn wipe(&mut self) -> io::Result<()> {
-        std::fs::remove_dir_all(&self.data)
+    fn drive(&self) -> Box<dyn Drive> {
+        Box::new(Directory(self.data.clone()))
+    }
+
+    fn another(&self, config: &mut Config) -> io::Result<Box<dyn Host>> {
+        let directory = TempDir::with_prefix("bruit-clone-")?;
+        let reservation = bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        config.data_path = directory.path().join("data");
+        config.tcp_address = reservation.local_addr()?;
+        config.broadcast_http_port = Some(config.tcp_address.port());
+        Ok(Box::new(Self::new(config, Some((directory, reservation)))))
+    }
+}
+
+struct Directory(PathBuf);
+
+impl Drive for Directory {
+    fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            if !entry.path().is_dir() {
+                names.push(entry.file_name().to_string_lossy().into_owned());
+            }
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        fs::read(self.0.join(name))
+    }
+
+    fn flip(&self, name: &str, offset: usize, bit: u8) -> io::Result<()> {
+        let file = OpenOptions::new().read(true).write(true).open(self.0.join(name))?;
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, offset as u64)?;
+        file.write_all_at(&[byte[0] ^ (1 << bit)], offset as u64)?;
+        file.sync_data()
+    }
+
+    fn replace(&self, image: &Image) -> io::Result<()> {
+        if self.0.exists() {
+            fs::remove_dir_all(&self.0)?;
+        }
+        fs::create_dir_all(&self.0)?;
+        image.iter().try_for_each(|(name, content)| fs::write(self.0.join(name), content))
     }
 }
 

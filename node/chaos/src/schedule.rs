@@ -83,7 +83,7 @@ fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> 
                 ("any", Target::AnyNode)
             };
             let lasts = Duration::from_secs(seconds).min(length - at);
-            faults.push(Fault { at, kind, name: name.to_owned(), target, from: None, by, lasts });
+            faults.push(Fault { by, lasts, ..Fault::new(at, kind, name, target) });
         }
     }
 }

@@ -50,9 +50,10 @@ impl Valve {
         Ok(Conn { reader: Box::new(answers.0), writer: Box::new(commands.0) })
     }
 
-    /// A host without power refuses nothing: connections to it hang.
+    /// A host without power refuses nothing: connections to it hang. So do those to a node that is still starting.
     pub(crate) fn accepts(&self, now: &Conditions) -> bool {
-        now.running.contains_key(&self.node) || now.is_dark(self.node)
+        let listens = !self.is_http && now.listening.contains_key(&self.node);
+        listens || now.running.contains_key(&self.node) || now.is_dark(self.node)
     }
 
     pub(crate) fn attach(&self, client: Conn, name: &str) {

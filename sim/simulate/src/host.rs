@@ -14,7 +14,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use bruit_chaos::{Host, Software};
+use bruit_chaos::{Drive, Host, Image, Software};
 use bruit_env::{ALIGNMENT, BoxFut, Entropy, Env, Spawn, WallClock};
 use bruit_machine::{
     crypto,
@@ -30,6 +30,8 @@ use tokio::time::Instant;
 use crate::network::{LOOPBACK, Network};
 
 const DATA: &str = "/data";
+/// A clone has the ports of its original, plus this.
+const CLONE_PORTS: u16 = 10_000;
 /// Every run begins on 1 January 2026.
 const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// Tasks that are polled this often while no time passes will never let it pass.
@@ -132,8 +134,45 @@ impl Host for SimHost {
         Box::pin(async {})
     }
 
-    fn wipe(&mut self) -> io::Result<()> {
-        self.disk.replace();
+    fn drive(&self) -> Box<dyn Drive> {
+        Box::new(Directory(self.disk.clone()))
+    }
+
+    fn another(&self, config: &mut Config) -> io::Result<Box<dyn Host>> {
+        let mesh = &mut config.mesh;
+        let addresses = [&mut config.tcp_address, &mut mesh.mesh_address];
+        for address in addresses.into_iter().chain(&mut config.http_address).chain(&mut mesh.gossip_address) {
+            address.set_port(address.port() + CLONE_PORTS);
+        }
+        let name = format!("the clone of {}", self.name);
+        Ok(Box::new(Self::new(&self.world, &name, self.dice.fork(1), None)))
+    }
+}
+
+/// The data directory on a disk.
+struct Directory(SimDisk);
+
+impl Drive for Directory {
+    fn names(&self) -> io::Result<Vec<String>> {
+        let files = self.0.files();
+        let names = files.iter().filter_map(|(path, _)| path.strip_prefix(DATA).ok()?.to_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.0.content(&Path::new(DATA).join(name)).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn flip(&self, name: &str, offset: usize, bit: u8) -> io::Result<()> {
+        let exists = self.0.flip_at(&Path::new(DATA).join(name), offset, bit);
+        if exists { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    fn replace(&self, image: &Image) -> io::Result<()> {
+        self.0.replace();
+        for (name, content) in image {
+            self.0.put(&Path::new(DATA).join(name), content);
+        }
         Ok(())
     }
 }

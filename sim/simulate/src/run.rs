@@ -78,7 +78,7 @@ pub(crate) fn run_with(
             (report.findings, report.failed) = (vec![trouble.describe(&report, test.is_some())], vec!["run"]);
         }
         let (used, node) = guard.fullest;
-        report.set_fullest_disk(&plan.nodes[node].0, used * plan.disk_scale(), plan.disk);
+        report.set_fullest_disk(&plan.nodes[node].0, used * plan.disk_scale(), plan.disk_of(node));
         if plan.messages() > RATE_MAX * plan.nodes.len() as u64 * plan.length.as_secs().max(1) {
             report.notes.push("CPU is not simulated, and a node may not manage this rate: bruit help sizing".to_owned());
         }
@@ -95,7 +95,7 @@ async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, V
             world,
             &config.hostname,
             dice.fork(position.into()),
-            plan.disk.map(|size| size / scale),
+            plan.disk_of(disks.len()).map(|size| size / scale),
         );
         disks.push(host.disk.clone());
         nemesis.add(place(config, position, scale), Box::new(host)).await?;

@@ -1,5 +1,6 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
+mod nodes;
 mod rate;
 mod reader;
 mod scale;
@@ -36,10 +37,14 @@ pub struct Plan {
     pub config: Config,
     /// The size of each simulated disk.
     pub disk: Option<u64>,
+    /// What differs on some nodes, by position.
+    own: BTreeMap<usize, nodes::Own>,
     /// How long a sync takes, and a packet from one zone to another.
     pub(crate) sync: Duration,
     pub(crate) distance: Duration,
     pub(crate) mode: Mode,
+    /// The topics that exist from the start.
+    pub(crate) topics: Vec<String>,
     /// The channels that exist from the start, as `topic/channel`.
     pub channels: Vec<String>,
     /// The requests that create its policies, topics and channels.
@@ -104,15 +109,11 @@ impl Consumer {
 }
 
 impl Plan {
-    /// The settings of each node, without addresses and paths.
-    pub fn configs(&self) -> impl Iterator<Item = Config> {
-        let nodes = self.nodes.iter().cloned();
-        nodes.map(|(hostname, topology_zone)| Config { hostname, topology_zone, ..self.config.clone() })
-    }
-
-    /// Whether the plan destroys a data directory.
+    /// Whether the plan destroys a data directory, or some of what is in it.
     pub fn destroys_data(&self) -> bool {
-        self.faults.iter().any(|fault| fault.kind == Kind::Destroy)
+        let harms =
+            |kind: Kind| kind.harms_disk() || matches!(kind, Kind::Clone | Kind::Empty | Kind::Delete);
+        self.faults.iter().any(|fault| harms(fault.kind))
     }
 
     /// Whether the plan brings consumers of its own.
@@ -136,9 +137,10 @@ impl Plan {
         each.fold(0, u64::saturating_add) / self.bundle()
     }
 
-    /// The same plan with exactly these faults.
+    /// The same plan with exactly these faults, except for restores that have lost their backup.
     #[must_use]
     pub fn with_faults(&self, faults: Vec<Fault>) -> Self {
+        let faults = faults.iter().filter(|fault| !fault.lacks_backup(&faults)).cloned().collect();
         Self { faults, random: None, ..self.clone() }
     }
 

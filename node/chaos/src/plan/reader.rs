@@ -1,5 +1,8 @@
 //! Reads a plan's file, and finds all that is wrong with it.
 
+mod faults;
+mod own;
+
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration};
 
 use bruit_access::http_client::escaped;
@@ -11,9 +14,9 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use super::{Consumer, Intensity, KEYS, Mode, Plan, Producer, rate, settings};
+use super::{Consumer, KEYS, Mode, Plan, Producer, rate, settings};
 use crate::{
-    fault::{Fault, Target, time, unknown},
+    fault::{Target, time, unknown},
     figure::Figure,
 };
 
@@ -90,7 +93,9 @@ impl<'a> Reader<'a> {
         self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
         self.nodes(part("nodes"));
         self.hosts(part("hosts"));
+        self.own_hosts(part("hosts"));
         self.settings(part("settings"));
+        self.own_settings(part("settings"));
         // Some policies are about the beginning of a channel, so they come first.
         self.policies(part("policies"));
         let topics = self.table(part("topics"), "");
@@ -101,7 +106,7 @@ impl<'a> Reader<'a> {
         for (name, consumer) in self.table(part("consumers"), "") {
             self.consumer(name, consumer);
         }
-        part("faults").into_iter().flat_map(items).for_each(|fault| self.fault(fault));
+        self.faults(part("faults").map_or(&[], items));
         self.expectations(part("expect"));
         if self.plan.is_simulated() {
             self.check_load(part("producers").unwrap_or(root), part("consumers").unwrap_or(root));
@@ -157,7 +162,7 @@ impl<'a> Reader<'a> {
     }
 
     fn hosts(&mut self, table: Option<&'a Value<'a>>) {
-        let table = self.table(table, "disk sync distance");
+        let table = self.shared(table, "disk sync distance");
         let size = |text: &str| parse_size(text).map_err(|_| "write a size, such as 20GiB".to_owned());
         let brief = |text: &str| {
             let time = time(text).ok().filter(|time| *time <= Duration::from_secs(1));
@@ -233,7 +238,7 @@ impl<'a> Reader<'a> {
     }
 
     fn settings(&mut self, table: Option<&'a Value<'a>>) {
-        let settings = self.table(table, "");
+        let settings = self.shared(table, "");
         let texts = settings.iter().map(|(name, value)| (name.replace('-', "_"), self.text_of(value)));
         let problems = match settings::resolve(&texts.collect(), self.plan.is_simulated()) {
             Ok(config) => {
@@ -255,6 +260,7 @@ impl<'a> Reader<'a> {
             self.complain(value, format!("{topic:?} is not a valid name"));
         }
         let table = self.table(Some(value), "channels paused paused_channels");
+        self.plan.topics.push(topic.to_owned());
         let query = format!("topic={}", escaped(topic));
         self.plan.setup.push(format!("/topic/create?{query}"));
         let switch = |text: &str| text.parse().map_err(|_| "write true or false".to_owned());
@@ -333,33 +339,6 @@ impl<'a> Reader<'a> {
             ..usual
         };
         self.plan.consumers.push(consumer);
-    }
-
-    fn fault(&mut self, value: &'a Value<'a>) {
-        let (text, plan) = (self.text_of(value), &mut self.plan);
-        let parsed = match text {
-            "mild" => return plan.random = Some(Intensity::Mild),
-            "rough" => return plan.random = Some(Intensity::Rough),
-            _ if plan.faults.len() == FAULTS_MAX => Err(format!("a plan has at most {FAULTS_MAX} faults")),
-            _ => Fault::parse(text, &self.names, plan.length),
-        };
-        let can_stop_consumers = plan.mode == Mode::Test || plan.has_consumers();
-        let checked =
-            parsed.and_then(|fault| match plan.faults.iter().find(|other| fault.clashes_with(other)) {
-                Some(other) => Err(format!("it overlaps with \"{other}\"")),
-                None if fault.kind.stops()
-                    && matches!(fault.target, Target::Consumers(_))
-                    && !can_stop_consumers =>
-                {
-                    Err("only the plan's own [consumers] can be stopped, and your program as `program`"
-                        .to_owned())
-                }
-                None => Ok(fault),
-            });
-        match checked {
-            Ok(fault) => plan.faults.push(fault),
-            Err(problem) => self.complain(value, format!("{text:?}: {problem}")),
-        }
     }
 
     /// Make `name` stand for `target` in faults.

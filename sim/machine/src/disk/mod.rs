@@ -10,6 +10,7 @@ mod fault;
 mod inode;
 mod mount;
 mod names;
+mod outside;
 #[cfg(test)]
 mod tests;
 

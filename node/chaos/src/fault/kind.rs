@@ -1,0 +1,92 @@
+//! The kinds of faults, and what each has in common with others. Pure.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Restart,
+    Kill,
+    PowerOff,
+    Destroy,
+    Partition,
+    Disconnect,
+    Delay,
+    SlowDisk,
+    FillDisk,
+    FailDisk,
+    HangDisk,
+    Damage,
+    Stall,
+    Clock,
+    Drain,
+    Add,
+    Backup,
+    Restore,
+    Clone,
+    Replay,
+    Empty,
+    Delete,
+}
+
+pub(super) const KINDS: [(&str, Kind); 22] = [
+    ("restart", Kind::Restart),
+    ("kill", Kind::Kill),
+    ("power-off", Kind::PowerOff),
+    ("destroy", Kind::Destroy),
+    ("partition", Kind::Partition),
+    ("disconnect", Kind::Disconnect),
+    ("delay", Kind::Delay),
+    ("slow-disk", Kind::SlowDisk),
+    ("fill-disk", Kind::FillDisk),
+    ("fail-disk", Kind::FailDisk),
+    ("hang-disk", Kind::HangDisk),
+    ("damage", Kind::Damage),
+    ("stall", Kind::Stall),
+    ("clock", Kind::Clock),
+    ("drain", Kind::Drain),
+    ("add", Kind::Add),
+    ("backup", Kind::Backup),
+    ("restore", Kind::Restore),
+    ("clone", Kind::Clone),
+    ("replay", Kind::Replay),
+    ("empty", Kind::Empty),
+    ("delete", Kind::Delete),
+];
+
+impl Kind {
+    /// Whether the fault ends a process.
+    pub(crate) const fn stops(self) -> bool {
+        matches!(
+            self,
+            Self::Restart | Self::Kill | Self::PowerOff | Self::Destroy | Self::Drain | Self::Restore
+        )
+    }
+
+    pub(crate) const fn slows(self) -> bool {
+        matches!(self, Self::Delay | Self::SlowDisk)
+    }
+
+    /// Whether a node loses some or all of what is on its disk.
+    pub(crate) const fn harms_disk(self) -> bool {
+        matches!(self, Self::Destroy | Self::Restore | Self::Damage | Self::Drain)
+    }
+
+    /// Whether the fault is a request about a topic or a channel.
+    pub(crate) const fn is_of_queues(self) -> bool {
+        matches!(self, Self::Replay | Self::Empty | Self::Delete)
+    }
+
+    /// Whether the fault is over at once, unless it says otherwise.
+    pub(super) const fn is_brief(self) -> bool {
+        matches!(self, Self::Restart | Self::Kill | Self::Restore | Self::Delete) || !self.takes_for()
+    }
+
+    pub(super) const fn takes_for(self) -> bool {
+        !matches!(
+            self,
+            Self::Disconnect | Self::Damage | Self::Add | Self::Backup | Self::Replay | Self::Empty
+        )
+    }
+
+    pub(super) const fn takes_by(self) -> bool {
+        self.slows() || matches!(self, Self::Clock)
+    }
+}

@@ -1,0 +1,239 @@
+//! One fault from beginning to end: it waits for its turn, is put on the board, and is recorded when it is over.
+
+use std::{fmt::Display, time::Duration};
+
+use anyhow::Result;
+use bruit_env::exit::Exiting;
+use bruit_wire::human::counted;
+use rand::{SeedableRng, rngs::StdRng};
+use tokio::{
+    select,
+    sync::MutexGuard,
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::Nemesis;
+use crate::{
+    board::Cut,
+    fault::{Fault, Kind, Target},
+    host::Node,
+    program::Program,
+    report::clock,
+};
+
+/// Every fault stays on the board for this long, so that those whom it hits see it.
+const MOMENT: Duration = Duration::from_millis(2);
+
+/// What all faults of a run have to know.
+pub(super) struct Stage<'a> {
+    pub(super) program: Option<&'a Program>,
+    pub(super) cut_short: &'a Exiting,
+    pub(super) tell: fn(&str),
+    pub(super) began: Instant,
+    /// When the plan ends.
+    pub(super) end: Instant,
+}
+
+/// A fault whose time has come.
+pub(super) struct Strike<'a> {
+    pub(super) stage: &'a Stage<'a>,
+    /// Its index in the schedule.
+    pub(super) position: usize,
+    pub(super) fault: Fault,
+}
+
+/// The nodes that a fault is going to stop. No other fault stops or starts them while it has them.
+pub(super) type Held<'a> = Vec<MutexGuard<'a, Node>>;
+
+/// Why a fault does not happen.
+pub(super) type Skipped = String;
+
+impl Stage<'_> {
+    /// Wait for `work`, unless the plan ends first.
+    pub(super) async fn within_plan<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        select! {
+            biased;
+            () = self.cut_short.told() => None,
+            done = timeout_at(self.end, work) => done.ok(),
+        }
+    }
+}
+
+impl Strike<'_> {
+    /// Make the fault begin now, because it has had to wait.
+    fn postpone(&mut self, now_ms: u64) -> Result<(), Skipped> {
+        let (at, length) = (Duration::from_millis(now_ms), self.stage.end - self.stage.began);
+        if at >= length {
+            return Err("the plan has ended".to_owned());
+        }
+        self.fault.at = self.fault.at.max(at);
+        self.fault.lasts = self.fault.lasts.min(length - self.fault.at);
+        Ok(())
+    }
+}
+
+impl Nemesis {
+    /// Carry out a fault at its time, or say why not.
+    pub(super) async fn carry_out(&self, mut strike: Strike<'_>) -> Result<()> {
+        let stage = strike.stage;
+        if timeout_at(stage.began + strike.fault.at, stage.cut_short.told()).await.is_ok() {
+            return Ok(());
+        }
+        let held = match self.await_turn(&mut strike).await {
+            Ok(held) => held,
+            Err(why) => {
+                self.mention(stage, format_args!("{} is skipped: {why}", strike.fault));
+                return Ok(());
+            }
+        };
+
+        let harm = strike.fault.kind.harms_disk().then(|| self.safety.harm());
+        self.post(&strike);
+        self.inflict(&strike, held).await?;
+        self.lift(&strike);
+        drop(harm);
+
+        let now = self.board.clock();
+        self.board.ledger.lock().faults.insert(strike.position, (strike.fault, now));
+        Ok(())
+    }
+
+    /// Wait until the fault can strike.
+    async fn await_turn(&self, strike: &mut Strike<'_>) -> Result<Held<'_>, Skipped> {
+        let held = if strike.fault.when_safe {
+            let held = self.await_safety(strike).await?;
+            strike.postpone(self.board.clock())?;
+            held
+        } else if let Some(held) = self.try_hold(&strike.fault) {
+            held
+        } else {
+            let held = strike.stage.within_plan(self.hold(&strike.fault)).await;
+            let held = held.ok_or("another fault has kept the node down until the plan ended")?;
+            strike.postpone(self.board.clock())?;
+            held
+        };
+        self.check(&strike.fault)?;
+        Ok(held)
+    }
+
+    /// The nodes that a fault stops at its beginning, in ascending order, so that two faults never wait for each other.
+    fn stopped_by(&self, fault: &Fault) -> Vec<usize> {
+        let mut nodes = self.present(fault);
+        match fault.kind {
+            Kind::Restart => nodes.truncate(1),
+            kind if kind == Kind::Drain || !kind.stops() => nodes.clear(),
+            _ => {}
+        }
+        nodes
+    }
+
+    /// The nodes of a fault, without those that have yet to be added.
+    pub(super) fn present(&self, fault: &Fault) -> Vec<usize> {
+        let now = self.board.now.lock();
+        fault.nodes().iter().copied().filter(|node| !now.absent.contains(node)).collect()
+    }
+
+    pub(super) fn try_hold(&self, fault: &Fault) -> Option<Held<'_>> {
+        self.stopped_by(fault).into_iter().map(|node| self.nodes[node].try_lock().ok()).collect()
+    }
+
+    async fn hold(&self, fault: &Fault) -> Held<'_> {
+        let mut held = Vec::new();
+        for node in self.stopped_by(fault) {
+            held.push(self.nodes[node].lock().await);
+        }
+        held
+    }
+
+    /// Whether a fault has what it needs.
+    fn check(&self, fault: &Fault) -> Result<(), Skipped> {
+        let needs_node =
+            fault.kind.stops() || matches!(fault.kind, Kind::Backup | Kind::Clone | Kind::Damage);
+        if needs_node && !fault.nodes().is_empty() && self.present(fault).is_empty() {
+            return Err(format!("{} has not been added yet", fault.name));
+        }
+        match fault.kind {
+            Kind::Drain => self.check_drain(fault),
+            Kind::Backup | Kind::Restore | Kind::Clone | Kind::Damage => self.check_disks(fault),
+            kind if kind.is_of_queues() => self.node_to_ask(fault).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Put a fault on the board, and tell of it.
+    fn post(&self, Strike { stage, position, fault }: &Strike<'_>) {
+        let [at, end] = [fault.at, fault.at + fault.lasts].map(|time| time.as_millis() as u64);
+        self.board.ledger.lock().faults.insert(*position, (fault.clone(), end));
+        self.board.ledger.lock().note(at, fault.to_string());
+        let met = self.board.change(|now| {
+            now.faults.insert(*position, fault.clone());
+            let mut hit = 0;
+            for client in now.clients.values_mut().filter(|client| client.is_hit_by(fault)) {
+                if fault.kind == Kind::Disconnect {
+                    client.cut = Some(if hit % 2 == 0 { Cut::AtFin } else { Cut::AtDelivery });
+                }
+                hit += 1;
+            }
+            let whom = match (hit, &fault.target) {
+                (_, Target::Program) => String::new(),
+                (0, _) => return ": met nobody".to_owned(),
+                _ => format!(": {}", counted(hit, "connection")),
+            };
+            now.met.insert(*position);
+            format!("{whom}\n      {}", fault.advice())
+        });
+        (stage.tell)(&format!("{}  {fault}{met}", clock(at)));
+    }
+
+    async fn inflict(&self, strike: &Strike<'_>, held: Held<'_>) -> Result<()> {
+        let fault = &strike.fault;
+        if let Some(program) = strike.stage.program.filter(|_| fault.target == Target::Program) {
+            if fault.kind == Kind::Restart {
+                program.terminate().await;
+            }
+            program.kill();
+            self.endure(strike).await;
+            return program.start();
+        }
+        match (fault.kind, &fault.target) {
+            (_, Target::Queue(queue)) => self.operate(strike, queue).await,
+            (Kind::Restart, Target::Nodes(_)) => self.restart_in_turn(strike, held).await?,
+            (Kind::Drain, _) => self.drain(strike).await?,
+            (Kind::Add, _) => self.join(strike).await?,
+            (Kind::Backup, _) => self.back_up(fault)?,
+            (Kind::Clone, _) => self.run_clones(strike).await?,
+            (Kind::Damage, _) => self.damage(strike)?,
+            (kind, Target::Nodes(_)) if kind.stops() => self.outage(held, kind, self.endure(strike)).await?,
+            _ => self.endure(strike).await,
+        }
+        Ok(())
+    }
+
+    /// Wait for as long as a fault lasts, and take it off the board.
+    pub(super) async fn endure(&self, strike: &Strike<'_>) {
+        let _ = timeout(strike.fault.lasts.max(MOMENT), strike.stage.cut_short.told()).await;
+        self.lift(strike);
+    }
+
+    fn lift(&self, strike: &Strike<'_>) {
+        if self.board.now.lock().faults.contains_key(&strike.position) {
+            self.board.change(|now| now.faults.remove(&strike.position));
+        }
+    }
+
+    /// Record an event, and tell of it.
+    pub(super) fn mention(&self, stage: &Stage<'_>, text: impl Display) {
+        let now = self.board.clock();
+        self.board.ledger.lock().note(now, text.to_string());
+        (stage.tell)(&format!("{}  {text}", clock(now)));
+    }
+
+    /// The choices of one fault. They stay the same when other faults are left out.
+    pub(super) fn dice(&self, fault: &Fault) -> StdRng {
+        StdRng::seed_from_u64(self.seed.rotate_left(32) ^ fault.at.as_millis() as u64)
+    }
+
+    pub(super) fn name_of(&self, node: usize) -> &str {
+        &self.board.plan.nodes[node].0
+    }
+}

@@ -1,0 +1,23 @@
+//! What an operator has asked the mesh to do with its topics and channels. Pure.
+
+/// One request to a node, for the whole mesh. Times are milliseconds since the plan began.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Operation {
+    pub(crate) verb: Verb,
+    pub(crate) topic: String,
+    /// `None` if the request is about the topic itself.
+    pub(crate) channel: Option<String>,
+    /// The position of the node that was asked.
+    pub(crate) node: usize,
+    pub(crate) sent: u64,
+    /// `None` if no success was seen. The request may have taken effect all the same.
+    pub(crate) answered: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Create,
+    Delete,
+    Empty,
+    Replay,
+}

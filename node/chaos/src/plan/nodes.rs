@@ -1,0 +1,53 @@
+//! What sets one node of a plan apart from the others.
+
+use bruit_node::Config;
+
+use super::Plan;
+use crate::fault::{Fault, Kind, Target};
+
+/// What `[settings.NAME]` and `[hosts.NAME]` say of a node.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Own {
+    /// All its settings, if any of them differs.
+    pub(super) config: Option<Config>,
+    pub(super) disk: Option<u64>,
+}
+
+impl Plan {
+    /// The settings of each node, without addresses and paths.
+    pub fn configs(&self) -> impl Iterator<Item = Config> {
+        self.nodes.iter().cloned().enumerate().map(|(node, (hostname, topology_zone))| Config {
+            hostname,
+            topology_zone,
+            ..self.config_of(node).clone()
+        })
+    }
+
+    /// The settings of the node at a position, without its name and zone.
+    pub(crate) fn config_of(&self, node: usize) -> &Config {
+        self.own.get(&node).and_then(|own| own.config.as_ref()).unwrap_or(&self.config)
+    }
+
+    /// The size of the simulated disk of the node at a position.
+    pub fn disk_of(&self, node: usize) -> Option<u64> {
+        self.own.get(&node).and_then(|own| own.disk).or(self.disk)
+    }
+
+    /// Whether a node runs only once a fault has added it.
+    pub(crate) fn adds(&self, node: usize) -> bool {
+        self.may_hit(node, Kind::Add)
+    }
+
+    /// Whether a fault of this kind may hit a node. `mild` and `rough` are not looked at.
+    pub(crate) fn may_hit(&self, node: usize, kind: Kind) -> bool {
+        let hits = |fault: &Fault| fault.target == Target::AnyNode || fault.nodes().contains(&node);
+        self.faults.iter().any(|fault| fault.kind == kind && hits(fault))
+    }
+
+    /// How many replicas a node can have before the first fault.
+    pub(crate) fn first_replicas(&self, node: usize) -> usize {
+        let holds =
+            |other: &usize| *other != node && !self.adds(*other) && self.config_of(*other).copies.hold;
+        (0..self.nodes.len()).filter(holds).count().min(self.config_of(node).copies.others())
+    }
+}
