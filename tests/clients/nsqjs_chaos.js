@@ -4,16 +4,20 @@ const { Reader } = require('nsqjs')
 
 const bug = process.argv[2]
 const log = process.env.CHAOS_DONE_FILE
-const charged = new Set(fs.readFileSync(log, 'utf8').split(/\s/))
+// The log is its database too: each line ends in the number of an order.
+const charged = new Set(fs.readFileSync(log, 'utf8').split('\n').map((line) => line.split(' ')[2]))
 
-function charge ({ id }) {
-  if (bug === 'twice' || !charged.has(id)) fs.appendFileSync(log, `orders/billing ${id}\n`)
-  charged.add(id)
+function charge (message) {
+  const order = String(message.json().number)
+  if (bug === 'twice' || !charged.has(order)) fs.appendFileSync(log, `orders/billing ${message.id} ${order}\n`)
+  charged.add(order)
 }
 
 const reader = new Reader('orders', 'billing', {
   nsqdTCPAddresses: [process.env.NSQD_TCP_ADDRESS],
   maxInFlight: 25,
+  heartbeatInterval: 5,
+  idleTimeout: 11,
   lookupdPollInterval: bug === 'once' ? 3600 : 1,
   lookupdPollJitter: 0.0001
 })

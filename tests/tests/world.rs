@@ -52,6 +52,16 @@ fn chaos_catches_broken_consumers_and_plans() {
 }
 
 #[test]
+fn chaos_names_what_a_consumer_does_wrong() {
+    python(&["chaos.py", "Conduct"]);
+}
+
+#[test]
+fn chaos_raises_no_false_alarm() {
+    python(&["chaos.py", "Allowed"]);
+}
+
+#[test]
 fn plans_are_exported_simulated_and_shrunk() {
     python(&["simulate.py"]);
 }

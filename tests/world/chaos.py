@@ -2,14 +2,32 @@
 
 import json
 import re
+import sys
 import unittest
 
 from harness import BRUIT, LIBRARIES, ROOT, Case
 
 MANUAL = (ROOT / "node/manual/testing.md").read_text()
-ORDERS, EVERYTHING = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
+ORDERS, KILL_PROGRAM, *_, EVERYTHING = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
+KILLING = ORDERS.replace('faults = "rough"', KILL_PROGRAM)
 PYNSQ = ["--", LIBRARIES / "py/bin/python", "-c", re.search(r"```python\n(.*?)```", MANUAL, re.S)[1]]
 NSQJS = ["--", "node", ROOT / "tests/clients/nsqjs_chaos.js"]
+# What the report has to say about each bug of worker.py.
+SYMPTOMS = {
+    "forgets": "worked on twice, such as",
+    "skips": "finished without the work being done, such as",
+    "idles": "opened CHAOS_DONE_FILE and wrote nothing",
+    "no-timeout": "is still connected to n1, which lost power",
+    "by-id": "worked on twice under two ids.*A retried publish",
+    "gives-up": "has not come back since its connection to n1 ended",
+    "deaf": "does not answer heartbeats",
+    "one-recv": "hung up in the middle of",
+    "early": "finished without the work being done, such as",
+}
+
+
+def worker(kind, heartbeat=2):
+    return ["--", sys.executable, "-B", ROOT / "tests/world/worker.py", kind, str(heartbeat)]
 
 
 def orders(length, *faults, more='settle = "60s"'):
@@ -86,4 +104,52 @@ class Broken(Chaos):
         self.assertIn("leave out --data-path", self.play('faults = "destroy n1"', "--data-path=mine", code=2))
 
 
-unittest.main()
+class Conduct(Chaos):
+    def catches(self, bug, plan, heartbeat=2):
+        self.assertRegex(self.play(plan, *worker(bug, heartbeat), code=5), SYMPTOMS[bug])
+
+    def test_a_consumer_that_does_no_work_is_told_from_one_that_keeps_no_log(self):
+        plan = orders("2s", "1s delay n1 by 5ms")
+        self.catches("idles", plan)
+        quiet = ["--", "env", "CHAOS_DONE_FILE=/dev/null", *worker("correct")[1:]]
+        self.assertIn("the work was not checked", self.play(plan, *quiet))
+
+    def test_a_retried_publish_is_the_same_work(self):
+        plan = orders("4s", *(f"{at}s disconnect producers" for at in (1, 2, 3)))
+        self.catches("by-id", plan)
+
+    def test_a_consumer_that_stays_with_a_dead_host_is_named(self):
+        # Between two orders it has no FIN to send, which would be answered with a reset.
+        plan = orders("5s", "3s power-off n1 for 1s", more='settle = "1s"').replace('"50/s"', '"1/2s"')
+        self.catches("no-timeout", plan, heartbeat=0)
+
+    def test_a_consumer_that_never_comes_back_is_named(self):
+        self.catches("gives-up", orders("5s", "2s kill n1 for 2s", more='settle = "1s"'))
+
+    def test_a_consumer_that_ignores_heartbeats_is_named_although_it_was_never_idle(self):
+        self.catches("deaf", orders("2s", "1s delay n1 by 5ms", more='settings.client_timeout = "8s"'), heartbeat=0)
+
+    def test_frames_arrive_in_pieces(self):
+        self.catches("one-recv", orders("10s", "1s delay n1 by 5ms for 1s"))
+
+
+class Allowed(Chaos):
+    def test_work_that_says_it_is_idempotent_may_be_repeated(self):
+        self.play(orders("4s", "1s disconnect billing", "2s disconnect producers"), *worker("idempotent"))
+        self.assertGreater(self.report()["repeated"], 0)
+
+    def test_a_consumer_has_two_heartbeats_to_notice_a_dead_host_before_its_time_to_settle_begins(self):
+        plan = orders("5s", "3s power-off n1 for 1s", more='settle = "5s"').replace('"50/s"', '"1/2s"')
+        self.assertIn("to notice that its node has lost power", self.play(plan, *worker("correct", 6)))
+
+    def test_a_keep_alive_probe_finds_a_dead_host(self):
+        plan = orders("5s", "3s power-off n1 for 1s").replace('"50/s"', '"1/2s"')
+        self.play(plan, *worker("keep-alive", 0))
+
+    def test_the_plans_consumers_may_share_the_programs_channel(self):
+        plan = orders("2s", "1s delay n1 by 5ms") + '[consumers.billing]\nchannel = "orders/billing"\n'
+        self.play(plan, *worker("correct"))
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
+    conduct::Manner,
     fault::{Fault, Kind, Target},
     ledger::Ledger,
     plan::{Plan, topic_of},
@@ -71,6 +72,7 @@ pub(crate) struct Client {
     pub(crate) publishes: BTreeSet<String>,
     /// The moment for which a `disconnect` is waiting to close it.
     pub(crate) cut: Option<Cut>,
+    pub(crate) manner: Manner,
 }
 
 /// The two worst moments for a consumer to lose its connection.

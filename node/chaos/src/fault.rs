@@ -218,8 +218,11 @@ impl Fault {
                 "Both sides may deliver a message. Make doing the work twice harmless."
             }
             (Kind::Partition, _) => "Messages time out and are delivered again. Ignore E_FIN_FAILED.",
+            (Kind::Disconnect, Target::Producers(_)) => {
+                "An OK is lost. Publish again: the message then comes twice, under two ids."
+            }
             (Kind::Disconnect, _) => {
-                "Messages that were just finished come again. Remember what is done, by id."
+                "Messages that were just finished come again. Remember what is done, by a key in the body."
             }
             (Kind::Delay, _) => "Raise RDY, and wait longer than a round trip.",
             (Kind::SlowDisk, _) => "OK is late. Allow 5 s for a publish.",

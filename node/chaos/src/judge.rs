@@ -1,5 +1,6 @@
 //! Turns the ledger into figures and findings. Pure.
 
+mod conduct;
 mod copies;
 mod work;
 
@@ -9,7 +10,7 @@ use bruit_wire::human::{counted, grouped};
 
 use crate::{
     figure::Figure,
-    ledger::{Backlog, Delivered, Event, Ledger, Messages},
+    ledger::{Backlog, Delivered, Event, Ledger},
     loss::{self, Loss},
     plan::Plan,
     report::{ChannelReport, Report, Series},
@@ -60,14 +61,8 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
     }
     report.judge_copies(&run);
     report.events.sort_by_key(|event| event.at_ms);
-    let mut logged: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for line in done.lines().filter(|line| !line.trim().is_empty()) {
-        let (queue, id) = line.split_once(' ').unwrap_or(("", line));
-        logged.entry(queue).or_default().push(id.trim());
-    }
-    for (queue, ids) in logged {
-        report.judge_work(queue, &ids, ledger.channels.get(queue).unwrap_or(&Messages::new()));
-    }
+    report.judge_conduct(&run);
+    report.judge_work(&run, done);
     report.judge_figures(plan);
     report.verdict = verdict(&report, ledger);
     report

@@ -11,6 +11,7 @@ use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
 use crate::{
+    conduct::Conduct,
     fault::{Fault, Kind},
     operations::Operation,
     plan::topic_of,
@@ -51,6 +52,7 @@ pub(crate) struct Ledger {
     pub(crate) outages: Vec<Outage>,
     /// The requests about topics and channels, in the order in which they were sent.
     pub(crate) operations: Vec<Operation>,
+    pub(crate) conduct: Conduct,
     pub(crate) events: Vec<Event>,
     /// Times, and how many unfinished messages were on one disk only.
     pub(crate) on_one_disk: Vec<(u64, u64)>,

@@ -11,12 +11,17 @@
 //! [`leftovers`] on the nodes. [`judge`] turns all that into a [`report`], with a timeline ([`story`]) for notable messages,
 //! and [`render`] writes it out.
 //!
-//! **Invariants:** faults affect only what this process started. During a run, only [`real`] and [`program`] touch
-//! the operating system.
+//! A connection's [`passage`] through the valve also notes the [`conduct`] of its consumer, and the [`examiner`] completes
+//! that once the faults are over.
+//!
+//! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`] and [`program`]
+//! touch the operating system.
 
 mod board;
+mod conduct;
 mod damage;
 mod drive;
+mod examiner;
 mod fault;
 mod faulty;
 mod figure;
@@ -31,6 +36,7 @@ pub mod loss;
 mod nemesis;
 mod observer;
 mod operations;
+mod passage;
 mod plan;
 mod process;
 mod program;
@@ -40,6 +46,7 @@ mod report;
 #[cfg(test)]
 mod scene;
 mod schedule;
+mod socket;
 mod story;
 mod tap;
 mod valve;
@@ -47,6 +54,7 @@ mod waits;
 
 pub use self::{
     drive::{Drive, Image},
+    examiner::Examiner,
     fault::Fault,
     host::{Host, Software},
     link::pipe,

@@ -32,6 +32,7 @@ use self::{
 };
 use crate::{
     board::{Addresses, Board},
+    examiner::Examiner,
     fault::{Kind, Target},
     host::{Host, Node},
     judge,
@@ -167,7 +168,13 @@ impl Nemesis {
     pub async fn settle(&self, cut_short: &Exiting) -> Result<()> {
         let now = self.board.clock();
         self.board.ledger.lock().ended = Some(now);
+        self.examiner().wait_for_stranded(cut_short).await;
         Observer::new(&self.board).settle(cut_short).await
+    }
+
+    /// What looks at the consumers once the faults are over.
+    pub fn examiner(&self) -> Examiner<'_> {
+        Examiner::new(&self.board)
     }
 
     /// Judge the run. `done` is the program's log of its work.

@@ -5,6 +5,7 @@ use std::{
     fs::{self, OpenOptions},
     io,
     net::{Ipv4Addr, SocketAddr},
+    os::fd::AsFd,
     os::unix::fs::FileExt,
     path::PathBuf,
     sync::Arc,
@@ -27,10 +28,12 @@ use tokio::{
 };
 
 use crate::{
+    conduct::OUTSIDER,
     drive::{Drive, Image},
     host::{Host, Software},
     nemesis::Nemesis,
     plan::Plan,
+    socket::Socket,
     valve::Valve,
 };
 
@@ -197,10 +200,13 @@ fn serve(valve: Valve, port: u16) -> io::Result<SocketAddr> {
 async fn accept(valve: &Valve, address: SocketAddr) -> io::Result<()> {
     let listener = bind(address)?.listen(1024)?;
     loop {
-        let (stream, _) = listener.accept().await?;
+        let (stream, client) = listener.accept().await?;
         stream.set_nodelay(true)?;
-        let (reader, writer) = stream.into_split();
-        valve.attach(Conn { reader: Box::new(reader), writer: Box::new(writer) }, "a client");
+        let handle = stream.as_fd().try_clone_to_owned()?;
+        let socket = Socket { handle, client_port: client.port(), valve_port: address.port() };
+        // The halves of `into_split` would close the stream in order, where a reset is wanted.
+        let (reader, writer) = tokio::io::split(stream);
+        valve.attach(Conn { reader: Box::new(reader), writer: Box::new(writer) }, OUTSIDER, Some(socket));
     }
 }
 

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use crate::{
     fault::{Fault, Kind, Target},
-    plan::{Intensity, Plan},
+    plan::{Intensity, Mode, Plan},
 };
 
 /// Kinds of faults, and whether each hits the consumers instead of a node. `mild` draws from the first three.
@@ -22,6 +22,9 @@ const DECK: [(Kind, bool); 9] = [
     (Kind::FillDisk, false),
 ];
 
+/// This many faults of `rough` fit into a minute, whatever their gaps.
+const WITHIN_A_MINUTE: usize = 7;
+
 impl Plan {
     /// All faults in the order of their times. The same plan and seed give the same ones.
     pub fn schedule(&self, seed: u64) -> Vec<Fault> {
@@ -32,7 +35,14 @@ impl Plan {
 fn faults(plan: &Plan, seed: u64) -> Vec<Fault> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut faults = plan.faults.clone();
-    faults.extend(plan.random.into_iter().flat_map(|intensity| draw(intensity, plan.length, &mut rng)));
+    if let Some(intensity) = plan.random {
+        let mut drawn = draw(intensity, plan.length, &mut rng);
+        aim_at_first_node(plan, intensity, &mut drawn);
+        if intensity == Intensity::Rough {
+            drawn.extend(lost_answers(plan, &drawn));
+        }
+        faults.extend(drawn);
+    }
     faults.sort_by_key(|fault| fault.at);
     for index in 0..faults.len() {
         if faults[index].target == Target::AnyNode {
@@ -55,6 +65,39 @@ fn faults(plan: &Plan, seed: u64) -> Vec<Fault> {
     faults
 }
 
+/// A program is given the first node, so that one suffers the first of each fault that ends a connection.
+fn aim_at_first_node(plan: &Plan, intensity: Intensity, drawn: &mut [Fault]) {
+    let kinds: &[Kind] = match intensity {
+        Intensity::Mild => &[Kind::Restart],
+        Intensity::Rough => &[Kind::Kill, Kind::PowerOff],
+    };
+    for kind in kinds {
+        let Some(first) = drawn.iter_mut().find(|fault| fault.kind == *kind) else { continue };
+        let aimed = Fault { name: plan.nodes[0].0.clone(), target: Target::Nodes(vec![0]), ..first.clone() };
+        if !plan.faults.iter().any(|written| aimed.clashes_with(written)) {
+            *first = aimed;
+        }
+    }
+}
+
+/// Disconnect the plan's producers along with the consumers, so that the user's program meets a retried publish.
+fn lost_answers(plan: &Plan, drawn: &[Fault]) -> Vec<Fault> {
+    let is_wanted = matches!(plan.mode, Mode::Real { has_program: true, .. }) && !plan.producers.is_empty();
+    let disconnects = drawn.iter().filter(|fault| is_wanted && fault.kind == Kind::Disconnect);
+    let of_producers = |fault: &Fault| Fault {
+        name: "producers".to_owned(),
+        target: Target::Producers(None),
+        ..fault.clone()
+    };
+    disconnects.map(of_producers).collect()
+}
+
+/// Whether a short run gets the three faults that break most clients, and far enough apart to meet one client each.
+fn is_thorough(deck: &[(Kind, bool)]) -> bool {
+    let is_vital = |(kind, _): &(Kind, bool)| matches!(kind, Kind::Kill | Kind::PowerOff | Kind::Disconnect);
+    !deck.iter().skip(WITHIN_A_MINUTE).any(is_vital) && !deck.windows(2).any(|pair| pair.iter().all(is_vital))
+}
+
 /// Deal from a shuffled deck, so that every kind comes before any comes twice. No fault outlasts two gaps.
 fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> {
     let (kinds, gap) = match intensity {
@@ -65,6 +108,9 @@ fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> 
     loop {
         let mut deck = kinds.to_vec();
         deck.shuffle(rng);
+        while faults.is_empty() && !is_thorough(&deck) {
+            deck.shuffle(rng);
+        }
         for (kind, hits_consumers) in deck {
             at += Duration::from_secs(rng.random_range(gap.clone()));
             if at >= length {
@@ -91,7 +137,6 @@ fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Mode;
 
     fn plan(faults: &str) -> Plan {
         let mode = Mode::Real { nodes: 3, has_program: false };
@@ -112,6 +157,20 @@ mod tests {
                 };
                 assert!(drawn.iter().all(|fault| active(fault.at) <= at_once), "{written:?}");
             }
+        }
+    }
+
+    #[test]
+    fn every_seed_stops_the_first_node_within_a_minute() {
+        for seed in 0..500 {
+            let has = |name, line: &str| {
+                faults(&plan(name), seed).iter().any(|it| it.to_string().starts_with(line))
+            };
+            assert!(
+                ["kill n1", "power-off n1", "disconnect consumers"].iter().all(|line| has("'rough'", line))
+            );
+            let drawn = faults(&plan("['rough', 'kill n1 for 1m']"), seed);
+            assert_eq!(drawn.iter().filter(|it| it.kind.stops() && it.name == "n1").count(), 1);
         }
     }
 

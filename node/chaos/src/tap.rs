@@ -1,6 +1,6 @@
 //! Reads NSQ's protocol as it passes a valve, so that clients need no library of ours.
 
-use std::{collections::VecDeque, mem, sync::Arc};
+use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use bruit_wire::nsq::{
     Command, Decoded, Decoder, Frame, FrameDecoder, FrameType, MAGIC_V2, MessageView, Phase, Rules,
@@ -100,12 +100,21 @@ impl Tap {
                 self.board.ledger.lock().channel(&self.queue);
                 self.awaited.push_back(None);
             }
-            Command::Identify { .. } | Command::Auth { .. } | Command::Close => self.awaited.push_back(None),
+            Command::Identify { body } => {
+                self.describe(|client| client.manner.heartbeat = heartbeat(body));
+                self.awaited.push_back(None);
+            }
+            Command::Auth { .. } => self.awaited.push_back(None),
+            Command::Close => {
+                self.describe(|client| client.manner.is_ready = false);
+                self.awaited.push_back(None);
+            }
+            Command::Ready { count } => self.describe(|client| client.manner.is_ready = count > 0),
             Command::Finish { id } => {
                 let now = self.board.clock();
                 self.board.ledger.lock().finished(&self.queue, id, &self.party, now);
             }
-            Command::Ready { .. } | Command::Requeue { .. } | Command::Touch { .. } | Command::Nop => {}
+            Command::Requeue { .. } | Command::Touch { .. } | Command::Nop => {}
         }
     }
 
@@ -118,6 +127,11 @@ impl Tap {
 
     fn describe(&self, change: impl FnOnce(&mut Client)) {
         self.board.now.lock().clients.entry(self.connection).and_modify(change);
+    }
+
+    /// Whether the node's next byte begins a frame.
+    pub(crate) const fn is_between_frames(&self) -> bool {
+        self.understands && self.from_node.is_empty()
     }
 
     /// Follow what the node sends.
@@ -158,4 +172,11 @@ impl Tap {
             }
         }
     }
+}
+
+/// The heartbeat interval that the body of an IDENTIFY asks for. The node refuses one that is out of range.
+fn heartbeat(identify: &[u8]) -> Option<Duration> {
+    let asked: serde_json::Value = serde_json::from_slice(identify).ok()?;
+    let ms = u32::try_from(asked["heartbeat_interval"].as_u64()?).ok().filter(|ms| *ms > 0)?;
+    Some(Duration::from_millis(ms.into()))
 }

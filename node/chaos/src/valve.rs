@@ -1,24 +1,16 @@
-//! Every connection of a client passes a valve, which holds it back, delays it or ends it as the board says.
+//! Every connection of a client passes a valve, which refuses it or opens a [`Passage`] to its node.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use bruit_env::Conn;
-use parking_lot::Mutex;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex},
-    select,
-    time::sleep,
-};
+use tokio::io::duplex;
 
 use crate::{
-    board::{Board, Client, Conditions, Cut},
-    ledger::Party,
+    board::{Board, Client, Conditions},
     link::CHUNK,
-    tap::Tap,
+    passage::Passage,
+    socket::Socket,
 };
-
-/// How long a `disconnect` waits for its moment.
-const CUT_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Valve {
@@ -46,7 +38,7 @@ impl Valve {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let (commands, answers) = (duplex(CHUNK), duplex(unread_max));
-        valve.attach(Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) }, name);
+        valve.attach(Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) }, name, None);
         Ok(Conn { reader: Box::new(answers.0), writer: Box::new(commands.0) })
     }
 
@@ -56,19 +48,17 @@ impl Valve {
         listens || now.running.contains_key(&self.node) || now.is_dark(self.node)
     }
 
-    pub(crate) fn attach(&self, client: Conn, name: &str) {
-        let (valve, number) = (self.clone(), self.board.change(|now| self.admit(now)));
-        let party = Party { client: name.to_owned(), node: self.board.plan.nodes[self.node].0.clone() };
-        let tap = Mutex::new(Tap::new(Arc::clone(&self.board), number, party, !self.is_http));
-        self.board.spawn(async move {
-            // However it ends, the client sees its connection close.
-            let _ = valve.pass(client, number, &tap).await;
-            valve.board.now.lock().clients.remove(&number);
-        });
+    /// Let a `client` through. One in another process comes with its `socket`.
+    pub(crate) fn attach(&self, client: Conn, name: &str, socket: Option<Socket>) {
+        let number = self.board.change(|now| self.admit(now, socket.is_some()));
+        let (valve, passage) =
+            (self.clone(), Passage::new(Arc::clone(&self.board), number, name, self.is_http, socket));
+        self.board.spawn(passage.run(client, move || valve.inside()));
     }
 
-    fn admit(&self, now: &mut Conditions) -> u64 {
-        let client = Client { node: self.node, ..Client::default() };
+    fn admit(&self, now: &mut Conditions, is_outside: bool) -> u64 {
+        let mut client = Client { node: self.node, ..Client::default() };
+        client.manner.is_outside = is_outside;
         now.met.extend(
             now.faults.iter().filter(|(_, fault)| client.is_hit_by(fault)).map(|(position, _)| position),
         );
@@ -85,76 +75,5 @@ impl Valve {
         } else {
             now.listening.get(&self.node).copied()
         }
-    }
-
-    async fn pass(&self, client: Conn, number: u64, tap: &Mutex<Tap>) -> io::Result<()> {
-        self.unblocked(number).await;
-        let Some(address) = self.inside() else { return Ok(()) };
-        let node = self.board.env.net.connect(address).await?;
-        let doom = async {
-            self.board.until(|now| now.clients[&number].cut.is_some()).await;
-            sleep(CUT_WAIT).await;
-        };
-        select! {
-            biased;
-            () = doom => Ok(()),
-            ended = self.answers(node.reader, client.writer, number, tap) => ended,
-            ended = self.commands(client.reader, node.writer, number, tap) => ended,
-        }
-    }
-
-    async fn commands(
-        &self,
-        mut from: impl AsyncRead + Unpin,
-        mut to: impl AsyncWrite + Unpin,
-        number: u64,
-        tap: &Mutex<Tap>,
-    ) -> io::Result<()> {
-        let mut chunk = Vec::with_capacity(CHUNK);
-        loop {
-            chunk.clear();
-            let read = from.read_buf(&mut chunk).await;
-            self.unblocked(number).await;
-            let has_fin = tap.lock().read_commands(&chunk);
-            if has_fin && self.board.now.lock().clients[&number].cut == Some(Cut::AtFin) {
-                return Ok(());
-            }
-            if read? == 0 || to.write_all(&chunk).await.is_err() {
-                // The node's last answers still go out.
-                let _ = to.shutdown().await;
-                return std::future::pending().await;
-            }
-        }
-    }
-
-    async fn answers(
-        &self,
-        mut from: impl AsyncRead + Unpin,
-        mut to: impl AsyncWrite + Unpin,
-        number: u64,
-        tap: &Mutex<Tap>,
-    ) -> io::Result<()> {
-        let mut chunk = Vec::with_capacity(CHUNK);
-        loop {
-            chunk.clear();
-            let read = from.read_buf(&mut chunk).await;
-            let delay = self.board.now.lock().delay(number);
-            if !delay.is_zero() {
-                sleep(delay).await;
-            }
-            self.unblocked(number).await;
-            if read? == 0 {
-                return Ok(());
-            }
-            tap.lock().read_frames(&chunk);
-            to.write_all(&chunk).await?;
-            if self.board.now.lock().clients[&number].cut == Some(Cut::AtDelivery) {
-                return Ok(());
-            }
-        }
-    }
-
-    async fn unblocked(&self, number: u64) {
-        self.board.until(|now| !now.is_blocked(number)).await;
     }
 }

@@ -29,6 +29,8 @@ pub struct Plan {
     pub length: Duration,
     /// How long consumers then have to finish what is left.
     pub settle: Duration,
+    /// Whether that is the user's word, and not the default.
+    pub(crate) names_settle: bool,
     /// The seed to use if the user names none.
     pub seed: Option<u64>,
     /// The name and the zone of each node.

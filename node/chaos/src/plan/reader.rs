@@ -29,6 +29,8 @@ const FAULTS_MAX: usize = 1000;
 /// A simulation keeps all its consumers, and a record of each delivery, in memory.
 const SIMULATED_CONSUMERS_MAX: u64 = 10_000;
 const DELIVERIES_MAX: u64 = 5_000_000;
+/// The largest segment on a simulated disk.
+const SEGMENT_MAX: u64 = 1 << 20;
 
 type Value<'a> = Spanned<DeValue<'a>>;
 type Table<'a> = BTreeMap<&'a str, &'a Value<'a>>;
@@ -90,6 +92,7 @@ impl<'a> Reader<'a> {
         let part = |key| top.get(key).copied();
         self.plan.length = self.field(&top, "length", time).unwrap_or(Duration::from_secs(60));
         self.plan.settle = self.field(&top, "settle", time).unwrap_or(Duration::from_secs(30));
+        self.plan.names_settle = top.contains_key("settle");
         self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
         self.nodes(part("nodes"));
         self.hosts(part("hosts"));
@@ -117,11 +120,12 @@ impl<'a> Reader<'a> {
     /// A node with too little free space creates no topic, so the run could not begin.
     fn check_disk(&mut self, written: Option<&Value<'_>>) {
         let reserved = self.plan.config.journal.min_free_bytes;
-        let is_too_small = self.plan.disk.is_some_and(|disk| disk <= reserved) && !self.plan.setup.is_empty();
+        let least = reserved.saturating_add(self.plan.config.journal.segment_size.min(SEGMENT_MAX));
+        let is_too_small = self.plan.disk.is_some_and(|disk| disk <= least) && !self.plan.setup.is_empty();
         if let Some(written) = written.filter(|_| is_too_small) {
             let problem = format!(
-                "disk: a node keeps {} free, so this one is full from the start: write a larger size, or a smaller \
-                 min_free_disk under [settings]",
+                "disk: a node keeps {} free and needs a few MiB more, so this one is full from the start: write a \
+                 larger size, or a smaller min_free_disk under [settings]",
                 show_size(reserved)
             );
             self.complain(written, problem);

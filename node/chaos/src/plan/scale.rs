@@ -17,7 +17,7 @@ const THINNEST: usize = 512;
 /// The CPU time of one simulated second of a node, what each other node adds to that, and the time of a delivery.
 const NODE_SECOND: Duration = Duration::from_micros(500);
 const PEER_SECOND: Duration = Duration::from_micros(25);
-const DELIVERY: Duration = Duration::from_micros(200);
+const DELIVERY: Duration = Duration::from_micros(100);
 
 impl Plan {
     /// How many messages one simulated message stands for.

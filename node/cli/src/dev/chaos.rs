@@ -22,17 +22,15 @@ use tokio::{select, sync::oneshot, time::sleep};
 use super::{
     DevArgs,
     nodes::{self, DataRoot},
+    work_log::WorkLog,
 };
 use crate::{
     UNHEALTHY,
     settings::SettingsError,
     simulate,
     table::{self, Table},
-    text,
 };
 
-/// Largest file of logged work.
-const FILE_MAX: u64 = 1 << 30;
 /// How long the program may take to connect.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -112,7 +110,7 @@ async fn exercise(
     ports: &[Ports],
     signal: oneshot::Receiver<()>,
 ) -> Result<(Report, Option<ExitStatus>)> {
-    let done = tempfile::NamedTempFile::new()?;
+    let done = WorkLog::new()?;
     let program = start_program(&args.chaos.command, ports, done.path())?;
     let (cut, cut_short) = exit::channel();
     let mut exited = false;
@@ -141,8 +139,11 @@ async fn exercise(
         }
         if !cut_short.is_told() {
             say(&format!("the faults are over; up to {} to finish what is left", show_duration(plan.settle)));
+            nemesis.examiner().awaited().iter().for_each(|line| say(line));
         }
-        nemesis.settle(&cut_short).await.map(|()| was_cut)
+        nemesis.settle(&cut_short).await?;
+        nemesis.examiner().examine(&cut_short, say).await;
+        anyhow::Ok(was_cut)
     };
     let was_cut = select! {
         biased;
@@ -150,7 +151,10 @@ async fn exercise(
         never = watch => never,
     };
     let status = async { program.as_ref()?.terminate().await }.await;
-    Ok((nemesis.report(&text::read(done.path(), FILE_MAX)?, exited && was_cut), status))
+    if done.was_opened() {
+        nemesis.examiner().note_opened_log();
+    }
+    Ok((nemesis.report(&done.read()?, exited && was_cut), status))
 }
 
 fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Option<Program>> {

@@ -3,6 +3,7 @@
 mod chaos;
 mod demonstration;
 mod nodes;
+mod work_log;
 
 use std::{io::Write as _, path::PathBuf, process::ExitCode};
 

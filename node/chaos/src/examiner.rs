@@ -1,0 +1,147 @@
+//! Looks at the consumers once the faults are over. It gives them the time to notice a dead host, and sees whether they
+//! have come back and answer heartbeats.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bruit_env::exit::Exiting;
+use bruit_wire::{human::span, show_duration};
+use tokio::{select, time::timeout};
+
+use crate::{
+    board::{Board, Client, Conditions},
+    conduct::{Moment, Probe, time_to_notice},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A wait that takes longer than this is explained.
+const SHORT_WAIT: Duration = Duration::from_secs(3);
+
+/// The end of a run, as its consumers see it.
+#[derive(Clone, Copy)]
+pub struct Examiner<'a> {
+    board: &'a Board,
+}
+
+impl<'a> Examiner<'a> {
+    pub(crate) const fn new(board: &'a Board) -> Self {
+        Self { board }
+    }
+
+    /// Say which channels have consumers that are connected only to a host that has lost power, and are waited for.
+    pub fn awaited(self) -> Vec<String> {
+        let now = self.board.clock();
+        let deadlines = self.deadlines(now).into_iter().filter(|(_, deadline)| *deadline > now + 1000);
+        let explain = |(queue, deadline): (String, u64)| {
+            let left = span(deadline - now);
+            format!("{queue}: its consumer has up to {left} to notice that its node has lost power")
+        };
+        deadlines.map(explain).collect()
+    }
+
+    /// Wait for the channels whose consumers may be right not to have noticed a dead host yet. The time that this has
+    /// cost them does not count against their time to reconnect and catch up.
+    pub(crate) async fn wait_for_stranded(self, cut_short: &Exiting) {
+        let ended = self.board.clock();
+        loop {
+            let now = self.board.clock();
+            let is_over = self.deadlines(ended).values().all(|deadline| *deadline <= now);
+            if is_over || timeout(POLL_INTERVAL, cut_short.told()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Until when each channel without a working connection is waited for, if the faults have `ended` then.
+    fn deadlines(self, ended: u64) -> BTreeMap<String, u64> {
+        let mut deadlines = BTreeMap::new();
+        for (queue, consumers) in &self.board.ledger.lock().conduct.channels {
+            deadlines.insert(queue.clone(), ended + consumers.stranded_ms);
+        }
+
+        let now = self.board.now.lock();
+        for (queue, client) in subscriptions(&now) {
+            if let Some((since, patience)) = client.manner.stranded.zip(self.patience(client)) {
+                let deadline = deadlines.entry(queue.clone()).or_default();
+                *deadline = (since + patience.as_millis() as u64).max(*deadline);
+            }
+        }
+        for (queue, _) in subscriptions(&now).filter(|(_, client)| client.manner.stranded.is_none()) {
+            deadlines.remove(queue);
+        }
+        deadlines
+    }
+
+    /// A client that has asked for no heartbeats shows no sign of counting them, so a plan's `settle` is all it gets.
+    fn patience(self, client: &Client) -> Option<Duration> {
+        let plan = &self.board.plan;
+        let by_default = (!plan.names_settle).then_some(plan.config.limits.client_timeout / 2);
+        client.manner.heartbeat.or(by_default).map(time_to_notice)
+    }
+
+    /// Record how the consumers of other processes are connected now, and `tell` if that takes long.
+    pub async fn examine(self, cut_short: &Exiting, tell: fn(&str)) {
+        if !cut_short.is_told() {
+            self.record_connections();
+            select! {
+                biased;
+                () = cut_short.told() => {}
+                () = self.probe(tell) => {}
+            }
+        }
+    }
+
+    /// Record that the program has opened its log of work for writing.
+    pub fn note_opened_log(self) {
+        self.board.ledger.lock().conduct.has_opened_log = true;
+    }
+
+    fn record_connections(self) {
+        let mut connected = Vec::new();
+        for (queue, client) in subscriptions(&self.board.now.lock()).filter(|(_, it)| it.manner.is_outside) {
+            let node = self.board.plan.nodes[client.node].0.clone();
+            connected.push((queue.clone(), client.manner.stranded.map(|at| Moment { node, at })));
+        }
+
+        let conduct = &mut self.board.ledger.lock().conduct;
+        conduct.channels.values_mut().for_each(|consumers| consumers.gone = consumers.departure.clone());
+        for (queue, stranded) in connected {
+            let consumers = conduct.of(&queue);
+            consumers.gone = None;
+            consumers.stranded = consumers.stranded.take().or(stranded);
+        }
+    }
+
+    /// Send a heartbeat to each idle consumer. A busy one never needs to answer, because any command will do, so one
+    /// that ignores them survives a whole plan and fails on the first quiet night. The verdict is the node's: it closes
+    /// the connection after two intervals of silence.
+    async fn probe(self, tell: fn(&str)) {
+        let backlogs = self.board.ledger.lock().backlogs.clone().unwrap_or_default();
+        let mut interval = Duration::ZERO;
+        self.board.change(|now| {
+            for Client { consumes, manner, .. } in now.clients.values_mut() {
+                let is_idle =
+                    consumes.as_ref().and_then(|it| backlogs.get(it)).is_some_and(|it| !it.is_behind);
+                if is_idle && manner.is_outside && manner.is_ready && manner.stranded.is_none() {
+                    manner.probe = Probe::Due;
+                    let by_default = self.board.plan.config.limits.client_timeout / 2;
+                    interval = interval.max(manner.heartbeat.unwrap_or(by_default));
+                }
+            }
+        });
+
+        let answered =
+            || self.board.until(|now| now.clients.values().all(|it| it.manner.probe == Probe::Idle));
+        if timeout(SHORT_WAIT, answered()).await.is_err() {
+            tell(&format!(
+                "a consumer has not answered a heartbeat; it has up to {}",
+                show_duration(interval * 2)
+            ));
+            let _ = timeout(interval * 2, answered()).await;
+        }
+    }
+}
+
+/// The connections that have subscribed, each with its `topic/channel`.
+fn subscriptions(now: &Conditions) -> impl Iterator<Item = (&String, &Client)> {
+    now.clients.values().filter_map(|client| Some((client.consumes.as_ref()?, client)))
+}

@@ -1,0 +1,275 @@
+//! The bytes of one connection through a valve. They are held back, delayed, split or dropped as the board says.
+
+use std::{
+    future::pending,
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bruit_env::Conn;
+use bruit_wire::nsq::{FrameType, HEARTBEAT_FRAME};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    select,
+    time::sleep,
+};
+
+use crate::{
+    board::{Board, Client, Cut},
+    conduct::{Moment, Probe},
+    ledger::Party,
+    link::CHUNK,
+    socket::Socket,
+    tap::Tap,
+};
+
+/// How long a `disconnect` waits for its moment.
+const CUT_WAIT: Duration = Duration::from_secs(1);
+/// How often one message of the run is sent in two pieces, and how long the second takes. Loopback never does that to
+/// a small frame, and real networks do.
+const SPLIT_INTERVAL_MS: u64 = 2000;
+const SPLIT_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) struct Passage {
+    board: Arc<Board>,
+    /// The connection's number on the board.
+    number: u64,
+    node: usize,
+    tap: Mutex<Tap>,
+    /// A client in this process has none.
+    socket: Option<Socket>,
+    /// Whether the client has only the first piece of a frame.
+    is_mid_frame: AtomicBool,
+}
+
+impl Passage {
+    pub(crate) fn new(
+        board: Arc<Board>,
+        number: u64,
+        name: &str,
+        is_http: bool,
+        socket: Option<Socket>,
+    ) -> Self {
+        let node = board.now.lock().clients[&number].node;
+        let party = Party { client: name.to_owned(), node: board.plan.nodes[node].0.clone() };
+        let tap = Mutex::new(Tap::new(Arc::clone(&board), number, party, !is_http));
+        Self { board, number, node, tap, socket, is_mid_frame: AtomicBool::new(false) }
+    }
+
+    /// Carry the bytes between a client and the node that listens `inside`, until the connection ends.
+    pub(crate) async fn run(self, mut client: Conn, inside: impl FnOnce() -> Option<SocketAddr>) {
+        let ended = self.pass(&mut client, inside).await;
+        // Errors here mean that the client has closed its end already.
+        let _ = match (&self.socket, ended) {
+            (Some(socket), Err(error)) if error.kind() == io::ErrorKind::HostUnreachable => {
+                socket.reset_on_close()
+            }
+            _ => client.writer.shutdown().await,
+        };
+        self.record_end();
+        self.board.change(|now| now.clients.remove(&self.number));
+    }
+
+    async fn pass(&self, client: &mut Conn, inside: impl FnOnce() -> Option<SocketAddr>) -> io::Result<()> {
+        self.unblocked().await;
+        let Some(address) = inside() else { return Ok(()) };
+        let mut node = self.board.env.net.connect(address).await?;
+        let doom = async {
+            self.board.until(|now| now.clients[&self.number].cut.is_some()).await;
+            sleep(CUT_WAIT).await;
+        };
+
+        let mut unsent = Vec::with_capacity(CHUNK);
+        select! {
+            biased;
+            () = self.board.until(|now| now.is_dark(self.node)) => {}
+            () = doom => return Ok(()),
+            ended = self.answers(&mut node.reader, &mut client.writer) => return ended,
+            ended = self.commands(&mut client.reader, &mut node.writer, &mut unsent) => return ended,
+        }
+        self.strand(&mut client.reader, !unsent.is_empty()).await
+    }
+
+    /// The host has lost power, and the connection with it. Nobody tells the client. Once the host is back, it answers
+    /// the first packet with a reset, which is the error `HostUnreachable` here. Without a packet it stays silent.
+    async fn strand(&self, mut from: impl AsyncRead + Unpin, mut has_written: bool) -> io::Result<()> {
+        let now = self.board.clock();
+        self.board.now.lock().clients.entry(self.number).and_modify(|it| it.manner.stranded = Some(now));
+
+        let mut lost = Vec::with_capacity(CHUNK);
+        loop {
+            let packet_arrives = async move {
+                self.unblocked().await;
+                if !has_written {
+                    self.keep_alive_probe().await;
+                }
+            };
+            lost.clear();
+            select! {
+                biased;
+                () = packet_arrives => return Err(io::ErrorKind::HostUnreachable.into()),
+                read = from.read_buf(&mut lost) => if read? == 0 { return Ok(()) },
+            }
+            has_written = true;
+        }
+    }
+
+    async fn keep_alive_probe(&self) {
+        match self.socket.as_ref().and_then(Socket::next_keep_alive) {
+            Some(wait) => sleep(wait).await,
+            None => pending().await,
+        }
+    }
+
+    /// Carry what the client sends. `unsent` has what was read and has not reached the node.
+    async fn commands(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+        unsent: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        loop {
+            unsent.clear();
+            let read = from.read_buf(unsent).await;
+            self.heard(unsent.is_empty());
+            self.unblocked().await;
+            let has_fin = self.tap.lock().read_commands(unsent);
+            if has_fin && self.client(|it| it.cut) == Some(Cut::AtFin) {
+                return Ok(());
+            }
+            if read? == 0 || to.write_all(unsent).await.is_err() {
+                // The node's last answers still go out.
+                let _ = to.shutdown().await;
+                return pending().await;
+            }
+        }
+    }
+
+    /// The client has sent something, or has hung up.
+    fn heard(&self, has_hung_up: bool) {
+        if self.socket.is_none() {
+            return;
+        }
+        if has_hung_up && self.is_mid_frame.load(Ordering::Relaxed) {
+            let queue = self.client(|it| it.consumes.clone()).unwrap_or_default();
+            self.board.ledger.lock().conduct.of(&queue).torn += 1;
+        }
+        if self.client(|it| it.manner.probe) != Probe::Idle {
+            self.set_probe(Probe::Idle);
+        }
+    }
+
+    /// Carry what the node sends.
+    async fn answers(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut chunk = Vec::with_capacity(CHUNK);
+        loop {
+            chunk.clear();
+            let may_interfere = self.socket.is_some() && self.tap.lock().is_between_frames();
+            let probe_is_due = self.board.until(|now| now.clients[&self.number].manner.probe == Probe::Due);
+            let read = select! {
+                biased;
+                () = probe_is_due, if may_interfere => {
+                    self.set_probe(Probe::Sent);
+                    to.write_all(&HEARTBEAT_FRAME).await?;
+                    continue;
+                }
+                read = from.read_buf(&mut chunk) => read,
+            };
+
+            let delay = self.board.now.lock().delay(self.number);
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            self.unblocked().await;
+            // The worst moment for a producer to lose its connection: its publish is stored, and it never hears so.
+            let loses_ok =
+                self.client(|it| it.cut.is_some() && it.consumes.is_none() && !it.publishes.is_empty());
+            if read? == 0 || loses_ok {
+                return Ok(());
+            }
+
+            self.tap.lock().read_frames(&chunk);
+            let split = if may_interfere { self.split(&chunk) } else { None };
+            self.write(&mut to, &chunk, split).await?;
+            if self.client(|it| it.cut) == Some(Cut::AtDelivery) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Where to split a `chunk` that begins with a frame, if it is a message and its turn has come.
+    fn split(&self, chunk: &[u8]) -> Option<usize> {
+        let (size, rest) = chunk.split_first_chunk()?;
+        rest.starts_with(&(FrameType::Message as u32).to_be_bytes()).then_some(())?;
+        let (queue, now) = (self.client(|it| it.consumes.clone())?, self.board.clock());
+
+        let conduct = &mut self.board.ledger.lock().conduct;
+        if conduct.last_split.is_some_and(|last| now < last + SPLIT_INTERVAL_MS) {
+            return None;
+        }
+        conduct.last_split = Some(now);
+        let consumers = conduct.of(&queue);
+        consumers.splits += 1;
+
+        // In turn: within its size, its type and its id, and before its last byte.
+        let places = [u32::from_be_bytes(*size) as usize + 3, 2, 6, 24];
+        Some(places[consumers.splits as usize % places.len()].min(chunk.len() - 1))
+    }
+
+    async fn write(
+        &self,
+        mut to: impl AsyncWrite + Unpin,
+        chunk: &[u8],
+        split: Option<usize>,
+    ) -> io::Result<()> {
+        let (first, rest) = chunk.split_at(split.unwrap_or(0));
+        if !first.is_empty() {
+            to.write_all(first).await?;
+            self.is_mid_frame.store(true, Ordering::Relaxed);
+            sleep(SPLIT_PAUSE).await;
+            self.is_mid_frame.store(false, Ordering::Relaxed);
+        }
+        to.write_all(rest).await
+    }
+
+    fn record_end(&self) {
+        let Some(queue) = self.client(|it| it.consumes.clone()) else { return };
+        let (stranded, probe) = self.client(|it| (it.manner.stranded, it.manner.probe));
+        let (node, at) = (self.board.plan.nodes[self.node].0.clone(), self.board.clock());
+
+        let mut ledger = self.board.ledger.lock();
+        let consumers = ledger.conduct.of(&queue);
+        consumers.stranded_ms =
+            consumers.stranded_ms.max(stranded.map_or(0, |since| at.saturating_sub(since)));
+        // Had the client hung up, that would have counted as an answer.
+        if probe == Probe::Sent {
+            consumers.given_up_by = Some(node.clone());
+        }
+        if self.socket.is_some() {
+            consumers.departure = Some(Moment { node, at });
+        }
+    }
+
+    fn client<T>(&self, read: impl FnOnce(&Client) -> T) -> T {
+        read(&self.board.now.lock().clients[&self.number])
+    }
+
+    fn set_probe(&self, probe: Probe) {
+        self.board
+            .change(|now| drop(now.clients.entry(self.number).and_modify(|it| it.manner.probe = probe)));
+    }
+
+    async fn unblocked(&self) {
+        self.board.until(|now| !now.is_blocked(self.number)).await;
+    }
+}
