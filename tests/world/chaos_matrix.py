@@ -50,6 +50,9 @@ def main(first: int) -> bool:
         for bug, runs in broken.items():
             caught = [seed for seed, run in runs.items() if is_caught(bug, run)]
             print(f"caught by {len(caught)} of {len(runs)} seeds {caught}: {BUGS[bug]}", flush=True)
+            for seed, run in runs.items():
+                if seed not in caught:
+                    print(f"    seed {seed}, exit code {run.result().returncode}: {run.result().stdout.splitlines()[-3:]}")
             all_right &= bool(caught)
 
         for name, runs in correct.items():

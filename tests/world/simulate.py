@@ -175,6 +175,12 @@ class Simulate(Case):
         (caught_up,) = told("2s slow-disk a1 by 2s for 20s", "has caught up")
         self.assertGreaterEqual(caught_up, 20_000)
 
+    def test_a_killed_producer_publishes_nothing_until_it_is_back(self):
+        report = self.report(plan("10s", "2s kill web for 5s"))
+        self.assertAlmostEqual(report["published"], 5 * 24, delta=12)
+        self.assertEqual(report["timeline"]["channels"]["orders/billing"]["published"][3:7], [0] * 4)
+        self.assertIn("only the plan's own [producers]", self.simulate('faults = "1s kill producers"', code=2))
+
     def test_bad_plans_and_flags_are_refused(self):
         lines = {
             "expect.caught_up = 3": "with a unit",

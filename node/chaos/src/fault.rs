@@ -88,7 +88,7 @@ impl Kind {
             // Whether a plan with these makes sense must not depend on the seed.
             Target::AnyNode => !matches!(self, Self::Add | Self::Restore),
             Target::Program => matches!(self, Self::Restart | Self::Kill),
-            Target::Consumers(_) if matches!(self, Self::Restart | Self::Kill) => true,
+            Target::Consumers(_) | Target::Producers(_) if matches!(self, Self::Restart | Self::Kill) => true,
             Target::Consumers(_) | Target::Producers(_) => {
                 matches!(self, Self::Partition | Self::Disconnect | Self::Delay)
             }
@@ -127,6 +127,11 @@ impl Fault {
     pub(crate) fn hits_consumers_of(&self, queue: &str) -> bool {
         let Target::Consumers(name) = &self.target else { return false };
         name.as_ref().is_none_or(|name| queue == name || queue.rsplit('/').next() == Some(name))
+    }
+
+    /// Whether the fault is aimed at the producers of a topic.
+    pub(crate) fn hits_producers_of(&self, topic: &str) -> bool {
+        matches!(&self.target, Target::Producers(name) if name.as_ref().is_none_or(|name| name == topic))
     }
 
     /// The fault as the end of a sentence: "b loses power".
@@ -208,6 +213,9 @@ impl Fault {
         match (self.kind, &self.target) {
             (Kind::Restart | Kind::Kill, Target::Program | Target::Consumers(_)) => {
                 "Finish a message only after its work is done."
+            }
+            (Kind::Restart | Kind::Kill, Target::Producers(_)) => {
+                "A message that had no OK may or may not be stored."
             }
             (Kind::Restart, _) => "Reconnect within a second.",
             (Kind::Kill, _) => "Reconnect, and publish again whatever had no OK. Expect duplicates.",

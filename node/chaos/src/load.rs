@@ -87,11 +87,23 @@ impl Outbox {
     }
 }
 
-/// Publish at the producer's rate. The nodes take turns, and one that hangs holds up only its own batch.
-pub(crate) async fn produce(board: Arc<Board>, mut producer: Producer) {
+/// Run a producer of the plan. One that a fault stops forgets what had no `OK`, and skips what falls due meanwhile.
+pub(crate) async fn produce(board: Arc<Board>, producer: Producer) {
+    let began = Instant::now();
+    let stops = |fault: &Fault| fault.kind.stops() && fault.hits_producers_of(&producer.topic);
+    let mut missed = Duration::ZERO;
+    while live(&board, stops, produce_steadily(Arc::clone(&board), producer.clone(), began, missed)).await {
+        missed = began.elapsed();
+    }
+}
+
+/// Publish at the producer's rate since it `began`, without the messages of the time that it has `missed`. The nodes
+/// take turns, and one that hangs holds up only its own batch.
+async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Instant, missed: Duration) {
     producer.size /= board.plan.thinning() as usize;
-    let (began, outbox, nodes) = (Instant::now(), Mutex::new(Outbox::default()), board.plan.nodes.len());
     let per_ms = producer.per_second / board.plan.bundle() as f64 / 1000.0;
+    let next = (missed.as_millis() as f64 * per_ms) as usize;
+    let (outbox, nodes) = (Mutex::new(Outbox { next, ..Outbox::default() }), board.plan.nodes.len());
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // This lock is fair, so the nodes that are ready get equal shares.

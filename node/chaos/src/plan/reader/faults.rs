@@ -51,6 +51,11 @@ impl<'a> Reader<'a> {
                 "only the plan's own [consumers] can be stopped, and your program as `program`".to_owned()
             );
         }
+        if fault.kind.stops() && matches!(fault.target, Target::Producers(_)) && plan.producers.is_empty() {
+            return Err(
+                "only the plan's own [producers] can be stopped, and your program as `program`".to_owned()
+            );
+        }
         if fault.kind == Kind::Add {
             if let Some(node) = fault.nodes().iter().find(|node| plan.adds(**node)) {
                 return Err(format!("{} is added twice", plan.nodes[*node].0));
