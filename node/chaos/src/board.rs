@@ -8,6 +8,7 @@ use std::{
 
 use bruit_env::Env;
 use parking_lot::Mutex;
+use rustix::process::Pid;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -40,6 +41,9 @@ pub(crate) struct Conditions {
     pub(crate) exited: BTreeMap<usize, String>,
     /// The node whose disk is being copied.
     pub(crate) frozen: Option<usize>,
+    /// The nodes that run from another binary: their processes, and all ids that they have had.
+    pub(crate) children: BTreeMap<usize, Pid>,
+    pub(crate) ids: BTreeMap<String, usize>,
     /// The node that has each UDP port.
     pub(crate) udp_ports: BTreeMap<u16, usize>,
     /// The node that announces each TCP port.

@@ -1,16 +1,17 @@
 //! Runs one node on a host, where it can be stopped, killed and restarted.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bruit_env::{
     BoxFut, Env,
-    exit::{self, Exit},
+    exit::{self, Exit, Exiting},
 };
 use bruit_node::{Config, RunError};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
+    binary,
     board::{Addresses, Board},
     drive::Drive,
     fault::Kind,
@@ -55,7 +56,7 @@ pub(crate) struct Node {
 
 struct Process {
     terminate: Exit,
-    ended: oneshot::Receiver<Result<(), RunError>>,
+    ended: oneshot::Receiver<Result<()>>,
 }
 
 impl Node {
@@ -82,24 +83,22 @@ impl Node {
         let (terminate, terminating) = exit::channel();
         let ((ready_tx, ready), (ended_tx, ended)) = (oneshot::channel(), oneshot::channel());
         self.host.start(Box::new(move |env| {
-            let env = process::env(faulty::env(env, position, Arc::clone(&board)), position, &board);
-            let shared = Arc::clone(&board);
-            let main = async move {
-                let node = bruit_node::run(config, env, terminating.told(), |ready| {
-                    drop(ready_tx.send(ready.clone()))
-                });
-                drop(ended_tx.send(node.await.or_else(|error| excuse(&shared, position, error))));
-            };
-            process::stalling(Box::pin(main), position, board)
+            Box::pin(async move {
+                let ready = |http, gossip| ready_tx.send((http, gossip)).unwrap_or_default();
+                let ended = match board.plan.binary_of(position) {
+                    Some(other) => binary::run((other, &config), &board, position, &terminating, ready).await,
+                    None => run(config, env, (&board, position), &terminating, ready).await,
+                };
+                drop(ended_tx.send(ended));
+            })
         }))?;
         self.process = Some(Process { terminate, ended });
 
         // The node exited before it was ready. `stop` cleans up and returns its error.
-        let Ok(ready) = ready.await else { return self.stop(Kind::Restart).await.map(|()| false) };
-        let (http, mesh) = ready.http_address.zip(ready.mesh).context("a node runs without its addresses")?;
+        let Ok((http, gossip)) = ready.await else { return self.stop(Kind::Restart).await.map(|()| false) };
         // Nobody is told of a clone.
         if position < self.board.plan.nodes.len() {
-            let addresses = Addresses { http, gossip: mesh.gossip, since: Instant::now() };
+            let addresses = Addresses { http, gossip, since: Instant::now() };
             self.board.change(|now| now.running.insert(position, addresses));
         }
         Ok(true)
@@ -123,6 +122,26 @@ impl Node {
         now.exited.remove(&self.position);
         outcome.with_context(|| format!("node {}", self.config.hostname))
     }
+}
+
+/// Run a node in this process, with the faults that the board names for its position. `ready` gets its addresses for
+/// HTTP and for gossip.
+async fn run(
+    config: Config,
+    env: Env,
+    (board, position): (&Arc<Board>, usize),
+    terminating: &Exiting,
+    ready: impl FnOnce(SocketAddr, SocketAddr) + Send,
+) -> Result<()> {
+    ensure!(config.http_address.is_some() && config.mesh.gossip_address.is_some(), "it has no addresses");
+    let env = process::env(faulty::env(env, position, Arc::clone(board)), position, board);
+    let node = bruit_node::run(config, env, terminating.told(), |says| {
+        if let Some((http, mesh)) = says.http_address.zip(says.mesh.as_ref()) {
+            ready(http, mesh.gossip);
+        }
+    });
+    let ended = process::stalling(node, position, Arc::clone(board)).await;
+    Ok(ended.or_else(|error| excuse(board, position, error))?)
 }
 
 /// A node may exit because its disk fails. Put that on the board, and return any other error.

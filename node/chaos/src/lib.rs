@@ -14,9 +14,10 @@
 //! A connection's [`passage`] through the valve also notes the [`conduct`] of its consumer, and the [`examiner`] completes
 //! that once the faults are over.
 //!
-//! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`] and [`program`]
-//! touch the operating system.
+//! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
+//! [`program`] touch the operating system.
 
+mod binary;
 mod board;
 mod conduct;
 mod damage;

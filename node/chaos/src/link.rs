@@ -49,6 +49,14 @@ pub(crate) async fn connect(board: &Arc<Board>, from: usize, port: u16) -> io::R
     accepted.await.map_err(|_| refused.into())
 }
 
+/// Connect a node in a child process to the node `to`. It is not known which one it is, and no partition applies to it.
+pub(crate) async fn admit(board: &Board, to: usize, near: Conn) {
+    board.until(|now| !now.is_dark(to)).await;
+    let Some(address) = board.now.lock().listening.get(&to).copied() else { return };
+    let Ok(far) = board.env.net.connect(address).await else { return };
+    join!(carry(board, [to, to], near.reader, far.writer), carry(board, [to, to], far.reader, near.writer));
+}
+
 /// Move the bytes of one direction. An empty chunk is the end of the stream.
 async fn carry(
     board: &Board,

@@ -46,6 +46,9 @@ use crate::{
     valve::Valve,
 };
 
+/// How long a node may take to start for the first time.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A mesh under a plan.
 pub struct Nemesis {
     pub(crate) board: Arc<Board>,
@@ -89,7 +92,9 @@ impl Nemesis {
         if plan.adds(position) {
             self.board.now.lock().absent.insert(position);
         } else {
-            node.start().await?;
+            let started = timeout(START_TIMEOUT, node.start()).await.ok();
+            started
+                .with_context(|| format!("node {} is not ready after a minute", self.name_of(position)))??;
         }
         let clone = plan.may_hit(position, Kind::Clone).then(|| node.clone_elsewhere()).transpose()?;
         self.disks.push(Disk::new(node.drive(), clone));

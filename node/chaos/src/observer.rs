@@ -17,7 +17,9 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
+    binary,
     board::Board,
+    fault::Kind,
     json::{list, number, text},
     ledger::Backlog,
     leftovers,
@@ -153,10 +155,11 @@ impl Observer {
         list(&nodes["producers"]).len() + self.board.now.lock().absent.len() == self.board.plan.nodes.len()
     }
 
-    /// The name and the HTTP address of each running node.
+    /// The name and the HTTP address of each running node. One that stalls would not answer.
     fn running(&self) -> Vec<(&str, SocketAddr)> {
         let now = self.board.now.lock();
-        now.running.iter().map(|(node, at)| (self.board.plan.nodes[*node].0.as_str(), at.http)).collect()
+        let awake = now.running.iter().filter(|(node, _)| now.on_node(**node, Kind::Stall).is_none());
+        awake.map(|(node, at)| (self.board.plan.nodes[*node].0.as_str(), at.http)).collect()
     }
 
     async fn until(&self, node: SocketAddr, target: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
@@ -181,7 +184,9 @@ impl Observer {
             "a node refuses {target}: {}",
             String::from_utf8_lossy(answer.body())
         );
-        Ok(serde_json::from_slice(answer.body()).unwrap_or_default())
+        let mut answer = serde_json::from_slice(answer.body()).unwrap_or_default();
+        binary::rename_hosts(&self.board, &mut answer);
+        Ok(answer)
     }
 }
 

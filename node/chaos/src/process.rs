@@ -23,7 +23,7 @@ pub(crate) fn env(mut env: Env, node: usize, board: &Arc<Board>) -> Env {
 }
 
 /// Run a task of a node, but not while the node stalls.
-pub(crate) fn stalling(mut task: BoxFut<'static, ()>, node: usize, board: Arc<Board>) -> BoxFut<'static, ()> {
+pub(crate) fn stalling<'a, T: 'a>(mut task: BoxFut<'a, T>, node: usize, board: Arc<Board>) -> BoxFut<'a, T> {
     let runs = move |now: &Conditions| now.on_node(node, Kind::Stall).is_none();
     let mut stall: Option<BoxFut<'static, ()>> = None;
     Box::pin(poll_fn(move |cx| {

@@ -19,6 +19,7 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
 };
 use bruit_node::Config;
+use bruit_wire::trunk;
 use tempfile::TempDir;
 use tokio::{
     net::TcpSocket,
@@ -31,11 +32,15 @@ use crate::{
     conduct::OUTSIDER,
     drive::{Drive, Image},
     host::{Host, Software},
+    link,
     nemesis::Nemesis,
     plan::Plan,
     socket::Socket,
     valve::Valve,
 };
+
+#[expect(clippy::disallowed_types, reason = "clients reach real nodes over real sockets")]
+type Stream = tokio::net::TcpStream;
 
 const RETRY: Duration = Duration::from_millis(50);
 
@@ -200,14 +205,42 @@ fn serve(valve: Valve, port: u16) -> io::Result<SocketAddr> {
 async fn accept(valve: &Valve, address: SocketAddr) -> io::Result<()> {
     let listener = bind(address)?.listen(1024)?;
     loop {
-        let (stream, client) = listener.accept().await?;
+        let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
-        let handle = stream.as_fd().try_clone_to_owned()?;
-        let socket = Socket { handle, client_port: client.port(), valve_port: address.port() };
-        // The halves of `into_split` would close the stream in order, where a reset is wanted.
-        let (reader, writer) = tokio::io::split(stream);
-        valve.attach(Conn { reader: Box::new(reader), writer: Box::new(writer) }, OUTSIDER, Some(socket));
+        if valve.is_http || valve.board.plan.binaries().next().is_none() {
+            attach(valve, stream)?;
+        } else {
+            valve.board.spawn(sort(valve.clone(), stream));
+        }
     }
+}
+
+/// A node in a child process connects to the same port as clients do. Tell them apart by their first bytes, and lead
+/// the node past the valve.
+async fn sort(valve: Valve, stream: Stream) {
+    let mut magic = [0; trunk::MAGIC.len()];
+    match stream.peek(&mut magic).await {
+        // It only wanted to know whether the port is open.
+        Ok(0) | Err(_) => {}
+        Ok(_) if magic == trunk::MAGIC => link::admit(&valve.board, valve.node, conn(stream)).await,
+        // However that fails, the client sees its connection close.
+        Ok(_) => drop(attach(&valve, stream)),
+    }
+}
+
+fn attach(valve: &Valve, stream: Stream) -> io::Result<()> {
+    // A client that has gone already has no port.
+    let Ok(client) = stream.peer_addr() else { return Ok(()) };
+    let handle = stream.as_fd().try_clone_to_owned()?;
+    let socket = Socket { handle, client_port: client.port(), valve_port: stream.local_addr()?.port() };
+    valve.attach(conn(stream), OUTSIDER, Some(socket));
+    Ok(())
+}
+
+fn conn(stream: Stream) -> Conn {
+    // The halves of `into_split` would close the stream in order, where a reset is wanted.
+    let (reader, writer) = tokio::io::split(stream);
+    Conn { reader: Box::new(reader), writer: Box::new(writer) }
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpSocket> {

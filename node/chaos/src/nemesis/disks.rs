@@ -13,7 +13,7 @@ use super::{
     strike::{Skipped, Strike},
 };
 use crate::{
-    damage,
+    binary, damage,
     drive::{Drive, Image, snapshot},
     fault::{Fault, Kind},
     host::Node,
@@ -125,9 +125,15 @@ impl Nemesis {
 
     /// Keep a node's threads from its disk while `work` runs, as the snapshot of a volume does.
     fn while_frozen<T>(&self, node: usize, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.board.now.lock().frozen = Some(node);
+        let freeze = |frozen| {
+            self.board.change(|now| {
+                now.frozen = frozen;
+                binary::stop_or_continue(now, node);
+            });
+        };
+        freeze(Some(node));
         let done = work();
-        self.board.change(|now| now.frozen = None);
+        freeze(None);
         done
     }
 }

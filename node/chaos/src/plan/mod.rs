@@ -12,6 +12,7 @@ use bruit_node::Config;
 use bruit_policy::{Policies, Policy};
 use bruit_wire::show_duration;
 
+pub(crate) use self::nodes::Binary;
 use crate::{
     fault::{Fault, Kind},
     figure::Figure,

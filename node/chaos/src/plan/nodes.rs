@@ -1,5 +1,7 @@
 //! What sets one node of a plan apart from the others.
 
+use std::path::PathBuf;
+
 use bruit_node::Config;
 
 use super::Plan;
@@ -11,6 +13,15 @@ pub(super) struct Own {
     /// All its settings, if any of them differs.
     pub(super) config: Option<Config>,
     pub(super) disk: Option<u64>,
+    pub(super) binary: Option<Binary>,
+}
+
+/// Another bruit binary, from which a real node runs.
+#[derive(Debug, Clone)]
+pub(crate) struct Binary {
+    pub(crate) path: PathBuf,
+    /// The node's settings, as its environment.
+    pub(crate) variables: Vec<(String, String)>,
 }
 
 impl Plan {
@@ -31,6 +42,15 @@ impl Plan {
     /// The size of the simulated disk of the node at a position.
     pub fn disk_of(&self, node: usize) -> Option<u64> {
         self.own.get(&node).and_then(|own| own.disk).or(self.disk)
+    }
+
+    pub(crate) fn binary_of(&self, node: usize) -> Option<&Binary> {
+        self.own.get(&node)?.binary.as_ref()
+    }
+
+    /// The nodes that run from another binary.
+    pub(crate) fn binaries(&self) -> impl Iterator<Item = usize> {
+        self.own.iter().filter(|(_, own)| own.binary.is_some()).map(|(node, _)| *node)
     }
 
     /// Whether a node runs only once a fault has added it.

@@ -11,8 +11,8 @@ const FORBIDDEN: [&str; 13] = [
     "deflate", "drain",
 ];
 
-/// Read the settings as a node reads its environment. Return them, or all their problems.
-pub(super) fn resolve(settings: &BTreeMap<String, &str>, is_simulated: bool) -> Result<Config, Vec<String>> {
+/// The settings that a node has unless the plan says otherwise.
+fn defaults(is_simulated: bool) -> BTreeMap<&'static str, &'static str> {
     let mut all = BTreeMap::from([("snappy", "false"), ("deflate", "false")]);
     if is_simulated {
         // Events would be counted with the plan's messages.
@@ -21,6 +21,23 @@ pub(super) fn resolve(settings: &BTreeMap<String, &str>, is_simulated: bool) -> 
         // Timeouts have to run out within a short test.
         all.extend([("msg_timeout", "5s"), ("gossip_profile", "local")]);
     }
+    all
+}
+
+fn variable((name, value): (&str, &str)) -> (String, String) {
+    (format!("BRUIT_{}", name.to_uppercase()), value.to_owned())
+}
+
+/// The environment of a real node with these settings, which [`resolve`] has accepted.
+pub(super) fn environment(settings: &BTreeMap<String, &str>) -> Vec<(String, String)> {
+    let mut all = defaults(false);
+    all.extend(settings.iter().map(|(name, value)| (name.as_str(), *value)));
+    all.into_iter().map(variable).collect()
+}
+
+/// Read the settings as a node reads its environment. Return them, or all their problems.
+pub(super) fn resolve(settings: &BTreeMap<String, &str>, is_simulated: bool) -> Result<Config, Vec<String>> {
+    let mut all = defaults(is_simulated);
     let mut problems = Vec::new();
     for (name, value) in settings {
         if name.to_lowercase().split('_').any(|word| FORBIDDEN.iter().any(|it| word.starts_with(it))) {
@@ -29,9 +46,8 @@ pub(super) fn resolve(settings: &BTreeMap<String, &str>, is_simulated: bool) -> 
             all.insert(name, value);
         }
     }
-    let variable =
-        |(name, value): (&str, &str)| (format!("BRUIT_{}", name.to_uppercase()).into(), value.into());
-    match Settings::resolve(&Flags::default(), all.into_iter().map(variable)) {
+    let variables = all.into_iter().map(variable).map(|(name, value)| (name.into(), value.into()));
+    match Settings::resolve(&Flags::default(), variables) {
         Ok(resolved) if problems.is_empty() && resolved.warnings.is_empty() => return Ok(resolved.config),
         Ok(resolved) => problems.extend(resolved.warnings),
         Err(error) => problems.extend(error.0),

@@ -11,6 +11,10 @@ impl<'a> Reader<'a> {
         let mut lines = Vec::new();
         for value in values {
             match self.text_of(value) {
+                text @ ("mild" | "rough") if self.plan.binaries().next().is_some() => {
+                    let problem = "draws faults that a node from another binary cannot have: list the faults";
+                    self.complain(value, format!("{text} {problem}"));
+                }
                 "mild" => self.plan.random = Some(Intensity::Mild),
                 "rough" => self.plan.random = Some(Intensity::Rough),
                 text => match self.fault(text) {
@@ -56,6 +60,12 @@ impl<'a> Reader<'a> {
                 "only the plan's own [producers] can be stopped, and your program as `program`".to_owned()
             );
         }
+        if let Some(node) = plan.binaries().find(|node| needs_this_binary(&fault, *node, plan.nodes.len())) {
+            let name = &plan.nodes[node].0;
+            return Err(format!(
+                "{name} runs from another binary, so its network, disk and clock are out of reach"
+            ));
+        }
         if fault.kind == Kind::Add {
             if let Some(node) = fault.nodes().iter().find(|node| plan.adds(**node)) {
                 return Err(format!("{} is added twice", plan.nodes[*node].0));
@@ -65,5 +75,18 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(fault)
+    }
+}
+
+/// Whether a fault may have to reach into the process of `node`, which is one of so many `nodes`.
+fn needs_this_binary(fault: &Fault, node: usize, nodes: usize) -> bool {
+    let is_hit = fault.target == Target::AnyNode || fault.nodes().contains(&node);
+    match fault.kind {
+        Kind::Partition => {
+            is_hit || (0..nodes).any(|other| fault.separates(other, node) || fault.separates(node, other))
+        }
+        Kind::Delay | Kind::Clock | Kind::Clone => is_hit,
+        Kind::SlowDisk | Kind::FillDisk | Kind::FailDisk | Kind::HangDisk => is_hit,
+        _ => false,
     }
 }

@@ -1,13 +1,13 @@
 //! Reads `[settings.NAME]` and `[hosts.NAME]`, which apply to one zone or one node.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, path};
 
 use bruit_wire::parse_size;
 
 use super::{Reader, Table, Value};
 use crate::{
     fault::{Target, unknown},
-    plan::settings,
+    plan::{Binary, settings},
 };
 
 impl<'a> Reader<'a> {
@@ -25,17 +25,27 @@ impl<'a> Reader<'a> {
 
     pub(super) fn own_hosts(&mut self, part: Option<&'a Value<'a>>) {
         let size = |text: &str| parse_size(text).map_err(|_| "write a size, such as 20GiB".to_owned());
+        let (plan, is_simulated) = (self.path, self.plan.is_simulated());
+        let binary = |text: &str| {
+            if is_simulated {
+                return Err("a simulation runs this version only; use bruit dev --chaos".to_owned());
+            }
+            let path = path::absolute(plan.with_file_name(text)).ok().filter(|path| path.is_file());
+            let path = path.ok_or_else(|| format!("there is no file {text}"))?;
+            Ok(Binary { path, variables: Vec::new() })
+        };
         for (nodes, value) in self.sections(part) {
-            let table = self.table(Some(value), "disk");
-            let disk = self.field(&table, "disk", size);
+            let table = self.table(Some(value), "disk binary");
+            let (disk, binary) = (self.field(&table, "disk", size), self.field(&table, "binary", binary));
             for node in nodes {
                 let own = self.plan.own.entry(node).or_default();
                 own.disk = disk.or(own.disk);
+                own.binary = binary.clone().or(own.binary.take());
             }
         }
     }
 
-    /// Call this once the shared settings are read.
+    /// Call this once the hosts and the shared settings are read.
     pub(super) fn own_settings(&mut self, part: Option<&'a Value<'a>>) {
         let shared = part.filter(|part| part.get_ref().is_table());
         let shared = self.shared(shared, "");
@@ -53,6 +63,12 @@ impl<'a> Reader<'a> {
                 let (texts, last) = all.entry(node).or_insert_with(|| (shared.clone(), value));
                 texts.extend(self.texts(&table));
                 *last = value;
+            }
+        }
+
+        for (node, own) in &mut self.plan.own {
+            if let Some(binary) = &mut own.binary {
+                binary.variables = settings::environment(all.get(node).map_or(&shared, |(texts, _)| texts));
             }
         }
 
