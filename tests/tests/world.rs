@@ -65,3 +65,13 @@ fn chaos_raises_no_false_alarm() {
 fn plans_are_exported_simulated_and_shrunk() {
     python(&["simulate.py"]);
 }
+
+#[test]
+fn each_fault_has_its_effect_in_a_simulation() {
+    python(&["faults.py", "Operators", "Hosts", "Waiting"]);
+}
+
+#[test]
+fn real_nodes_suffer_the_same_faults() {
+    python(&["faults.py", "Real"]);
+}
