@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     select,
+    task::yield_now,
     time::sleep,
 };
 
@@ -237,6 +238,8 @@ impl Passage {
             to.write_all(first).await?;
             self.is_mid_frame.store(true, Ordering::Relaxed);
             sleep(SPLIT_PAUSE).await;
+            // On a busy machine the pause may be over before the other direction has had its turn to see a hang-up.
+            yield_now().await;
             self.is_mid_frame.store(false, Ordering::Relaxed);
         }
         to.write_all(rest).await
