@@ -6,8 +6,10 @@ use std::{
     time::Duration,
 };
 
+use bruit_chaos::fault::{Detail, Fault};
+
 use crate::{
-    plan::{Cable, Faults},
+    plan::Faults,
     world::{Ether, MESH_PORT, Weather},
 };
 
@@ -17,7 +19,9 @@ pub struct Cables {
     ether: Ether,
     /// The addresses of the nodes, in order.
     nodes: Vec<IpAddr>,
-    plan: VecDeque<(Duration, Cable)>,
+    /// The faults that have yet to begin, oldest first.
+    plan: VecDeque<Fault>,
+    in_force: Vec<Fault>,
     ends_at: Duration,
     healed: bool,
 }
@@ -26,7 +30,8 @@ impl Cables {
     /// Return a nemesis with the network's part of the `faults`.
     #[must_use]
     pub fn new(ether: Ether, nodes: Vec<IpAddr>, faults: &Faults) -> Self {
-        Self { ether, nodes, plan: faults.cables.clone().into(), ends_at: faults.end, healed: false }
+        let plan = faults.of_network().cloned().collect();
+        Self { ether, nodes, plan, in_force: Vec::new(), ends_at: faults.end, healed: false }
     }
 
     /// Do what is due now.
@@ -34,15 +39,23 @@ impl Cables {
         if self.healed {
             return;
         }
-        while self.plan.front().is_some_and(|(at, _)| *at <= now) {
-            if let Some((_, cable)) = self.plan.pop_front() {
-                self.perform(sim, cable);
-            }
+
+        if self.in_force.iter().any(|fault| fault.end() <= now) {
+            // Faults may share a link. No packet moves before those that go on have cut theirs again.
+            self.in_force.retain(|fault| fault.end() > now);
+            self.heal(sim);
+            self.in_force.iter().for_each(|fault| self.inflict(sim, fault));
         }
+
+        while self.plan.front().is_some_and(|fault| fault.at <= now)
+            && let Some(fault) = self.plan.pop_front()
+        {
+            self.inflict(sim, &fault);
+            self.in_force.push(fault);
+        }
+
         if now >= self.ends_at {
-            self.plan.clear();
-            self.ether.heal_all(sim);
-            self.ether.set_weather(Weather::FAIR);
+            self.heal(sim);
             self.healed = true;
         }
     }
@@ -53,27 +66,27 @@ impl Cables {
         self.healed
     }
 
-    fn perform(&self, sim: &turmoil::Sim<'_>, cable: Cable) {
-        match cable {
-            Cable::Heal => self.ether.heal_all(sim),
-            Cable::Weather(weather) => self.ether.set_weather(weather),
-            Cable::Deafen(from, to) => self.ether.cut(sim, self.nodes[from], self.nodes[to]),
-            Cable::Part(one, other) => {
-                self.ether.cut(sim, self.nodes[one], self.nodes[other]);
-                self.ether.cut(sim, self.nodes[other], self.nodes[one]);
-            }
-            Cable::Mute(one, other) => {
-                let quic = |node: usize| SocketAddr::new(self.nodes[node], MESH_PORT);
-                self.ether.mute(self.nodes[one], quic(other));
-                self.ether.mute(self.nodes[other], quic(one));
-            }
-            Cable::Split(part) => {
-                let is_inside = |at: &usize| part.contains(at);
-                for inside in (0..self.nodes.len()).filter(is_inside) {
-                    for outside in (0..self.nodes.len()).filter(|at| !is_inside(at)) {
-                        self.ether.cut(sim, self.nodes[inside], self.nodes[outside]);
-                        self.ether.cut(sim, self.nodes[outside], self.nodes[inside]);
-                    }
+    fn heal(&self, sim: &turmoil::Sim<'_>) {
+        self.ether.heal_all(sim);
+        self.ether.set_weather(Weather::FAIR);
+    }
+
+    fn inflict(&self, sim: &turmoil::Sim<'_>, fault: &Fault) {
+        if let Detail::Datagrams { lost, doubled, damaged, longest } = fault.detail {
+            return self.ether.set_weather(Weather {
+                lost_per_mille: lost,
+                doubled_per_mille: doubled,
+                damaged_per_mille: damaged,
+                len_max: longest as usize,
+            });
+        }
+
+        let all = || self.nodes.iter().copied().enumerate();
+        for (sender, from) in all() {
+            for (_, to) in all().filter(|(receiver, _)| fault.separates(sender, *receiver)) {
+                match fault.detail {
+                    Detail::QuicOnly => self.ether.mute(from, SocketAddr::new(to, MESH_PORT)),
+                    _ => self.ether.cut(sim, from, to),
                 }
             }
         }

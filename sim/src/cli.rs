@@ -100,7 +100,8 @@ fn run_command(args: &RunArgs) -> io::Result<ExitCode> {
             verdict.explanation = story(&verdict.history, message)
                 .unwrap_or_else(|| format!("  message {message} was never published\n"));
         } else if args.seeds.count().is_none() && !print && args.log.is_none() {
-            verdict.explanation = shrink(&verdict, scenario, bruit);
+            verdict.explanation =
+                shrink(&verdict, scenario, bruit).map(|it| it.to_string()).unwrap_or_default();
         }
         verdict
     })

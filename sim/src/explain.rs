@@ -2,15 +2,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    fmt,
 };
 
+use bruit_chaos::Fault;
 use bruit_machine::shrink::fewest;
 
 use crate::{
     body::Key,
     history::{Event, Record},
-    plan::{Action, Cable, Plan},
+    plan::{Plan, faults::FOR_GOOD},
     process::{Life, Process},
     run::{Verdict, plan_of, run_plan},
     scenario::Scenario,
@@ -18,50 +19,55 @@ use crate::{
 
 const RUNS_MAX: usize = 60;
 
-#[derive(Clone)]
-enum Fault {
-    Node(usize, Action),
-    Network(Cable),
+/// A run with as few faults as its failure needs. It is displayed as a sentence and the faults.
+#[derive(Debug)]
+pub struct Smallest {
+    /// Its plan.
+    pub plan: Plan,
+    /// Its run, if it has fewer faults than the original.
+    pub verdict: Option<Verdict>,
+    invariant: &'static str,
+    /// How many faults the original has.
+    of: usize,
 }
 
-/// List the fewest faults with which the run of `failed` still breaks its first invariant.
+/// Find the fewest faults with which the run of `failed` still breaks its first invariant. `None` if it breaks none.
 #[must_use]
-pub fn shrink(failed: &Verdict, scenario: &Scenario, software: fn(Process) -> Life) -> String {
-    let Some(invariant) = failed.findings.first().map(|finding| finding.invariant) else {
-        return String::new();
-    };
-    let mut calm = plan_of(failed.seed, scenario);
-    let mut faults =
-        Vec::from_iter(calm.faults.cables.drain(..).map(|(at, cable)| (at, Fault::Network(cable))));
+pub fn shrink(failed: &Verdict, scenario: &Scenario, software: fn(Process) -> Life) -> Option<Smallest> {
+    let invariant = failed.findings.first()?.invariant;
+    let whole = plan_of(failed.seed, scenario);
+    let all = &whole.faults.list;
+    let mut smallest = Smallest { plan: whole.clone(), verdict: None, invariant, of: all.len() };
+
     // The checks expect a member that leaves for good to do so.
-    for node in calm.nodes.staying() {
-        faults.extend(calm.faults.nodes[node].drain(..).map(|(at, action)| (at, Fault::Node(node, action))));
-    }
-    faults.sort_by_key(|(at, _)| *at);
-    let (all, mut runs) = (faults.len(), 0..RUNS_MAX);
-    let needed = fewest(faults, |faults| {
-        let run = || run_plan(failed.seed, scenario.name, with(calm.clone(), faults), false, software);
-        runs.next().is_some() && run().findings.iter().any(|finding| finding.invariant == invariant)
+    let is_fixed = |fault: &Fault| fault.kind.stops() && fault.lasts >= FOR_GOOD;
+    let optional = (0..all.len()).filter(|position| !is_fixed(&all[*position])).collect();
+
+    let mut runs = 0..RUNS_MAX;
+    fewest(optional, |positions| {
+        if runs.next().is_none() {
+            return false;
+        }
+        let kept = all.iter().enumerate().filter(|(at, fault)| is_fixed(fault) || positions.contains(at));
+        let mut plan = whole.clone();
+        plan.faults.list = kept.map(|(_, fault)| fault.clone()).collect();
+
+        let verdict = run_plan(failed.seed, scenario.name, plan.clone(), false, software);
+        let fails = verdict.findings.iter().any(|finding| finding.invariant == invariant);
+        if fails {
+            (smallest.plan, smallest.verdict) = (plan, Some(verdict));
+        }
+        fails
     });
-    let lines = needed.iter().map(|(at, fault)| match fault {
-        Fault::Node(node, action) => format!("{:>9.3} node{node} {action:?}\n", at.as_secs_f64()),
-        Fault::Network(cable) => format!("{:>9.3} {cable:?}\n", at.as_secs_f64()),
-    });
-    format!(
-        "  {invariant} still breaks with {} of the {all} faults\n{}",
-        needed.len(),
-        String::from_iter(lines)
-    )
+    Some(smallest)
 }
 
-fn with(mut plan: Plan, faults: &[(Duration, Fault)]) -> Plan {
-    for (at, fault) in faults.iter().cloned() {
-        match fault {
-            Fault::Node(node, action) => plan.faults.nodes[node].push((at, action)),
-            Fault::Network(cable) => plan.faults.cables.push((at, cable)),
-        }
+impl fmt::Display for Smallest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let faults = &self.plan.faults.list;
+        writeln!(f, "  {} still breaks with {} of the {} faults", self.invariant, faults.len(), self.of)?;
+        faults.iter().try_for_each(|fault| writeln!(f, "    {}", fault.line()))
     }
-    plan
 }
 
 /// List what happened to a message, and to the nodes since it was published. `None` if it never was.

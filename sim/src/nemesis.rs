@@ -7,13 +7,14 @@ use std::{
     time::Duration,
 };
 
+use bruit_chaos::fault::{Access, Detail, Fault, Kind, Rate};
+
 use crate::{
     dice::Dice,
-    disk::{Faults, Flip},
+    disk::{Failing, Faults, Flip, Pace},
     gate::Gate,
     history::{Down, Event},
     nodes::Node,
-    plan::{Action, Ending},
     record::{self, Hit},
     world::Host,
 };
@@ -23,12 +24,14 @@ use crate::{
 pub struct Nemesis {
     node: Node,
     dice: Dice,
-    plan: VecDeque<(Duration, Action)>,
+    plan: VecDeque<(Duration, Step)>,
     ends_at: Duration,
     healed: Gate,
     state: NodeStatus,
-    at_freeze: Option<(Ending, Duration)>,
-    in_recovery: Option<(Ending, VecDeque<u64>)>,
+    /// How the process is to end when its disk freezes, and for how long.
+    at_freeze: Option<(Kind, Duration)>,
+    /// The same for each of the next recoveries, with the disk operation at which it freezes.
+    in_recovery: VecDeque<(Kind, Duration, u64)>,
     /// Bits to flip as soon as no process is running.
     flips: u64,
     /// Whether to empty the disk as soon as no process is running.
@@ -37,6 +40,13 @@ pub struct Nemesis {
     damaged: BTreeSet<PathBuf>,
     /// Whether the faults are over.
     letting_go: bool,
+}
+
+#[derive(Debug)]
+enum Step {
+    Begin(Fault),
+    /// A fault of the disk is over.
+    Lift(Fault),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,13 +61,36 @@ enum NodeStatus {
 /// How much longer than planned an orderly stop may take before the node is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How long a node is down while bits of its files flip.
+const FLIP_TIME: Duration = Duration::from_millis(50);
+
+/// Of a thousand operations of a slow disk, how many take time.
+const SLOW_PER_MILLE: u64 = 900;
+
 /// How long after the last fault the node may take to serve again.
 const UP_AGAIN_WITHIN: Duration = Duration::from_secs(30);
 
 impl Nemesis {
-    /// Return a nemesis with a plan, oldest action first, that ends all faults at `ends_at`.
+    /// Return a nemesis that carries out `faults`, and ends all of them at `ends_at`.
     #[must_use]
-    pub fn new(node: Node, dice: Dice, plan: Vec<(Duration, Action)>, ends_at: Duration) -> Self {
+    pub fn new<'a>(
+        node: Node,
+        dice: Dice,
+        faults: impl Iterator<Item = &'a Fault>,
+        ends_at: Duration,
+    ) -> Self {
+        let mut plan = Vec::new();
+        for fault in faults {
+            plan.push((fault.at, Step::Begin(fault.clone())));
+            let is_of_disk = matches!(fault.kind, Kind::FailDisk | Kind::FillDisk | Kind::SlowDisk);
+            // A single failure waits for its operation.
+            let is_single = matches!(fault.detail, Detail::Failing(_, Rate::Once));
+            if is_of_disk && !is_single && fault.end() < ends_at {
+                plan.push((fault.end(), Step::Lift(fault.clone())));
+            }
+        }
+        plan.sort_by_key(|(at, _)| *at);
+
         Self {
             node,
             dice,
@@ -66,7 +99,7 @@ impl Nemesis {
             healed: Gate::default(),
             state: NodeStatus::Up,
             at_freeze: None,
-            in_recovery: None,
+            in_recovery: VecDeque::new(),
             flips: 0,
             burns: false,
             damaged: BTreeSet::new(),
@@ -96,9 +129,13 @@ impl Nemesis {
         let now = self.node.recorder.now();
         self.notice(sim, now);
         while self.state == NodeStatus::Up && self.plan.front().is_some_and(|(at, _)| *at <= now) {
-            if let Some((_, action)) = self.plan.pop_front() {
-                self.node.recorder.record(Event::Fault(format!("{action:?}")));
-                self.perform(action, now);
+            match self.plan.pop_front() {
+                Some((_, Step::Begin(fault))) => self.begin(&fault, now),
+                Some((_, Step::Lift(fault))) => {
+                    self.node.recorder.record(Event::Fault(format!("the end of {fault}")));
+                    self.trouble_disk(&fault, false);
+                }
+                None => {}
             }
         }
         if now >= self.ends_at && !self.healed.is_open() {
@@ -112,7 +149,7 @@ impl Nemesis {
         !self.healed.is_open() && self.node.recorder.now() > self.ends_at + UP_AGAIN_WITHIN
     }
 
-    /// React to the effects of earlier actions: a frozen disk, a process that ended, a pause that is over.
+    /// React to the effects of earlier faults: a frozen disk, a process that ended, a pause that is over.
     fn notice(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration) {
         let (ended, retired) = (self.node.status.lock().ended, self.node.retired.is_open());
         match self.state {
@@ -125,66 +162,90 @@ impl Nemesis {
             }
             NodeStatus::Up | NodeStatus::Ending(_) if self.node.machine.disk().is_frozen() => {
                 let pause = Duration::from_millis(50);
-                let (how, down) = self.at_freeze.take().unwrap_or((Ending::Crash, pause));
+                let (how, down) = self.at_freeze.take().unwrap_or((Kind::Kill, pause));
                 self.end(how, now + down);
             }
             NodeStatus::Ending(until) if now > until + STOP_TIMEOUT => {
                 let why = format!("{} did not stop when it was asked to", self.node.name());
                 self.node.recorder.record(Event::Stuck(why));
-                self.end(Ending::Crash, now);
+                self.end(Kind::Kill, now);
             }
-            NodeStatus::Up if retired => self.end(Ending::Power, now),
+            NodeStatus::Up if retired => self.end(Kind::PowerOff, now),
             NodeStatus::Up | NodeStatus::Ending(_) => {}
         }
     }
 
-    fn perform(&mut self, action: Action, now: Duration) {
-        let disk = self.node.machine.disk().clone();
-        match action {
-            Action::End { how, down } => self.end(how, now + down),
-            Action::EndAtOperation { operation, how, down } => {
-                self.at_freeze = Some((how, down));
-                disk.freeze_after(operation);
+    fn begin(&mut self, fault: &Fault, now: Duration) {
+        self.node.recorder.record(Event::Fault(fault.to_string()));
+        let (kind, lasts) = (fault.kind, fault.lasts);
+        match (kind, &fault.detail) {
+            (_, Detail::Operation(operation)) => {
+                self.at_freeze = Some((kind, lasts));
+                self.node.machine.disk().freeze_after(*operation);
             }
-            Action::EndInRecovery { operations, how } => {
-                self.in_recovery = Some((how, operations));
-                self.end(how, now + Duration::from_millis(30));
+            (_, Detail::Recoveries(operations)) => {
+                self.in_recovery = operations.iter().map(|operation| (kind, lasts, *operation)).collect();
+                self.end(kind, now + lasts);
             }
-            Action::Flip(bits) => {
-                self.flips = bits;
-                self.end(Ending::Crash, now + Duration::from_millis(50));
-            }
-            Action::Burn { down } => {
+            (Kind::Restart | Kind::Kill | Kind::PowerOff, _) => self.end(kind, now + lasts),
+            (Kind::Destroy, _) => {
                 self.burns = true;
-                self.end(Ending::Power, now + down);
+                self.end(Kind::PowerOff, now + lasts);
             }
-            Action::Sync(failing) => disk.set_faults(|faults| faults.sync = failing),
-            Action::Write(failing) => disk.set_faults(|faults| faults.write = failing),
-            Action::Read(failing) => disk.set_faults(|faults| faults.read = failing),
-            Action::Room(room) => {
-                let capacity = room.map(|room| disk.used_bytes() + room);
-                disk.set_faults(|faults| faults.capacity = capacity);
-                self.node.recorder.record(Event::DiskFull(room.is_some()));
+            (_, Detail::Bits(bits)) => {
+                self.flips = *bits;
+                self.end(Kind::Kill, now + FLIP_TIME);
             }
-            Action::Pace(pace) => {
-                disk.set_faults(|faults| faults.pace = pace);
-                self.node.recorder.record(Event::DiskSlow(pace.is_slow()));
+            (Kind::Clock, _) => {
+                // The clock stays wrong after the faults have ended: nodes have to live with that.
+                self.node.machine.jump_clock(fault.jump_ms());
+                self.node.recorder.record(Event::ClockJumped(fault.jump_ms()));
             }
-            Action::ClockJump(millis) => {
-                self.node.machine.jump_clock(millis);
-                self.node.recorder.record(Event::ClockJumped(millis));
-            }
+            _ => self.trouble_disk(fault, true),
         }
     }
 
-    /// Tell the process to end.
-    fn end(&mut self, how: Ending, until: Duration) {
+    /// Begin or end a fault of the disk.
+    fn trouble_disk(&self, fault: &Fault, begins: bool) {
+        let (disk, recorder) = (self.node.machine.disk(), &self.node.recorder);
+        match fault.detail {
+            Detail::Failing(access, rate) => {
+                let failing = match rate {
+                    _ if !begins => Failing::Never,
+                    Rate::Once => Failing::Once,
+                    Rate::Always => Failing::Always,
+                    Rate::PerMille(times) => Failing::PerMille(times),
+                };
+                disk.set_faults(|faults| match access {
+                    Access::Sync => faults.sync = failing,
+                    Access::Write => faults.write = failing,
+                    Access::Read => faults.read = failing,
+                });
+            }
+            Detail::Room(room) => {
+                let capacity = begins.then(|| disk.used_bytes() + room);
+                disk.set_faults(|faults| faults.capacity = capacity);
+                recorder.record(Event::DiskFull(begins));
+            }
+            Detail::Transfers(longest) => {
+                let [transfer_millis, sync_millis] = [longest, fault.by].map(|time| time.as_millis() as u64);
+                let slow = Pace { per_mille: SLOW_PER_MILLE, transfer_millis, sync_millis };
+                let pace = if begins { slow } else { Pace::USUAL };
+                disk.set_faults(|faults| faults.pace = pace);
+                recorder.record(Event::DiskSlow(pace.is_slow()));
+            }
+            _ => panic!("a scenario asks for \"{fault}\", which this nemesis cannot do"),
+        }
+    }
+
+    /// Tell the process to end as this `kind` of fault has it.
+    fn end(&mut self, kind: Kind, until: Duration) {
         self.state = NodeStatus::Ending(until);
         let shared = self.node.status.lock();
-        match how {
-            Ending::Stop => shared.stop.open(),
-            Ending::Crash => drop(shared.kill.send_replace(Some(Down::Crash))),
-            Ending::Power => drop(shared.kill.send_replace(Some(Down::Power))),
+        match kind {
+            Kind::Restart => shared.stop.open(),
+            Kind::PowerOff => drop(shared.kill.send_replace(Some(Down::Power))),
+            _ => drop(shared.kill.send_replace(Some(Down::Crash))),
         }
     }
 
@@ -227,14 +288,9 @@ impl Nemesis {
         machine.ether().lighten(sim, self.node.address, Host::Up);
         sim.bounce(machine.host());
         self.state = NodeStatus::Up;
-        if let Some((how, operations)) = &mut self.in_recovery {
-            match operations.pop_front() {
-                Some(operation) => {
-                    self.at_freeze = Some((*how, Duration::from_millis(30)));
-                    self.node.machine.disk().freeze_after(operation);
-                }
-                None => self.in_recovery = None,
-            }
+        if let Some((kind, down, operation)) = self.in_recovery.pop_front() {
+            self.at_freeze = Some((kind, down));
+            machine.disk().freeze_after(operation);
         }
     }
 
@@ -245,7 +301,7 @@ impl Nemesis {
         }
         if !std::mem::replace(&mut self.letting_go, true) {
             self.plan.clear();
-            self.in_recovery = None;
+            self.in_recovery.clear();
             self.at_freeze = None;
             self.node.machine.disk().thaw();
             self.node.machine.disk().set_faults(|faults| *faults = Faults::default());

@@ -89,8 +89,7 @@ pub(crate) fn raise(
         // turmoil runs a host as soon as it is added.
         let early = Cell::new(!starts_at.is_zero());
         sim.host(name.as_str(), move || if early.replace(false) { Box::pin(pending()) } else { start() });
-        let actions = plan.faults.nodes.get(at).cloned().unwrap_or_default();
-        let mut nemesis = Nemesis::new(node, dice.fork(3), actions, plan.faults.end);
+        let mut nemesis = Nemesis::new(node, dice.fork(3), plan.faults.of_node(at), plan.faults.end);
         if !starts_at.is_zero() {
             nemesis.hold_back(sim, starts_at);
         }

@@ -7,12 +7,10 @@ use std::time::Duration;
 use self::regressions::REGRESSIONS;
 use crate::{
     dice::Dice,
-    disk::{Failing, Pace},
     plan::{
-        Action, Cable, Channel, Clients, Consumer, Durability, Ending, Errand, Joining, Place, Plan,
-        Publisher, Setting, Stranger, Topic,
+        Channel, Clients, Consumer, Durability, Errand, Joining, Place, Plan, Publisher, Setting, Stranger,
+        Topic, faults::FOR_GOOD,
     },
-    world::Weather,
 };
 
 /// A named kind of trouble.
@@ -138,44 +136,43 @@ impl Scenario {
     pub fn plan(&self, dice: &mut Dice) -> Plan {
         let mut plan = Plan::new(self.setting, &mut dice.fork(1));
         (self.draw)(&mut plan, dice);
-        plan.faults.sort();
+        plan.faults.finish();
         plan
     }
 }
 
 fn crash(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 5) {
-        plan.faults.end_one(dice, Ending::Crash);
+        plan.faults.end_one(dice, "kill");
     }
 }
 
 fn power(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 5) {
-        plan.faults.end_one(dice, Ending::Power);
+        plan.faults.end_one(dice, "power-off");
     }
     if dice.chance(300) {
         // All nodes at once.
         let (at, down) = (plan.faults.some_time(dice), dice.millis(20, 2_000));
-        let cut = (at, Action::End { how: Ending::Power, down });
-        plan.faults.nodes.iter_mut().for_each(|actions| actions.push(cut.clone()));
+        plan.faults.add(at, &format!("power-off all for {down:?}"));
     }
 }
 
 fn stop(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 4) {
-        plan.faults.end_one(dice, Ending::Stop);
+        plan.faults.end_one(dice, "restart");
     }
 }
 
-fn crash_or_power(dice: &mut Dice) -> Ending {
-    if dice.chance(500) { Ending::Crash } else { Ending::Power }
+fn crash_or_power(dice: &mut Dice) -> &'static str {
+    if dice.chance(500) { "kill" } else { "power-off" }
 }
 
 fn recovery(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 3) {
-        let operations = (0..dice.between(1, 3)).map(|_| dice.between(1, 60)).collect();
+        let operations = Vec::from_iter((0..dice.between(1, 3)).map(|_| dice.between(1, 60).to_string()));
         let how = crash_or_power(dice);
-        plan.faults.once(dice, Action::EndInRecovery { operations, how });
+        plan.faults.once(dice, &format!("{how} any for 30ms with recoveries={}", operations.join(",")));
     }
 }
 
@@ -191,12 +188,9 @@ fn fsync(plan: &mut Plan, dice: &mut Dice) {
     let faults = &mut plan.faults;
     for _ in 0..dice.between(1, 4) {
         match dice.below(3) {
-            0 => faults.once(dice, Action::Sync(Failing::Once)),
-            1 => faults.for_a_while(dice, 1_000, Action::Sync(Failing::Always), Action::Sync(Failing::Never)),
-            _ => {
-                let some = Action::Sync(Failing::PerMille(30));
-                faults.for_a_while(dice, 3_000, some, Action::Sync(Failing::Never));
-            }
+            0 => faults.once(dice, "fail-disk any with syncs=once"),
+            1 => faults.for_a_while(dice, 1_000, "fail-disk any with syncs=always"),
+            _ => faults.for_a_while(dice, 3_000, "fail-disk any with syncs=30/1000"),
         }
     }
     ends(plan, dice, 1, 3);
@@ -206,20 +200,16 @@ fn io(plan: &mut Plan, dice: &mut Dice) {
     let faults = &mut plan.faults;
     for _ in 0..dice.between(1, 3) {
         match dice.below(3) {
-            0 => faults.once(dice, Action::Write(Failing::Once)),
-            1 => faults.for_a_while(dice, 800, Action::Write(Failing::Always), Action::Write(Failing::Never)),
-            _ => {
-                let some = Action::Write(Failing::PerMille(30));
-                faults.for_a_while(dice, 3_000, some, Action::Write(Failing::Never));
-            }
+            0 => faults.once(dice, "fail-disk any with writes=once"),
+            1 => faults.for_a_while(dice, 800, "fail-disk any with writes=always"),
+            _ => faults.for_a_while(dice, 3_000, "fail-disk any with writes=30/1000"),
         }
     }
     for _ in 0..dice.between(0, 3) {
         if dice.chance(500) {
-            faults.once(dice, Action::Read(Failing::Once));
+            faults.once(dice, "fail-disk any with reads=once");
         } else {
-            let some = Action::Read(Failing::PerMille(200));
-            faults.for_a_while(dice, 1_000, some, Action::Read(Failing::Never));
+            faults.for_a_while(dice, 1_000, "fail-disk any with reads=200/1000");
         }
     }
     ends(plan, dice, 0, 2);
@@ -227,17 +217,16 @@ fn io(plan: &mut Plan, dice: &mut Dice) {
 
 fn broken(plan: &mut Plan, dice: &mut Dice) {
     // The disk does not count as slow, but publishes have time to arrive while a write is about to fail.
-    let pace = Pace { per_mille: 900, transfer_millis: 10, sync_millis: 10 };
-    plan.faults.nodes[0].push((Duration::ZERO, Action::Pace(pace)));
+    plan.faults.add(Duration::ZERO, "slow-disk node0 by 10ms with transfers=10ms");
     for _ in 0..dice.between(1, 2) {
-        plan.faults.for_a_while(dice, 5_000, Action::Write(Failing::Always), Action::Write(Failing::Never));
+        plan.faults.for_a_while(dice, 5_000, "fail-disk any with writes=always");
     }
 }
 
 fn full(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 3) {
         let room = dice.below(400 * 1024);
-        plan.faults.for_a_while(dice, 2_500, Action::Room(Some(room)), Action::Room(None));
+        plan.faults.for_a_while(dice, 2_500, &format!("fill-disk any with room={room}"));
     }
     ends(plan, dice, 0, 2);
 }
@@ -245,15 +234,18 @@ fn full(plan: &mut Plan, dice: &mut Dice) {
 fn flip(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 3) {
         let bits = dice.between(1, 3);
-        plan.faults.once(dice, Action::Flip(bits));
+        plan.faults.once(dice, &format!("damage any with bits={bits}"));
     }
 }
 
 fn slow(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 3) {
-        let sync_millis = [20, 100, 500, 2_500][dice.index(4)];
-        let pace = Pace { per_mille: 900, transfer_millis: dice.between(1, 30), sync_millis };
-        plan.faults.for_a_while(dice, 4_000, Action::Pace(pace), Action::Pace(Pace::USUAL));
+        let (sync, transfer) = ([20, 100, 500, 2_500][dice.index(4)], dice.between(1, 30));
+        plan.faults.for_a_while(
+            dice,
+            4_000,
+            &format!("slow-disk any by {sync}ms with transfers={transfer}ms"),
+        );
     }
     ends(plan, dice, 0, 2);
 }
@@ -262,7 +254,7 @@ fn clock(plan: &mut Plan, dice: &mut Dice) {
     clocks(plan, dice, &[1, 40, 700, 9_000, 3_600_000]);
     if dice.chance(500) {
         // One day, only once: after two, other nodes would no longer believe this clock.
-        plan.faults.once(dice, Action::ClockJump(86_400_000));
+        plan.faults.once(dice, "clock any by 24h");
     }
     ends(plan, dice, 0, 1);
 }
@@ -281,11 +273,11 @@ fn clocks(plan: &mut Plan, dice: &mut Dice, ahead: &[i64]) {
         // Due times survive a restart, so they are wall-clock times: if the clock goes back by an hour, deferred
         // messages come an hour late. The run does not wait for that.
         let jumps: &[i64] = if dice.chance(500) { &[-1, -40, -700, -3_000, -9_000] } else { ahead };
-        faults.nodes[node].push((at, Action::ClockJump(jumps[dice.index(jumps.len())])));
+        faults.add(at, &format!("clock node{node} by {}ms", jumps[dice.index(jumps.len())]));
         if number % 2 == 1 {
             // Starting with a wrong clock differs from seeing the clock jump.
             let (at, down) = (at + dice.millis(1, 1_000), dice.millis(20, 700));
-            faults.nodes[node].push((at, Action::End { how: Ending::Crash, down }));
+            faults.add(at, &format!("kill node{node} for {down:?}"));
         }
     }
 }
@@ -336,45 +328,42 @@ fn join(plan: &mut Plan, dice: &mut Dice) {
 fn split(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 3) {
         let (one, other) = (plan.faults.some_node(dice), plan.faults.some_node(dice));
-        let cable = if one != other && dice.chance(500) {
-            Cable::Part(one, other)
+        let whom = if one != other && dice.chance(500) {
+            format!("node{one} from node{other}")
         } else {
             let mut some: Vec<usize> =
                 (0..plan.nodes.members).filter(|at| *at == one || dice.chance(350)).collect();
             some.truncate(plan.nodes.members - 1);
-            Cable::Split(some)
+            Vec::from_iter(some.iter().map(|node| format!("node{node}"))).join(",")
         };
-        plan.faults.cut(dice, cable);
+        plan.faults.cut(dice, &whom);
     }
 }
 
-/// Apply a fault between two random nodes, a few times.
-fn between_two(plan: &mut Plan, dice: &mut Dice, cable: fn(usize, usize) -> Cable) {
+/// Partition two random nodes, a few times.
+fn between_two(plan: &mut Plan, dice: &mut Dice, whom: fn(usize, usize) -> String) {
     for _ in 0..dice.between(1, 4) {
         let (one, other) = (plan.faults.some_node(dice), plan.faults.some_node(dice));
         if one != other {
-            plan.faults.cut(dice, cable(one, other));
+            plan.faults.cut(dice, &whom(one, other));
         }
     }
 }
 
 fn one_way(plan: &mut Plan, dice: &mut Dice) {
-    between_two(plan, dice, Cable::Deafen);
+    between_two(plan, dice, |from, to| format!("node{from} to node{to}"));
 }
 
 fn mute(plan: &mut Plan, dice: &mut Dice) {
-    between_two(plan, dice, Cable::Mute);
+    between_two(plan, dice, |one, other| format!("node{one} from node{other} with only=quic"));
 }
 
 fn weather(plan: &mut Plan, dice: &mut Dice) {
-    let weather = Weather {
-        lost_per_mille: [10, 50, 250][dice.index(3)],
-        doubled_per_mille: dice.below(100),
-        damaged_per_mille: dice.below(50),
-        len_max: 1_232 + dice.index(241),
-    };
+    let lost = [10, 50, 250][dice.index(3)];
+    let (doubled, damaged, longest) = (dice.below(100), dice.below(50), 1_232 + dice.index(241));
+    let weather = format!("lost={lost}/1000 doubled={doubled}/1000 damaged={damaged}/1000 longest={longest}");
     let at = plan.faults.some_time(dice) / 2;
-    plan.faults.cables.push((at, Cable::Weather(weather)));
+    plan.faults.add(at, &format!("delay all with {weather}"));
 }
 
 fn stranger(plan: &mut Plan, dice: &mut Dice) {
@@ -389,7 +378,7 @@ fn gone(plan: &mut Plan, dice: &mut Dice) {
     plan.clients = Clients::new(plan, dice);
     let how = crash_or_power(dice);
     let at = Duration::from_millis(3_000) + plan.faults.some_time(dice) / 2;
-    plan.faults.nodes[node].push((at, Action::End { how, down: Duration::from_secs(3600) }));
+    plan.faults.add(at, &format!("{how} node{node} for {FOR_GOOD:?}"));
 }
 
 /// The node that is retired has no other clients.
@@ -402,8 +391,7 @@ fn retire(plan: &mut Plan, dice: &mut Dice) {
     plan.clients.errands.push((dice.millis(500, 4_000), errand));
     if dice.chance(300) {
         // Publishes are still being written when the node is asked whether it is empty.
-        let pace = Pace { per_mille: 900, transfer_millis: 5, sync_millis: 300 };
-        plan.faults.nodes[node].push((Duration::ZERO, Action::Pace(pace)));
+        plan.faults.add(Duration::ZERO, &format!("slow-disk node{node} by 300ms with transfers=5ms"));
     }
     let parts: [Draw; 5] = [crash, power, stop, slow, split];
     for _ in 0..dice.below(3) {
@@ -416,13 +404,13 @@ fn burn(plan: &mut Plan, dice: &mut Dice) {
     // The new machine begins to number its messages again.
     plan.nodes.namesakes = false;
     let down = if dice.chance(500) { dice.millis(20, 700) } else { dice.millis(2_000, 6_000) };
-    plan.faults.once(dice, Action::Burn { down });
+    plan.faults.once(dice, &format!("destroy any for {down:?}"));
 }
 
 fn away(plan: &mut Plan, dice: &mut Dice) {
     for _ in 0..dice.between(1, 3) {
         let (how, down) = (crash_or_power(dice), dice.millis(5_000, 12_000));
-        plan.faults.once(dice, Action::End { how, down });
+        plan.faults.once(dice, &format!("{how} any for {down:?}"));
     }
 }
 
@@ -450,8 +438,8 @@ fn replay(plan: &mut Plan, dice: &mut Dice) {
     let node = 1 + dice.index(plan.nodes.members - 1);
     plan.clients.errands.push((Duration::ZERO, Errand::ReplayInFailover([node, 0])));
     plan.faults.end = plan.faults.end.max(Duration::from_secs(13));
-    let away = Action::End { how: crash_or_power(dice), down: dice.millis(7_000, 9_000) };
-    plan.faults.nodes[node].push((Duration::from_secs(3), away));
+    let (how, down) = (crash_or_power(dice), dice.millis(7_000, 9_000));
+    plan.faults.add(Duration::from_secs(3), &format!("{how} node{node} for {down:?}"));
     let parts: [Draw; 3] = [crash, power, split];
     for _ in 0..dice.below(2) {
         parts[dice.index(parts.len())](plan, dice);
@@ -486,7 +474,7 @@ fn all(plan: &mut Plan, dice: &mut Dice) {
 fn fair(plan: &mut Plan, dice: &mut Dice) {
     plan.nodes.members = 11;
     plan.nodes.starts = vec![Duration::ZERO; plan.nodes.members];
-    plan.faults.nodes = vec![Vec::new(); plan.nodes.members];
+    plan.faults.members = plan.nodes.members;
     let channels = vec![Channel { name: "archive".to_owned(), ephemeral: false }];
     plan.topics = vec![Topic { name: "orders".to_owned(), durability: Durability::Fsync, channels }];
     let owner = |node| {
@@ -506,6 +494,8 @@ fn fair(plan: &mut Plan, dice: &mut Dice) {
 mod tests {
     use std::collections::BTreeSet;
 
+    use bruit_chaos::fault::Kind;
+
     use super::*;
 
     #[test]
@@ -515,13 +505,10 @@ mod tests {
                 let plan = scenario.plan(&mut Dice::new(seed));
                 assert_eq!(plan, scenario.plan(&mut Dice::new(seed)));
                 let (nodes, faults, members) = (&plan.nodes, &plan.faults, plan.nodes.members);
-                assert_eq!((faults.nodes.len(), nodes.starts.len()), (members, members));
-                assert!(faults.cables.is_sorted_by_key(|(at, _)| *at));
-                assert!(faults.nodes.iter().all(|actions| actions.is_sorted_by_key(|(at, _)| *at)));
-                for (_, cable) in &faults.cables {
-                    if let Cable::Split(part) = cable {
-                        assert!(!part.is_empty() && part.len() < members, "{part:?}");
-                    }
+                assert_eq!((faults.members, nodes.starts.len()), (members, members));
+                assert!(faults.list.is_sorted_by_key(|fault| fault.at));
+                for fault in faults.list.iter().filter(|fault| fault.kind == Kind::Partition) {
+                    assert!(!fault.nodes().is_empty() && fault.nodes().len() < members, "{fault}");
                 }
                 assert!(faults.cuts(nodes).iter().all(|cut| cut.since <= cut.until));
             }

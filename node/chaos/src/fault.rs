@@ -1,5 +1,6 @@
 //! The vocabulary of faults: `TIME FAULT WHOM`, and clauses such as `for TIME`. Pure.
 
+mod detail;
 mod kind;
 mod parse;
 
@@ -8,7 +9,11 @@ use std::{fmt, time::Duration};
 use bruit_wire::{parse_duration, show_duration};
 
 use self::kind::KINDS;
-pub(crate) use self::{kind::Kind, parse::Scope};
+pub(crate) use self::parse::Scope;
+pub use self::{
+    detail::{Access, Detail, Rate},
+    kind::Kind,
+};
 
 /// What a name in a plan stands for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,12 +62,12 @@ pub(crate) enum Beyond {
 pub struct Fault {
     /// When it begins.
     pub at: Duration,
-    pub(crate) kind: Kind,
+    pub kind: Kind,
     /// The target as it was written.
     pub(crate) name: String,
     pub(crate) target: Target,
     pub(crate) beyond: Beyond,
-    pub(crate) by: Duration,
+    pub by: Duration,
     /// Whether a clock jumps back.
     pub(crate) is_backwards: bool,
     /// The node that gets a request about a queue. `None` means any that runs.
@@ -71,6 +76,7 @@ pub struct Fault {
     pub(crate) when_safe: bool,
     /// How long it lasts.
     pub lasts: Duration,
+    pub detail: Detail,
 }
 
 impl Queue {
@@ -111,10 +117,22 @@ impl Fault {
             asked: None,
             when_safe: false,
             lasts: Duration::ZERO,
+            detail: Detail::Plain,
         }
     }
 
-    pub(crate) fn nodes(&self) -> &[usize] {
+    /// When it is over, unless it has to wait.
+    pub fn end(&self) -> Duration {
+        self.at + self.lasts
+    }
+
+    /// How far it moves a clock. A negative number moves it back.
+    pub const fn jump_ms(&self) -> i64 {
+        if self.is_backwards { -(self.by.as_millis() as i64) } else { self.by.as_millis() as i64 }
+    }
+
+    /// The positions of the nodes that it hits.
+    pub fn nodes(&self) -> &[usize] {
         if let Target::Nodes(nodes) = &self.target { nodes } else { &[] }
     }
 
@@ -164,6 +182,7 @@ impl Fault {
             queue if self.kind.is_of_queues() => format!("{queue} {what}"),
             "all" => format!("every node {what}"),
             "consumers" | "producers" => format!("every {} {what}", self.name.trim_end_matches('s')),
+            nodes if nodes.contains(',') => format!("each of {nodes} {what}"),
             zone if self.nodes().len() > 1 => format!("zone {zone} {what}"),
             name => format!("{name} {what}"),
         }
@@ -196,7 +215,7 @@ impl Fault {
     }
 
     /// Whether the fault stops the packets from one node to another.
-    pub(crate) fn separates(&self, from: usize, to: usize) -> bool {
+    pub fn separates(&self, from: usize, to: usize) -> bool {
         let is_hit = |node| self.nodes().contains(&node);
         let leads_to = |side: &Side, near, far| is_hit(near) && side.nodes.contains(&far);
         from != to
@@ -274,7 +293,7 @@ impl fmt::Display for Fault {
         if self.when_safe {
             write!(f, " when safe")?;
         }
-        Ok(())
+        write!(f, "{}", self.detail)
     }
 }
 

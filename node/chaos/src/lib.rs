@@ -23,7 +23,7 @@ mod conduct;
 mod damage;
 mod drive;
 mod examiner;
-mod fault;
+pub mod fault;
 mod faulty;
 mod figure;
 mod host;

@@ -9,7 +9,7 @@ use crate::{
     body::Key,
     dice::Dice,
     history::{Conn, Down, Event, Op, Record},
-    plan::{Cable, Channel, Durability, Place, Plan, Setting, Topic},
+    plan::{Channel, Durability, Place, Plan, Setting, Topic},
 };
 
 /// A lasting channel of a topic that is synced.
@@ -85,8 +85,9 @@ impl Scene {
 
     /// Cut nodes 0 and 1 off from each other during this time, in milliseconds.
     pub(super) fn cut(&mut self, since: u64, until: u64) {
-        let at = Duration::from_millis;
-        self.plan.faults.cables = vec![(at(since), Cable::Part(0, 1)), (at(until), Cable::Heal)];
+        let line = format!("partition node0 from node1 for {}ms", until - since);
+        self.plan.faults.list.clear();
+        self.plan.faults.add(Duration::from_millis(since), &line);
     }
 
     /// Record that `node` holds a channel.

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_chaos::fault::Kind;
 use bruit_wire::nsq;
 use tokio::{
     task::{JoinSet, spawn_local},
@@ -28,7 +29,7 @@ use crate::{
     gate::Gate,
     history::{Down, Event},
     nodes::Node,
-    plan::{Action, Errand, Place, Plan},
+    plan::{Errand, Place, Plan},
 };
 
 /// How long all nodes may take to agree after the faults, or after the last change.
@@ -141,9 +142,8 @@ impl Errands {
             Errand::Introduce(node) => {
                 let join = "/mesh/join?peer=node0:4160";
                 let faults = &self.plan.faults;
-                let mut actions = faults.nodes.iter().flatten().map(|(_, action)| action);
-                let burns = actions.any(|action| matches!(action, Action::Burn { .. }));
-                let forgets = burns || !faults.cables.is_empty();
+                let burns = faults.list.iter().any(|fault| fault.kind == Kind::Destroy);
+                let forgets = burns || faults.harm_network();
                 self.post(join, node).await?;
                 if forgets {
                     // A node remembers whom it has met, and that is lost with its disk.
@@ -333,16 +333,14 @@ impl Errands {
         };
         let is_confirmed = self.insist(&format!("{} does not {path}", self.host(node)), delete).await?;
         self.note(format!("{path} done by {}", self.host(node)));
-        let has_told =
-            if self.plan.faults.cables.is_empty() { Duration::from_secs(1) } else { Duration::MAX };
+        let has_told = if self.plan.faults.harm_network() { Duration::MAX } else { Duration::from_secs(1) };
         Ok(is_confirmed && !self.burns_within(node, has_told))
     }
 
     /// Whether a node is to lose its disk before `time` has passed.
     fn burns_within(&self, node: usize, time: Duration) -> bool {
         let soon = self.now()..self.now().saturating_add(time);
-        let mut faults = self.plan.faults.nodes[node].iter();
-        faults.any(|(at, action)| soon.contains(at) && matches!(action, Action::Burn { .. }))
+        self.plan.faults.of_node(node).any(|fault| soon.contains(&fault.at) && fault.kind == Kind::Destroy)
     }
 
     async fn is_gone(&self, topic: &str, channel: Option<&str>) -> io::Result<bool> {
@@ -508,7 +506,7 @@ impl Errands {
 
     /// Whether the plan has no faults.
     pub(super) fn is_calm(&self) -> bool {
-        self.plan.faults.cables.is_empty() && self.plan.faults.nodes.iter().all(Vec::is_empty)
+        self.plan.faults.list.is_empty()
     }
 
     /// Whether consumers get messages of all nodes.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 pub use self::{
     clients::{Clients, Consumer, Errand, Publisher},
-    faults::{Action, Cable, Ending, Faults},
+    faults::Faults,
 };
 use crate::dice::Dice;
 

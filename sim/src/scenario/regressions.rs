@@ -7,9 +7,7 @@ use std::time::Duration;
 use super::{Scenario, copies, mesh, node};
 use crate::{
     dice::Dice,
-    disk::Failing,
-    plan::{Action, Cable, Clients, Durability, Ending, Errand, Place, Plan},
-    world::Weather,
+    plan::{Clients, Durability, Errand, Place, Plan},
 };
 
 /// All regressions, oldest first.
@@ -58,36 +56,35 @@ pub const REGRESSIONS: [Scenario; 10] = [
 fn sync_at_seal(plan: &mut Plan, _: &mut Dice) {
     plan.nodes.segment_size = 64 * 1024;
     (plan.clients.pause_millis, plan.clients.body_len) = (10, 1_000);
-    let fails = |at: u64| (Duration::from_millis(at * 100), Action::Sync(Failing::Once));
-    plan.faults.nodes[0] = (1..40).map(fails).collect();
+    for tenth in 1..40 {
+        plan.faults.add(Duration::from_millis(tenth * 100), "fail-disk node0 with syncs=once");
+    }
 }
 
 /// A node is cut off, in both directions or in one, for about as long as others suspect it.
 fn short_cut(plan: &mut Plan, dice: &mut Dice) {
-    let last = plan.nodes.members - 1;
-    let cable =
-        [Cable::Split(vec![last]), Cable::Deafen(0, last), Cable::Deafen(last, 0)][dice.index(3)].clone();
-    let since = dice.millis(2_000, 3_000);
-    plan.faults.cables = vec![(since, cable), (since + dice.millis(1_000, 6_000), Cable::Heal)];
+    let last = format!("node{}", plan.nodes.members - 1);
+    let whom = &[last.clone(), format!("node0 to {last}"), format!("{last} to node0")][dice.index(3)];
+    let (since, lasts) = (dice.millis(2_000, 3_000), dice.millis(1_000, 6_000));
+    plan.faults.add(since, &format!("partition {whom} for {lasts:?}"));
 }
 
 fn delete_then_dark(plan: &mut Plan, dice: &mut Dice) {
     let at = Duration::from_secs(4);
     plan.clients.errands = vec![(at, Errand::DeleteChannel([0, 1, 2])), (at, Errand::DeleteTopic([0, 1, 2]))];
-    let dark = (at + dice.millis(5, 300), Action::End { how: Ending::Power, down: dice.millis(20, 1_000) });
-    plan.faults.nodes.iter_mut().for_each(|actions| actions.push(dark.clone()));
+    let (dark_at, down) = (at + dice.millis(5, 300), dice.millis(20, 1_000));
+    plan.faults.add(dark_at, &format!("power-off all for {down:?}"));
 }
 
 fn slow_clock(plan: &mut Plan, dice: &mut Dice) {
-    plan.faults.nodes[2].push((Duration::from_millis(1), Action::ClockJump(-9_000)));
+    plan.faults.add(Duration::from_millis(1), "clock node2 by -9s");
     let delete = |_| (dice.millis(1_000, 6_000), Errand::DeleteTopic([0, 1, 2]));
     plan.clients.errands = (0..4).map(delete).collect();
 }
 
 /// Many channels are made while a quarter of the datagrams is lost, so that the news of them arrives in pieces.
 fn half_heard(plan: &mut Plan, dice: &mut Dice) {
-    plan.faults.cables =
-        vec![(Duration::ZERO, Cable::Weather(Weather { lost_per_mille: 250, ..Weather::FAIR }))];
+    plan.faults.add(Duration::ZERO, "delay all with lost=250/1000");
     let make =
         |number: usize| (dice.millis(1_000, 6_000), Errand::MakeChannels([number % 3, (number + 1) % 3]));
     plan.clients.errands = (0..12).map(make).collect();
@@ -102,34 +99,35 @@ fn burnt_in_a_pause(plan: &mut Plan, dice: &mut Dice) {
     let (at, until) = (Duration::from_millis(1_500), Duration::from_millis(3_500));
     plan.clients.errands = vec![(at, Errand::Pause(paused, until))];
     let node = plan.faults.some_node(dice);
-    plan.faults.nodes[node] = vec![(dice.millis(2_000, 3_400), Action::Burn { down: dice.millis(20, 700) })];
+    let (burns_at, down) = (dice.millis(2_000, 3_400), dice.millis(20, 700));
+    plan.faults.add(burns_at, &format!("destroy node{node} for {down:?}"));
 }
 
 fn many_starts(plan: &mut Plan, dice: &mut Dice) {
-    let end = |at: u64| {
-        (Duration::from_millis(at * 500), Action::End { how: Ending::Crash, down: dice.millis(10, 200) })
-    };
-    plan.faults.nodes[1] = (2..10).map(end).collect();
+    for half in 2..10 {
+        plan.faults
+            .add(Duration::from_millis(half * 500), &format!("kill node1 for {:?}", dice.millis(10, 200)));
+    }
 }
 
 /// Each time, the disk of a node may refuse what the node writes about a pause, and the power goes before it tries again.
 fn refused_pause(plan: &mut Plan, dice: &mut Dice) {
     plan.clients.errands.clear();
-    plan.faults.nodes[2].clear();
     for second in 2..7 {
         let at = Duration::from_secs(second);
         plan.clients.errands.push((at, Errand::DeleteChannel([2, 2, 0])));
         let fails = at + dice.millis(5, 60);
-        let dark = Action::End { how: Ending::Power, down: dice.millis(20, 200) };
-        plan.faults.nodes[2]
-            .extend([(fails, Action::Sync(Failing::Once)), (fails + dice.millis(30, 90), dark)]);
+        let down = dice.millis(20, 200);
+        plan.faults.add(fails, "fail-disk node2 with syncs=once");
+        plan.faults.add(fails + dice.millis(30, 90), &format!("power-off node2 for {down:?}"));
     }
 }
 
 /// Replicas take over while deferred messages are waiting, whose due times come from a clock that is behind.
 fn slow_clock_burnt(plan: &mut Plan, dice: &mut Dice) {
-    let burn = (dice.millis(4_000, 5_000), Action::Burn { down: dice.millis(20, 200) });
-    plan.faults.nodes[1] = vec![(Duration::from_millis(1), Action::ClockJump(-700)), burn];
+    let (burns_at, down) = (dice.millis(4_000, 5_000), dice.millis(20, 200));
+    plan.faults.add(Duration::from_millis(1), "clock node1 by -700ms");
+    plan.faults.add(burns_at, &format!("destroy node1 for {down:?}"));
 }
 
 /// The owner is cut off while it gets its policy, so the others hear of it one by one, and it is lost right afterwards.
@@ -138,8 +136,6 @@ fn late_keep(plan: &mut Plan, dice: &mut Dice) {
     plan.nodes.gone = Some(owner);
     plan.clients = Clients::new(plan, dice);
     plan.clients.errands = vec![(at, Errand::Outlive([owner, 0]))];
-    plan.faults.cables = vec![
-        (Duration::from_millis(50), Cable::Split(vec![owner])),
-        (at + dice.millis(100, 300), Cable::Heal),
-    ];
+    let (since, until) = (Duration::from_millis(50), at + dice.millis(100, 300));
+    plan.faults.add(since, &format!("partition node{owner} for {:?}", until - since));
 }

@@ -51,8 +51,11 @@ fn a_node_that_forgets_is_caught_when_its_process_is_killed() {
 
     let is_loss = |verdict: &&Verdict| verdict.findings.first().is_some_and(|it| it.invariant == "I1");
     let failed = verdicts.iter().find(is_loss).unwrap();
-    let smallest = shrink(failed, &Scenario::find("crash").unwrap(), forgetful);
-    assert!(smallest.contains("I1 still breaks with 1 of") && smallest.contains("Crash"), "{smallest}");
+    let smallest = shrink(failed, &Scenario::find("crash").unwrap(), forgetful).unwrap().to_string();
+    assert!(
+        smallest.contains("I1 still breaks with 1 of") && smallest.contains(" kill node0 for "),
+        "{smallest}"
+    );
     let lost = failed.findings[0].text.split(' ').find_map(|word| word.parse().ok()).unwrap();
     let told = story(&failed.history, lost).unwrap();
     assert!(told.contains("Published(") && told.contains("Down(Crash)"), "{told}");

@@ -1,7 +1,7 @@
 //! The kinds of faults, and what each has in common with others. Pure.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Restart,
     Kill,
     PowerOff,
@@ -53,7 +53,7 @@ pub(super) const KINDS: [(&str, Kind); 22] = [
 
 impl Kind {
     /// Whether the fault ends a process.
-    pub(crate) const fn stops(self) -> bool {
+    pub const fn stops(self) -> bool {
         matches!(
             self,
             Self::Restart | Self::Kill | Self::PowerOff | Self::Destroy | Self::Drain | Self::Restore

@@ -1,13 +1,16 @@
 //! Reads one line of a plan's `faults`. Pure.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bruit_wire::show_duration;
 
-use super::{Beyond, Fault, KINDS, Kind, Queue, Side, Target, time, unknown};
+use super::{Beyond, Detail, Fault, KINDS, Kind, Queue, Rate, Side, Target, time, unknown};
 
 /// The words with which a clause begins.
-const CLAUSES: [&str; 6] = ["for", "by", "from", "to", "at", "when"];
+const CLAUSES: [&str; 7] = ["for", "by", "from", "to", "at", "when", "with"];
 
 /// What the faults of a plan can refer to.
 pub(crate) struct Scope<'a> {
@@ -20,6 +23,20 @@ pub(crate) struct Scope<'a> {
 }
 
 impl Fault {
+    /// Read a fault of the `nodes`, without a plan. One that does not say how long it lasts goes on for a day.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn among(nodes: &[String], text: &str) -> Result<Self, String> {
+        let each = nodes.iter().enumerate().map(|(position, name)| (name.clone(), vec![position]));
+        let all = ("all".to_owned(), Vec::from_iter(0..nodes.len()));
+        let names = each.chain([all]).map(|(name, nodes)| (name, Target::Nodes(nodes))).collect();
+        Self::parse(
+            text,
+            &Scope { names: &names, topics: &[], channels: &[], length: Duration::from_secs(86_400) },
+        )
+    }
+
     pub(crate) fn parse(text: &str, scope: &Scope<'_>) -> Result<Self, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (at, words) = beginning(&words)?;
@@ -31,7 +48,7 @@ impl Fault {
         let left = scope.length.checked_sub(at).filter(|left| !left.is_zero());
         let left = left.ok_or_else(|| format!("the plan ends after {}", show_duration(scope.length)))?;
 
-        let target = if kind.is_of_queues() { scope.queue(name)? } else { scope.target(name)?.clone() };
+        let target = if kind.is_of_queues() { scope.queue(name)? } else { scope.targets(name)? };
         if !kind.applies_to(&target) {
             return Err(format!("{verb} does not apply to {name}"));
         }
@@ -48,7 +65,8 @@ impl Fault {
         }
         fault.lasts = fault.lasts.min(left);
 
-        if kind.takes_by() && fault.by.is_zero() {
+        let is_weather = matches!(fault.detail, Detail::Datagrams { .. });
+        if kind.takes_by() && fault.by.is_zero() && !is_weather {
             let example = if kind == Kind::Clock { "-9s" } else { "80ms" };
             return Err(format!("say by how much, such as \"{verb} {name} by {example}\""));
         }
@@ -77,6 +95,13 @@ impl Fault {
                 self.asked = Some(asked.ok_or_else(|| format!("{node} is not one of the plan's nodes"))?);
             }
             ("when", "safe") if is_of_nodes => self.when_safe = true,
+            ("with", words) if is_of_nodes => {
+                let Some(detail) = Detail::parse(self.kind, words) else { return Ok(false) };
+                if matches!(detail, Detail::Failing(_, Rate::Once)) {
+                    self.lasts = Duration::ZERO;
+                }
+                self.detail = detail;
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -89,9 +114,21 @@ impl Scope<'_> {
         self.names.get(name).ok_or_else(|| unknown("node or client", name, known))
     }
 
+    /// What a name stands for, or a list of nodes such as `n1,n3`.
+    fn targets(&self, names: &str) -> Result<Target, String> {
+        if !names.contains(',') {
+            return self.target(names).cloned();
+        }
+        let mut nodes = BTreeSet::new();
+        for name in names.split(',') {
+            nodes.extend(self.side(name)?.nodes);
+        }
+        Ok(Target::Nodes(nodes.into_iter().collect()))
+    }
+
     fn side(&self, name: &str) -> Result<Side, String> {
-        match self.target(name)? {
-            Target::Nodes(nodes) => Ok(Side { name: name.to_owned(), nodes: nodes.clone() }),
+        match self.targets(name)? {
+            Target::Nodes(nodes) => Ok(Side { name: name.to_owned(), nodes }),
             _ => Err(format!("{name} is not a node or a zone")),
         }
     }

@@ -15,7 +15,7 @@ use tokio::{
 use super::Nemesis;
 use crate::{
     board::Cut,
-    fault::{Fault, Kind, Target},
+    fault::{Detail, Fault, Kind, Target},
     host::Node,
     program::Program,
     report::clock,
@@ -89,6 +89,10 @@ impl Nemesis {
 
         let harm = strike.fault.kind.harms_disk().then(|| self.safety.harm());
         self.post(&strike);
+        if strike.fault.detail != Detail::Plain {
+            let note = format!("{}: only bruit-sim carries out `with`, so that was left out", strike.fault);
+            self.notes.lock().push(note);
+        }
         self.inflict(&strike, held).await?;
         self.lift(&strike);
         drop(harm);
