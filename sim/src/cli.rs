@@ -2,7 +2,9 @@
 
 use std::{
     io::{self, Write},
+    path::PathBuf,
     process::ExitCode,
+    sync::OnceLock,
 };
 
 use bruit_swarm::cli::{SwarmArgs, swarm};
@@ -10,9 +12,10 @@ use bruit_sweep::{Seeds, no_scenario};
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    explain::{shrink, story},
+    explain::{Smallest, shrink, story},
+    files,
     process::bruit,
-    run::run,
+    run::{plan_of, run},
     scenario::{SCENARIOS, Scenario, regressions::REGRESSIONS},
 };
 
@@ -48,6 +51,9 @@ struct RunArgs {
     /// Print what happened to the message with this number, as findings name it.
     #[arg(long, value_name = "MESSAGE", conflicts_with = "seeds")]
     explain: Option<u64>,
+    /// Write the run into this folder, as a plan for `bruit simulate` and as a page. A failure is shrunk first.
+    #[arg(long, value_name = "FOLDER", conflicts_with = "seeds")]
+    out: Option<PathBuf>,
 }
 
 /// Run the command line of this process.
@@ -94,15 +100,28 @@ fn run_command(args: &RunArgs) -> io::Result<ExitCode> {
     if let Some(level) = args.log {
         tracing_subscriber::fmt().with_max_level(level).without_time().init();
     }
-    args.seeds.run(&scenarios, |seed, scenario, print| {
-        let mut verdict = run(seed, scenario, print);
+    let unwritten = OnceLock::new();
+    let code = args.seeds.run(&scenarios, |seed, scenario, print| {
+        let (mut verdict, mut smallest) = (run(seed, scenario, print), None);
         if let Some(message) = args.explain {
             verdict.explanation = story(&verdict.history, message)
                 .unwrap_or_else(|| format!("  message {message} was never published\n"));
         } else if args.seeds.count().is_none() && !print && args.log.is_none() {
-            verdict.explanation =
-                shrink(&verdict, scenario, bruit).map(|it| it.to_string()).unwrap_or_default();
+            smallest = shrink(&verdict, scenario, bruit);
+            verdict.explanation = smallest.as_ref().map(Smallest::to_string).unwrap_or_default();
+        }
+
+        if let Some(folder) = &args.out {
+            let written = match &smallest {
+                Some(Smallest { plan, verdict: Some(smaller), .. }) => files::write(folder, plan, smaller),
+                _ => files::write(folder, &plan_of(seed, scenario), &verdict),
+            };
+            match written {
+                Ok(names) => verdict.explanation += &names,
+                Err(error) => drop(unwritten.set(error)),
+            }
         }
         verdict
-    })
+    })?;
+    unwritten.into_inner().map_or(Ok(code), Err)
 }

@@ -15,6 +15,7 @@ pub mod cli;
 pub mod client;
 pub mod clients;
 pub mod explain;
+pub mod files;
 pub mod gate;
 pub mod history;
 pub mod nemesis;

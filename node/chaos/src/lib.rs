@@ -42,6 +42,7 @@ mod plan;
 mod process;
 mod program;
 mod real;
+mod recording;
 mod render;
 mod report;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub use self::{
     plan::{KEYS, Mode, Plan},
     program::Program,
     real::{Ports, start},
+    recording::{Numbered, Recording},
     render::annotations,
     report::{ChannelReport, Report, Summary},
 };

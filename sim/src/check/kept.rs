@@ -1,14 +1,16 @@
 //! I1, and with it I12 and I17: an acknowledged message is delivered at least once on every channel that the node
-//! knew at that time, wherever in the mesh the channel's consumers are.
+//! knew at that time, wherever in the mesh the channel's consumers are. [`durable`] judges the channels on disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use super::{Consumer, Finding, Ledger, Operation, Outcome};
+use super::{
+    Consumer, Finding, Ledger, Operation, Outcome,
+    durable::{self, describe, is_promised},
+};
 use crate::{
-    body::Key,
     history::Conn,
     plan::{Durability, Place},
 };
@@ -26,35 +28,19 @@ const NEWEST: usize = 10_000;
 const ORDER: Duration = Duration::from_millis(10);
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
-    let delivered = ledger.delivered_keys();
-    let has = |place: Place, key: Key| delivered.get(&place).is_some_and(|keys| keys.contains(&key));
-    let mut findings = unheard(ledger);
+    [unheard(ledger), durable::check(ledger), ephemeral(ledger)].concat()
+}
+
+/// Find the messages that an ephemeral channel was owed and did not get.
+fn ephemeral(ledger: &Ledger<'_>) -> Vec<Finding> {
     let crowded = crowded(ledger);
-    for (op, operation) in ledger.ops.iter().filter(|(_, operation)| is_promised(ledger, operation)) {
-        let places = ledger.plan.places().filter(|place| place.topic == operation.topic);
-        let (kept, forgetful): (Vec<Place>, Vec<Place>) =
-            places.partition(|place| ledger.plan.is_kept(*place));
-        let owed: Vec<Place> =
-            kept.iter().copied().filter(|place| ledger.exists(*place, operation)).collect();
-        let tailed = forgetful.iter().copied();
-        let tailed =
-            tailed.filter(|place| !crowded.contains(&place.topic) && is_tailed(ledger, *place, operation));
-        let all: BTreeSet<Place> = owed.iter().copied().chain(tailed).collect();
-        let of = format!("(command {op}, sent to node{} at {:?})", operation.owner, operation.sent_at);
-        for &key in operation.keys.iter().filter(|key| !ledger.suspects.contains(key)) {
-            findings.extend(all.iter().filter(|place| !has(**place, key)).map(|place| {
-                let channel = ledger.plan.name(*place);
-                Finding::new("I1", format!("message {key} {of} was acknowledged and never reached {channel}"))
-            }));
-            // No channel was known yet, so the first one gets the backlog, whichever it was. If it was ephemeral,
-            // the backlog is forgotten with it.
-            if owed.is_empty() && forgetful.is_empty() && !kept.iter().any(|place| has(*place, key)) {
-                let text = format!(
-                    "message {key} {of} was acknowledged before any channel was known and reached none"
-                );
-                findings.push(Finding::new("I1", text));
-            }
-        }
+    let mut findings = Vec::new();
+    for place in ledger.plan.places().filter(|it| !ledger.plan.is_kept(*it) && !crowded.contains(&it.topic)) {
+        let promised = ledger.ops.values().filter(|it| it.topic == place.topic && is_promised(ledger, it));
+        let owed = promised.filter(|it| is_tailed(ledger, place, it)).flat_map(|it| it.keys.iter().copied());
+        let missing = owed
+            .filter(|key| !ledger.suspects.contains(key) && !ledger.by_message.contains_key(&(place, *key)));
+        findings.extend(missing.map(|key| describe(ledger, place, key)));
     }
     findings
 }
@@ -66,17 +52,6 @@ fn crowded(ledger: &Ledger<'_>) -> BTreeSet<usize> {
         *counts.entry(operation.topic).or_default() += operation.keys.len();
     }
     counts.into_iter().filter(|(_, count)| *count > NEWEST).map(|(topic, _)| topic).collect()
-}
-
-fn is_promised(ledger: &Ledger<'_>, operation: &Operation) -> bool {
-    let owner = &ledger.lives[operation.owner];
-    matches!(operation.outcome, Outcome::Published(_))
-        && !owner.amnesia
-        && match ledger.plan.topic(operation.topic).durability {
-            Durability::Fsync => true,
-            Durability::Os => !owner.power_went_after(operation.sent_at),
-            Durability::Memory => false,
-        }
 }
 
 /// Whether an ephemeral channel is owed the messages of a publish. The owner held the channel just before and
@@ -174,6 +149,7 @@ fn peace(ledger: &Ledger<'_>, owner: usize, consumer: &Consumer, sent_at: Durati
 mod tests {
     use super::*;
     use crate::{
+        body::Key,
         check::scene::{FIRST, ORDERS, SECOND, Scene, TAIL, WRITTEN},
         history::{Down, Event},
         record::Hit,
@@ -295,6 +271,18 @@ mod tests {
         scene.deliver(first, 1, 1);
         assert_eq!(scene.found(check), ["I1"]);
         scene.deliver(second, 1, 1);
+        assert!(scene.found(check).is_empty());
+    }
+
+    #[test]
+    fn after_the_final_drain_a_delivery_without_a_finish_is_a_loss() {
+        let mut scene = Scene::new();
+        let conn = scene.subscribe(0, WRITTEN);
+        scene.ok_to(0, WRITTEN, &[1]);
+        scene.deliver(conn, 1, 1);
+        scene.event(0, Event::Draining);
+        assert_eq!(scene.found(check), ["I1"]);
+        scene.finish(conn, 1);
         assert!(scene.found(check).is_empty());
     }
 

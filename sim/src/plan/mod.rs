@@ -2,6 +2,7 @@
 //! plan from the dice, or a test writes one down.
 
 pub mod clients;
+pub mod export;
 pub mod faults;
 
 use std::time::Duration;

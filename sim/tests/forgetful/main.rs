@@ -14,6 +14,8 @@ use std::{
 use bruit_env::{Conn, Env};
 use bruit_sim::{
     explain::{shrink, story},
+    files,
+    plan::Plan,
     process::{Life, Process},
     run::{Verdict, run_software},
     scenario::Scenario,
@@ -51,7 +53,9 @@ fn a_node_that_forgets_is_caught_when_its_process_is_killed() {
 
     let is_loss = |verdict: &&Verdict| verdict.findings.first().is_some_and(|it| it.invariant == "I1");
     let failed = verdicts.iter().find(is_loss).unwrap();
-    let smallest = shrink(failed, &Scenario::find("crash").unwrap(), forgetful).unwrap().to_string();
+    let smallest = shrink(failed, &Scenario::find("crash").unwrap(), forgetful).unwrap();
+    assert_written(&smallest.plan, smallest.verdict.as_ref().unwrap_or(failed));
+    let smallest = smallest.to_string();
     assert!(
         smallest.contains("I1 still breaks with 1 of") && smallest.contains(" kill node0 for "),
         "{smallest}"
@@ -60,6 +64,18 @@ fn a_node_that_forgets_is_caught_when_its_process_is_killed() {
     let told = story(&failed.history, lost).unwrap();
     assert!(told.contains("Published(") && told.contains("Down(Crash)"), "{told}");
     assert_eq!(story(&failed.history, u64::MAX), None);
+}
+
+/// Assert that a loss to a single crash is written as a plan with that fault, and as a page with that loss.
+fn assert_written(plan: &Plan, verdict: &Verdict) {
+    let folder = tempfile::tempdir().unwrap();
+    files::write(folder.path(), plan, verdict).unwrap();
+    let file = |ending| folder.path().join(format!("crash-{}.{ending}", verdict.seed));
+
+    let read = bruit_chaos::Plan::load(&file("toml"), bruit_chaos::Mode::Simulation).unwrap();
+    assert_eq!(read.schedule(verdict.seed), plan.faults.list);
+    let page = std::fs::read_to_string(file("html")).unwrap();
+    assert!(page.contains("acknowledged and lost") && page.contains(&verdict.findings[0].text));
 }
 
 #[test]

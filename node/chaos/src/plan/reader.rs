@@ -61,7 +61,11 @@ impl Plan {
         Self::parse(&text.map_err(unreadable)?, path, mode)
     }
 
-    pub(crate) fn parse(text: &str, path: &Path, mode: Mode) -> Result<Self, SettingsError> {
+    /// As [`load`](Self::load), with the file's `text`.
+    ///
+    /// # Errors
+    /// All its problems, each with its line.
+    pub fn parse(text: &str, path: &Path, mode: Mode) -> Result<Self, SettingsError> {
         let name = path.display().to_string();
         let locate = |(at, problem)| format!("{name}:{}: {problem}", line(text, at));
         let root = DeTable::parse(text).map_err(|error| {
