@@ -336,6 +336,8 @@ impl Channel {
 
     /// Accept the messages that the fan-out mark has passed, and wake a consumer. Return the cursor.
     pub(super) fn advance(self: &Arc<Self>, deferred: &[DeferredRecord]) -> u64 {
+        // Nothing that is published reaches a channel that gets only redeliveries.
+        let deferred = if self.follows { deferred } else { &[] };
         let mut state = self.change();
         for record in deferred {
             state.queue.defer(record, self.shared.clock.monotonic(record.due));

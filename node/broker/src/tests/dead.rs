@@ -145,3 +145,12 @@ async fn a_little_history_does_not_keep_what_lies_in_between() {
     assert_eq!(again.messages, 500);
     assert_eq!(consumers[0].consume(500).await, published);
 }
+
+#[tokio::test]
+async fn a_deferred_publish_is_no_dead_letter() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let channels = ["c", "c.dead"].map(|name| node.consumer(&topic, name).channel);
+    node.try_publish(&topic, &["later"], Some(Duration::from_secs(3600))).await.unwrap();
+    assert_eq!(channels.map(|channel| channel.unfinished()), [1, 0]);
+}

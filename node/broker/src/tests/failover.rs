@@ -362,3 +362,19 @@ async fn a_replica_that_missed_the_owners_replay_does_not_cancel_it_whichever_re
         assert_eq!((served.unfinished(), node.broker.replica_unfinished(&key)), (2, 2));
     }
 }
+
+/// Earlier releases list deferred publishes among the dead letters.
+#[tokio::test]
+async fn a_message_that_is_still_in_its_channel_at_the_replica_stays_in_it_here() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let (consumer, dead) = (owner.consumer(&topic, "c"), owner.consumer(&topic, "c.dead"));
+    owner.publish(&topic, &["in both"]).await;
+    dead.channel.redeliver(&RangeSet::from_iter([(1, 2)]), 0, false);
+    replicate(&owner, &topic, &replica, (1, 2)).await;
+    let key = TopicKey::replica(OWNER, topic.name()).unwrap();
+    let theirs = Description::parse(&replica.broker.describe_replica(&key).unwrap());
+    owner.broker.merge(&topic, &theirs[&key], |_| false).await.unwrap();
+    assert!(consumer.channel.failed().is_empty(), "it is on its way out of the channel");
+    assert_eq!(consumer.consume(1).await, ["in both"]);
+}

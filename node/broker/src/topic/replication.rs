@@ -59,10 +59,12 @@ impl Topic {
         }
         if let Some(channel) = core.channels.get(name) {
             let replayed = channel.failover_redeliveries();
+            // A message can be in both channels there. It leaves this one only if it has left that one.
+            let left = finished.difference(&replayed);
             channel.dead_letter(
-                &dead.iter().map(|(cause, ranges)| (*cause, ranges.difference(&replayed))).collect(),
+                &dead.iter().map(|(cause, ranges)| (*cause, ranges.intersection(&left))).collect(),
             );
-            channel.finish_ranges(&without(finished, dead).difference(&replayed));
+            channel.finish_ranges(&without(&left, dead));
         } else if core.finished_elsewhere.len() < self.shared.limits.max_channels {
             let known = core.finished_elsewhere.entry(name.clone()).or_default();
             without(finished, dead).iter().for_each(|(first, end)| known.insert(first, end));
