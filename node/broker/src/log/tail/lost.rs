@@ -1,0 +1,57 @@
+//! Messages that the journal has lost, and their return from another node. Pure.
+
+use bruit_journal::{Run, store::ReadBack};
+
+use super::{DeferredRecord, Tail};
+
+impl Tail {
+    /// Forget the messages of `run` that are missing from `records`, which were read back from it: they are
+    /// damaged. Keep those that the cleaner has moved meanwhile. Return whether any are lost.
+    pub(crate) fn forget_unread(&mut self, run: &Run, records: &[ReadBack]) -> bool {
+        let mut at = run.span.first;
+        let mut missing = Vec::new();
+        for record in records {
+            if at < record.span.first {
+                missing.push((at, record.span.first));
+            }
+            at = at.max(record.span.end());
+        }
+        if at < run.span.end() {
+            missing.push((at, run.span.end()));
+        }
+        missing
+            .retain(|(first, _)| self.runs.at_or_after(*first).is_some_and(|now| now.segment == run.segment));
+        for &(first, end) in &missing {
+            self.runs.remove(first, end);
+            self.lost.insert(first, end);
+        }
+        !missing.is_empty()
+    }
+
+    /// Say that all numbers so far stand for messages that the journal has lost. Without channels, these wait for the first.
+    pub(crate) fn lose_all(&mut self, has_channels: bool) {
+        self.lost.insert(0, self.end);
+        if !has_channels {
+            self.mark = 0;
+        }
+    }
+
+    /// Add messages that were lost, and that another node had. Cursors pass over them, as over others with a due time.
+    /// Return whether the mark has passed them, so that each channel has to redeliver them; `None` if they were not lost.
+    pub(crate) fn restore(&mut self, run: Run) -> Option<bool> {
+        let Run { span, due, .. } = run;
+        if !self.lost.contains(span.first) && !self.requested.contains(span.first) {
+            return None;
+        }
+        self.lost.remove(span.first, span.end());
+        self.requested.remove(span.first, span.end());
+        self.runs.push(run);
+        self.redeliveries += 1;
+        let is_passed = span.first < self.mark;
+        if !is_passed {
+            self.deferred.push(DeferredRecord { span, due, frames: None });
+            self.deferred_count += u64::from(span.count);
+        }
+        Some(is_passed)
+    }
+}
