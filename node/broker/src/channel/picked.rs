@@ -128,8 +128,8 @@ impl Channel {
     }
 
     /// Deliver messages that the journal had lost, except those `finished` at another node: all, if that has never heard of
-    /// the channel and the channel gets what is published.
-    pub(crate) fn restore(self: &Arc<Self>, run: &Run, finished: Option<&RangeSet>) {
+    /// the channel and the channel gets what is published. `was_damaged` means that they were lost while the node ran.
+    pub(crate) fn restore(self: &Arc<Self>, run: &Run, finished: Option<&RangeSet>, was_damaged: bool) {
         let none = if self.follows { RangeSet::default() } else { RangeSet::from_iter([(0, u64::MAX)]) };
         let clock = &self.shared.clock;
         let at = (run.due > clock.wall()).then(|| clock.monotonic(run.due));
@@ -137,7 +137,12 @@ impl Channel {
         if state.deleted {
             return;
         }
-        state.queue.restore(run, finished.unwrap_or(&none), at);
+        let finished = finished.unwrap_or(&none);
+        if was_damaged {
+            state.queue.repair(run, finished, at, &self.tail.lock());
+        } else {
+            state.queue.restore(run, finished, at);
+        }
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
         state.waiters.wake_next();

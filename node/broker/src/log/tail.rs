@@ -76,6 +76,8 @@ pub(crate) struct Tail {
     mark: u64,
     /// Messages that the journal has lost and some channel has not finished. Other nodes may have them.
     pub(crate) lost: RangeSet,
+    /// Those of them that were found damaged while the node runs. Channels have counted them, and may still hold them.
+    pub(crate) damaged: RangeSet,
     /// Messages that every channel has finished, and that are being fetched from another node as history.
     pub(crate) requested: RangeSet,
     /// How often messages were queued for redelivery in a channel. What was not needed before may be needed since.
@@ -91,13 +93,18 @@ impl Tail {
     pub(crate) fn new(runs: RunList, end: u64, mark: u64) -> Self {
         let mut tail = Self { runs, end, mark, ..Self::default() };
         tail.seen = tail.count(0, mark);
-        tail.waiting = tail.count(mark, end);
-        tail.deferred = tail
-            .deferred_in(mark, end)
+        tail.count_unseen();
+        tail
+    }
+
+    /// Take from the index what waits above the mark.
+    fn count_unseen(&mut self) {
+        self.waiting = self.count(self.mark, self.end);
+        self.deferred = self
+            .deferred_in(self.mark, self.end)
             .map(|run| DeferredRecord { span: run.span, due: run.due, frames: None })
             .collect();
-        tail.deferred_count = tail.deferred.iter().map(|deferred| u64::from(deferred.span.count)).sum();
-        tail
+        self.deferred_count = self.deferred.iter().map(|deferred| u64::from(deferred.span.count)).sum();
     }
 
     pub(crate) const fn end(&self) -> u64 {

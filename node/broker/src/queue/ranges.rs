@@ -149,8 +149,42 @@ impl Queue {
     /// Deliver the messages of `run`, which the journal had lost: now, or `at` node time if they were deferred. The channel
     /// is done with those in `finished`.
     pub(crate) fn restore(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>) {
+        let all = u64::from(run.span.count);
+        let left = self.take_restored((run.span.first, run.span.end()), run.due, finished, at);
+        // What was lost counts neither as come nor as finished so far.
+        if self.follows() {
+            self.count_base = self.count_base.saturating_sub(all);
+            self.done_count += all - left;
+        } else {
+            self.redeliveries.total += left;
+        }
+    }
+
+    /// The same for messages that were found damaged after they had reached the channel. Those that it still holds stay
+    /// where they are, and can be read again.
+    pub(crate) fn repair(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>, tail: &Tail) {
+        let mut dropped = RangeSet::from_iter([(run.span.first, run.span.end())]);
+        self.held().iter().for_each(|held| dropped.remove(held.first, held.first + held.count));
+        for range in dropped.iter() {
+            self.take_restored(range, run.due, finished, at);
+        }
+        // The cursor passes over them from now on, even if it has read them before the damage.
+        self.forget_records();
+        if self.follows() {
+            self.cursor.passed = tail.seen().saturating_sub(tail.count(self.cursor.next, tail.mark()));
+        }
+    }
+
+    /// Queue a range of messages that are back, except the `finished` ones. Return how many are queued.
+    fn take_restored(
+        &mut self,
+        (first, end): (u64, u64),
+        due: u64,
+        finished: &RangeSet,
+        at: Option<u64>,
+    ) -> u64 {
         let mut redeliveries = Vec::new();
-        for (first, end, is_finished) in finished.parts(run.span.first, run.span.end()) {
+        for (first, end, is_finished) in finished.parts(first, end) {
             match at {
                 _ if is_finished.is_some() => self.complete_range(first, end, 0, None),
                 None => {
@@ -158,23 +192,15 @@ impl Queue {
                     redeliveries.push((first, end, 0));
                 }
                 Some(at) => {
-                    self.redeliveries.add_later(first, end, at, run.due);
-                    redeliveries.push((first, end, run.due));
+                    self.redeliveries.add_later(first, end, at, due);
+                    redeliveries.push((first, end, due));
                 }
             }
-        }
-        // What was lost counts neither as come nor as finished so far.
-        let (all, left) =
-            (u64::from(run.span.count), redeliveries.iter().map(|(first, end, _)| end - first).sum::<u64>());
-        if self.follows() {
-            self.count_base = self.count_base.saturating_sub(all);
-            self.done_count += all - left;
-        } else {
-            self.redeliveries.total += left;
         }
         if self.storage.journalled {
             self.pending.redeliver(&redeliveries);
         }
+        redeliveries.iter().map(|(first, end, _)| end - first).sum()
     }
 
     /// Have messages delivered that the channel was done with, as if for the first time. `ranges` are what

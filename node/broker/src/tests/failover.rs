@@ -12,7 +12,7 @@ use crate::{
     dead_letter_channel, tasks::reclaim,
 };
 
-const OWNER: u64 = 7;
+pub(super) const OWNER: u64 = 7;
 
 /// Have a node take over what another one has of a topic.
 async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) -> Arc<Topic> {
@@ -26,7 +26,7 @@ async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) -> Ar
     replica.broker.served_for(OWNER).next().unwrap()
 }
 
-async fn wait_for_depth(topic: &Topic, channel: &str, depth: u64) {
+pub(super) async fn wait_for_depth(topic: &Topic, channel: &str, depth: u64) {
     while topic.channel(channel).map(|channel| channel.stats().depth) != Some(depth) {
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
@@ -112,7 +112,7 @@ async fn store(node: &Fixture, chunk: Chunk) {
 }
 
 /// Send a topic's state, and these of its messages.
-async fn replicate(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture, messages: (u64, u64)) {
+pub(super) async fn replicate(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture, messages: (u64, u64)) {
     store(replica, owner.broker.describe(topic, owner.broker.reserve_changes(), 1).unwrap()).await;
     let mut messages = CatchUp::history(Arc::clone(topic), RangeSet::from_iter([messages]));
     while let Some(chunk) = messages.read(1).await.unwrap() {

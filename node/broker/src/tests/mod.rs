@@ -3,6 +3,7 @@
 mod bounds;
 mod checkpoints;
 mod committing;
+mod damage;
 mod dead;
 mod ephemeral;
 mod failover;

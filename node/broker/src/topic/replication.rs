@@ -75,8 +75,11 @@ impl Topic {
     pub(crate) fn restore(&self, run: Run, finished: &BTreeMap<ChannelName, RangeSet>) {
         // Reclaim asks the channels, one by one, what they need: it has to wait until each has been told.
         let core = self.core.lock();
+        let was_damaged = self.tail.lock().is_damaged(run.span);
         if self.tail.lock().restore(run) == Some(true) {
-            core.channels.values().for_each(|channel| channel.restore(&run, finished.get(channel.name())));
+            for channel in core.channels.values() {
+                channel.restore(&run, finished.get(channel.name()), was_damaged);
+            }
         }
     }
 

@@ -1,12 +1,12 @@
 //! Messages that the journal has lost, and their return from another node. Pure.
 
-use bruit_journal::{Run, store::ReadBack};
+use bruit_journal::{Run, Span, store::ReadBack};
 
-use super::{DeferredRecord, Tail};
+use super::{DeferredRecord, Recent, Tail};
 
 impl Tail {
     /// Forget the messages of `run` that are missing from `records`, which were read back from it: they are
-    /// damaged. Keep those that the cleaner has moved meanwhile. Return whether any are lost.
+    /// damaged. Keep those that were moved or repaired meanwhile. Return whether any are lost.
     pub(crate) fn forget_unread(&mut self, run: &Run, records: &[ReadBack]) -> bool {
         let mut at = run.span.first;
         let mut missing = Vec::new();
@@ -19,13 +19,22 @@ impl Tail {
         if at < run.span.end() {
             missing.push((at, run.span.end()));
         }
-        missing
-            .retain(|(first, _)| self.runs.at_or_after(*first).is_some_and(|now| now.segment == run.segment));
+        let is_there =
+            |now: &Run| now.segment == run.segment && now.offset < run.offset.saturating_add(run.len);
+        missing.retain(|(first, end)| {
+            self.runs.at_or_after(*first).is_some_and(|now| now.span.first < *end && is_there(now))
+        });
         for &(first, end) in &missing {
             self.runs.remove(first, end);
             self.lost.insert(first, end);
+            self.damaged.insert(first, end);
         }
         !missing.is_empty()
+    }
+
+    /// Whether any of these messages was found damaged while the node runs.
+    pub(crate) fn is_damaged(&self, span: Span) -> bool {
+        self.damaged.within(span.first, span.end()).next().is_some()
     }
 
     /// Say that all numbers so far stand for messages that the journal has lost. Without channels, these wait for the first.
@@ -48,7 +57,15 @@ impl Tail {
         self.runs.push(run);
         self.redeliveries += 1;
         let is_passed = span.first < self.mark;
-        if !is_passed {
+        if self.is_damaged(span) {
+            self.damaged.remove(span.first, span.end());
+            // A cursor that found them in memory would deliver them a second time.
+            let is_other =
+                |recent: &Recent| recent.span.end() <= span.first || span.end() <= recent.span.first;
+            self.recent.retain(is_other);
+            self.unseen.retain(is_other);
+            self.count_unseen();
+        } else if !is_passed {
             self.deferred.push(DeferredRecord { span, due, frames: None });
             self.deferred_count += u64::from(span.count);
         }

@@ -1,0 +1,107 @@
+//! Records that are found damaged while the node runs, and their repair from a replica.
+
+use std::{fs, os::unix::fs::FileExt, sync::Arc};
+
+use bruit_journal::{JournalConfig, ranges::RangeSet};
+use bruit_wire::TopicKey;
+
+use super::{
+    Fixture,
+    dead::follow,
+    failover::{OWNER, replicate, wait_for_depth},
+};
+use crate::{CatchUp, Description, Limits, Topic};
+
+const ALL: (u64, u64) = (0, u64::MAX);
+const BODIES: [&str; 3] = ["before", "rotten", "after"];
+
+async fn start() -> Fixture {
+    Fixture::start(Limits::default()).await
+}
+
+/// Publish [`BODIES`], each in a record of its own.
+async fn fill(node: &Fixture, topic: &Arc<Topic>) {
+    for body in BODIES {
+        node.publish(topic, &[body]).await;
+    }
+}
+
+/// Flip a bit in the second of [`BODIES`]. Later commits must not write its block again.
+async fn rot(node: &Fixture) {
+    node.publish(&node.topic("filler"), &[&"x".repeat(20_000)]).await;
+    let paths = fs::read_dir(node.dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "segment")) {
+        if let Some(at) = fs::read(&path).unwrap().windows(6).position(|bytes| bytes == b"rotten") {
+            let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+            file.write_all_at(b"R", at as u64).unwrap();
+            return file.sync_all().unwrap();
+        }
+    }
+    panic!("the message is in no segment");
+}
+
+/// Have the node read all messages of a topic from its disk.
+async fn read_back(topic: &Arc<Topic>) {
+    CatchUp::history(Arc::clone(topic), RangeSet::from_iter([ALL])).read(1).await.unwrap();
+}
+
+fn greeting(replica: &Fixture, topic: &Topic) -> (TopicKey, Description) {
+    let key = TopicKey::replica(OWNER, topic.name()).unwrap();
+    Description::parse(&replica.broker.describe_replica(&key).unwrap()).remove_entry(&key).unwrap()
+}
+
+/// Fetch the damaged message back, as a handshake does.
+async fn repair(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) {
+    let (key, mut theirs) = greeting(replica, topic);
+    let missing = owner.broker.missing_from_topic(topic, &mut theirs).await;
+    assert_eq!(missing, RangeSet::from_iter([(2, 3)]));
+    let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+    owner.broker.settled(owner.broker.restore(topic, &chunk, &theirs)).await.unwrap();
+}
+
+async fn assert_each_comes_once(node: &Fixture, topic: &Arc<Topic>, channel: &str) {
+    let consumer = node.consumer(topic, channel);
+    assert_eq!(consumer.channel.unfinished(), 3, "{channel}");
+    let mut bodies: Vec<String> = consumer.hold(3).await.into_iter().map(|(_, body)| body).collect();
+    bodies.sort_unstable();
+    assert_eq!(bodies, ["after", "before", "rotten"]);
+    assert_eq!((consumer.take(1), consumer.channel.unfinished()), (Vec::new(), 3));
+}
+
+#[tokio::test]
+async fn a_repair_adds_nothing_to_a_channel_that_still_holds_the_message() {
+    let (owner, replica) = (start().await, start().await);
+    follow(&owner, &[("t/c", "max-attempts", "1")]);
+    let topic = owner.topic("t");
+    let (failing, _audit) = (owner.consumer(&topic, "c"), owner.consumer(&topic, "audit"));
+    fill(&owner, &topic).await;
+    for (number, _) in failing.hold(3).await {
+        failing.channel.requeue(&failing.client, number, 0).unwrap();
+    }
+    wait_for_depth(&topic, "c", 0).await;
+    replicate(&owner, &topic, &replica, ALL).await;
+    rot(&owner).await;
+    read_back(&topic).await;
+    repair(&owner, &topic, &replica).await;
+    assert_each_comes_once(&owner, &topic, "c.dead").await;
+    assert_each_comes_once(&owner, &topic, "audit").await;
+    assert_eq!(failing.channel.unfinished(), 0);
+}
+
+#[tokio::test]
+async fn a_repaired_message_comes_once_although_it_was_still_in_memory_or_no_channel_had_seen_it() {
+    for has_channel in [true, false] {
+        let replica = start().await;
+        let shared = replica.broker.shared();
+        let journal = JournalConfig { cache_bytes: 1 << 20, ..shared.journal.clone() };
+        let owner = Fixture::open(shared.env.clone(), Limits::default(), journal).await;
+        let topic = owner.topic("t");
+        let _consumer = has_channel.then(|| owner.consumer(&topic, "c"));
+        fill(&owner, &topic).await;
+        replicate(&owner, &topic, &replica, ALL).await;
+        rot(&owner).await;
+        read_back(&topic).await;
+        repair(&owner, &topic, &replica).await;
+        assert_each_comes_once(&owner, &topic, "c").await;
+    }
+}
