@@ -12,6 +12,7 @@ mod client_matrix;
 mod clients;
 mod compression;
 mod copies;
+mod copies_kept;
 mod data_directory;
 mod dead;
 mod debug_bundle;

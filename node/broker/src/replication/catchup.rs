@@ -1,6 +1,9 @@
 //! Reads the messages that another node lacks back from the journal.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
@@ -17,7 +20,8 @@ pub struct CatchUp {
     topic: Arc<Topic>,
     /// The numbers that are still to be read.
     wanted: RangeSet,
-    is_history: bool,
+    /// Whether this node serves the topic, and has to ask its replicas for what is damaged.
+    is_served: bool,
     /// The last place whose segment was gone.
     gone: Option<Run>,
 }
@@ -40,7 +44,7 @@ impl CatchUp {
     /// Read the topic's unfinished messages, except those that the other node `has`.
     pub fn backlog(topic: Arc<Topic>, has: &RangeSet) -> Self {
         let wanted = topic.retention().backlog().difference(has);
-        Self::of(topic, wanted, false)
+        Self::of(topic, wanted, true)
     }
 
     /// Read part of the topic's history.
@@ -48,9 +52,9 @@ impl CatchUp {
         Self::of(topic, wanted, true)
     }
 
-    fn of(topic: Arc<Topic>, mut wanted: RangeSet, is_history: bool) -> Self {
+    fn of(topic: Arc<Topic>, mut wanted: RangeSet, is_served: bool) -> Self {
         wanted.remove(topic.end(), u64::MAX);
-        Self { topic, wanted, is_history, gone: None }
+        Self { topic, wanted, is_served, gone: None }
     }
 
     /// The topic that is being read.
@@ -101,9 +105,9 @@ impl CatchUp {
                 Err(error) => return Err(error),
             };
             self.wanted.remove(0, run.span.end());
-            if self.is_history {
-                // No channel may ever read these. If damage went unnoticed, replicas would seem to lack them forever.
-                self.topic.with_tail(|tail| tail.forget_unread(&run, &records));
+            if self.is_served && self.topic.with_tail(|tail| tail.forget_unread(&run, &records)) {
+                // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
+                self.topic.shared().needs_resync.store(true, Ordering::Relaxed);
             }
             for record in &records {
                 for (first, end) in wanted.within(record.span.first, record.span.end()) {

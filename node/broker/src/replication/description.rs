@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bruit_env::AlignedBuf;
 use bruit_journal::{
     NewRecord, Op,
-    checkpoint::{HeldRange, TopicState},
+    checkpoint::{ChannelState, HeldRange, TopicState},
     ranges::{RangeMap, RangeSet},
     record::Record,
     replicas,
@@ -135,6 +135,10 @@ impl Broker {
         let mut state = topic.state_to_replicate()?;
         if topic.key().is_replica() {
             self.hold_what_is_lacking(topic, &mut state);
+        } else {
+            // Cursors pass over these too, and another replica may yet give them back.
+            let damaged = topic.with_tail(|tail| tail.damaged.clone());
+            following(&mut state).for_each(|channel| hold(channel, &damaged));
         }
         let mut records = AlignedBuf::default();
         replicas::describe(&state, changes, stamp, &mut records);
@@ -148,10 +152,9 @@ impl Broker {
         let known = self.replica_state(topic.key()).map(|replica| replica.channels).unwrap_or_default();
         let mut finished: BTreeMap<String, RangeSet> =
             known.into_iter().map(|channel| (channel.name, channel.finished.into_iter().collect())).collect();
-        for channel in state.channels.iter_mut().filter(|channel| channel.next < u64::MAX) {
+        for channel in following(state) {
             let lacking = absent.difference(&finished.remove(&channel.name).unwrap_or_default());
-            let held = |(first, end)| HeldRange { first, count: end - first, due: 0, attempts: 0 };
-            channel.held.extend(lacking.iter().map(held));
+            hold(channel, &lacking);
         }
     }
 
@@ -183,4 +186,15 @@ impl Broker {
     pub fn pass_change(&self, number: u64) {
         self.commits().pass_change(number);
     }
+}
+
+/// The channels that get what is published.
+fn following(state: &mut TopicState) -> impl Iterator<Item = &mut ChannelState> {
+    state.channels.iter_mut().filter(|channel| channel.next < u64::MAX)
+}
+
+/// Describe these messages as unfinished in a channel.
+fn hold(channel: &mut ChannelState, messages: &RangeSet) {
+    let held = |(first, end)| HeldRange { first, count: end - first, due: 0, attempts: 0 };
+    channel.held.extend(messages.iter().map(held));
 }

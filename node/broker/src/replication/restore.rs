@@ -71,11 +71,14 @@ impl Broker {
     pub fn missing_from_replica(&self, key: &TopicKey, theirs: &Description) -> RangeSet {
         let mut useful = self.worth_having(key);
         useful.extend(theirs.redeliveries().iter());
+        // The replica's index still lists what the served topic has found damaged.
+        let damaged = self.served.get(key.as_str()).map(|topic| topic.with_tail(|tail| tail.damaged.clone()));
         let replicas = self.replicas.lock();
         if !replicas.contains(key) {
             return RangeSet::default();
         }
-        theirs.present.intersection(&useful).difference(&replicas.present(key))
+        let intact = replicas.present(key).difference(&damaged.unwrap_or_default());
+        theirs.present.intersection(&useful).difference(&intact)
     }
 
     /// Make a topic that this node has lost, since another node has messages of it.

@@ -105,3 +105,37 @@ async fn a_repaired_message_comes_once_although_it_was_still_in_memory_or_no_cha
         assert_each_comes_once(&owner, &topic, "c").await;
     }
 }
+
+#[tokio::test]
+async fn damage_that_a_catch_up_meets_is_repaired_and_never_called_finished() {
+    let (owner, replica, stand_in) = (start().await, start().await, start().await);
+    let topic = owner.topic("t");
+    owner.consumer(&topic, "c");
+    fill(&owner, &topic).await;
+    replicate(&owner, &topic, &replica, ALL).await;
+    rot(&owner).await;
+    CatchUp::backlog(Arc::clone(&topic), &RangeSet::default()).read(1).await.unwrap();
+    assert!(owner.broker.take_resync_request(), "no replica is asked for it");
+    replicate(&owner, &topic, &stand_in, ALL).await;
+    assert!(!owner.broker.take_resync_request(), "the streams would restart for ever");
+    repair(&owner, &topic, &replica).await;
+    owner.broker.merge(&topic, &greeting(&stand_in, &topic).1, |_| false).await.unwrap();
+    assert_each_comes_once(&owner, &topic, "c").await;
+}
+
+#[tokio::test]
+async fn a_replica_that_serves_a_damaged_copy_asks_another_replica_for_it() {
+    let (owner, serving, intact) = (start().await, start().await, start().await);
+    let topic = owner.topic("t");
+    owner.consumer(&topic, "c");
+    fill(&owner, &topic).await;
+    for replica in [&serving, &intact] {
+        replicate(&owner, &topic, replica, ALL).await;
+    }
+    rot(&serving).await;
+    serving.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
+    let served = serving.broker.served_for(OWNER).next().unwrap();
+    CatchUp::backlog(served, &RangeSet::default()).read(1).await.unwrap();
+    let (key, theirs) = greeting(&intact, &topic);
+    assert!(serving.broker.missing_from_replica(&key, &theirs).contains(2));
+}
