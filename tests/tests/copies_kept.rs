@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, os::unix::fs::FileExt};
 
 use bruit_tests::{Node, Options, wait};
 
-use crate::copies::{copies, copying, fill, finish_all, wait_until_safe};
+use crate::copies::{copies, copying, destroy, fill, finish_all, wait_until_safe};
 
 /// Wait until `replica` has everything of `node`, and is its only replica.
 fn wait_for_replica(node: &Node, replica: &Node) {
@@ -63,4 +63,46 @@ fn a_replica_that_returns_is_not_released_before_it_has_given_back_what_is_damag
         has_one_replica(&mesh[1], &mesh[2]) || has_one_replica(&mesh[2], &mesh[1])
     });
     finish_all(&mut mesh[0].consumer("t", "c", 5), bodies);
+}
+
+/// Start a node whose id repeats one digit. Ids decide which replicas a node prefers.
+fn node_with_id(digit: char, seed: Option<&Node>) -> Node {
+    let mut node = Options::new().arg("--events=false").start();
+    let (drawn, file) = (node.id(), node.data_path().join("node"));
+    node.terminate();
+    let identity = fs::read_to_string(&file).unwrap().replace(&drawn, &digit.to_string().repeat(16));
+    fs::write(file, identity).unwrap();
+    match seed {
+        Some(seed) => node.start_again_with(format!("--join={}", seed.gossip_address())),
+        None => node.start_again(),
+    }
+    node
+}
+
+#[test]
+fn what_a_replica_fetches_after_a_failover_reaches_its_own_replica() {
+    // The owner prefers `first`, then `stand_in`. `first` prefers `last`.
+    let first = node_with_id('2', None);
+    let last = node_with_id('4', Some(&first));
+    wait_for_replica(&first, &last);
+    let stand_in = node_with_id('5', Some(&first));
+    let mut owner = node_with_id('1', Some(&first));
+    let id = owner.id();
+    wait::until("the owner could choose any node", || {
+        owner.member_rows().iter().filter(|row| row["tcp_port"].as_u64() > Some(0)).count() == 4
+    });
+    fill(&owner, "t", 10);
+    wait_until_safe(&owner);
+    first.signal("STOP");
+    owner.client().publish("t", "unconfirmed");
+    wait::until("another node stands in", || kept(&stand_in, &id).max(kept(&last, &id)) == 11);
+    fill(&owner, "t", 100);
+    wait_until_safe(&owner);
+    destroy(&mut owner);
+    first.signal("CONT");
+    wait::until("two nodes have all messages, and the third has none", || {
+        let mut counts = [&first, &stand_in, &last].map(|node| kept(node, &id));
+        counts.sort_unstable();
+        counts == [0, 111, 111]
+    });
 }

@@ -41,7 +41,7 @@ pub(super) struct Failover {
     seen: BTreeSet<NodeId>,
     /// Chunks fetched from other replicas, and how many of them the served topics contain.
     pub(super) fetched: u64,
-    loaded: u64,
+    pub(super) loaded: u64,
     /// What the mesh was told last, in which generation of this node.
     told: Option<(u64, Vec<NodeId>, Vec<NodeId>)>,
 }

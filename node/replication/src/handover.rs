@@ -126,7 +126,7 @@ impl Replication {
         let state = self.state.lock();
         let replicas: Vec<NodeId> =
             state.outbound.keys().copied().filter(|node| !is_leaving(view, *node)).collect();
-        let complete = state.full_replicas(view).filter(|progress| progress.is_complete()).count();
+        let complete = state.full_replicas(view).filter(|progress| state.is_complete(progress)).count();
         // Where there are too few nodes, those that there are have to do.
         let soon = Instant::now() + AVOID;
         let is_refusing = |node: NodeId| state.avoided.get(&node).is_some_and(|avoided| avoided.until > soon);

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
 use tokio::time::timeout;
 
 use super::{
-    Replication,
+    Replication, StreamProgress,
     check::check,
     frames::{Ended, Frames, Received, put_records},
 };
@@ -39,6 +39,7 @@ impl Replication {
         owners: &[NodeId],
         send: &mut SendHalf,
         frames: &mut Frames,
+        progress: &StreamProgress,
     ) -> Result<Greeting, Ended> {
         // An earlier stream may have been dropped in the middle of a fetch.
         self.reload_served().await;
@@ -47,12 +48,15 @@ impl Replication {
         let request = (!missing.0.is_empty()).then(|| missing.encode());
         put_records(send, request, Some(0)).await?;
         if !missing.0.is_empty() {
+            progress.supplies.store(true, Ordering::Relaxed);
             let fetched = self.fetch(owners, frames, &greeting).await;
             // Even after a failure: the next stream will not ask again for what has arrived.
             self.reload_served().await;
             fetched?;
             self.merge(&greeting).await?;
         }
+        progress.covers.store(self.state.lock().failover.loaded, Ordering::Relaxed);
+        progress.heard.store(true, Ordering::Relaxed);
         Ok(greeting)
     }
 

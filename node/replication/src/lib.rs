@@ -104,6 +104,24 @@ struct Streams {
     reviewed: (u64, Arc<Policies>),
 }
 
+impl Streams {
+    /// Whether messages of absent owners were fetched since a stream's handshake. No commit carries those.
+    fn is_stale(&self, progress: &StreamProgress) -> bool {
+        progress.heard.load(Ordering::Relaxed)
+            && progress.covers.load(Ordering::Relaxed) != self.failover.fetched
+    }
+
+    /// Whether a replica has the backlog of the topics that its stream carries.
+    fn has_all(&self, progress: &StreamProgress) -> bool {
+        progress.caught_up.load(Ordering::Relaxed) && !self.is_stale(progress)
+    }
+
+    /// Whether a replica has the backlog of every replicated topic.
+    fn is_complete(&self, progress: &StreamProgress) -> bool {
+        !progress.is_partial() && self.has_all(progress)
+    }
+}
+
 /// A stream to a replica.
 struct Outbound {
     peer: Peer,
@@ -117,8 +135,11 @@ struct Outbound {
 struct StreamProgress {
     /// It has said what it has: nothing more is to be learnt from it.
     heard: AtomicBool,
-    /// It has every unfinished message.
+    /// Messages are being fetched from it, or were.
+    supplies: AtomicBool,
+    /// It has every unfinished message that this node had when it had fetched `covers` chunks: see [`Streams::has_all`].
     caught_up: AtomicBool,
+    covers: AtomicU64,
     /// It is not wanted any more, and should forget what it has.
     released: AtomicBool,
     /// See [`Streams::partial`]. 0 for a full replica. Publishers never wait for a partial one.
@@ -132,11 +153,6 @@ struct StreamProgress {
 impl StreamProgress {
     const fn is_partial(&self) -> bool {
         self.tier > 0
-    }
-
-    /// Whether the replica has the backlog of every replicated topic.
-    fn is_complete(&self) -> bool {
-        !self.is_partial() && self.caught_up.load(Ordering::Relaxed)
     }
 
     fn note_history(&self, missing: u64, epoch: Option<u64>) {

@@ -61,6 +61,7 @@ impl Replication {
                 stays
             });
             self.send_on_behalf_of(&mut state, view);
+            self.restart_stale(&mut state);
             let orphans = self.orphans(&state, view);
             state.noted.extend(orphans);
             self.release_surplus(&mut state, view);
@@ -117,6 +118,21 @@ impl Replication {
         state.on_behalf_of = owners;
     }
 
+    /// Restart the streams that lack what was fetched from another replica. Wait until that one has caught up: it stands in
+    /// for them meanwhile, and they restart only once.
+    fn restart_stale(&self, state: &mut Streams) {
+        let is_busy = |Outbound { progress, .. }: &Outbound| {
+            progress.supplies.load(Ordering::Relaxed) && !progress.caught_up.load(Ordering::Relaxed)
+        };
+        if state.outbound.values().any(is_busy) {
+            return;
+        }
+        let stale = state.outbound.iter().filter(|(_, outbound)| state.is_stale(&outbound.progress));
+        for node in stale.map(|(node, _)| *node).collect::<Vec<_>>() {
+            self.restart(state, node);
+        }
+    }
+
     /// The nodes to which a stream is missing: those that have copies already, then new ones.
     fn wanted(&self, state: &Streams, view: &View) -> Vec<Peer> {
         let mut others = self.others(view) + self.extra();
@@ -159,7 +175,8 @@ impl Replication {
             let group = group.map(|(node, Outbound { progress, .. })| placement::Candidate {
                 node: *node,
                 is_leaving: is_leaving(view, *node),
-                has_all: progress.caught_up.load(Ordering::Relaxed),
+                is_heard: progress.heard.load(Ordering::Relaxed),
+                has_all: state.has_all(progress),
                 has_history: progress.has_history(self.epoch.now()),
                 is_released: progress.released.load(Ordering::Relaxed),
             });

@@ -50,6 +50,8 @@ impl Avoided {
 pub(super) struct Candidate {
     pub(super) node: NodeId,
     pub(super) is_leaving: bool,
+    /// It has said what it has, and handed over what this node lacked.
+    pub(super) is_heard: bool,
     /// It has the whole backlog.
     pub(super) has_all: bool,
     /// It has all history; `None` while that is being checked or sent.
@@ -69,7 +71,8 @@ pub(super) fn surplus(owner: NodeId, replicas: &[Candidate], wanted: usize) -> O
     let others = others.filter(|other| {
         matches!((other.has_history, one.has_history), (Some(true), _) | (Some(false), Some(false)))
     });
-    (others.count() >= wanted).then_some(one.node)
+    // Until it is heard, it may have messages that even this node lacks.
+    (one.is_heard && others.count() >= wanted).then_some(one.node)
 }
 
 #[cfg(test)]
@@ -93,12 +96,14 @@ mod tests {
         let replica = |node, has_all| Candidate {
             node: NodeId::new(node),
             is_leaving: false,
+            is_heard: true,
             has_all,
             has_history: Some(true),
             is_released: false,
         };
         let (late, whole) = (replica(2, false), replica(3, true));
         assert_eq!(surplus(owner, &[late, whole], 1), Some(late.node));
+        assert_eq!(surplus(owner, &[Candidate { is_heard: false, ..late }, whole], 1), None);
         // The released one catches up before it hears of that. The other one has to stay.
         let released = Candidate { is_released: true, has_all: true, ..late };
         assert_eq!(surplus(owner, &[released, whole], 1), None);

@@ -1,9 +1,6 @@
 //! What a node tells of its copies: `/stats`, `/metrics` and `/mesh/copies` show it.
 
-use std::{
-    fmt::{self, Display},
-    sync::atomic::Ordering,
-};
+use std::fmt::{self, Display};
 
 use bruit_broker::Topic;
 use bruit_gossip::{NodeId, View};
@@ -118,21 +115,22 @@ impl Replication {
     fn replicas_that(&self, are_partial: bool) -> Vec<ReplicaReport> {
         let view = self.mesh.view();
         let state = self.state.lock();
-        let replicas =
-            state.outbound.iter().filter(|(_, outbound)| outbound.progress.is_partial() == are_partial).map(
-                |(node, outbound)| ReplicaReport {
-                    node: *node,
-                    host: host(&view, *node),
-                    complete: outbound.progress.caught_up.load(Ordering::Relaxed)
-                        && outbound.progress.history.lock().1.is_some(),
-                },
-            );
+        let replicas = state
+            .outbound
+            .iter()
+            .filter(|(_, outbound)| outbound.progress.is_partial() == are_partial)
+            .map(|(node, outbound)| ReplicaReport {
+                node: *node,
+                host: host(&view, *node),
+                complete: state.has_all(&outbound.progress) && outbound.progress.history.lock().1.is_some(),
+            });
         replicas.collect()
     }
 
     /// Whether another node has everything that this one has taken.
     pub fn is_fully_replicated(&self) -> bool {
-        self.state.lock().outbound.values().any(|outbound| outbound.progress.is_complete())
+        let state = self.state.lock();
+        state.outbound.values().any(|outbound| state.is_complete(&outbound.progress))
     }
 
     /// Whether this node knows of no other one that could keep copies.
@@ -163,7 +161,7 @@ impl Replication {
         }
         let complete = {
             let mut state = self.state.lock();
-            let has_all = |outbound: &&super::Outbound| outbound.progress.is_complete();
+            let has_all = |outbound: &&super::Outbound| state.is_complete(&outbound.progress);
             let complete = state.outbound.values().filter(has_all).count();
             let is_safe = complete >= config.others();
             if std::mem::replace(&mut state.is_safe, is_safe) == is_safe {

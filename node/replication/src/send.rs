@@ -92,8 +92,7 @@ async fn serve(
     let ids = owners.iter().map(|owner| owner.bits()).collect();
     put(&mut send, &[Frame::Open { generation: replication.generation(), owners: ids }]).await?;
     let mut frames = Frames::new(recv);
-    let greeting = replication.handshake(owners, &mut send, &mut frames).await?;
-    progress.heard.store(true, Ordering::Relaxed);
+    let greeting = replication.handshake(owners, &mut send, &mut frames, progress).await?;
     replication.woken.notify_one();
     let woken = replication.broker.commits().outbox.join(peer.id.bits());
     // The batch that is being written now misses the outbox. Once it is settled, the topics have it.
