@@ -119,5 +119,15 @@ pub(super) enum Ended {
     Lost(#[from] io::Error),
 }
 
+/// Why a replica cuts a stream. Earlier releases send this as a refusal.
+pub(super) const CUT: &str = "the server is gone, or has opened another stream";
+
+impl Ended {
+    /// What a replica's refusal means: `usually`, unless the replica has only cut the stream.
+    pub(super) fn by_refusal(why: String, usually: fn(String) -> Self) -> Self {
+        if why == CUT { Self::Lost(io::Error::other(why)) } else { usually(why) }
+    }
+}
+
 /// Bytes of descriptions that are sent at once.
 pub(super) const STATE_PIECE: usize = 256 * 1024;

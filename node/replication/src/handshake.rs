@@ -72,7 +72,7 @@ impl Replication {
                 Received::Records(chunk) => chunks.push(chunk),
                 Received::Frame(Frame::Room(_)) => greeting.retains_history = true,
                 Received::Frame(Frame::Mark(_)) => break,
-                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Refused(why)),
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Refused)),
                 Received::Frame(_) => {}
             }
         }
@@ -154,7 +154,7 @@ impl Replication {
             let chunk = match next(frames).await? {
                 Received::Records(chunk) => chunk,
                 Received::Frame(Frame::Mark(_)) => return Ok(self.settled(tickets).await?),
-                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Failed(why)),
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
                 Received::Frame(_) => continue,
             };
             check(&chunk, owners, &BTreeSet::new()).map_err(io::Error::other)?;

@@ -20,6 +20,8 @@ mod receive;
 mod report;
 mod saved;
 mod send;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

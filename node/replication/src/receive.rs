@@ -22,7 +22,7 @@ use tokio::{select, time::timeout};
 use super::{
     Inbound, Replication, Streams,
     check::check,
-    frames::{Frames, Pieces, Received, STATE_PIECE, put, put_records},
+    frames::{CUT, Frames, Pieces, Received, STATE_PIECE, put, put_records},
 };
 
 /// How long the server may take to say whom it sends on behalf of.
@@ -82,13 +82,21 @@ pub(super) async fn serve(
         owed: Mutex::default(),
         signal: Arc::default(),
     });
+    let mut has_greeted = false;
+    let serving = async {
+        receiver.greet(from).await?;
+        has_greeted = true;
+        receiver.keep(frames).await
+    };
     let outcome = select! {
         biased;
-        () = stop.told() => Err(io::Error::other("the server is gone, or has opened another stream")),
-        outcome = receiver.keep(from, frames) => outcome,
+        () = stop.told() => Err(io::Error::other(CUT)),
+        outcome = serving => outcome,
     };
+    // The server passes over a node that refuses: after the greeting for seconds, and in its place for a minute.
+    let has_failed = has_greeted && !stop.is_told();
     replication.end_inbound(from, number);
-    if let Err(error) = &outcome {
+    if has_failed && let Err(error) = &outcome {
         // The server may still be there, and then tells its operator.
         let mut send = receiver.send.lock().await;
         let _ = timeout(STEP, put(&mut send, &[Frame::Refuse(error.to_string())])).await;
@@ -140,12 +148,17 @@ async fn send_requested(
 }
 
 impl Receiver {
-    async fn keep(self: &Arc<Self>, from: NodeId, mut frames: Frames) -> io::Result<()> {
-        let Self { replication, owners, send, .. } = &**self;
+    /// Stop serving the owners' messages, and say what this node has of them.
+    async fn greet(&self, from: NodeId) -> io::Result<()> {
+        let Self { replication, owners, send, .. } = self;
         for owner in owners {
             replication.yield_to(*owner, from).await;
         }
-        describe(replication, owners, &mut *send.lock().await).await?;
+        describe(replication, owners, &mut *send.lock().await).await
+    }
+
+    async fn keep(self: &Arc<Self>, mut frames: Frames) -> io::Result<()> {
+        let Self { replication, send, .. } = &**self;
         send_requested(replication, &mut *send.lock().await, &mut frames).await?;
         let receiver = Arc::clone(self);
         let following = async move {

@@ -147,7 +147,7 @@ impl Sender {
                         }
                     }
                 }
-                Received::Frame(Frame::Refuse(why)) => return Err(Ended::Failed(why)),
+                Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
                 Received::Frame(_) => {}
             }
         }

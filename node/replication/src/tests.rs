@@ -1,0 +1,134 @@
+//! One end of a stream, with the test at the other end. Both are members of a mesh on loopback.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use bruit_broker::{Broker, Description, Opening};
+use bruit_cluster::{BulkStream, MeshHandle, SendHalf};
+use bruit_config::Config;
+use bruit_env::{
+    Env,
+    exit::{self, Exit, Exiting},
+    real,
+};
+use bruit_gossip::Identity;
+use bruit_wire::{Endpoint, TopicKey, peer::Purpose, replication::Frame};
+use tokio::{runtime::Handle, sync::mpsc, time::timeout};
+
+use crate::{
+    Replication,
+    frames::{Frames, Received, put},
+};
+
+/// Turns a hang into a failure. A node that refuses copies is passed over for longer.
+const PATIENCE: Duration = Duration::from_secs(45);
+
+/// A broker in a mesh, without replication so far.
+struct Host {
+    config: Config,
+    env: Env,
+    broker: Arc<Broker>,
+    mesh: MeshHandle,
+    exiting: Exiting,
+    _exit: Exit,
+    _dir: tempfile::TempDir,
+}
+
+fn env() -> Env {
+    real::env(Handle::current(), Handle::current())
+}
+
+impl Host {
+    async fn start(id: u16, env: Env) -> Self {
+        let (dir, any_port) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], 0)));
+        // With a port that is only announced, the other node never connects to it.
+        let mut config =
+            Config { data_path: dir.path().to_owned(), broadcast_tcp_port: Some(4150), ..Config::default() };
+        (config.mesh.gossip_address, config.mesh.mesh_address) = (Some(any_port), any_port);
+        config.mesh.tcp = false;
+        (config.journal.segment_size, config.journal.min_free_bytes) = (1 << 20, 0);
+        let (exit, exiting) = exit::channel();
+        let opening = Opening {
+            env: env.clone(),
+            dir: config.data_path.clone(),
+            node: id,
+            limits: config.limits.clone(),
+            journal: config.journal.clone(),
+            latency: config.latency.clone(),
+            copies: config.copies.clone(),
+            leave_out: 0,
+        };
+        let (broker, ..) = Broker::open(opening, exiting.clone()).await.unwrap();
+        let joining = bruit_cluster::Opening {
+            config: &config,
+            env: &env,
+            identity: Identity::first(id.into()),
+            broker: &broker,
+            tcp: any_port,
+            http: None,
+            retired: false,
+        };
+        let mesh = bruit_cluster::start(joining, &exiting).await.unwrap().handle;
+        Self { config, env, broker, mesh, exiting, _exit: exit, _dir: dir }
+    }
+
+    /// Start an owner and a replica that know each other.
+    async fn pair(of_replica: Env) -> (Self, Self) {
+        let (owner, replica) = (Self::start(1, env()).await, Self::start(2, of_replica).await);
+        let address = owner.mesh.view().members()[0].peer.gossip;
+        replica.mesh.join(Endpoint::new("127.0.0.1", address.port()).unwrap()).await.unwrap();
+        while [&owner, &replica].iter().any(|host| host.mesh.view().members().len() < 2) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        (owner, replica)
+    }
+
+    async fn replicate(&self) -> Arc<Replication> {
+        let Self { config, env, broker, mesh, exiting, .. } = self;
+        Replication::start(config, env, broker, mesh, exiting.clone()).await.unwrap()
+    }
+
+    /// Open a stream as an owner does.
+    async fn open(&self, replica: &Self) -> (SendHalf, Frames) {
+        let peer = self.mesh.view().member(replica.mesh.node_id()).unwrap().peer;
+        let BulkStream { mut send, recv, .. } = self.mesh.open_bulk(&peer, Purpose::Copy).await.unwrap();
+        let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()] };
+        put(&mut send, &[open]).await.unwrap();
+        (send, Frames::new(recv))
+    }
+}
+
+/// Read a replica's greeting, and return the topics in it.
+async fn greeting(frames: &mut Frames) -> Vec<TopicKey> {
+    let mut topics = Vec::new();
+    loop {
+        match frames.next().await.unwrap() {
+            Received::Records(chunk) => topics.extend(Description::parse(&chunk).into_keys()),
+            Received::Frame(Frame::Mark(_)) => return topics,
+            Received::Frame(_) => {}
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_replica_that_cuts_a_stream_does_not_refuse_it() {
+    let (owner, replica) = Host::pair(env()).await;
+    let _replication = replica.replicate().await;
+    let (_send, mut first) = owner.open(&replica).await;
+    greeting(&mut first).await;
+    let _second = owner.open(&replica).await;
+    let last = timeout(PATIENCE, first.next()).await.expect("the first stream ends");
+    assert!(last.is_err(), "{last:?}");
+}
+
+#[tokio::test]
+async fn an_earlier_release_that_cuts_a_handshake_is_asked_again() {
+    let (owner, replica) = Host::pair(env()).await;
+    let (opened, mut streams) = mpsc::unbounded_channel();
+    replica.mesh.serve_bulk(Purpose::Copy, Arc::new(move |_, stream| drop(opened.send(stream))));
+    let replication = owner.replicate().await;
+    let mut first = streams.recv().await.unwrap();
+    let cut = Frame::Refuse("the server is gone, or has opened another stream".to_owned());
+    put(&mut first.send, &[cut]).await.unwrap();
+    assert!(timeout(PATIENCE, streams.recv()).await.is_ok(), "the replica is passed over");
+    assert!(replication.state.lock().noted.contains(&replica.mesh.node_id()));
+}
