@@ -40,6 +40,7 @@ struct Receiver {
     send: tokio::sync::Mutex<SendHalf>,
     owed: Mutex<Owed>,
     signal: Arc<Signal>,
+    stop: Exiting,
 }
 
 /// What is to be confirmed.
@@ -81,6 +82,7 @@ pub(super) async fn serve(
         send: send.into(),
         owed: Mutex::default(),
         signal: Arc::default(),
+        stop: stop.clone(),
     });
     let mut has_greeted = false;
     let serving = async {
@@ -154,7 +156,15 @@ impl Receiver {
         for owner in owners {
             replication.yield_to(*owner, from).await;
         }
+        // An earlier stream may have staged a release or a deletion. The server would not send what the greeting lists.
+        replication.broker.settled(replication.broker.barrier()).await.map_err(io::Error::other)?;
         describe(replication, owners, &mut *send.lock().await).await
+    }
+
+    /// Fail if the stream was cut. Its tasks may run once more before they are dropped, and must not change the copies
+    /// behind the greeting of the next stream.
+    fn check_current(&self) -> io::Result<()> {
+        if self.stop.is_told() { Err(io::Error::other(CUT)) } else { Ok(()) }
     }
 
     async fn keep(self: &Arc<Self>, mut frames: Frames) -> io::Result<()> {
@@ -187,6 +197,7 @@ impl Receiver {
                 Received::Records(chunk) => {
                     check(&chunk, owners, left_out).map_err(io::Error::other)?;
                     replication.broker.wait_for_room().await;
+                    self.check_current()?;
                     let ticket = replication.broker.keep(
                         ReplicaRecords { owner: owner.bits(), chunk, left_out: Arc::clone(left_out) },
                         signal,
@@ -233,6 +244,7 @@ impl Receiver {
     async fn release(self: Arc<Self>, owner: u64) -> io::Result<()> {
         // Records that are still on their way to the journal would create the copies again.
         self.written().await?;
+        self.check_current()?;
         let broker = &self.replication.broker;
         broker.settled(broker.release_replicas(owner)).await.map_err(io::Error::other)?;
         tracing::info!("{} needs no copies here any more", NodeId::new(owner));

@@ -1,12 +1,21 @@
 //! One end of a stream, with the test at the other end. Both are members of a mesh on loopback.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
+    time::Duration,
+};
 
-use bruit_broker::{Broker, Description, Opening};
+use bruit_broker::{Broker, Description, Opening, ReplicaRecords};
 use bruit_cluster::{BulkStream, MeshHandle, SendHalf};
 use bruit_config::Config;
 use bruit_env::{
-    Env,
+    BoxFut, Env, Spawn,
     exit::{self, Exit, Exiting},
     real,
 };
@@ -131,4 +140,45 @@ async fn an_earlier_release_that_cuts_a_handshake_is_asked_again() {
     put(&mut first.send, &[cut]).await.unwrap();
     assert!(timeout(PATIENCE, streams.recv()).await.is_ok(), "the replica is passed over");
     assert!(replication.state.lock().noted.contains(&replica.mesh.node_id()));
+}
+
+/// A data plane that can stand still, as it does while it waits for the disk.
+#[derive(Debug)]
+struct Stalling(Arc<AtomicBool>);
+
+impl Spawn for Stalling {
+    fn spawn(&self, mut task: BoxFut<'static, ()>) {
+        let is_stalled = Arc::clone(&self.0);
+        real::spawn(Handle::current()).spawn(Box::pin(poll_fn(move |cx| {
+            if is_stalled.load(Ordering::Relaxed) {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            task.as_mut().poll(cx)
+        })));
+    }
+}
+
+#[tokio::test]
+async fn a_greeting_does_not_list_copies_that_are_about_to_be_deleted() {
+    let is_stalled = Arc::new(AtomicBool::new(false));
+    let (owner, replica) =
+        Host::pair(Env { spawn: Arc::new(Stalling(Arc::clone(&is_stalled))), ..env() }).await;
+    let _replication = replica.replicate().await;
+    let (id, topic) =
+        (owner.mesh.node_id().bits(), owner.broker.topic_or_create(&"t".parse().unwrap()).unwrap());
+    let chunk = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
+    let records = ReplicaRecords { owner: id, chunk, left_out: Arc::default() };
+    replica.broker.settled(replica.broker.keep(records, &Arc::default())).await.unwrap();
+    assert_eq!(greeting(&mut owner.open(&replica).await.1).await.len(), 1);
+
+    is_stalled.store(true, Ordering::Relaxed);
+    replica.broker.release_replicas(id);
+    let (_send, mut frames) = owner.open(&replica).await;
+    let resume = async {
+        // Nothing shows that the replica is waiting, so it gets some time to greet too early.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        is_stalled.store(false, Ordering::Relaxed);
+    };
+    assert_eq!(tokio::join!(greeting(&mut frames), resume).0, []);
 }
