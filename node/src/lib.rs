@@ -162,6 +162,8 @@ struct Running {
     /// Resolve when the tasks of the mesh have ended.
     parted: [oneshot::Receiver<()>; 3],
     exit: Exit,
+    /// Ends the mesh and replication, which the last publishes still need.
+    mesh_exit: Exit,
     commit_exit: Exit,
     data: DataDirectory,
     /// Resolves once the node was asked to retire, and has nothing left that others lack.
@@ -175,7 +177,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let began = Instant::now();
     let data = data::open(&env, &config.data_path).await?;
     let node_id = data.identity.id;
-    let (exit, exiting) = exit::channel();
+    let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
     let (tcp, tcp_address) = listen_to_clients(&config, &env).await?;
     let acceptor = TlsAcceptor::open(&config.tls, &env).await?;
@@ -209,14 +211,14 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         retired: stays_retired(&config, &env).await.map_err(unreadable)?,
     };
     let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
-        bruit_cluster::start(joining, &exiting).await?;
+        bruit_cluster::start(joining, &mesh_exiting).await?;
     drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
     warn_of_open_http(&config, http_address, mesh_ready.as_ref());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
-    let replication = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await;
+    let replication = Replication::start(&config, &env, &broker, &mesh, mesh_exiting).await;
     let replication =
         replication.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
@@ -264,17 +266,37 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         mesh: mesh_ready,
         has_others,
     };
-    Ok((Running { broker, tasks, served, parted, exit, commit_exit, data, retired, _peers: peers }, says))
+    let node =
+        Running { broker, tasks, served, parted, exit, mesh_exit, commit_exit, data, retired, _peers: peers };
+    Ok((node, says))
 }
 
 impl Running {
-    /// Stop whatever brings messages in, then the commit loop, so that it writes everything received. `died` means
-    /// that the commit loop has already ended because of a bug.
+    /// Stop whatever brings messages in, then the mesh, then the commit loop, so that everything received is written,
+    /// copied and answered. `died` means that the commit loop has already ended because of a bug.
     async fn stop(self, died: bool) -> Result<(), RunError> {
-        let Self { broker, tasks, served, parted, exit, commit_exit, data, retired: _, _peers } = self;
+        let Self {
+            broker,
+            mut tasks,
+            served,
+            parted,
+            exit,
+            mesh_exit,
+            commit_exit,
+            data,
+            retired: _,
+            _peers,
+        } = self;
         exit.tell();
         broker.refuse();
         broker.close_clients();
+        let died = died
+            || tokio::select! {
+                biased;
+                _ = &mut tasks.committed => true,
+                () = drain::flush(&broker) => false,
+            };
+        mesh_exit.tell();
         // Closed connections put back their messages in flight, so the last checkpoint contains them. The commit
         // loop still runs, so publishers get their answers first.
         let _ = timeout(CLOSING, broker.drained()).await;

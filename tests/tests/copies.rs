@@ -1,8 +1,8 @@
 //! Each message lies on two nodes: one may be lost with its disk, and consumers elsewhere miss nothing.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path, sync::atomic::AtomicBool, thread};
 
-use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
+use bruit_tests::{Client, Mesh, Node, Options, command, load, texts, wait};
 use serde_json::Value;
 
 use crate::{cli_mesh::asked, data_directory::damage};
@@ -198,6 +198,35 @@ fn a_node_that_hangs_keeps_no_publisher_waiting() {
     assert_eq!(copies(&mesh[0])["at_risk"], 10);
     mesh[1].signal("CONT");
     wait::until("all have copies again", || copies(&mesh[0])["at_risk"] == 0);
+}
+
+#[test]
+fn a_node_that_stops_answers_every_publish_that_it_stores() {
+    let mut mesh = copying(2, &Options::new());
+    fill(&mesh[0], "t", 1);
+    let depth = |node: &Node| node.channel_stats("t", "c").and_then(|stats| stats["depth"].as_u64());
+    let (address, never) = (mesh[0].tcp_address(), &AtomicBool::new(false));
+    let acknowledged: usize = thread::scope(|scope| {
+        let publish = |name| scope.spawn(move || load::publish_until(address, "t", name, never));
+        let publishers = ["a", "b", "c", "d", "e", "f", "g", "h"].map(publish);
+        wait::until("messages come in", || depth(&mesh[0]) > Some(200));
+        mesh[0].terminate();
+        publishers.into_iter().map(|publisher| publisher.join().unwrap().acknowledged.len()).sum()
+    });
+    mesh[0].start_again();
+    assert_eq!(depth(&mesh[0]), Some(1 + acknowledged as u64));
+}
+
+#[test]
+fn a_node_that_stops_answers_a_publish_that_waits_for_a_replica_that_hangs() {
+    let mut mesh = copying(2, &Options::new());
+    fill(&mesh[0], "t", 1);
+    mesh[1].signal("STOP");
+    let mut publisher = mesh[0].client();
+    publisher.send(command("PUB t", b"unconfirmed"));
+    mesh[0].wait_for("t", "c", "depth", 2);
+    assert!(mesh[0].terminate().success());
+    publisher.expect_ok();
 }
 
 #[test]

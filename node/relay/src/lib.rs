@@ -156,11 +156,12 @@ impl Relays {
         });
         // The relays keep the mesh alive, so the mesh must not keep them alive: a node that has ended releases its
         // sockets.
-        let serving = Arc::downgrade(&relays);
+        let (serving, exiting) = (Arc::downgrade(&relays), exit.clone());
         relays.mesh.serve_bulk(
             Purpose::Relay,
             Arc::new(move |from, stream| {
-                let Some(relays) = serving.upgrade() else { return };
+                // A node that stops stays in the mesh for a moment, and takes no more consumers.
+                let Some(relays) = serving.upgrade().filter(|_| !exiting.is_told()) else { return };
                 // Serve the link on the channels' thread.
                 let spawn = Arc::clone(&relays.env.spawn);
                 spawn.spawn(Box::pin(async move {

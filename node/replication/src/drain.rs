@@ -74,14 +74,19 @@ pub async fn begin(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) ->
     }
     broker.set_draining(true);
     mesh.set_draining(true);
+    flush(broker).await;
+    tracing::info!("draining: publishes are refused");
+    Ok(())
+}
+
+/// Wait until every publish so far is written, and each replica has confirmed it or is passed over.
+pub async fn flush(broker: &Broker) {
     // Publishers are told if their messages could not be written. Those need not be served.
     drop(broker.settled(broker.barrier()).await);
     let last = broker.clock().now();
     while !broker.commits().outbox.overdue(last).is_empty() {
         sleep(STEP).await;
     }
-    tracing::info!("draining: publishes are refused");
-    Ok(())
 }
 
 /// The parts of a node that retire it.

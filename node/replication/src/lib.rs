@@ -247,7 +247,10 @@ impl Replication {
                 () = self.next_look() => {}
             }
         }
-        self.state.lock().outbound.clear();
+        // No confirmation comes any more, so no publisher may wait for one.
+        for node in std::mem::take(&mut self.state.lock().outbound).into_keys() {
+            self.broker.commits().outbox.leave(node.bits());
+        }
     }
 
     /// Wait until it is time to look again: soon while a node is silent or passed over, or a replica is late.

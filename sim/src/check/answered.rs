@@ -1,26 +1,19 @@
 //! I18: whatever the disk does, a publish is answered within a second, even if with an error. Only a slow disk, or
-//! a node that is down or stopping, is an excuse.
+//! a node that is down, is an excuse.
 
 use std::time::Duration;
 
 use super::{Finding, Ledger, Life};
-use crate::history::Down;
 
 /// How long a publisher may be kept waiting.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-
-/// How long a node that is cut off takes to stop. Meanwhile it cannot answer a publish that waits for a replica.
-const STOPPING: Duration = Duration::from_secs(2);
 
 pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, life) in ledger.lives.iter().enumerate() {
         for (at, op, waited) in life.silences.iter().filter(|(.., waited)| *waited >= ANSWERED_WITHIN) {
             let process = ledger.ops.get(op).map(|operation| operation.incarnation);
-            let down = life.downs.iter().any(|(when, ended, how)| {
-                let stopping = if *how == Down::Stopped { STOPPING } else { Duration::ZERO };
-                Some(*ended) == process && *when <= *at + stopping
-            });
+            let down = life.downs.iter().any(|(when, ended, _)| Some(*ended) == process && when <= at);
             if !down && !was_slow(life, at.saturating_sub(*waited), *at) {
                 let text =
                     format!("node{node} left a publish without any answer until {at:?}, for {waited:?}");
@@ -44,7 +37,10 @@ fn was_slow(life: &Life, from: Duration, until: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{check::scene::Scene, history::Event};
+    use crate::{
+        check::scene::Scene,
+        history::{Down, Event},
+    };
 
     #[test]
     fn a_publisher_that_is_kept_waiting_is_found_unless_there_is_an_excuse() {
@@ -66,5 +62,16 @@ mod tests {
         let slow_once = [Event::DiskSlow(true), Event::DiskSlow(false)];
         assert_eq!(silent_after(&slow_once, 1_000, 1_000), [""; 0]);
         assert_eq!(silent_after(&slow_once, 5_000, 1_000), ["I18"]);
+    }
+
+    #[test]
+    fn a_node_that_is_stopping_has_no_excuse() {
+        let mut scene = Scene::new();
+        let op = scene.publish(1, crate::check::scene::ORDERS, &[1]);
+        scene.wait(1_000);
+        scene.event(1, Event::Silence(op, Duration::from_secs(1)));
+        scene.wait(500);
+        scene.down(1, Down::Stopped);
+        assert_eq!(scene.found(check), ["I18"]);
     }
 }
