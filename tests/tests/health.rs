@@ -37,6 +37,30 @@ fn a_node_is_ready_once_it_has_joined_and_until_it_is_drained() {
 }
 
 #[test]
+fn the_first_message_of_a_node_that_is_ready_reaches_every_channel() {
+    let seed = Node::start();
+    let channels = ["audit", "work"];
+    for channel in channels {
+        seed.consumer("t", channel, 0).settle();
+    }
+    for _ in 0..5 {
+        // The publisher is connected by the time that the seed answers.
+        seed.signal("STOP");
+        let mut node = Options::new().join(&seed).start();
+        let mut publisher = node.client();
+        seed.signal("CONT");
+        // Without pauses, to see the first moment.
+        wait::until("the node is ready", || (0..100).any(|_| node.http().get("/health/ready").status == 200));
+        publisher.publish("t", "first");
+        for channel in channels {
+            wait::until("the node has the channel", || node.channel_stats("t", channel).is_some());
+            assert_eq!(node.channel_stats("t", channel).unwrap()["depth"], 1, "{channel}");
+        }
+        node.terminate();
+    }
+}
+
+#[test]
 fn a_full_disk_is_not_ready_and_not_dead() {
     let node = Options::new().arg("--min-free-disk=1000000GiB").start();
     wait_for(&node, "ready", &["refusing"]);

@@ -75,6 +75,8 @@ pub(super) struct Exchanging {
     wanted: Option<Peer>,
     /// A peer may know something that this node lacks.
     behind: bool,
+    /// Some peer has sent all that it knew, or knew the same.
+    is_informed: bool,
     last: Option<Duration>,
     /// How many exchanges in a row failed or brought nothing.
     barren: u32,
@@ -101,11 +103,19 @@ impl Exchanging {
     /// Record that a peer knows the same.
     pub(super) const fn caught_up(&mut self) {
         self.behind = false;
+        self.is_informed = true;
         self.barren = 0;
     }
 }
 
 impl Mesh {
+    /// Whether this node has the mesh's names: it has compared its catalogue with a peer's, and lacks nothing of a live
+    /// member. Meeting a member says nothing of that.
+    #[must_use]
+    pub fn has_names(&self) -> bool {
+        self.exchange.is_informed && !self.catalogue.misses(self.live())
+    }
+
     /// Request an exchange, preferably with this peer.
     pub(super) fn want_exchange(&mut self, now: Now, peer: Option<Peer>) {
         self.exchange.behind = true;
@@ -357,6 +367,7 @@ impl Mesh {
         for (why, count) in merged.refused {
             *self.tally.refused.entry(why).or_default() += count;
         }
+        self.exchange.is_informed |= !merged.more;
         if merged.more {
             self.want_exchange(now, self.roster.best(from).map(|entry| entry.peer));
         }

@@ -500,3 +500,19 @@ fn a_node_that_will_not_come_back_is_forgotten_by_all_and_may_begin_anew() {
     net.run(ms(10_000));
     assert_eq!(net.alive(2), [0, 1, 2, 3]);
 }
+
+#[test]
+fn a_node_that_joins_has_the_names_only_after_an_exchange() {
+    let mut net = Net::of(2);
+    net.input(address(0), Input::Create(Name::topic(TopicName::new("t").unwrap())));
+    net.start(2, 1);
+    assert!(!net.node(2).has_names());
+    net.join(2, 0);
+    while !net.node(2).has_names() {
+        assert!(net.now < ms(60_000), "the names never arrive");
+        net.run(LATENCY);
+    }
+    let now = net.clock();
+    assert!(net.node(2).view(now).unwrap().knows("t"));
+    assert_eq!(net.alive(2), [0, 1, 2]);
+}

@@ -25,7 +25,11 @@ pub(crate) fn why_not_started(node: &Sources) -> Vec<Reason> {
     if node.mesh.has_settled() || node.started_at.elapsed() >= JOINING_MAX {
         return Vec::new();
     }
-    vec![Reason { code: "joining", message: "no other node has answered yet".to_owned() }]
+    let message = match node.mesh.is_alone() {
+        true => "no other node has answered yet",
+        false => "the mesh's topics and channels have not arrived yet",
+    };
+    vec![Reason { code: "joining", message: message.to_owned() }]
 }
 
 /// Why publishers should go to another node.

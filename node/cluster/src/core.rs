@@ -61,6 +61,8 @@ pub(super) struct Core {
     pub(super) silent: Mutex<BTreeSet<NodeId>>,
     /// Whether the node has left the mesh. It then joins no other node until told to.
     pub(super) left: AtomicBool,
+    /// Whether the mesh's names have arrived since the start: the view shows them, and the broker has their channels.
+    pub(super) has_names: AtomicBool,
     /// Counters of the gossip socket. A report adds the other figures.
     pub(super) traffic: Mutex<MeshReport>,
     start: Instant,
@@ -149,6 +151,7 @@ impl Core {
             answerer: OnceLock::new(),
             silent: Mutex::default(),
             left: AtomicBool::new(false),
+            has_names: AtomicBool::new(false),
             traffic: Mutex::default(),
             start,
         }

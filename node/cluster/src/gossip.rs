@@ -1,6 +1,10 @@
 //! The gossip task: it owns the socket and does what the machine asks for.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bruit_broker::ChangedNames;
 use bruit_env::exit::Exiting;
@@ -58,6 +62,7 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
         if state.mesh.next_timeout().is_some_and(|due| due <= now.elapsed) {
             state.mesh.handle(now, Input::Timeout);
         }
+        let has_names = core.has_names.load(Relaxed) || state.mesh.has_names();
         drop(state);
         act(&core, socket.as_ref(), &mut local, &mut sealed);
         if leaving {
@@ -69,6 +74,8 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
             let at = if core.show() { Some(Instant::now()) } else { shown.at };
             shown = Shown { at, waits: false };
             core.shown_changes.raise(told);
+            // Only now: a new topic takes its channels from the view.
+            core.has_names.store(has_names, Relaxed);
         }
     }
     // No more views are shown, so no reader may wait for one.

@@ -49,8 +49,8 @@ pub(super) struct Seeds {
     /// What each source listed last, by its position. A source that has never been read is absent.
     listed: Mutex<BTreeMap<usize, Vec<Endpoint>>>,
     woken: Notify,
-    /// Whether the node has met another one since it started, or has found that there is none.
-    settled: AtomicBool,
+    /// Whether the node has found, since it started, that there is nobody to join.
+    has_nobody: AtomicBool,
 }
 
 /// What came of the last attempt to join a node.
@@ -131,9 +131,15 @@ impl Seeds {
 }
 
 impl MeshHandle {
-    /// Whether the node has joined the mesh since it started, or has nobody to join.
+    /// Whether the node has joined the mesh and got its names since it started, or has nobody to join.
     pub fn has_settled(&self) -> bool {
-        self.seeds.settled.load(Relaxed) || self.core.pool.is_none() || !is_alone(&self.core)
+        let stays_out = self.core.pool.is_none() || self.core.left.load(Relaxed);
+        self.core.has_names.load(Relaxed) || self.seeds.has_nobody.load(Relaxed) || stays_out
+    }
+
+    /// Whether no other node is known to be alive.
+    pub fn is_alone(&self) -> bool {
+        is_alone(&self.core)
     }
 
     /// Return to the mesh after leaving it.
@@ -160,7 +166,6 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet
             alone = join_missing(&core, &seeds, &remembered, &mut named, first) => alone,
         };
         first = false;
-        seeds.settled.fetch_or(!alone, Relaxed);
         let delay = jittered(&core, if alone { RETRY_ALONE } else { RETRY_JOINED });
         select! {
             biased;
@@ -240,6 +245,7 @@ async fn join_missing(
     }
     let alone = is_alone(core);
     let hopes = has_missing || !silent.is_empty() || !remembered.is_empty();
+    seeds.has_nobody.fetch_or(alone && !hopes, Relaxed);
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
     if alone && !silent.is_empty() && !first && due {
         *named = Some(Instant::now());
