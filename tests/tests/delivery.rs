@@ -393,3 +393,16 @@ fn a_backlog_larger_than_memory_arrives_whole() {
     }
     assert!(seen.iter().all(|&count| count == 1), "some came twice or not at all");
 }
+
+#[test]
+fn a_lower_limit_does_not_shorten_the_delay_of_a_stored_message() {
+    let mut node = Options::new().arg("--max-req-timeout=1000h").start();
+    node.consumer("t", "c", 0).settle();
+    node.client().publish_deferred("t", 30 * 24 * 3_600_000, "in a month");
+    node.terminate();
+    node.start_again_with("--max-req-timeout=1ms");
+    node.client().publish_deferred("t", 1, "at once");
+    let mut consumer = node.consumer("t", "c", 2);
+    assert_eq!(consumer.message().text(), "at once");
+    consumer.expect_silence();
+}

@@ -13,6 +13,8 @@ use tokio::time::Instant;
 const STEP: u64 = 100;
 /// Most steps to remember.
 const STEPS_MAX: usize = 16;
+/// Longest delay, ms: 292 years, the most that a setting can allow. Only a file or a peer can name a later time.
+const DELAY_MAX: u64 = i64::MAX as u64 / 1_000_000;
 
 /// Reads both clocks. Pure modules get the times as arguments.
 #[derive(Clone)]
@@ -21,16 +23,14 @@ pub struct Clock {
     wall: Arc<dyn WallClock>,
     /// Since which node time the wall clock is how far ahead of it. It was set at each of these times but the first.
     steps: Arc<Mutex<Vec<(i64, i64)>>>,
-    /// Longest time for which a message is held back, ms, whatever the wall clock says.
-    delay_max: u64,
 }
 
 impl Clock {
     /// Start at zero, now.
-    pub(crate) fn start(wall: Arc<dyn WallClock>, delay_max: Duration) -> Self {
+    pub(crate) fn start(wall: Arc<dyn WallClock>) -> Self {
         let ahead = millis(wall.now().duration_since(UNIX_EPOCH).unwrap_or_default()) as i64;
         let steps = Arc::new(Mutex::new(vec![(i64::MIN, ahead)]));
-        Self { start: Instant::now(), wall, steps, delay_max: millis(delay_max) }
+        Self { start: Instant::now(), wall, steps }
     }
 
     /// Milliseconds since the start, monotonic.
@@ -74,11 +74,10 @@ impl Clock {
     }
 
     /// Convert a due time of the wall clock to node time. The result is rounded up, because both clocks round down
-    /// to whole milliseconds and no message may be early. Later steps of the wall clock do not change it. If the
-    /// wall clock was set back before a restart, no message is held back for longer than the longest delay that
-    /// clients may ask for.
+    /// to whole milliseconds and no message may be early. Later steps of the wall clock do not change it. This node's
+    /// limits play no part: the delay was granted under those of another start, or of another node.
     pub(crate) fn monotonic(&self, due: u64) -> u64 {
-        self.now() + 1 + due.saturating_sub(self.wall()).min(self.delay_max)
+        self.now() + 1 + due.saturating_sub(self.wall()).min(DELAY_MAX)
     }
 
     fn since_epoch(&self) -> Duration {
@@ -119,7 +118,7 @@ mod tests {
     async fn nothing_is_old_because_the_wall_clock_was_set() {
         const HOUR: u64 = 3_600_000;
         let ahead = Arc::new(Mutex::new(Duration::from_millis(100 * HOUR)));
-        let clock = Clock::start(Arc::new(Settable(Instant::now(), Arc::clone(&ahead))), Duration::MAX);
+        let clock = Clock::start(Arc::new(Settable(Instant::now(), Arc::clone(&ahead))));
         assert_eq!(clock.stamp_before(2 * HOUR), 98 * HOUR);
         let pass = |hours| tokio::time::advance(Duration::from_millis(hours * HOUR));
         pass(1).await;
@@ -136,11 +135,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn any_due_time_can_be_waited_for() {
+        let clock = Clock::start(Arc::new(Between(Instant::now(), Duration::ZERO)));
+        let never = tokio::time::sleep_until(clock.instant(clock.monotonic(u64::MAX)));
+        assert!(tokio::time::timeout(Duration::from_secs(365 * 86_400), never).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn no_delay_is_cut_short_by_the_milliseconds_that_clocks_cut() {
         for (start, published, seen) in [(100, 900, 999), (999, 0, 1), (500, 499, 501), (0, 0, 0)] {
             let begin = Instant::now();
             let wall = Between(begin, Duration::from_micros(1_000_000 + start));
-            let clock = Clock::start(Arc::new(wall), Duration::from_secs(60));
+            let clock = Clock::start(Arc::new(wall));
             tokio::time::advance(Duration::from_micros(published)).await;
             let (published, due) = (Instant::now(), clock.wall() + 1 + 700);
             tokio::time::advance(Duration::from_micros(seen)).await;

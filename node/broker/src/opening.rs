@@ -77,7 +77,7 @@ impl Broker {
         exit: Exiting,
     ) -> Result<(Arc<Self>, Tasks, RecoveryReport), OpenError> {
         let Opening { env, dir, node, limits, journal, latency, copies, leave_out } = opening;
-        let clock = Clock::start(Arc::clone(&env.wall), limits.max_req_timeout.max(limits.max_defer_timeout));
+        let clock = Clock::start(Arc::clone(&env.wall));
         let opened = bruit_journal::open(&journal, dir, env.clone()).await?;
         let bruit_journal::Opened { mut recovered, replicas: kept, report, store, writer, replay_from } =
             opened;
