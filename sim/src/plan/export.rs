@@ -74,7 +74,8 @@ fn settings(Plan { nodes, .. }: &Plan) -> String {
     let mut text = "[settings]\ngossip_profile = \"lan\"\ntopic_durability = \"os-*=os\"\n".to_owned();
     text += &format!("segment_size = {}\ncache_size = {}\n", nodes.segment_size, nodes.cache_bytes);
     if !nodes.relays {
-        text += "relay = \"off\"\n";
+        // A plan's consumers do not return to a node that was down, so its messages would be left there.
+        text += "# The run had relay = \"off\", and consumers that stayed with their nodes.\n";
     }
     if nodes.refuses_alone {
         text += "when_alone = \"refuse\"\n";
@@ -118,12 +119,10 @@ fn consumers(plan: &Plan) -> String {
     for consumer in &plan.clients.consumers {
         *counts.entry(consumer.place).or_insert(0) += 1;
     }
-    // A plan's producers use all nodes, and its consumers are dealt to the nodes in turn.
-    let least = if plan.nodes.relays { 1 } else { plan.nodes.members };
 
     let mut text = "[consumers]\n".to_owned();
     for (index, (place, count)) in counts.into_iter().enumerate() {
-        let (channel, count) = (plan.name(place), usize::max(count, least));
+        let channel = plan.name(place);
         let _ = writeln!(text, "consumer{index} = {{ channel = {channel:?}, count = {count} }}");
     }
     text
