@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_chaos::fault::{Detail, Fault};
 use bruit_wire::MessageId;
 
 use super::life::{Life, RETURNING};
@@ -21,6 +22,9 @@ use crate::{
 const AFTERMATH: Duration = Duration::from_secs(10);
 /// Others serve the messages of a node that is merely cut off no sooner than this.
 const FAILOVER_AFTER_CUT: Duration = Duration::from_secs(4);
+
+/// Datagrams lost per thousand, from which on nodes may take each other for dead.
+const HEAVY_LOSS: u64 = 100;
 
 /// How long other nodes may not know yet that a message is finished.
 const COPIED: Duration = Duration::from_millis(100);
@@ -222,6 +226,22 @@ impl<'p> Ledger<'p> {
         self.lives[one].lived(from, until)
             && self.lives[other].lived(from, until)
             && (one == other || !self.cuts.iter().any(disturbs))
+    }
+
+    /// Whether the link between just these two nodes held from `from` to `until`. Unlike
+    /// [`held_together`](Self::held_together), this ignores cuts between others, which may only make a third node take over.
+    #[must_use]
+    pub fn stayed_linked(&self, one: usize, other: usize, from: Duration, until: Duration) -> bool {
+        let parts = |fault: &Fault| match fault.detail {
+            Detail::Datagrams { lost, damaged, .. } => lost + damaged >= HEAVY_LOSS,
+            _ => fault.separates(one, other) || fault.separates(other, one),
+        };
+        let mut meanwhile = self
+            .plan
+            .faults
+            .of_network()
+            .filter(|fault| fault.at <= until && fault.end() + AFTERMATH >= from);
+        self.lives[one].lived(from, until) && self.lives[other].lived(from, until) && !meanwhile.any(parts)
     }
 
     /// Whether a delivery came from a node that kept copies for its owner, and nothing can have happened to that node, or
