@@ -257,10 +257,10 @@ impl<'p> Ledger<'p> {
     /// Whether nothing can have broken the path of `delivery` from its arrival until `until`. A consumer at the
     /// owner depends on the owner's process alone. A consumer elsewhere also depends on its own node, and on the
     /// link. Those who serve the messages of a lost disk may take them back at any time, to serve more. And the
-    /// owner may hear from another node that consumers have finished the message there.
+    /// owner may hear from another node that consumers have finished the message before.
     #[must_use]
     pub fn lasted(&self, delivery: &Delivery, until: Duration) -> bool {
-        if self.lives.len() > 1 && self.was_finished(delivery, until) {
+        if self.lives.len() > 1 && self.was_finished(delivery) {
             return false;
         }
         let owner = &self.lives[delivery.owner];
@@ -278,15 +278,19 @@ impl<'p> Ledger<'p> {
         self.held_together(delivery.owner, delivery.node, delivery.at, until)
     }
 
-    /// Whether consumers of the channel had finished the message before this delivery, or through another node before `until`.
-    fn was_finished(&self, delivery: &Delivery, until: Duration) -> bool {
-        let Some(key) = delivery.key else { return false };
-        let all = self.by_message.get(&(delivery.place, key)).into_iter().flatten();
-        all.map(|index| &self.deliveries[*index]).any(|other| {
-            let mut finishes =
-                other.answers.iter().filter(|answer| answer.kind == AnswerKind::Finish && !answer.refused);
-            finishes
-                .any(|finish| other.at < delivery.at || (other.node != delivery.node && finish.at < until))
+    /// Whether consumers of the channel had finished the message before this delivery.
+    fn was_finished(&self, delivery: &Delivery) -> bool {
+        self.finishes(delivery).any(|(other, _)| other.at < delivery.at)
+    }
+
+    /// Return the deliveries of the same message on the same channel that were finished, and when.
+    pub fn finishes(&self, delivery: &Delivery) -> impl Iterator<Item = (&Delivery, Duration)> {
+        let all =
+            delivery.key.and_then(|key| self.by_message.get(&(delivery.place, key))).into_iter().flatten();
+        all.map(|index| &self.deliveries[*index]).filter_map(|other| {
+            let finish =
+                other.answers.iter().find(|answer| answer.kind == AnswerKind::Finish && !answer.refused)?;
+            Some((other, finish.at))
         })
     }
 
