@@ -5,10 +5,15 @@
 //! before it was kept. The node may hold a FIN back for 10 ms to write it with others, and a FIN on a relay must
 //! reach the owner first, so the publish must be later by that much. A FIN without such a witness may be lost when
 //! the owner's process dies, as documented.
+//!
+//! The same witness shows that the replica has the FIN. So a message does not come again after its owner is lost either,
+//! unless a fault may have left some replica with the message and without the FIN.
 
 use std::time::Duration;
 
-use super::{Answer, AnswerKind, Delivery, Finding, Ledger, in_flight::ARRIVAL};
+use bruit_chaos::fault::{Fault, Kind};
+
+use super::{Answer, AnswerKind, Delivery, Finding, Ledger, Operation, in_flight::ARRIVAL, life::FAILOVER};
 
 /// How much later than a FIN a publish must be sent to be its witness. The node's own delay is 10 ms; the rest is
 /// for the way there.
@@ -40,10 +45,21 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
 /// Return how a second delivery breaks the promise, if it does.
 fn broken(ledger: &Ledger<'_>, first: &Delivery, finish: &Answer, again: &Delivery) -> Option<&'static str> {
     let passed_on = if first.owner == first.node { ARRIVAL } else { PASSED_ON };
-    // Of several nodes that have copies of an absent owner, one may have missed the FIN.
-    let owner = &ledger.lives[first.owner];
-    if !owner.burnt.is_empty() || !owner.ran(again.at) {
-        return None;
+    let (owner, published) = (&ledger.lives[first.owner], ledger.published_by(first.key?)?);
+    let burnt = owner.burnt.iter().find(|(at, last)| published.incarnation <= *last && *at <= again.at);
+    if burnt.is_some() || !owner.ran(again.at) {
+        let kept_at = finish.at + passed_on + KEPT;
+        let is_served = burnt.map_or(owner.was_away(first.at), |(at, _)| *at + FAILOVER <= first.at);
+        return if !has_current_replicas(ledger, published, again.at) {
+            None
+        } else if is_served {
+            (kept_at < again.at && owner.lived(first.at, again.at))
+                .then_some("the replica at which it was finished")
+        } else {
+            let was_copied =
+                owner.lived(published.sent_at, kept_at) && owner.was_kept(published.incarnation, kept_at);
+            was_copied.then_some("a replica that had confirmed the FIN")
+        };
     }
     if ledger.has_failed_over(first, again.at) {
         // The node that had failed-over it has told the owner, or still serves it.
@@ -60,6 +76,19 @@ fn broken(ledger: &Ledger<'_>, first: &Delivery, finish: &Answer, again: &Delive
     // After a flipped bit nothing is certain: the damaged record may be the one of the FIN.
     let kept = !owner.flipped && owner.was_kept(*process, finish.at + passed_on + KEPT);
     kept.then_some("a later process, although it was kept")
+}
+
+/// Whether no replica can have been passed over between a publish and `until`. One that was may have the message, have
+/// missed its FIN, and serve it.
+fn has_current_replicas(ledger: &Ledger<'_>, published: &Operation, until: Duration) -> bool {
+    // A node's faults wait while it is down, so the plan does not say when its disk was in trouble.
+    let harms_disk = |fault: &Fault| fault.at <= until && !fault.kind.stops() && fault.kind != Kind::Clock;
+    let is_sound = |node: usize| {
+        ledger.lives[node].lived(published.sent_at, until)
+            && !ledger.plan.faults.of_node(node).any(harms_disk)
+    };
+    !ledger.was_cut(published.sent_at, until)
+        && (0..ledger.lives.len()).filter(|node| *node != published.owner).all(is_sound)
 }
 
 /// Return the FIN of a delivery, if it arrived in time and nothing speaks against it.
@@ -144,6 +173,62 @@ mod tests {
                 scene.down(1, Down::Power);
             });
             assert_eq!(found, expected);
+        }
+    }
+
+    #[test]
+    fn a_finish_that_the_replica_has_confirmed_outlives_the_owners_disk() {
+        let after = |has_witness: bool, meanwhile: fn(&mut Scene)| {
+            redelivered(|scene| {
+                scene.wait(200);
+                if has_witness {
+                    scene.ok(1, &[8]);
+                }
+                meanwhile(scene);
+                scene.burn(1);
+                scene.wait(3_000);
+            })
+        };
+        assert_eq!(after(true, |_| {}), ["I7"]);
+        assert!(after(false, |_| {}).is_empty(), "the FIN may not have left the owner");
+        assert!(after(true, |scene| scene.down(2, Down::Crash)).is_empty(), "a replica may have missed it");
+        assert!(after(true, |scene| scene.cut(900, 1_100)).is_empty());
+        assert!(
+            after(true, |scene| scene.plan.faults.add(Duration::ZERO, "slow-disk node2 by 1s for 2s"))
+                .is_empty()
+        );
+    }
+
+    #[test]
+    fn a_disk_that_is_lost_later_excuses_nothing() {
+        let mut scene = Scene::new();
+        let conn = scene.subscribe(0, ORDERS);
+        scene.ok(1, &[7]);
+        scene.deliver(conn, 7, 1);
+        scene.finish(conn, 7);
+        scene.wait(200);
+        scene.deliver(conn, 7, 2);
+        scene.wait(200);
+        scene.burn(1);
+        assert_eq!(scene.found(check), ["I7"]);
+    }
+
+    #[test]
+    fn a_replica_remembers_what_was_finished_while_it_served() {
+        for (crashes, expected) in [(false, &["I7"][..]), (true, &[])] {
+            let mut scene = Scene::new();
+            let conn = scene.subscribe(0, ORDERS);
+            scene.ok(1, &[7]);
+            scene.burn(1);
+            scene.wait(3_000);
+            scene.deliver(conn, 7, 1);
+            scene.finish(conn, 7);
+            if crashes {
+                scene.down(2, Down::Crash);
+            }
+            scene.wait(500);
+            scene.deliver(conn, 7, 1);
+            assert_eq!(scene.found(check), expected);
         }
     }
 

@@ -222,10 +222,15 @@ impl<'p> Ledger<'p> {
     /// node, whether it lived throughout.
     #[must_use]
     pub fn held_together(&self, one: usize, other: usize, from: Duration, until: Duration) -> bool {
-        let disturbs = |cut: &Cut| cut.since <= until && cut.until + AFTERMATH >= from;
         self.lives[one].lived(from, until)
             && self.lives[other].lived(from, until)
-            && (one == other || !self.cuts.iter().any(disturbs))
+            && (one == other || !self.was_cut(from, until))
+    }
+
+    /// Whether any two nodes may have lost touch from `from` to `until`.
+    #[must_use]
+    pub fn was_cut(&self, from: Duration, until: Duration) -> bool {
+        self.cuts.iter().any(|cut| cut.since <= until && cut.until + AFTERMATH >= from)
     }
 
     /// Whether the link between just these two nodes held from `from` to `until`. Unlike
@@ -251,7 +256,7 @@ impl<'p> Ledger<'p> {
         let mut others = (0..self.lives.len()).filter(|node| *node != delivery.owner);
         self.lives[delivery.owner].was_away(delivery.at)
             && others.all(|node| self.held_together(node, delivery.node, delivery.at, until))
-            && self.cuts.iter().all(|cut| cut.since > until || cut.until + AFTERMATH < delivery.at)
+            && !self.was_cut(delivery.at, until)
     }
 
     /// Whether nothing can have broken the path of `delivery` from its arrival until `until`. A consumer at the

@@ -158,6 +158,14 @@ impl Scene {
         self.start(node);
     }
 
+    /// Destroy `node` with its disk, and start an empty one in its place.
+    pub(super) fn burn(&mut self, node: usize) {
+        self.event(node, Event::Down(Down::Power));
+        self.event(node, Event::Burnt);
+        self.wait(30);
+        self.start(node);
+    }
+
     fn start(&mut self, node: usize) {
         self.processes[node] += 1;
         self.event(node, Event::Started);
