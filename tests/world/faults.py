@@ -107,7 +107,7 @@ class Operators(Plans):
             ("delete orders", 120),
         ]:
             with self.subTest(fault):
-                run = self.play("8s", "0s kill billing for 7s", f"4s {fault}", code=ANY)
+                run = self.play("8s", "0s kill billing for 7s", f"4s {fault}")
                 self.assertAlmostEqual(run.report["published"] - run.billing["finished"], dropped, delta=4)
                 self.assertEqual(len(run.times("is made again")), fault.count("delete"))
 

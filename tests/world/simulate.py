@@ -108,6 +108,25 @@ class Simulate(Case):
         self.assertIn("orders/billing: losses are not counted, because its policy expire drops messages", said)
         self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='lost']/skipped"))
 
+    def test_an_audit_finds_on_the_disks_what_clients_do_not_see(self):
+        faults = ["0s kill billing for 58s"]
+        self.assertEqual(self.report(plan("60s", *faults, more="audit = true"))["failed"], [])
+        report = self.report(plan("60s", *faults, "5s damage b1", more="audit = true"), code=5)
+        self.assertEqual((report["failed"], report["lost"]), (["damage"], 0))
+        self.assertRegex(report["findings"][0], "is damaged on b1, and intact only on .* and 0 at risk")
+
+    def test_producers_defer_and_stay_at_their_node_and_consumers_fail(self):
+        text = plan("5s", more='policies."orders/*".max-attempts = 1')
+        text = text.replace('/s" }', '/s", defer = "3s", at = "b" }').replace("ready = 2", 'fails = "50%"')
+        channel = self.report(text)["channels"]["orders/billing"]
+        self.assertGreaterEqual(channel["longest_wait_ms"], 3000)
+        self.assertGreater(min(channel["dead"], channel["finished"]), 30)
+        self.assertEqual((channel["dead"] + channel["finished"], channel["lost"]), (channel["published"], 0))
+        self.assertIn("publishes it at b1", self.simulate(text, "--explain=longest_wait"))
+        for wrong, problem in (('"50%"', "whole percentage"), ('"b"', "not a node or a zone"), ('"3s"', "with a unit")):
+            bad = text.replace(f"= {wrong} }}", '= "x" }').replace(f"defer = {wrong}", 'defer = "x"')
+            self.assertIn(problem, self.simulate(bad, code=2))
+
     def test_hosts_decide_how_long_a_publish_takes_and_when_a_disk_is_full(self):
         story = self.simulate(plan("1s", more='hosts = { sync = "30ms", distance = "40ms" }'), "--explain=longest_wait")
         self.assertGreaterEqual(int(re.search(r"answers OK after (\d+) ms", story)[1]), 110)

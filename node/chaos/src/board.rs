@@ -90,7 +90,9 @@ pub(crate) enum Cut {
 
 impl Board {
     pub(crate) fn new(plan: Plan, env: Env) -> Self {
-        Self { plan, env, now: Mutex::default(), ledger: Mutex::default(), changed: Notify::new() }
+        let mut ledger = Ledger::default();
+        ledger.evidence = plan.is_audited.then(Default::default);
+        Self { plan, env, now: Mutex::default(), ledger: ledger.into(), changed: Notify::new() }
     }
 
     /// Start a task that outlives the nodes' processes.

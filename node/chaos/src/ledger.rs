@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use crate::{
     conduct::Conduct,
+    evidence::{Evidence, News, Refusal},
     fault::{Fault, Kind},
     operations::Operation,
     plan::topic_of,
@@ -58,8 +59,12 @@ pub(crate) struct Ledger {
     pub(crate) on_one_disk: Vec<(u64, u64)>,
     /// What the nodes said of each `topic/channel` at the end.
     pub(crate) backlogs: Option<BTreeMap<String, Backlog>>,
+    /// Whether a running node was missing from that answer.
+    pub(crate) is_partial: bool,
     /// The messages of those backlogs, where they were needed and could be listed.
     pub(crate) held: BTreeMap<String, Held>,
+    /// What only an audit needs. `None` unless the plan asks for one.
+    pub(crate) evidence: Option<Evidence>,
 }
 
 /// The two ends of a connection, by name.
@@ -171,11 +176,16 @@ impl Ledger {
         if self.refusing.remove(&publish.party.node) {
             self.note(publish.answered, format!("{} takes publishes again", publish.party.node));
         }
+        let index = self.acknowledged.get(&topic).map_or(0, Vec::len);
+        self.tell(|| News::Acknowledged(topic.clone(), index));
         self.acknowledged.entry(topic).or_default().push(publish);
     }
 
     pub(crate) fn refuse(&mut self, node: &str, error: &str, now: u64) {
         self.refused += 1;
+        if let Some(evidence) = &mut self.evidence {
+            evidence.refusals.push(Refusal { node: node.to_owned(), at: now, error: error.to_owned() });
+        }
         if self.refusing.insert(node.to_owned()) {
             let why = error.split_once(" failed ").map_or(error, |(_, why)| why);
             self.note(now, format!("{node} refuses publishes: {why}"));
@@ -190,6 +200,7 @@ impl Ledger {
             let earlier = self.channel(queue).remove(id);
             self.displaced.entry(queue.to_owned()).or_default().extend(earlier);
         }
+        self.tell(|| News::Delivered(queue.to_owned(), print));
         let new = || Delivered { id: *id, body: print, published, first: now, ..Delivered::default() };
         let known = self.channel(queue).entry(*id).or_insert_with(new);
         let is_first_repeat = !known.steps.is_empty() && !std::mem::replace(&mut known.repeated, true);
@@ -212,6 +223,16 @@ impl Ledger {
         if let Some(message) = self.channel(queue).get_mut(id) {
             message.finished.get_or_insert((now, message.attempts));
             message.step(now, party, None);
+            let body = message.body;
+            self.tell(|| News::Finished(queue.to_owned(), body));
+        }
+    }
+
+    /// Pass news on to the audit of the disks, if one is running.
+    fn tell(&self, news: impl FnOnce() -> News) {
+        if let Some(listener) = self.evidence.as_ref().and_then(|evidence| evidence.listener.as_ref()) {
+            // It stops listening when the run is over.
+            let _ = listener.send(news());
         }
     }
 
@@ -241,7 +262,7 @@ impl Delivered {
 }
 
 /// A publisher learns no id, so its messages are recognised by their bodies.
-pub(crate) fn fingerprint(body: &[u8]) -> u64 {
+pub fn fingerprint(body: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(body);
     hasher.finish()

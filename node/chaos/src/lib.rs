@@ -17,11 +17,13 @@
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
 
+mod audit;
 mod binary;
 mod board;
 mod conduct;
 mod damage;
 mod drive;
+mod evidence;
 mod examiner;
 pub mod fault;
 mod faulty;
@@ -55,10 +57,12 @@ mod valve;
 mod waits;
 
 pub use self::{
+    audit::{Copy, Disks, Standing},
     drive::{Drive, Image},
     examiner::Examiner,
     fault::Fault,
     host::{Host, Software},
+    ledger::fingerprint,
     link::pipe,
     load::Message,
     nemesis::Nemesis,

@@ -16,8 +16,9 @@ use tokio::{
 use crate::{
     board::Board,
     fault::{Fault, Kind},
-    ledger::Id,
+    ledger::{Id, fingerprint},
     link::arrival,
+    observer::Observer,
     plan::{Consumer, Producer},
     tap::SIZE_MAX,
     valve::Valve,
@@ -33,6 +34,10 @@ const TICK: Duration = Duration::from_millis(20);
 const SLACK: Duration = Duration::from_millis(10);
 /// A batch ends once it has this many bytes.
 const BATCH_MAX: usize = 1 << 20;
+/// Most messages in a batch that is deferred.
+const DEFERRED_BATCH_MAX: usize = 1000;
+/// After how long a message that a consumer has failed at comes again.
+const REQUEUE_MS: u64 = 100;
 
 /// A message as a consumer receives it.
 #[derive(Debug, Clone)]
@@ -75,7 +80,9 @@ impl Outbox {
     /// Take a batch from the first `due` messages: their numbers and their bodies.
     fn take(&mut self, producer: &Producer, due: usize) -> (Vec<usize>, Vec<Vec<u8>>) {
         let (mut numbers, mut bodies, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while bytes < BATCH_MAX && (self.next < due || !self.failed.is_empty()) {
+        // Each deferred message is a command of its own, and one failure has the whole batch published again.
+        let most = if producer.defer.is_zero() { usize::MAX } else { DEFERRED_BATCH_MAX };
+        while bytes < BATCH_MAX && numbers.len() < most && (self.next < due || !self.failed.is_empty()) {
             let number = self.failed.pop_first().unwrap_or(self.next);
             self.next = self.next.max(number + 1);
             let body = body(producer, number);
@@ -112,6 +119,9 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
     let publish_at = |node: usize| async move {
         let mut publisher = Publisher::new(board, &producer.name, node);
         loop {
+            if producer.beside.is_some() && publisher.connection.is_none() {
+                Observer::new(board).await_readiness(node).await;
+            }
             let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
             while numbers.is_empty() {
                 ticks.tick().await;
@@ -120,7 +130,7 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             }
             drop(ticks);
             let attempted = began.elapsed();
-            let outcome = publisher.publish(&producer.topic, &bodies).await;
+            let outcome = publisher.publish(&producer.topic, &bodies, producer.defer).await;
             let took = (began.elapsed().as_millis() as f64 - (numbers[0] + 1) as f64 / per_ms) as u64;
             {
                 let mut ledger = board.ledger.lock();
@@ -132,7 +142,8 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             }
         }
     };
-    join_all((0..nodes).map(publish_at)).await;
+    join_all(producer.beside.clone().unwrap_or_else(|| (0..nodes).collect()).into_iter().map(publish_at))
+        .await;
 }
 
 fn body(producer: &Producer, number: usize) -> String {
@@ -157,12 +168,22 @@ impl Publisher {
         Self { board: Arc::clone(board), name: name.to_owned(), node, connection: None }
     }
 
-    async fn publish(&mut self, topic: &str, bodies: &[Vec<u8>]) -> Result<()> {
+    async fn publish(&mut self, topic: &str, bodies: &[Vec<u8>], defer: Duration) -> Result<()> {
         let open = || Connection::open(&self.board, self.node, &self.name);
         let mut connection = self.connection.take().map_or_else(open, Ok)?;
-        nsq::put_multi_publish(&mut connection.out, topic, bodies.iter().map(Vec::as_slice));
-        let (_, answer) = connection.next().await?;
-        ensure!(answer == b"OK", "{}", String::from_utf8_lossy(&answer));
+        let commands = if defer.is_zero() {
+            nsq::put_multi_publish(&mut connection.out, topic, bodies.iter().map(Vec::as_slice));
+            1
+        } else {
+            for body in bodies {
+                nsq::put_deferred_publish(&mut connection.out, topic, defer.as_millis() as u64, body);
+            }
+            bodies.len()
+        };
+        for _ in 0..commands {
+            let (_, answer) = connection.next().await?;
+            ensure!(answer == b"OK", "{}", String::from_utf8_lossy(&answer));
+        }
         self.connection = Some(connection);
         Ok(())
     }
@@ -170,7 +191,7 @@ impl Publisher {
     /// Try one node after the other until the message is accepted, or is refused as invalid.
     pub(crate) async fn insist(&mut self, topic: &str, body: Vec<u8>) -> Result<()> {
         let bodies = [body];
-        while let Err(error) = self.publish(topic, &bodies).await {
+        while let Err(error) = self.publish(topic, &bodies, Duration::ZERO).await {
             ensure!(!error.to_string().starts_with("E_BAD_"), error);
             self.node = (self.node + 1) % self.board.plan.nodes.len();
             sleep(TICK * 5).await;
@@ -262,7 +283,13 @@ async fn consume_at<F: Future<Output = ()>>(
             // The work goes on without a connection, as it does with real libraries.
             let _ = connection.writer.write_all(b"NOP\n").await;
         }
-        nsq::put_finish(&mut connection.out, id);
+        // Whether it fails follows from the message, so leaving out a fault changes nothing about that.
+        if consumer.fails > 0 && fingerprint(&[body, &attempts.to_le_bytes()].concat()) % 100 < consumer.fails
+        {
+            nsq::put_requeue(&mut connection.out, id, REQUEUE_MS);
+        } else {
+            nsq::put_finish(&mut connection.out, id);
+        }
     }
 }
 

@@ -9,9 +9,14 @@
 use std::{collections::BTreeMap, fmt};
 
 use crate::{
-    ledger::{Held, Ledger, Publish},
-    plan::{Plan, topic_of},
+    fault::Kind,
+    ledger::{Held, Id, Ledger, Publish},
+    operations::Verb,
+    plan::Plan,
 };
+
+/// How long a change takes to reach the nodes that can be reached.
+const SPREAD_MS: u64 = 2000;
 
 /// What one channel owes, and what has become of it. `P` says where a message came from.
 #[derive(Debug)]
@@ -43,6 +48,9 @@ pub enum Reason {
     NotInPlan,
     NotSettled,
     NotListed,
+    NoAnswer,
+    /// A request to delete or empty it got no answer, and may have taken effect at any time.
+    Removal,
 }
 
 impl<P> Account<P> {
@@ -75,6 +83,8 @@ impl fmt::Display for Reason {
             Self::Ephemeral => f.write_str("it is ephemeral"),
             Self::NotInPlan => f.write_str("it is not among the plan's [topics], and may have begun late"),
             Self::NotSettled => f.write_str("the nodes were not asked what they still have"),
+            Self::Removal => f.write_str("a request to delete or empty it was not answered"),
+            Self::NoAnswer => f.write_str("a node did not say what it still has"),
             Self::NotListed => f.write_str("the nodes could not list all that is left in it"),
         }
     }
@@ -96,6 +106,9 @@ pub(crate) fn judge<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Loss<&'
         return Loss::NotCounted(reason);
     }
     let Some(backlogs) = &ledger.backlogs else { return Loss::NotCounted(Reason::NotSettled) };
+    if removed_until(ledger, queue) == Some(u64::MAX) {
+        return Loss::NotCounted(Reason::Removal);
+    }
 
     // By id, so that a message counts once although it is both finished and still stored.
     let mut found = Vec::from_iter(settled(plan, ledger, queue));
@@ -108,7 +121,8 @@ pub(crate) fn judge<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Loss<&'
     found.dedup();
 
     let found = found.into_iter().map(|(_, body)| body).collect();
-    Account { owed: owed(ledger, queue), found, unlisted }.loss()
+    let loss = Account { owed: owed(ledger, queue), found, unlisted }.loss();
+    if ledger.is_partial && loss.count() != Some(0) { Loss::NotCounted(Reason::NoAnswer) } else { loss }
 }
 
 /// The publishes of the messages that still wait for their first delivery.
@@ -147,7 +161,7 @@ pub(crate) fn drops_failures(plan: &Plan, queue: &str) -> bool {
 }
 
 /// The id and the body of each message that the channel is done with.
-fn settled<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> impl Iterator<Item = ([u8; 16], u64)> + 'a {
+fn settled<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> impl Iterator<Item = (Id, u64)> + 'a {
     let delivery_is_enough = drops_failures(plan, queue);
     let all = ledger.messages(queue).chain(ledger.messages(&format!("{queue}.dead")));
     all.filter(move |it| delivery_is_enough || it.finished.is_some()).map(|it| (it.id, it.body))
@@ -155,11 +169,35 @@ fn settled<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> impl Iterator<It
 
 /// Each message that was acknowledged during the plan, and that no fault has removed from the channel on purpose.
 fn owed<'a>(ledger: &'a Ledger, queue: &str) -> Vec<(&'a Publish, u64)> {
-    let publishes = ledger.acknowledged.get(topic_of(queue)).into_iter().flatten();
+    let removed_until = removed_until(ledger, queue);
+    let publishes = ledger.publishes(queue).iter();
     publishes
+        .filter(|it| removed_until.is_none_or(|until| it.sent > until))
         .filter(|it| ledger.ended.is_none_or(|end| it.answered <= end))
         .flat_map(|it| it.bodies.iter().map(move |body| (it, *body)))
         .collect()
+}
+
+/// What was published up to this time may have been removed from a `topic/channel` on purpose, or have come while the
+/// channel did not exist. It is `u64::MAX` as long as a removal is not known to be over.
+pub(crate) fn removed_until(ledger: &Ledger, queue: &str) -> Option<u64> {
+    let operations = || ledger.operations.iter().filter(|it| it.is_about(queue));
+    let made_again = |deleted: u64| {
+        let creations = operations().filter(|it| it.verb == Verb::Create && it.channel.is_some());
+        creations.filter(|it| it.sent >= deleted).find_map(|it| it.answered)
+    };
+    let ends = operations().filter_map(|it| match it.verb {
+        Verb::Empty => Some(it.answered),
+        Verb::Delete => Some(it.answered.and_then(made_again)),
+        Verb::Create | Verb::Replay => None,
+    });
+    ends.map(|end| end.map_or(u64::MAX, |end| end + SPREAD_MS + clock_error_ms(ledger))).max()
+}
+
+/// The most by which the clocks of two nodes have differed. Nodes compare times to decide what a removal takes.
+pub(crate) fn clock_error_ms(ledger: &Ledger) -> u64 {
+    let jumps = ledger.faults.values().filter(|(fault, _)| fault.kind == Kind::Clock);
+    jumps.map(|(fault, _)| fault.by.as_millis() as u64).sum()
 }
 
 #[cfg(test)]
@@ -184,7 +222,7 @@ mod tests {
     #[test]
     fn dead_letters_and_messages_in_flight_do_not_cancel_out_other_messages() {
         let mut scene = Scene::new("");
-        ["lost", "dead", "in flight"].map(|body| scene.publish(body));
+        ["lost", "dead", "in flight"].into_iter().for_each(|body| scene.publish(body));
         let [dead, in_flight] = ["dead", "in flight"].map(|body| scene.deliver(BILLING, body));
         settle(&mut scene, 1, 1);
         scene.ledger.held.insert(BILLING.to_owned(), Held { waiting: vec![in_flight], dead: vec![dead] });
@@ -207,7 +245,7 @@ mod tests {
     #[test]
     fn a_message_that_is_finished_and_still_stored_stands_for_one_publish() {
         let mut scene = Scene::new("");
-        ["same", "same"].map(|body| scene.publish(body));
+        ["same", "same"].into_iter().for_each(|body| scene.publish(body));
         let stored = scene.deliver(BILLING, "same");
         scene.finish(BILLING, "same");
         settle(&mut scene, 1, 0);
@@ -227,12 +265,30 @@ mod tests {
     }
 
     #[test]
+    fn a_deletion_excuses_what_was_published_until_the_channel_was_made_again() {
+        let mut scene = Scene::new("");
+        scene.publish("before");
+        scene.operate(Verb::Delete, BILLING);
+        settle(&mut scene, 0, 0);
+        assert_eq!(lost(&scene, BILLING), Err(Reason::Removal));
+        scene.now = 10_000;
+        scene.publish("between");
+        scene.operate(Verb::Create, BILLING);
+        scene.now = 20_000;
+        scene.publish("after");
+        assert_eq!((lost(&scene, BILLING), lost(&scene, "orders/mail")), (Ok(1), Ok(3)));
+    }
+
+    #[test]
     fn a_backlog_that_was_not_listed_gives_a_lower_bound_or_no_count() {
         let mut scene = Scene::new("");
-        ["a", "b", "c"].map(|body| scene.publish(body));
+        ["a", "b", "c"].into_iter().for_each(|body| scene.publish(body));
         settle(&mut scene, 1, 0);
         assert!(matches!(judge(&scene.plan, &scene.ledger, BILLING), Loss::AtLeast(2)));
         settle(&mut scene, 2, 1);
         assert_eq!(lost(&scene, BILLING), Err(Reason::NotListed));
+        settle(&mut scene, 0, 0);
+        scene.ledger.is_partial = true;
+        assert_eq!(lost(&scene, BILLING), Err(Reason::NoAnswer));
     }
 }

@@ -1,5 +1,6 @@
 //! Starts the nodes and the clients of a plan, and carries out its faults.
 
+mod audit;
 mod disks;
 mod drain;
 mod outage;
@@ -31,6 +32,7 @@ use self::{
     strike::{Stage, Strike},
 };
 use crate::{
+    audit::Violations,
     board::{Addresses, Board},
     examiner::Examiner,
     fault::{Kind, Target},
@@ -60,6 +62,8 @@ pub struct Nemesis {
     safety: Safety,
     /// What the report has to say about the faults.
     notes: parking_lot::Mutex<Vec<String>>,
+    /// What the audit has found on the disks.
+    violations: parking_lot::Mutex<Violations>,
     /// Nodes start one at a time, so that each finds those before it.
     starting: Mutex<()>,
     /// The idle publishers of a test.
@@ -69,7 +73,7 @@ pub struct Nemesis {
 impl Nemesis {
     /// A mesh without nodes. `env` is the world around them.
     pub fn new(plan: Plan, seed: u64, env: Env) -> Self {
-        let (nodes, disks, safety, notes, starting, publishers) = Default::default();
+        let (nodes, disks, safety, notes, violations, starting, publishers) = Default::default();
         Self {
             board: Arc::new(Board::new(plan, env)),
             seed,
@@ -77,6 +81,7 @@ impl Nemesis {
             disks,
             safety,
             notes,
+            violations,
             starting,
             publishers,
         }
@@ -187,6 +192,7 @@ impl Nemesis {
         let (plan, now) = (&self.board.plan, self.board.clock());
         let mut report = judge::report(plan, self.seed, &self.board.ledger.lock(), now, done);
         report.notes.extend(self.notes.lock().iter().cloned());
+        report.judge_audit(plan, &self.board.ledger.lock(), self.violations.lock().clone());
         if ended_early && !plan.producers.is_empty() {
             report.fail(
                 "program",

@@ -12,16 +12,18 @@ use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
 use bruit_env::exit::Exiting;
 use bruit_wire::human::counted;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{Method, Request, Response};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     binary,
-    board::Board,
+    board::{Addresses, Board},
+    evidence::Takeover,
     fault::Kind,
     json::{list, number, text},
-    ledger::Backlog,
+    ledger::{Backlog, Ledger},
     leftovers,
     loss::{self, Loss, Reason},
 };
@@ -33,6 +35,10 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the nodes are asked about their replicas.
 pub(crate) const SAMPLE_MS: u64 = 500;
+/// A node that takes longer to answer is left out of that sample.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a producer waits for the node beside it to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
 const COPIES: &str = "/mesh/copies?nodes=here";
 const BOUNDS: Bounds = Bounds { connect: JOIN_TIMEOUT, answer: JOIN_TIMEOUT, body_max: 256 << 20 };
 
@@ -66,40 +72,82 @@ impl Observer {
         Ok(())
     }
 
+    /// Wait until a node runs and says that it is ready, as a program beside it does. Give up on the latter after a while.
+    pub(crate) async fn await_readiness(&self, node: usize) {
+        self.board.until(|now| now.running.contains_key(&node)).await;
+        let is_ready = async || {
+            let Some(process) = self.board.now.lock().running.get(&node).copied() else { return false };
+            self.ask(Method::GET, process.http, "/health/ready").await.is_ok()
+        };
+        let poll = async {
+            let mut pause = Duration::from_millis(1);
+            while !is_ready().await {
+                sleep(pause).await;
+                pause = POLL_INTERVAL.min(pause * 2);
+            }
+        };
+        let _ = timeout(READY_TIMEOUT, poll).await;
+    }
+
     /// Record failovers, and how many messages are on one disk only.
     pub(crate) async fn watch(self) {
-        let (mut failovers, bundle) = (BTreeSet::new(), self.board.plan.bundle());
+        // The owners that each process was last seen to serve.
+        let mut served: BTreeMap<usize, (Addresses, BTreeSet<String>)> = BTreeMap::new();
         loop {
             sleep(Duration::from_millis(SAMPLE_MS)).await;
-            let mut reports = BTreeMap::new();
-            for (name, node) in self.running() {
-                // A fault may stop the node at any moment.
-                reports.extend(self.ask(Method::GET, node, COPIES).await.map(|copies| (name, copies)));
-            }
-            let (now, before) = (self.board.clock(), std::mem::take(&mut failovers));
+            let running = self.board.now.lock().running.clone();
+            // A fault may stop or stall a node at any moment.
+            let ask =
+                |process: &Addresses| timeout(SAMPLE_TIMEOUT, self.ask(Method::GET, process.http, COPIES));
+            let answers = join_all(running.values().map(ask)).await;
+
+            let (now, mut reports) = (self.board.clock(), BTreeMap::new());
             let mut ledger = self.board.ledger.lock();
-            ledger.on_one_disk.push((now, on_one_disk(&reports)));
-            for (server, copies) in &reports {
-                for owner in list(&copies["owners"]).iter().filter(|owner| owner["handed_out"] == true) {
-                    let (failover, host) = ((*server, owner["node"].to_string()), text(&owner["host"]));
-                    if !before.contains(&failover) {
-                        let left = number(&owner["messages"]) * bundle;
-                        let left = if left == 0 {
-                            String::new()
-                        } else {
-                            format!(", which left {}", counted(left, "message"))
-                        };
-                        // A node that started during a partition knows the others by their ids only.
-                        let host = if host.is_empty() { "another node" } else { host };
-                        ledger.note(now, format!("{server} takes over for {host}{left}"));
-                    }
-                    if let Some(outage) = ledger.outage(host) {
-                        outage.failover_ms.get_or_insert(now);
-                    }
-                    failovers.insert(failover);
+            for ((node, process), answer) in running.into_iter().zip(answers) {
+                let Ok(Ok(copies)) = answer else { continue };
+                let before = served.remove(&node).filter(|(earlier, _)| *earlier == process);
+                let before = before.map(|(_, owners)| owners).unwrap_or_default();
+                served.insert(node, (process, self.note_failovers(&mut ledger, now, node, &copies, &before)));
+                if let Some(evidence) = &mut ledger.evidence {
+                    evidence.sample(now, node, &copies);
                 }
+                reports.insert(self.board.plan.nodes[node].0.as_str(), copies);
+            }
+            ledger.on_one_disk.push((now, on_one_disk(&reports)));
+        }
+    }
+
+    /// Record the owners that a node serves now and did not `before`. Return all that it serves.
+    fn note_failovers(
+        &self,
+        ledger: &mut Ledger,
+        now: u64,
+        server: usize,
+        copies: &Value,
+        before: &BTreeSet<String>,
+    ) -> BTreeSet<String> {
+        let mut served = BTreeSet::new();
+        for owner in list(&copies["owners"]).iter().filter(|owner| owner["handed_out"] == true) {
+            let (id, host) = (owner["node"].to_string(), text(&owner["host"]));
+            if let Some(outage) = ledger.outage(host) {
+                outage.failover_ms.get_or_insert(now);
+            }
+            served.insert(id.clone());
+            if before.contains(&id) {
+                continue;
+            }
+
+            let left = number(&owner["messages"]) * self.board.plan.bundle();
+            let left =
+                if left == 0 { String::new() } else { format!(", which left {}", counted(left, "message")) };
+            // A node that started during a partition knows the others by their ids only.
+            let host = if host.is_empty() { "another node" } else { host };
+            ledger.note(now, format!("{} takes over for {host}{left}", self.board.plan.nodes[server].0));
+            if let Some(evidence) = &mut ledger.evidence {
+                evidence.takeovers.push(Takeover { at: now, server, owner: id, host: host.to_owned() });
             }
         }
+        served
     }
 
     /// Give consumers time to catch up, and record what is left then.
@@ -113,6 +161,12 @@ impl Observer {
             let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
             let backlogs = backlogs(&queues, since_ms);
             let is_done = list(&queues["missing"]).is_empty() && backlogs.values().all(|it| !it.is_behind);
+            // Nodes whose disks are gone stay on the list as down or away. Any other that is missing may have messages.
+            let is_gone =
+                |node: &Value| ["down for", "away for"].iter().any(|it| text(&node["why"]).starts_with(it));
+            let is_partial = !list(&queues["missing"]).iter().all(is_gone)
+                || !self.is_whole(&self.ask(Method::GET, node, "/nodes").await?);
+            self.board.ledger.lock().is_partial = is_partial;
             self.board.ledger.lock().backlogs = Some(backlogs.clone());
             if is_done || cut_short.is_told() || began.elapsed() >= self.board.plan.settle {
                 self.list_backlogs(node, &backlogs).await;
@@ -148,7 +202,8 @@ impl Observer {
 
     fn misses_messages(&self) -> bool {
         let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
-        plan.channels.iter().any(|queue| loss::judge(plan, &ledger, queue).count() > Some(0))
+        ledger.is_partial
+            || plan.channels.iter().any(|queue| loss::judge(plan, &ledger, queue).count() > Some(0))
     }
 
     fn is_whole(&self, nodes: &Value) -> bool {

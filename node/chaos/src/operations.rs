@@ -21,3 +21,11 @@ pub(crate) enum Verb {
     Empty,
     Replay,
 }
+
+impl Operation {
+    /// Whether it names a `topic/channel`, or its topic.
+    pub(crate) fn is_about(&self, queue: &str) -> bool {
+        let (topic, channel) = queue.split_once('/').unwrap_or_default();
+        self.topic == topic && self.channel.as_ref().is_none_or(|named| named == channel)
+    }
+}

@@ -268,8 +268,9 @@ impl Passage {
     }
 
     fn set_probe(&self, probe: Probe) {
-        self.board
-            .change(|now| drop(now.clients.entry(self.number).and_modify(|it| it.manner.probe = probe)));
+        self.board.change(|now| {
+            now.clients.entry(self.number).and_modify(|it| it.manner.probe = probe);
+        });
     }
 
     async fn unblocked(&self) {

@@ -48,8 +48,10 @@ pub struct Report {
     pub(crate) expected: BTreeMap<Figure, u64>,
     /// Why the run failed. It passed if this is empty.
     pub findings: Vec<String>,
-    /// The check behind each finding: the key of a figure, `left`, `work`, `tested`, `program` or `run`.
+    /// The check behind each finding: the key of a figure, `left`, `work`, `tested`, `program`, `run`, or a check of the audit.
     pub failed: Vec<&'static str>,
+    /// When each check of the audit first failed.
+    pub noticed_ms: BTreeMap<&'static str, u64>,
     /// What deserves a look, but fails nothing.
     pub notes: Vec<String>,
     /// What happened, in a sentence, if the run passed.

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bruit_wire::nsq::MessageView;
 
 use crate::{
-    ledger::{Id, Ledger, Party, Publish, fingerprint},
+    evidence::Evidence,
+    fault::Queue,
+    ledger::{Id, Ledger, Outage, Party, Publish, fingerprint},
+    operations::{Operation, Verb},
     plan::{Mode, Plan},
 };
 
@@ -18,15 +21,34 @@ pub(crate) struct Scene {
 }
 
 impl Scene {
-    /// `more` is added to the plan.
+    /// `more` is added to the plan. Its faults are recorded as if they had happened on time.
     pub(crate) fn new(more: &str) -> Self {
         let text = format!("length = '1h'\ntopics.orders.channels = ['billing', 'mail']\n{more}");
         let plan = Plan::parse(&text, "plan".as_ref(), Mode::Test).unwrap();
         let party = Arc::new(Party { client: "a client".to_owned(), node: "n1".to_owned() });
-        Self { plan, ledger: Ledger::default(), now: 0, party }
+        let mut ledger = Ledger::default();
+        for (position, fault) in plan.faults.iter().enumerate() {
+            let [from_ms, end] = [fault.at, fault.at + fault.lasts].map(|time| time.as_millis() as u64);
+            ledger.faults.insert(position, (fault.clone(), end));
+            for node in fault.nodes().iter().filter(|_| fault.kind.stops()) {
+                let (node, kind) = (plan.nodes[*node].0.clone(), fault.kind);
+                ledger.outages.push(Outage { node, kind, from_ms, failover_ms: None, until_ms: Some(end) });
+            }
+        }
+        Self { plan, ledger, now: 0, party }
     }
 
-    pub(crate) fn attempt(&self, body: &str) -> Publish {
+    pub(crate) fn audited(more: &str) -> Self {
+        let mut scene = Self::new(more);
+        scene.ledger.evidence = Some(Evidence::default());
+        scene
+    }
+
+    pub(crate) fn evidence(&mut self) -> &mut Evidence {
+        self.ledger.evidence.as_mut().unwrap()
+    }
+
+    fn attempt(&self, body: &str) -> Publish {
         let (party, bodies) = (Arc::clone(&self.party), vec![fingerprint(body.as_bytes())]);
         Publish { party, sent: self.now, answered: self.now, defer: 0, bodies }
     }
@@ -40,6 +62,12 @@ impl Scene {
         let message = MessageView { timestamp: 0, attempts: 1, id: &id(body), body: body.as_bytes() };
         self.ledger.delivered(queue, &message, &self.party, self.now);
         (id(body), fingerprint(body.as_bytes()))
+    }
+
+    /// Have the first node carry out a request about a topic or a `topic/channel`.
+    pub(crate) fn operate(&mut self, verb: Verb, queue: &str) {
+        let (Queue { topic, channel }, sent) = (Queue::named(queue), self.now);
+        self.ledger.operations.push(Operation { verb, topic, channel, node: 0, sent, answered: Some(sent) });
     }
 
     pub(crate) fn finish(&mut self, queue: &str, body: &str) {

@@ -8,6 +8,7 @@ use bruit_wire::nsq::{
 
 use crate::{
     board::{Board, Client},
+    evidence::Unanswered,
     ledger::{Party, Publish, fingerprint},
 };
 
@@ -179,4 +180,15 @@ fn heartbeat(identify: &[u8]) -> Option<Duration> {
     let asked: serde_json::Value = serde_json::from_slice(identify).ok()?;
     let ms = u32::try_from(asked["heartbeat_interval"].as_u64()?).ok().filter(|ms| *ms > 0)?;
     Some(Duration::from_millis(ms.into()))
+}
+
+impl Drop for Tap {
+    fn drop(&mut self) {
+        let at = self.board.clock();
+        if let Some(evidence) = &mut self.board.ledger.lock().evidence {
+            let publishes = self.awaited.drain(..).flatten().map(|(_, publish)| publish.bodies);
+            let node = &self.party.node;
+            evidence.unanswered.extend(publishes.map(|bodies| Unanswered { node: node.clone(), at, bodies }));
+        }
+    }
 }

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use bruit_chaos::{Mode, Plan, Report, annotations};
 use bruit_settings::SettingsError;
-use bruit_simulate::command::{self, Outcome};
+use bruit_simulate::command::{self, Effort, Outcome};
 use bruit_wire::{human::counted, show_duration};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -161,7 +161,8 @@ fn sweep(plan: &Plan, first: u64, count: u64, dull: impl Fn(&Report) -> bool + S
 
 fn shrink(plan: &Plan, report: &Report, path: &Path) -> Result<()> {
     let progress = progress(0, "looking for the smallest plan that fails, {elapsed}")?;
-    let smallest = command::shrink(plan, report, &|plan| command::run(plan, report.seed, None));
+    let smallest =
+        command::shrink(plan, report, Effort::Quick, &|plan| command::run(plan, report.seed, None));
     progress.finish_and_clear();
     let events = smallest.outcome.as_ref().map(|it| it.report.event_lines()).unwrap_or_default();
     print(&format!("\n{smallest}{events}"))?;

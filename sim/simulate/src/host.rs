@@ -1,6 +1,7 @@
 //! Simulated hosts, and the world that they share.
 
 use std::{
+    cell::RefCell,
     future::poll_fn,
     io,
     net::SocketAddr,
@@ -29,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::network::{LOOPBACK, Network};
 
-const DATA: &str = "/data";
+pub(crate) const DATA: &str = "/data";
 /// A clone has the ports of its original, plus this.
 const CLONE_PORTS: u16 = 10_000;
 /// Every run begins on 1 January 2026.
@@ -37,10 +38,17 @@ const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// Tasks that are polled this often while no time passes will never let it pass.
 const POLLS_MAX: u64 = 1_000_000;
 
+thread_local! {
+    /// The owner of the task that was polled last, and when its plan began.
+    static RUNNING: RefCell<Option<(Arc<str>, Option<Instant>)>> = const { RefCell::new(None) };
+}
+
 #[derive(Debug)]
 pub(crate) struct World {
     network: Network,
     began: Instant,
+    /// When the mesh was ready, and the plan began.
+    plan_began: OnceLock<Instant>,
     polls: AtomicU64,
     /// When `polls` last reached a multiple of its limit.
     checked: Mutex<Option<Instant>>,
@@ -50,8 +58,12 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new() -> Arc<Self> {
-        let (network, polls, checked, spinning) = Default::default();
-        Arc::new(Self { network, began: Instant::now(), polls, checked, spinning })
+        let (network, plan_began, polls, checked, spinning) = Default::default();
+        Arc::new(Self { network, began: Instant::now(), plan_began, polls, checked, spinning })
+    }
+
+    pub(crate) fn begin_plan(&self) {
+        self.plan_began.get_or_init(Instant::now);
     }
 
     /// Run a task of `owner`, unless tasks are found to keep each other busy without end.
@@ -67,9 +79,22 @@ impl World {
             {
                 world.spinning.get_or_init(|| Arc::clone(&owner));
             }
-            if world.spinning.get().is_some() { Poll::Pending } else { Pin::new(&mut task).poll(cx) }
+            if world.spinning.get().is_some() {
+                return Poll::Pending;
+            }
+            RUNNING.set(Some((Arc::clone(&owner), world.plan_began.get().copied())));
+            Pin::new(&mut task).poll(cx)
         })
     }
+}
+
+/// The time in the plan, and whose task is running. All nodes log to one place, and none of them knows this.
+pub fn whereabouts() -> String {
+    RUNNING.with_borrow(|running| {
+        let Some((owner, plan_began)) = running else { return String::new() };
+        let ms = plan_began.map_or(0, |began| began.elapsed().as_millis());
+        format!("{}:{:02}.{:03} {owner}", ms / 60_000, ms / 1000 % 60, ms % 1000)
+    })
 }
 
 impl WallClock for World {

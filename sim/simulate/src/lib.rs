@@ -9,6 +9,7 @@
 //! **Invariant:** a plan and a seed decide everything in a run.
 
 mod host;
+mod inspection;
 mod mesh;
 mod names;
 mod network;
@@ -28,7 +29,8 @@ pub use self::{
 #[doc(hidden)]
 pub mod command {
     pub use crate::{
+        host::whereabouts,
         run::{Outcome, run},
-        shrink::{Smallest, shrink},
+        shrink::{Effort, Smallest, shrink},
     };
 }

@@ -1,6 +1,7 @@
 //! One simulated run: a plan and a seed in, a report out.
 
 use std::{
+    future::pending,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     rc::Rc,
@@ -13,6 +14,7 @@ use bruit_chaos::{Nemesis, Plan, Report};
 use bruit_env::exit;
 use bruit_machine::{dice::Dice, disk::SimDisk, panics::PanicWatch};
 use bruit_wire::human::span;
+use futures_util::FutureExt;
 use tokio::{
     runtime::Builder,
     select,
@@ -23,6 +25,7 @@ use tokio::{
 
 use crate::{
     host::{SimHost, World, place},
+    inspection::Inspection,
     mesh::Mesh,
 };
 
@@ -66,10 +69,13 @@ pub(crate) fn run_with(
         let world = World::new();
         let started = timeout(OVERTIME, start(plan, seed, &world)).await.unwrap_or_else(|late| Err(late.into()));
         let (nemesis, disks) = started.context("the simulated mesh does not come up")?;
+        let mut inspection = Inspection::new(SimHost::new(&world, "the audit", Dice::new(seed), None).env(), &disks);
+        world.begin_plan();
         let (nemesis, mut guard) = (Rc::new(nemesis), Guard { world: &world, panics: &panics, disks, fullest: (0, 0) });
         let trouble = select! {
             biased;
             trouble = guard.watch(plan) => Some(trouble),
+            never = nemesis.audit(&mut inspection).then(|()| pending()) => never,
             played = play(plan, seed, &nemesis, &world, test) => played.err().map(|error| Trouble::Failed(format!("{error:#}"))),
         };
         let mut report = nemesis.report("", false);

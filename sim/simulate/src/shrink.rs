@@ -9,13 +9,22 @@ use bruit_machine::shrink::fewest;
 use crate::run::Outcome;
 
 const RUNS_MAX: u32 = 60;
-/// The work that a search may do, in deliveries times nodes. A limit in seconds would make its result depend on the machine.
+const THOROUGH_RUNS_MAX: u32 = 150;
+/// The work that a quick search may do, in deliveries times nodes. A limit in seconds would make its result depend on the machine.
 const BUDGET: u64 = 1_500_000;
 /// A simulated second costs about as much as this many deliveries.
 const SECOND: u64 = 20;
 /// The time that a shortened plan has before its first fault, and after its last.
 const LEAD: Duration = Duration::from_secs(1);
 const TAIL: Duration = Duration::from_secs(10);
+
+/// How long a search may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effort {
+    /// Somebody waits for it.
+    Quick,
+    Thorough,
+}
 
 /// The result of a search. It is displayed as a sentence and the faults.
 #[derive(Debug)]
@@ -33,12 +42,18 @@ struct Search<'a> {
     smallest: Smallest,
     failure: &'a Report,
     run: &'a dyn Fn(&Plan) -> Result<Outcome>,
+    effort: Effort,
     runs: u32,
     spent: u64,
 }
 
 /// Leave out faults of `plan`, and shorten those that are left, while `run` still ends with the same `failure`.
-pub fn shrink(plan: &Plan, failure: &Report, run: &dyn Fn(&Plan) -> Result<Outcome>) -> Smallest {
+pub fn shrink(
+    plan: &Plan,
+    failure: &Report,
+    effort: Effort,
+    run: &dyn Fn(&Plan) -> Result<Outcome>,
+) -> Smallest {
     let faults = plan.schedule(failure.seed);
     let smallest = Smallest {
         plan: plan.clone(),
@@ -47,12 +62,14 @@ pub fn shrink(plan: &Plan, failure: &Report, run: &dyn Fn(&Plan) -> Result<Outco
         faults: faults.clone(),
         gave_up: false,
     };
-    let mut search = Search { smallest, failure, run, runs: 0, spent: 0 };
-    let mut faults = fewest(faults, |faults| search.keep_if_failing(faults, plan.length));
+    let mut search = Search { smallest, failure, run, effort, runs: 0, spent: 0 };
+    search.end_when_noticed();
+    let length = search.smallest.plan.length;
+    let mut faults = fewest(search.smallest.faults.clone(), |faults| search.keep_if_failing(faults, length));
     let idle = faults.first().map_or(Duration::ZERO, |first| first.at.saturating_sub(LEAD));
     faults.iter_mut().for_each(|fault| fault.at -= idle);
     if !idle.is_zero() {
-        search.keep_if_failing(&faults, plan.length - idle);
+        search.keep_if_failing(&faults, length - idle);
     }
     search.cut_tail();
     for index in 0..faults.len() {
@@ -62,6 +79,18 @@ pub fn shrink(plan: &Plan, failure: &Report, run: &dyn Fn(&Plan) -> Result<Outco
 }
 
 impl Search<'_> {
+    /// An audit says when it failed. Nothing after that can be needed, and shorter runs make the search cheaper.
+    fn end_when_noticed(&mut self) {
+        let noticed = self.failure.failed.first().and_then(|check| self.failure.noticed_ms.get(check));
+        let length = noticed.map(|ms| Duration::from_secs(ms / 1000) + TAIL);
+        if let Some(length) = length.filter(|length| *length < self.smallest.plan.length) {
+            let mut faults = self.smallest.faults.clone();
+            faults.retain(|fault| fault.at < length);
+            faults.iter_mut().for_each(|fault| fault.lasts = fault.lasts.min(length - fault.at));
+            self.keep_if_failing(&faults, length);
+        }
+    }
+
     fn cut_tail(&mut self) {
         let faults = self.smallest.faults.clone();
         let length = faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default() + TAIL;
@@ -84,7 +113,11 @@ impl Search<'_> {
         plan.length = length;
         self.runs += 1;
         self.spent += (plan.deliveries() + SECOND * length.as_secs()) * plan.nodes.len() as u64;
-        if self.runs > RUNS_MAX || self.spent > BUDGET {
+        let is_spent = match self.effort {
+            Effort::Quick => self.runs > RUNS_MAX || self.spent > BUDGET,
+            Effort::Thorough => self.runs > THOROUGH_RUNS_MAX,
+        };
+        if is_spent {
             self.smallest.gave_up = true;
             return false;
         }

@@ -8,7 +8,7 @@ use bruit_chaos::{Mode, Plan};
 use crate::{
     mesh::Mesh,
     run::{Test, run_with},
-    shrink::shrink,
+    shrink::{Effort, shrink},
 };
 
 /// Words of the panics of things that cannot work inside a simulation, and what to do instead.
@@ -82,7 +82,7 @@ fn search(path: &Path, count: u64, test: Test<'_>) -> Result<()> {
                  The usual causes are SystemTime, the order of a HashMap, select! without biased, and state that outlives a run."
             );
         }
-        let smallest = shrink(&plan, &outcome.report, &run);
+        let smallest = shrink(&plan, &outcome.report, Effort::Quick, &run);
         let story = smallest.outcome.as_ref().unwrap_or(&outcome).story.as_deref().unwrap_or_default();
         bail!("seed {seed} fails (BRUIT_SEED={seed} repeats it): {findings}\n{smallest}{story}");
     }

@@ -8,6 +8,7 @@ mod settings;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bruit_access::http_client::escaped;
 use bruit_node::Config;
 use bruit_policy::{Policies, Policy};
 use bruit_wire::show_duration;
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// The keys that a plan has besides `topics` and `policies`, separated by spaces.
-pub const KEYS: &str = "length settle seed faults expect nodes hosts settings producers consumers";
+pub const KEYS: &str = "length settle seed faults expect audit nodes hosts settings producers consumers";
 
 /// A checked plan.
 #[derive(Debug, Clone, Default)]
@@ -46,6 +47,8 @@ pub struct Plan {
     pub(crate) sync: Duration,
     pub(crate) distance: Duration,
     pub(crate) mode: Mode,
+    /// Whether the mesh itself is checked, and not only what clients get.
+    pub(crate) is_audited: bool,
     /// The topics that exist from the start.
     pub(crate) topics: Vec<String>,
     /// The channels that exist from the start, as `topic/channel`.
@@ -90,6 +93,10 @@ pub(crate) struct Producer {
     pub(crate) size: usize,
     /// Bodies to publish in turn. If there are none, bodies are numbered.
     pub(crate) bodies: Arc<[String]>,
+    /// For how long each message is deferred.
+    pub(crate) defer: Duration,
+    /// The nodes that it runs beside. `None` if it uses all nodes from afar.
+    pub(crate) beside: Option<Vec<usize>>,
 }
 
 #[derive(Debug, Clone)]
@@ -101,13 +108,23 @@ pub(crate) struct Consumer {
     pub(crate) takes: Duration,
     pub(crate) ready: u64,
     pub(crate) reconnect: Duration,
+    /// How many of a hundred deliveries it requeues.
+    pub(crate) fails: u64,
 }
 
 impl Consumer {
     /// One consumer with the default settings.
     pub(crate) fn new(name: &str, queue: &str) -> Self {
         let (name, queue) = (name.to_owned(), queue.to_owned());
-        Self { name, queue, count: 1, takes: Duration::ZERO, ready: 25, reconnect: Duration::from_secs(1) }
+        Self {
+            name,
+            queue,
+            count: 1,
+            takes: Duration::ZERO,
+            ready: 25,
+            reconnect: Duration::from_secs(1),
+            fails: 0,
+        }
     }
 }
 
@@ -122,6 +139,12 @@ impl Plan {
     /// Whether the plan brings consumers of its own.
     pub fn has_consumers(&self) -> bool {
         !self.consumers.is_empty()
+    }
+
+    /// Whether a `topic/channel` has consumers of the plan, and is not paused.
+    pub(crate) fn keeps_consuming(&self, queue: &str) -> bool {
+        let pauses = format!("/pause?topic={}", escaped(topic_of(queue)));
+        self.consumers.iter().any(|it| it.queue == queue) && !self.setup.iter().any(|it| it.contains(&pauses))
     }
 
     /// How many messages its producers publish.

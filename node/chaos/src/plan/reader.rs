@@ -98,6 +98,7 @@ impl<'a> Reader<'a> {
         self.plan.settle = self.field(&top, "settle", time).unwrap_or(Duration::from_secs(30));
         self.plan.names_settle = top.contains_key("settle");
         self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
+        self.plan.is_audited = self.field(&top, "audit", switch).unwrap_or(false);
         self.nodes(part("nodes"));
         self.hosts(part("hosts"));
         self.own_hosts(part("hosts"));
@@ -271,7 +272,6 @@ impl<'a> Reader<'a> {
         self.plan.topics.push(topic.to_owned());
         let query = format!("topic={}", escaped(topic));
         self.plan.setup.push(format!("/topic/create?{query}"));
-        let switch = |text: &str| text.parse().map_err(|_| "write true or false".to_owned());
         if self.field(&table, "paused", switch) == Some(true) {
             self.plan.setup.push(format!("/topic/pause?{query}"));
         }
@@ -293,7 +293,7 @@ impl<'a> Reader<'a> {
     }
 
     fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
-        let table = self.table(Some(value), "topic rate size file");
+        let table = self.table(Some(value), "topic rate size file defer at");
         let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
         if !topics.contains_key(topic.as_str()) {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
@@ -318,7 +318,27 @@ impl<'a> Reader<'a> {
         let size = self.field(&table, "size", size).unwrap_or_default() as usize;
         let bodies = self.field(&table, "file", lines).unwrap_or_default();
         let size = bodies.iter().map(String::len).sum::<usize>().checked_div(bodies.len()).unwrap_or(size);
+        if self.plan.is_audited && !bodies.is_empty() {
+            self.complain(
+                value,
+                "an audit tells messages apart by their bodies, so it takes no file".to_owned(),
+            );
+        }
+        let longest = self.plan.config.limits.max_defer_timeout;
+        let delay = |text: &str| match time(text)? {
+            delay if delay > longest => Err("nodes refuse more than max_defer_timeout".to_owned()),
+            delay => Ok(delay),
+        };
+        let names = self.names.clone();
+        let nodes = |name: &str| match names.get(name) {
+            Some(Target::Nodes(nodes)) => Ok(nodes.clone()),
+            _ => Err(format!("{name} is not a node or a zone")),
+        };
+        let defer = self.field(&table, "defer", delay).unwrap_or_default();
+        let beside = self.field(&table, "at", nodes);
         self.plan.producers.push(Producer {
+            defer,
+            beside,
             name: name.to_owned(),
             topic,
             per_second,
@@ -328,7 +348,7 @@ impl<'a> Reader<'a> {
     }
 
     fn consumer(&mut self, name: &str, value: &'a Value<'a>) {
-        let table = self.table(Some(value), "channel count takes ready reconnect");
+        let table = self.table(Some(value), "channel count takes ready reconnect fails");
         let queue = table.get("channel").map_or("", |channel| self.text_of(channel)).to_owned();
         if !self.plan.channels.contains(&queue) {
             self.complain(
@@ -339,11 +359,16 @@ impl<'a> Reader<'a> {
             self.name(value, name, Target::Consumers(Some(queue.clone())));
         }
         let usual = Consumer::new(name, &queue);
+        let share = |text: &str| {
+            let percent = text.strip_suffix('%').and_then(|percent| number(0..=100)(percent.trim_end()).ok());
+            percent.ok_or_else(|| "write a whole percentage, such as \"5%\"".to_owned())
+        };
         let consumer = Consumer {
             count: self.field(&table, "count", number(1..=1000)).unwrap_or(usual.count),
             takes: self.field(&table, "takes", time).unwrap_or_default(),
             ready: self.field(&table, "ready", number(1..=2500)).unwrap_or(usual.ready),
             reconnect: self.field(&table, "reconnect", time).unwrap_or(usual.reconnect),
+            fails: self.field(&table, "fails", share).unwrap_or(usual.fails),
             ..usual
         };
         self.plan.consumers.push(consumer);
@@ -412,6 +437,10 @@ fn rest(text: &str, root: &DeTable<'_>) -> String {
 /// The items of an array. Any other value is one item.
 fn items<'a>(value: &'a Value<'a>) -> &'a [Value<'a>] {
     value.get_ref().as_array().map_or(std::slice::from_ref(value), |array| array)
+}
+
+fn switch(text: &str) -> Result<bool, String> {
+    text.parse().map_err(|_| "write true or false".to_owned())
 }
 
 fn number(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> {

@@ -8,8 +8,13 @@ impl SimDisk {
     /// Return the content of a file, as a process sees it.
     #[must_use]
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
+        self.inspect(path, <[u8]>::to_vec)
+    }
+
+    /// Look at the content of a file without copying it. `look` must not use the disk.
+    pub fn inspect<T>(&self, path: &Path, look: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let state = self.state.lock();
-        Some(state.inodes.get(&state.names.find(path)?)?.cache().to_vec())
+        Some(look(state.inodes.get(&state.names.find(path)?)?.cache()))
     }
 
     /// Make a file, durably.

@@ -1,0 +1,194 @@
+//! Judges what the nodes said and what clients saw, once the run is over. Needs no disks, so it works on real nodes too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bruit_wire::human::span;
+
+use super::{
+    Check, Violations,
+    schedule::{Schedule, before},
+};
+use crate::{
+    evidence::{Refusal, Takeover, Unanswered},
+    fault::{Fault, Kind},
+    ledger::Delivered,
+    loss::clock_error_ms,
+    operations::{Operation, Verb},
+    report::clock,
+};
+
+/// How long a steady mesh may take to give a node its replicas.
+const PROTECT_MS: u64 = 45_000;
+/// How long it may take to make room on a disk.
+const RECOVER_MS: u64 = 90_000;
+/// For how long an absent owner that has nothing left may still be served.
+const FORGET_MS: u64 = 300_000;
+/// How long a change takes to reach all nodes, and a node to start or stop.
+const MOMENT_MS: u64 = 3000;
+/// How long after a removal its messages may still be on their way to consumers.
+const REMOVE_MS: u64 = 10_000;
+
+pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
+    protection(schedule, found);
+    refusals(schedule, found);
+    takeovers(schedule, found);
+    idle_owners(schedule, found);
+    for queue in &schedule.plan.channels {
+        removals(schedule, queue, found);
+        answers(schedule, queue, found);
+        repeats(schedule, queue, found);
+        if let Some(message) = schedule.ledger.displaced.get(queue).and_then(|all| all.first()) {
+            let id = String::from_utf8_lossy(&message.id);
+            let again = schedule.ledger.channels[queue].get(&message.id).map_or(0, |later| later.first);
+            found.add(Check::Ids, again, format!("two messages of {queue} have the id {id}"));
+        }
+    }
+}
+
+/// Saying that messages are at risk is not enough: the node has to mend it.
+fn protection(schedule: &Schedule<'_>, found: &mut Violations) {
+    let mut since: BTreeMap<usize, u64> = BTreeMap::new();
+    for &(at, node, is_protected) in &schedule.evidence.protection {
+        if is_protected {
+            since.remove(&node);
+            continue;
+        }
+        let period = before(at, PROTECT_MS);
+        let wanted = schedule.plan.config_of(node).copies.others();
+        if at - *since.entry(node).or_insert(at) >= PROTECT_MS
+            && schedule.is_steady(&period)
+            && schedule.is_well(node, &period)
+            && schedule.candidates(node, &period).count() >= wanted
+        {
+            let (name, time) = (schedule.name(node), span(PROTECT_MS));
+            let text = format!("{name} has lacked copies for {time}, although enough nodes are well");
+            return found.add(Check::Protected, at, text);
+        }
+    }
+}
+
+fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
+    let plan = schedule.plan;
+    for Refusal { node: name, at, error } in &schedule.evidence.refusals {
+        let Some(node) = schedule.position(name).filter(|_| !error.contains("max-depth")) else { continue };
+        let has_no_reason = |period| {
+            schedule.is_well(node, period)
+                && schedule.candidates(node, period).count() >= plan.config_of(node).copies.others_synced()
+        };
+
+        let around = at.saturating_sub(MOMENT_MS)..=at + MOMENT_MS;
+        if schedule.is_calm(*around.end()) && plan.disk_of(node).is_none() && has_no_reason(&around) {
+            found.add(Check::CalmRefusals, *at, format!("{name} refuses a publish: {error}"));
+        }
+
+        let period = before(*at, RECOVER_MS);
+        let piles_up = schedule
+            .any(&period, |fault| plan.channels.iter().any(|it| fault.hits_consumers_of(it)))
+            || !plan.channels.iter().all(|queue| plan.keeps_consuming(queue));
+        if *at >= RECOVER_MS && !piles_up && schedule.is_steady(&period) && has_no_reason(&period) {
+            let text = format!("{name} refuses a publish after {} without faults: {error}", span(RECOVER_MS));
+            found.add(Check::Accepting, *at, text);
+        }
+    }
+}
+
+/// A node takes an owner over again only if that owner, or a node that keeps copies, has come or gone since.
+fn takeovers(schedule: &Schedule<'_>, found: &mut Violations) {
+    let mut last = BTreeMap::new();
+    for Takeover { at, server, owner, host } in &schedule.evidence.takeovers {
+        let Some(previous) = last.insert((server, owner), *at) else { continue };
+        let period = previous.saturating_sub(MOMENT_MS)..=*at;
+        let keeps_copies = |node: &usize| schedule.plan.config_of(*node).copies.hold;
+        let mut servers = (0..schedule.plan.nodes.len()).filter(keeps_copies);
+        // Under its name a retired owner is followed by other nodes, whose comings and goings are not its own.
+        let mut restarts =
+            schedule.ledger.outages.iter().filter(|it| it.kind == Kind::Restart && it.node == *host);
+        let has_cause = servers.any(|node| !schedule.is_well(node, &period))
+            || restarts.any(|it| it.from_ms <= *at && it.until_ms.is_none_or(|end| end >= *period.start()));
+        if schedule.is_calm(*at) && !has_cause {
+            let text =
+                format!("{} takes over for {host} again, as at {}", schedule.name(*server), clock(previous));
+            found.add(Check::CalmTakeovers, *at, text);
+        }
+    }
+}
+
+fn idle_owners(schedule: &Schedule<'_>, found: &mut Violations) {
+    let plan = schedule.plan;
+    let has_history = |queue: &String| plan.policies_of(queue).iter().any(|it| it.key == "keep");
+    // History has to be served. So have events, which only real nodes record.
+    if plan.channels.iter().any(has_history) || !plan.is_simulated() {
+        return;
+    }
+    for ((server, _), (since, until)) in &schedule.evidence.idle_owners {
+        if until - since >= FORGET_MS {
+            let (name, time) = (schedule.name(*server), span(FORGET_MS));
+            let text = format!("{name} still serves a node of which nothing has been left for {time}");
+            found.add(Check::Forgotten, since + FORGET_MS, text);
+        }
+    }
+}
+
+fn removals(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
+    let operations = || schedule.ledger.operations.iter().filter(|it| it.is_about(queue));
+    // Emptying a topic leaves what its channels have.
+    let removes =
+        |it: &&Operation| it.verb == Verb::Delete || (it.verb == Verb::Empty && it.channel.is_some());
+    let margin = MOMENT_MS + clock_error_ms(schedule.ledger);
+
+    for (removal, answered) in operations().filter(removes).filter_map(|it| Some((it, it.answered?))) {
+        let is_back = |message: &&Delivered| {
+            let keeps_news_away = |fault: &Fault| {
+                use Kind::{Clone, FailDisk, FillDisk, HangDisk, Partition, Restore, Stall};
+                matches!(fault.kind, Partition | Stall | HangDisk | FailDisk | FillDisk | Restore | Clone)
+            };
+            message.published + margin < removal.sent
+                && message.first > answered + REMOVE_MS
+                && schedule.is_up(removal.node, &(removal.sent..=answered + MOMENT_MS))
+                && !schedule.any(&(removal.sent..=message.first), keeps_news_away)
+                && !operations().any(|it| it.verb == Verb::Replay && it.sent <= message.first)
+        };
+        if let Some(first) = schedule.ledger.messages(queue).filter(is_back).map(|it| it.first).min() {
+            let how = if removal.verb == Verb::Delete { "deleted" } else { "emptied" };
+            let text = format!("{queue} delivers a message that was {how} at {}", clock(removal.sent));
+            found.add(Check::Removed, first, text);
+        }
+    }
+}
+
+/// A publish that is stored and not answered is published again, and comes twice.
+fn answers(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
+    let (mut once, ledger) = (BTreeSet::new(), schedule.ledger);
+    let twice =
+        BTreeSet::from_iter(ledger.messages(queue).map(|it| it.body).filter(|body| !once.insert(*body)));
+    for Unanswered { node, at, bodies } in &schedule.evidence.unanswered {
+        if schedule.is_calm(*at) && bodies.iter().any(|body| twice.contains(body)) {
+            let text = format!("{node} stores a publish and does not answer it");
+            found.add(Check::CalmAnswers, *at, text);
+        }
+    }
+}
+
+fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
+    let replays =
+        schedule.ledger.operations.iter().filter(|it| it.verb == Verb::Replay && it.is_about(queue));
+    let first_replay = replays.map(|it| it.sent).min().unwrap_or(u64::MAX);
+    for message in schedule.ledger.messages(queue).filter(|it| it.repeated) {
+        let Some((finished, _)) = message.finished else { continue };
+        let mut deliveries = message.steps.iter().filter(|step| step.attempt.is_some());
+        let Some(again) = deliveries.find(|step| step.at > finished + MOMENT_MS) else { continue };
+
+        // The FIN may have been on its way when a process stopped.
+        let around = finished.saturating_sub(MOMENT_MS)..=finished + MOMENT_MS;
+        let was_in_flight =
+            schedule.has_turnover(&around) || schedule.any(&around, |fault| fault.hits_consumers_of(queue));
+        if again.at < first_replay && schedule.is_calm(again.at) && !was_in_flight {
+            let id = String::from_utf8_lossy(&message.id);
+            let text = format!("{queue} delivers {id} again, which was finished at {}", clock(finished));
+            found.add(Check::CalmRepeats, again.at, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

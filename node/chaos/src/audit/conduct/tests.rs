@@ -1,0 +1,61 @@
+use super::*;
+use crate::scene::Scene;
+
+const BILLING: &str = "orders/billing";
+
+/// The checks that fail after `play`, first in a run without faults, and then in one with `fault`.
+fn audit(fault: &str, play: impl Fn(&mut Scene)) -> [Vec<Check>; 2] {
+    [String::new(), format!("faults = {fault:?}")].map(|plan| {
+        let (mut scene, mut found) = (Scene::audited(&plan), Violations::default());
+        play(&mut scene);
+        judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), &mut found);
+        found.checks()
+    })
+}
+
+#[test]
+fn only_a_node_that_is_drained_refuses_in_a_calm_mesh() {
+    let refuse = |scene: &mut Scene| scene.ledger.refuse("n1", "E_PUB_FAILED", 20_000);
+    assert_eq!(audit("10s drain n2 for 1m", refuse), [[Check::CalmRefusals], [Check::CalmRefusals]]);
+    assert_eq!(audit("10s drain n1 for 1m", refuse), [vec![Check::CalmRefusals], vec![]]);
+}
+
+#[test]
+fn a_node_lacks_copies_for_long_only_while_something_hinders_it() {
+    let lack =
+        |scene: &mut Scene| scene.evidence().protection.extend((0..60).map(|at| (at * 1000, 0, false)));
+    assert_eq!(audit("0s partition n1", lack), [vec![Check::Protected], vec![]]);
+}
+
+#[test]
+fn a_second_takeover_needs_a_cause() {
+    let twice = |scene: &mut Scene| {
+        let takeover = |at| Takeover { at, server: 0, owner: "1".to_owned(), host: "gone".to_owned() };
+        scene.evidence().takeovers.extend([10_000, 30_000].map(takeover));
+    };
+    assert_eq!(audit("20s restart n2 for 1s", twice), [vec![Check::CalmTakeovers], vec![]]);
+}
+
+#[test]
+fn a_finished_message_comes_again_only_if_its_fin_was_on_its_way() {
+    let repeat = |scene: &mut Scene| {
+        scene.now = 10_000;
+        scene.deliver(BILLING, "a");
+        scene.finish(BILLING, "a");
+        scene.now = 20_000;
+        scene.deliver(BILLING, "a");
+    };
+    assert_eq!(audit("10s restart n1 for 1s", repeat), [vec![Check::CalmRepeats], vec![]]);
+    assert_eq!(audit("16s restart n1 for 1s", repeat)[1], [Check::CalmRepeats]);
+}
+
+#[test]
+fn an_emptied_message_comes_back_only_from_a_node_that_could_not_hear_of_it() {
+    let come_back = |scene: &mut Scene| {
+        scene.now = 10_000;
+        scene.operate(Verb::Empty, BILLING);
+        scene.now = 30_000;
+        scene.deliver(BILLING, "a");
+    };
+    assert_eq!(audit("5s partition n2 for 1m", come_back), [vec![Check::Removed], vec![]]);
+}

@@ -1,0 +1,103 @@
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::{ledger::fingerprint, scene::Scene};
+
+/// Three disks that say the same of every message, for as long as the run lasts.
+struct Fixed([Copy; 3], [Standing; 3]);
+
+impl Disks for Fixed {
+    fn read(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn copy(&self, node: usize, _: &str, _: u64) -> Copy {
+        self.0[node]
+    }
+
+    fn standing(&self, node: usize, _: &str, _: &str, _: u64) -> Standing {
+        self.1[node]
+    }
+
+    fn has_just_written(&mut self, node: usize, _: u64) -> bool {
+        self.0[node] == Copy::Intact
+    }
+}
+
+const OPEN: [Standing; 3] = [Standing::Open; 3];
+const TWO: [Copy; 3] = [Copy::Intact, Copy::Intact, Copy::Absent];
+const ONE: [Copy; 3] = [Copy::Intact, Copy::Absent, Copy::Absent];
+/// After this the mesh is not calm.
+const ROUGH: &str = "faults = '0s disconnect billing'";
+
+/// The checks that fail within two minutes of one publish, while each node reports `at_risk`.
+fn audit(plan: &str, mut disks: Fixed, at_risk: u64, news: Vec<News>) -> Vec<Check> {
+    let (mut scene, mut audit, mut found) =
+        (Scene::audited(plan), DiskAudit::default(), Violations::default());
+    scene.now = 10_000;
+    scene.publish("a");
+    for news in news.into_iter().chain([News::Acknowledged("orders".to_owned(), 0)]) {
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        audit.hear(news, &schedule, &mut disks, scene.now, &mut found);
+    }
+    for now in (scene.now..130_000).step_by(INTERVAL_MS as usize) {
+        scene.evidence().at_risk.extend((0..3).map(|node| (node, (now, at_risk))));
+        audit.look(
+            &Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(),
+            &disks,
+            now,
+            &mut found,
+        );
+    }
+    found.checks()
+}
+
+#[test]
+fn a_missing_or_damaged_copy_has_to_be_reported_at_risk() {
+    assert_eq!(audit(ROUGH, Fixed(TWO, OPEN), 0, vec![]), []);
+    assert_eq!(audit(ROUGH, Fixed(ONE, OPEN), 0, vec![]), [Check::Copies]);
+    assert_eq!(audit(ROUGH, Fixed(ONE, OPEN), 1, vec![]), []);
+    let damaged = [Copy::Intact, Copy::Damaged, Copy::Absent];
+    assert_eq!(audit(ROUGH, Fixed(damaged, OPEN), 0, vec![]), [Check::Damage]);
+}
+
+#[test]
+fn a_calm_mesh_gives_an_ok_on_one_disk_only_if_no_node_can_keep_a_copy() {
+    assert_eq!(audit("", Fixed(ONE, OPEN), 1, vec![]), [Check::CalmCopies]);
+    assert_eq!(
+        audit("faults = ['1s restart n2 for 1m', '1s restart n3 for 1m']", Fixed(ONE, OPEN), 1, vec![]),
+        []
+    );
+}
+
+#[test]
+fn only_a_fault_that_did_not_wait_for_the_mesh_may_take_the_last_copy() {
+    let nowhere = || Fixed([Copy::Absent; 3], OPEN);
+    let plan = |clause| format!("faults = ['0s disconnect billing', '11s destroy n1 for 1s {clause}']");
+    assert_eq!(audit(&plan(""), nowhere(), 0, vec![]), []);
+    assert_eq!(audit(&plan("when safe"), nowhere(), 0, vec![]), [Check::Stored]);
+}
+
+#[test]
+fn a_disk_may_call_a_message_finished_only_if_it_was_finished_or_is_a_dead_letter() {
+    let [open, finished, dead] = [Standing::Open, Standing::Finished, Standing::DeadLetter];
+    assert_eq!(audit("", Fixed(TWO, [open, open, finished]), 0, vec![]), [Check::Finished]);
+    assert_eq!(audit("", Fixed(TWO, [dead, finished, open]), 0, vec![]), []);
+    let fins =
+        ["orders/billing", "orders/mail"].map(|queue| News::Finished(queue.to_owned(), fingerprint(b"a")));
+    assert_eq!(audit("", Fixed(TWO, [finished; 3]), 0, fins.into()), []);
+}
+
+#[test]
+fn copies_belong_in_two_zones_if_another_zone_is_up() {
+    let zones = "nodes = { a = ['n1', 'n2'], b = ['n3'] }";
+    assert_eq!(audit(zones, Fixed(TWO, OPEN), 0, vec![]), [Check::Zones]);
+    assert_eq!(audit(&format!("{zones}\nfaults = '0s kill n3 for 9m'"), Fixed(TWO, OPEN), 0, vec![]), []);
+}
+
+#[test]
+fn a_message_on_a_healthy_node_has_to_reach_a_consumer_that_is_there() {
+    let plan = |fault| format!("consumers.billing.channel = 'orders/billing'\nfaults = '0s {fault} for 9m'");
+    assert_eq!(audit(&plan("fail-disk n1"), Fixed(TWO, OPEN), 0, vec![]), [Check::Served]);
+    assert_eq!(audit(&plan("kill billing"), Fixed(TWO, OPEN), 0, vec![]), []);
+}

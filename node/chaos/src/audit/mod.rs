@@ -1,0 +1,118 @@
+//! Checks the mesh itself, in plans that say `audit = true`. Pure.
+//!
+//! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
+//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`] judges afterwards
+//! what the nodes said and did. Both ask the [`schedule`] what the faults can excuse.
+
+mod conduct;
+mod disks;
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::disks::{Copy, Disks, Standing};
+pub(crate) use self::{
+    disks::{DiskAudit, INTERVAL_MS},
+    schedule::Schedule,
+};
+use crate::{
+    ledger::{Event, Ledger},
+    plan::Plan,
+    report::{Report, clock},
+};
+
+/// Something that an audit holds the mesh to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Check {
+    /// An unfinished message is on some disk.
+    Stored,
+    /// It is on as many disks as was asked, or reported at risk.
+    Copies,
+    /// The same, where a copy exists but is damaged.
+    Damage,
+    /// No disk says that it is finished.
+    Finished,
+    /// Its copies are in two zones, if that is possible.
+    Zones,
+    /// It is delivered if a healthy node has it.
+    Served,
+    /// A node finds its replicas once the mesh is steady.
+    Protected,
+    /// A node takes publishes once the mesh is steady.
+    Accepting,
+    /// What was deleted or emptied stays away.
+    Removed,
+    /// No two messages of a channel have one id.
+    Ids,
+    /// A node stops serving an absent owner that has nothing left.
+    Forgotten,
+    /// A calm mesh gives no `OK` on one disk.
+    CalmCopies,
+    /// A calm mesh refuses nothing.
+    CalmRefusals,
+    /// A calm mesh takes an owner over once.
+    CalmTakeovers,
+    /// A calm mesh answers each publish that it stores.
+    CalmAnswers,
+    /// A calm mesh repeats only what was in flight.
+    CalmRepeats,
+}
+
+impl Check {
+    /// Its name in a report's `failed`.
+    pub(crate) const fn key(self) -> &'static str {
+        match self {
+            Self::Stored => "stored",
+            Self::Copies => "copies",
+            Self::Damage => "damage",
+            Self::Finished => "finished",
+            Self::Zones => "zones",
+            Self::Served => "served",
+            Self::Protected => "protected",
+            Self::Accepting => "accepting",
+            Self::Removed => "removed",
+            Self::Ids => "ids",
+            Self::Forgotten => "forgotten",
+            Self::CalmCopies => "calm_copies",
+            Self::CalmRefusals => "calm_refusals",
+            Self::CalmTakeovers => "calm_takeovers",
+            Self::CalmAnswers => "calm_answers",
+            Self::CalmRepeats => "calm_repeats",
+        }
+    }
+}
+
+/// The first violation of each check. Later ones usually have the same cause.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Violations(BTreeMap<Check, Event>);
+
+impl Violations {
+    pub(crate) fn add(&mut self, check: Check, at_ms: u64, text: String) {
+        if self.0.get(&check).is_none_or(|first| at_ms < first.at_ms) {
+            self.0.insert(check, Event { at_ms, text });
+        }
+    }
+
+    #[cfg(test)]
+    fn checks(&self) -> Vec<Check> {
+        self.0.keys().copied().collect()
+    }
+}
+
+impl Report {
+    /// Add the findings of the audit: the `violations` on the disks, and those that follow from the ledger.
+    pub(crate) fn judge_audit(&mut self, plan: &Plan, ledger: &Ledger, mut violations: Violations) {
+        let Some(schedule) = Schedule::new(plan, ledger, BTreeSet::new()) else { return };
+        conduct::judge(&schedule, &mut violations);
+        for (check, Event { at_ms, text }) in violations.0 {
+            self.fail(check.key(), &format!("{}: at {}, {text}", check.key(), clock(at_ms)));
+            self.noticed_ms.insert(check.key(), at_ms);
+            self.events.push(Event { at_ms, text: format!("WRONG: {text}") });
+        }
+        self.events.sort_by_key(|event| event.at_ms);
+        if !plan.is_simulated() {
+            self.notes
+                .push("The disks were not audited: only a simulation can read them all at once.".to_owned());
+        }
+    }
+}

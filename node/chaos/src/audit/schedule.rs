@@ -1,0 +1,122 @@
+//! What the faults of a run allow: which nodes were well when, and for how long the mesh was calm.
+
+use std::{collections::BTreeSet, ops::RangeInclusive};
+
+use crate::{
+    evidence::Evidence,
+    fault::{Fault, Kind, Target},
+    ledger::Ledger,
+    plan::Plan,
+};
+
+/// From when until when, in milliseconds since the plan began.
+pub(super) type Period = RangeInclusive<u64>;
+
+/// How long a node has to be up before others can be expected to know and use it.
+const KNOWN_AFTER_MS: u64 = 5000;
+/// Hosts that are slower than this make a replica late without any fault.
+const SLOW_MS: u128 = 100;
+
+/// The faults of a run, as they really happened.
+pub(crate) struct Schedule<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) ledger: &'a Ledger,
+    pub(super) evidence: &'a Evidence,
+    /// The positions of the faults that have not ended. The ledger has only their planned ends.
+    in_force: BTreeSet<usize>,
+}
+
+/// The `length_ms` up to `at`.
+pub(super) const fn before(at: u64, length_ms: u64) -> Period {
+    at.saturating_sub(length_ms)..=at
+}
+
+fn overlap(one: &Period, other: &Period) -> bool {
+    one.start() <= other.end() && other.start() <= one.end()
+}
+
+impl<'a> Schedule<'a> {
+    /// `None` unless the run is audited.
+    pub(crate) fn new(plan: &'a Plan, ledger: &'a Ledger, in_force: BTreeSet<usize>) -> Option<Self> {
+        Some(Self { plan, ledger, evidence: ledger.evidence.as_ref()?, in_force })
+    }
+
+    fn faults(&self) -> impl Iterator<Item = (&'a Fault, Period)> {
+        self.ledger.faults.iter().map(|(position, (fault, end))| {
+            let end = if self.in_force.contains(position) { u64::MAX } else { *end };
+            (fault, fault.at.as_millis() as u64..=end)
+        })
+    }
+
+    /// Whether a fault of which `holds` is true was in force at some time of `period`.
+    pub(super) fn any(&self, period: &Period, holds: impl Fn(&Fault) -> bool) -> bool {
+        self.faults().any(|(fault, lasts)| overlap(&lasts, period) && holds(fault))
+    }
+
+    pub(super) fn name(&self, node: usize) -> &'a str {
+        &self.plan.nodes[node].0
+    }
+
+    pub(super) fn position(&self, name: &str) -> Option<usize> {
+        self.plan.nodes.iter().position(|(node, _)| node == name)
+    }
+
+    /// Whether one process of a node ran throughout `period`.
+    pub(super) fn is_up(&self, node: usize, period: &Period) -> bool {
+        let adds = |fault: &Fault| fault.kind == Kind::Add && fault.nodes().contains(&node);
+        let is_added = !self.plan.adds(node)
+            || self.faults().any(|(fault, lasts)| adds(fault) && lasts.end() < period.start());
+        let mut outages = self.ledger.outages.iter().filter(|outage| outage.node == self.name(node));
+        is_added && !outages.any(|it| overlap(&(it.from_ms..=it.until_ms.unwrap_or(u64::MAX)), period))
+    }
+
+    /// Whether a node ran throughout `period`, and no fault hindered it.
+    pub(super) fn is_well(&self, node: usize, period: &Period) -> bool {
+        let hinders = |fault: &Fault| {
+            fault.nodes().contains(&node) && !matches!(fault.kind, Kind::Backup | Kind::Damage)
+        };
+        self.is_up(node, period) && !self.any(period, hinders)
+    }
+
+    /// The nodes that could have kept copies for `owner` throughout `period`.
+    pub(super) fn candidates(
+        &self,
+        owner: usize,
+        period: &Period,
+    ) -> impl Iterator<Item = usize> + use<'_, 'a> {
+        let period = period.start().saturating_sub(KNOWN_AFTER_MS)..=*period.end();
+        (0..self.plan.nodes.len()).filter(move |node| {
+            // A disk of a given size may be too full for copies.
+            let takes_copies = self.plan.config_of(*node).copies.hold && self.plan.disk_of(*node).is_none();
+            *node != owner && takes_copies && self.is_well(*node, &period)
+        })
+    }
+
+    /// Whether a node went down or came back during `period`.
+    pub(super) fn has_turnover(&self, period: &Period) -> bool {
+        let changes = self.ledger.outages.iter().flat_map(|it| [Some(it.from_ms), it.until_ms]);
+        changes.flatten().any(|at| period.contains(&at)) || self.any(period, |fault| fault.kind == Kind::Add)
+    }
+
+    /// Whether nothing happened to the nodes during `period`. Some may have been down all along.
+    pub(super) fn is_steady(&self, period: &Period) -> bool {
+        let disturbs = |fault: &Fault| match fault.kind {
+            Kind::Backup | Kind::Restart | Kind::Kill | Kind::PowerOff | Kind::Destroy | Kind::Restore => {
+                false
+            }
+            _ => !fault.nodes().is_empty(),
+        };
+        !self.has_turnover(period) && !self.any(period, disturbs)
+    }
+
+    /// Whether everything up to `at` was something that an operator does on an ordinary day.
+    pub(super) fn is_calm(&self, at: u64) -> bool {
+        let is_orderly = |fault: &Fault| match fault.kind {
+            Kind::Restart | Kind::Drain | Kind::Add | Kind::Backup => true,
+            Kind::Kill => matches!(fault.target, Target::Consumers(_)),
+            kind => kind.is_of_queues(),
+        };
+        let is_quick = (self.plan.sync + self.plan.distance).as_millis() < SLOW_MS;
+        is_quick && !self.any(&(0..=at), |fault| !is_orderly(fault))
+    }
+}

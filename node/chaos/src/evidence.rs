@@ -1,0 +1,76 @@
+//! What a run records only for its [audit](crate::audit). Nodes are named by their positions in the plan. Pure.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use tokio::sync::mpsc::UnboundedSender;
+
+use crate::json::{list, number};
+
+#[derive(Default)]
+pub(crate) struct Evidence {
+    /// Tells the audit of the disks what clients see, as they see it.
+    pub(crate) listener: Option<UnboundedSender<News>>,
+    pub(crate) refusals: Vec<Refusal>,
+    /// The publishes whose connections ended before an answer.
+    pub(crate) unanswered: Vec<Unanswered>,
+    pub(crate) takeovers: Vec<Takeover>,
+    /// When each node was last asked, and how many messages it said were at risk.
+    pub(crate) at_risk: BTreeMap<usize, (u64, u64)>,
+    /// Times, nodes, and whether the node then said that it had all the copies that it wants.
+    pub(crate) protection: Vec<(u64, usize, bool)>,
+    /// By server and owner: from when until when an absent owner without messages was served.
+    pub(crate) idle_owners: BTreeMap<(usize, String), (u64, u64)>,
+}
+
+/// What the clients have just seen. Messages are named by the fingerprints of their bodies.
+#[derive(Debug)]
+pub(crate) enum News {
+    /// The publish at this index of a topic's was acknowledged.
+    Acknowledged(String, usize),
+    /// A `topic/channel` delivered a message.
+    Delivered(String, u64),
+    Finished(String, u64),
+}
+
+pub(crate) struct Refusal {
+    pub(crate) node: String,
+    pub(crate) at: u64,
+    pub(crate) error: String,
+}
+
+pub(crate) struct Unanswered {
+    pub(crate) node: String,
+    pub(crate) at: u64,
+    pub(crate) bodies: Vec<u64>,
+}
+
+/// A node has begun to serve the messages of an absent owner.
+pub(crate) struct Takeover {
+    pub(crate) at: u64,
+    pub(crate) server: usize,
+    /// The owner's id, and the name of its host.
+    pub(crate) owner: String,
+    pub(crate) host: String,
+}
+
+impl Evidence {
+    /// Record what a node says in `/mesh/copies`.
+    pub(crate) fn sample(&mut self, now: u64, node: usize, copies: &Value) {
+        let at_risk = number(&copies["at_risk"]);
+        self.at_risk.insert(node, (now, at_risk));
+
+        let complete = list(&copies["holders"]).iter().filter(|replica| replica["complete"] == true).count();
+        let is_protected = at_risk == 0 && complete as u64 + 1 >= number(&copies["wanted"]);
+        self.protection.push((now, node, is_protected));
+
+        for owner in list(&copies["owners"]).iter().filter(|owner| owner["handed_out"] == true) {
+            let key = (node, owner["node"].to_string());
+            if owner["messages"] == 0 {
+                self.idle_owners.entry(key).or_insert((now, now)).1 = now;
+            } else {
+                self.idle_owners.remove(&key);
+            }
+        }
+    }
+}

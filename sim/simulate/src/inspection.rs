@@ -1,0 +1,157 @@
+//! Reads the journals of running nodes from outside, for the audit. No time passes meanwhile, so all are read at one moment.
+//!
+//! The journal's own recovery says what a start would make of a disk. It trusts indexes, so the [`segments`] are read
+//! as well: they say which number each message has, and whether its record is whole.
+
+mod read_only;
+mod segments;
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use bruit_chaos::{Copy, Disks, Standing};
+use bruit_env::Env;
+use bruit_gossip::Identity;
+use bruit_journal::{JournalConfig, Opened, checkpoint::ChannelState, ranges::RangeSet};
+use bruit_machine::disk::SimDisk;
+use futures_util::future::LocalBoxFuture;
+use tracing::{instrument::WithSubscriber, subscriber::NoSubscriber};
+
+use self::{
+    read_only::ReadOnly,
+    segments::{Number, Segments},
+};
+use crate::host::DATA;
+
+/// The file with a node's id.
+const IDENTITY: &str = "node";
+
+pub(crate) struct Inspection {
+    /// Recovery needs one. Its disk is replaced.
+    env: Env,
+    nodes: Vec<Inspected>,
+    /// The numbers under which each body was ever seen on a disk. A publish that was retried may have several.
+    numbers: BTreeMap<u64, Vec<Number>>,
+}
+
+struct Inspected {
+    disk: SimDisk,
+    segments: Segments,
+    /// By owner and topic.
+    shares: BTreeMap<u64, BTreeMap<String, Share>>,
+}
+
+/// What a disk has of one owner's topic.
+struct Share {
+    present: RangeSet,
+    /// What each channel has finished. A channel of dead letters has finished all that it does not hold.
+    finished: BTreeMap<String, RangeSet>,
+}
+
+impl Inspection {
+    pub(crate) fn new(env: Env, disks: &[SimDisk]) -> Self {
+        let inspected = |disk: &SimDisk| Inspected {
+            disk: disk.clone(),
+            segments: Segments::default(),
+            shares: BTreeMap::new(),
+        };
+        Self { env, nodes: disks.iter().map(inspected).collect(), numbers: BTreeMap::new() }
+    }
+
+    fn share(&self, node: usize, topic: &str, number: Number) -> Option<&Share> {
+        self.nodes[node].shares.get(&number.owner)?.get(topic)
+    }
+
+    fn numbers(&self, body: u64) -> &[Number] {
+        self.numbers.get(&body).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl Disks for Inspection {
+    fn read(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {
+            for node in &mut self.nodes {
+                let id = node.id();
+                node.segments.read(&node.disk, id, usize::MAX, &mut self.numbers);
+                node.shares = node.recover(id, &self.env).await;
+            }
+        })
+    }
+
+    fn copy(&self, node: usize, topic: &str, body: u64) -> Copy {
+        let is_listed = |number: &&Number| {
+            self.share(node, topic, **number).is_some_and(|share| share.present.contains(number.sequence))
+        };
+        let mut listed = self.numbers(body).iter().filter(is_listed).peekable();
+        let segments = &self.nodes[node].segments;
+        match listed.peek().copied() {
+            None => Copy::Absent,
+            Some(_) if listed.any(|number| segments.has(body, *number)) => Copy::Intact,
+            Some(_) => Copy::Damaged,
+        }
+    }
+
+    fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> Standing {
+        // Of several attempts at a publish, one that was never acknowledged may rightly be given up.
+        let &[number] = self.numbers(body) else { return Standing::Open };
+        let Some(share) = self.share(node, topic, number) else { return Standing::Open };
+        let has_finished = |channel: &str| Some(share.finished.get(channel)?.contains(number.sequence));
+        match (has_finished(&format!("{channel}.dead")), has_finished(channel)) {
+            (Some(false), _) => Standing::DeadLetter,
+            (_, Some(true)) => Standing::Finished,
+            _ => Standing::Open,
+        }
+    }
+
+    fn has_just_written(&mut self, node: usize, body: u64) -> bool {
+        let node = &mut self.nodes[node];
+        // The commit may have filled its segment.
+        node.segments.read(&node.disk, node.id(), 2, &mut self.numbers);
+        self.numbers.get(&body).into_iter().flatten().any(|number| node.segments.has(body, *number))
+    }
+}
+
+impl Inspected {
+    /// The id of the node whose disk this is; 0 while the disk is empty.
+    fn id(&self) -> u64 {
+        let identity = self.disk.inspect(&Path::new(DATA).join(IDENTITY), Identity::from_bytes);
+        identity.and_then(Result::ok).map_or(0, |identity| identity.id.bits())
+    }
+
+    async fn recover(&self, id: u64, env: &Env) -> BTreeMap<u64, BTreeMap<String, Share>> {
+        let env = Env { disk: Arc::new(ReadOnly(self.disk.clone())), ..env.clone() };
+        let config = JournalConfig::default();
+        // What recovery logs is not the node's doing.
+        let opened =
+            bruit_journal::open(&config, DATA.into(), env).with_subscriber(NoSubscriber::new()).await;
+        let Opened { recovered, replicas, .. } =
+            opened.expect("a journal that this version wrote can be read");
+
+        let mut shares: BTreeMap<u64, BTreeMap<String, Share>> = BTreeMap::new();
+        for topic in recovered.topics {
+            let share = Share::new(topic.runs.numbers(), &topic.state.channels, &topic.lost);
+            shares.entry(id).or_default().insert(topic.state.name, share);
+        }
+        for key in replicas.keys_after("", usize::MAX) {
+            let channels = replicas.state(&key).map(|state| state.channels).unwrap_or_default();
+            let share = Share::new(replicas.present(&key), &channels, &RangeSet::default());
+            shares.entry(key.owner().unwrap_or(id)).or_default().insert(key.name().to_string(), share);
+        }
+        shares
+    }
+}
+
+impl Share {
+    /// `lost` are the numbers that a cursor has passed, although the node knows that they are not finished.
+    fn new(present: RangeSet, channels: &[ChannelState], lost: &RangeSet) -> Self {
+        let finished = |channel: &ChannelState| {
+            let mut finished: RangeSet =
+                channel.finished.iter().copied().chain([(0, channel.next)]).collect();
+            for held in &channel.held {
+                finished.remove(held.first, held.first.saturating_add(held.count));
+            }
+            let follows_topic = channel.next < u64::MAX;
+            (channel.name.clone(), if follows_topic { finished.difference(lost) } else { finished })
+        };
+        Self { present, finished: channels.iter().map(finished).collect() }
+    }
+}

@@ -1,0 +1,90 @@
+//! The messages whose records are whole in the segment files of a disk. Only what has changed is read again.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
+
+use bruit_chaos::fingerprint;
+use bruit_journal::{
+    record::{Found, Record, Walk},
+    segment::{FIRST_RECORD, FileKind, Front, SegmentHeader, kind_of},
+};
+use bruit_machine::disk::SimDisk;
+use bruit_wire::{
+    TopicKey,
+    nsq::{MessageView, message_frames},
+};
+
+/// Identifies a message within its topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Number {
+    pub(super) owner: u64,
+    pub(super) sequence: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Segments(BTreeMap<PathBuf, Segment>);
+
+#[derive(Default)]
+struct Segment {
+    /// How far it has been read, and the checksum of the bytes up to there.
+    end: usize,
+    checksum: u32,
+    messages: BTreeSet<(u64, Number)>,
+}
+
+impl Segments {
+    /// Read the `newest` segments of the node with the id `own`, and add the numbers of new messages to `numbers`.
+    pub(super) fn read(
+        &mut self,
+        disk: &SimDisk,
+        own: u64,
+        newest: usize,
+        numbers: &mut BTreeMap<u64, Vec<Number>>,
+    ) {
+        let is_segment = |path: &PathBuf| {
+            matches!(path.file_name().and_then(|name| name.to_str()).map(kind_of), Some(FileKind::Segment(_)))
+        };
+        let paths = BTreeSet::from_iter(disk.files().into_iter().map(|(path, _)| path).filter(is_segment));
+        self.0.retain(|path, _| paths.contains(path));
+        for path in paths.into_iter().rev().take(newest) {
+            let segment = self.0.entry(path.clone()).or_default();
+            disk.inspect(&path, |bytes| segment.read(bytes, own, numbers));
+        }
+    }
+
+    pub(super) fn has(&self, body: u64, number: Number) -> bool {
+        self.0.values().rev().any(|segment| segment.messages.contains(&(body, number)))
+    }
+}
+
+impl Segment {
+    fn read(&mut self, bytes: &[u8], own: u64, numbers: &mut BTreeMap<u64, Vec<Number>>) {
+        // Damage, a power cut or a restore may have changed what was read before.
+        if bytes.get(..self.end).map(crc32c::crc32c) != Some(self.checksum) {
+            *self = Self::default();
+        }
+        let Front::Segment(header) = SegmentHeader::parse(bytes) else { return };
+
+        let mut walk = Walk::new(bytes, header.stamp, self.end.max(FIRST_RECORD as usize));
+        for found in walk.by_ref() {
+            let Found::Record { record: Record::Messages { topic, span, frames, .. }, .. } = found else {
+                continue;
+            };
+            let owner = TopicKey::parse_replica(topic).and_then(|key| key.owner()).unwrap_or(own);
+            let messages = message_frames(frames).filter_map(MessageView::parse_frame);
+            for (sequence, message) in (span.first..).zip(messages) {
+                let (body, number) = (fingerprint(message.body), Number { owner, sequence });
+                self.messages.insert((body, number));
+                let known = numbers.entry(body).or_default();
+                if !known.contains(&number) {
+                    known.push(number);
+                }
+            }
+        }
+
+        let end = walk.offset().min(bytes.len());
+        (self.checksum, self.end) = (crc32c::crc32c_append(self.checksum, &bytes[self.end..end]), end);
+    }
+}
