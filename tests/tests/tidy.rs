@@ -79,7 +79,7 @@ fn wire_and_gossip_name_neither_runtime_nor_clock_nor_socket() {
 }
 
 /// The crates that only test bruit.
-const TESTING: [&str; 5] = ["sim", "sim/model", "sim/swarm", "sim/sweep", "tests"];
+const TESTING: [&str; 6] = ["sim", "sim/model", "sim/swarm", "sim/sweep", "sim/wide", "tests"];
 
 /// The folders of the crates that users get: those of the binary, and the libraries.
 fn crates() -> Vec<String> {

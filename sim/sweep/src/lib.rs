@@ -67,6 +67,16 @@ impl Seeds {
         self.seeds
     }
 
+    /// Return the seed, or the first one, if the command line gives it.
+    pub const fn first(&self) -> Option<u64> {
+        self.seed
+    }
+
+    /// Whether every event is to be printed.
+    pub const fn is_traced(&self) -> bool {
+        self.trace
+    }
+
     /// Return the default scenario. Many seeds take all scenarios in turn.
     pub const fn usual_scenario(&self) -> &'static str {
         if self.seeds.is_some() { "every" } else { "all" }

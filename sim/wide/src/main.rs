@@ -1,0 +1,75 @@
+//! Wide plans: each seed switches features, settings and kinds of faults on and off, all on the same topics.
+//!
+//! [`mesh`] and [`faults`] draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
+//! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`paths`] that they reach, and [`single`]
+//! shrinks one that fails.
+//!
+//! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
+
+mod faults;
+mod mesh;
+mod paths;
+mod single;
+mod sweep;
+
+use std::{
+    io::{self, Write},
+    path::PathBuf,
+    process::ExitCode,
+};
+
+use anyhow::Result;
+use bruit_sweep::Seeds;
+use clap::Parser;
+
+use self::mesh::Hosts;
+
+/// Run wide plans in the simulation. Exits with 1 if a check fails, or if a sweep never reaches one of the rare paths.
+#[derive(Debug, Parser)]
+#[command(name = "bruit-wide", version)]
+struct Cli {
+    #[command(flatten)]
+    seeds: Seeds,
+    /// Shrink the failure of this check, instead of the first one.
+    #[arg(long, conflicts_with = "seeds")]
+    check: Option<String>,
+    /// Shrink a failure, and write its plan and its page into this folder.
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["seeds", "trace"])]
+    out: Option<PathBuf>,
+    /// Run this plan file instead of the seed's plan.
+    #[arg(long, value_name = "PLAN", conflicts_with = "seeds")]
+    file: Option<PathBuf>,
+    /// Print the seed's plan for these hosts, and do not run it.
+    #[arg(long, value_name = "HOSTS", conflicts_with_all = ["seeds", "file", "out"])]
+    print: Option<Hosts>,
+}
+
+fn main() -> ExitCode {
+    match run(&Cli::parse()) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            // Without standard error there is nowhere to report the error.
+            let _ = writeln!(io::stderr(), "bruit-wide: {error:#}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Return whether all is well.
+fn run(cli: &Cli) -> Result<bool> {
+    let seed = cli.seeds.first();
+    if let Some(hosts) = cli.print {
+        write!(io::stdout(), "{}", mesh::draw(seed.unwrap_or(1), hosts))?;
+        return Ok(true);
+    }
+    if let Some(count) = cli.seeds.count() {
+        return sweep::run(&cli.seeds, count);
+    }
+    let plan = match &cli.file {
+        Some(path) => bruit_chaos::Plan::load(path, bruit_chaos::Mode::Simulation)?,
+        None => mesh::plan(seed.unwrap_or(1))?,
+    };
+    let seed = seed.or(plan.seed).unwrap_or(1);
+    single::run(&plan, seed, cli.seeds.is_traced(), cli.check.as_deref(), cli.out.as_deref())
+}

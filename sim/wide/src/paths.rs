@@ -1,0 +1,93 @@
+//! The rare paths that a run has reached. A sweep that never takes one of them says nothing about it.
+//!
+//! Nodes do not know that they are simulated, so a path is recognised by what the node logs there.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    io::{self, Write},
+    sync::Arc,
+};
+
+use anyhow::Result;
+use bruit_chaos::{Plan, Report};
+use bruit_simulate::command;
+use parking_lot::Mutex;
+use tracing::{Event, Level, Metadata, Subscriber, field::Field, subscriber::with_default};
+use tracing_subscriber::{
+    Layer, Registry,
+    layer::{Context, SubscriberExt},
+};
+
+/// Each path, and a part of the line that a node logs on it.
+const LOGGED: [(&str, &str); 16] = [
+    ("a failover begins", "is away: this node serves"),
+    ("a failover is handed on", "serves the messages of"),
+    ("an owner fetches what it has lost", "that this one has lost"),
+    ("a replica is released", "needs no copies here any more"),
+    ("a replica is refused for its disk", "it keeps copies only above"),
+    ("a drain goes on after a restart", "is still being drained"),
+    ("damage is noticed", "journal damaged"),
+    ("a write fails", "cannot write to the journal"),
+    ("a read fails", "cannot read back topic"),
+    ("a disk is full", "refused until there is room"),
+    ("messages become dead letters", "are dead letters now"),
+    ("history is replayed", "redelivering"),
+    ("a deletion comes by gossip", "was deleted in the mesh"),
+    ("an order comes by gossip", "a user told the mesh to"),
+    ("a node is taken for dead", "took this one for dead"),
+    ("a clone is noticed", "runs under this node's id"),
+];
+
+/// The faults that wait for the mesh, and may never strike; and the verb of each.
+const STRUCK: [(&str, &str); 3] = [
+    ("a disk is lost", " destroy "),
+    ("a backup is restored", " restore "),
+    ("a record is damaged", " damage "),
+];
+const SEVERAL_LOSSES: &str = "three disks are lost in one run";
+const DRAINED: &str = "a drain ends";
+
+pub(crate) type Paths = BTreeSet<&'static str>;
+
+pub(crate) fn all() -> Paths {
+    LOGGED.iter().chain(&STRUCK).map(|(path, _)| *path).chain([SEVERAL_LOSSES, DRAINED]).collect()
+}
+
+/// Simulate a plan on this thread, and note the paths that it reaches. With `trace`, print what the nodes log.
+pub(crate) fn simulate(plan: &Plan, seed: u64, trace: bool) -> Result<(Report, Paths)> {
+    let reached = Arc::new(Mutex::new(Paths::new()));
+    let listener = Registry::default().with(Listener { reached: Arc::clone(&reached), trace });
+    let report = with_default(listener, || command::run(plan, seed, None))?.report;
+
+    let mut reached = reached.lock().clone();
+    let count = |verb: &str| report.faults.iter().filter(|line| line.contains(verb)).count();
+    reached.extend(STRUCK.iter().filter(|(_, verb)| count(verb) > 0).map(|(path, _)| path));
+    reached.extend((count(" destroy ") >= 3).then_some(SEVERAL_LOSSES));
+    reached.extend(report.event_lines().contains("has handed over everything").then_some(DRAINED));
+    Ok((report, reached))
+}
+
+struct Listener {
+    reached: Arc<Mutex<Paths>>,
+    trace: bool,
+}
+
+impl<S: Subscriber> Layer<S> for Listener {
+    fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
+        let level = if self.trace { Level::DEBUG } else { Level::INFO };
+        metadata.is_event() && *metadata.level() <= level && metadata.target().starts_with("bruit")
+    }
+
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut line = String::new();
+        event.record(&mut |_: &Field, value: &dyn fmt::Debug| line += &format!(" {value:?}"));
+        self.reached
+            .lock()
+            .extend(LOGGED.iter().filter(|(_, words)| line.contains(words)).map(|(path, _)| path));
+        if self.trace {
+            // A reader that has seen enough is no reason to stop the run.
+            let _ = writeln!(io::stdout(), "{}{line}", command::whereabouts());
+        }
+    }
+}

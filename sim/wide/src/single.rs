@@ -1,0 +1,61 @@
+//! Runs one plan, and shrinks its failure to a plan file and a page.
+
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
+};
+
+use anyhow::{Context, Result};
+use bruit_chaos::{Plan, Report};
+use bruit_simulate::command::{self, Effort};
+
+use crate::paths;
+
+/// Return whether the run has passed.
+pub(crate) fn run(
+    plan: &Plan,
+    seed: u64,
+    trace: bool,
+    check: Option<&str>,
+    out: Option<&Path>,
+) -> Result<bool> {
+    let (mut report, _) = paths::simulate(plan, seed, trace)?;
+    let has_passed = report.findings.is_empty();
+    let Some(folder) = out.filter(|_| !has_passed) else {
+        writeln!(io::stdout(), "{}{}", report.to_text(), if has_passed { "passed" } else { "failed" })?;
+        return Ok(has_passed);
+    };
+
+    if let Some(check) = check {
+        put_first(&mut report, check)?;
+    }
+    let smallest = command::shrink(plan, &report, Effort::Thorough, &|plan| command::run(plan, seed, None));
+    let shown = smallest.outcome.as_ref().map_or(&report, |outcome| &outcome.report);
+    writeln!(io::stdout(), "{}\n{smallest}", shown.to_text())?;
+
+    let name = folder.join(format!("wide-{seed}-{}", report.failed[0]));
+    let [file, page] = ["failed.toml", "html"].map(|ending| name.with_extension(ending));
+    let save = || {
+        fs::create_dir_all(folder)?;
+        fs::write(&file, smallest.plan.to_toml(seed))?;
+        fs::write(&page, shown.to_file(&page))
+    };
+    save().with_context(|| format!("cannot write to {}", folder.display()))?;
+    let (file, page) = (file.display(), page.display());
+    writeln!(
+        io::stdout(),
+        "page: {page}\nagain: bruit simulate {file}\non real nodes: bruit dev --chaos {file} --once"
+    )?;
+    Ok(false)
+}
+
+/// Shrinking preserves the first failure of a report.
+fn put_first(report: &mut Report, check: &str) -> Result<()> {
+    let index = report.failed.iter().position(|failed| *failed == check);
+    let index =
+        index.with_context(|| format!("this run fails {}, but not {check}", report.failed.join(", ")))?;
+    report.failed.swap(0, index);
+    report.findings.swap(0, index);
+    Ok(())
+}

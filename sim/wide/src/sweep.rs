@@ -1,0 +1,127 @@
+//! Runs many seeds, and sums up which checks fail and which paths are reached.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Write},
+};
+
+use anyhow::Result;
+use bruit_sweep::Seeds;
+
+use crate::{
+    mesh,
+    paths::{self, Paths},
+};
+
+/// A smaller sweep may miss a path by chance.
+const SEEDS_FOR_ALL_PATHS: u64 = 200;
+/// How many of a check's seeds the summary names.
+const NAMED: usize = 6;
+
+/// What is kept of one run.
+struct Run {
+    seed: u64,
+    /// Each check that has failed, and its finding.
+    findings: Vec<(&'static str, String)>,
+    paths: Paths,
+    acknowledged: u64,
+}
+
+#[derive(Default)]
+struct Tally {
+    runs: u64,
+    failed: u64,
+    acknowledged: u64,
+    seeds_by_check: BTreeMap<&'static str, BTreeSet<u64>>,
+    runs_by_path: BTreeMap<&'static str, u64>,
+}
+
+/// Return whether every run has passed, and every path was reached.
+pub(crate) fn run(seeds: &Seeds, count: u64) -> Result<bool> {
+    let mut tally = Tally::default();
+    seeds.each(count, simulate, |run| {
+        for (_, finding) in &run.findings {
+            writeln!(io::stdout(), "seed {}: {}", run.seed, finding.replace('\n', " "))?;
+        }
+        tally.add(&run);
+        Ok(())
+    })?;
+    write!(io::stdout(), "{}", tally.summary())?;
+    Ok(tally.is_good())
+}
+
+fn simulate(seed: u64) -> Run {
+    match mesh::plan(seed).and_then(|plan| paths::simulate(&plan, seed, false)) {
+        Ok((report, paths)) => {
+            let findings = report.failed.into_iter().zip(report.findings).collect();
+            Run { seed, findings, paths, acknowledged: report.published }
+        }
+        Err(error) => {
+            Run { seed, findings: vec![("run", format!("{error:#}"))], paths: Paths::new(), acknowledged: 0 }
+        }
+    }
+}
+
+impl Tally {
+    fn add(&mut self, run: &Run) {
+        self.runs += 1;
+        self.failed += u64::from(!run.findings.is_empty());
+        self.acknowledged += run.acknowledged;
+        for (check, _) in &run.findings {
+            self.seeds_by_check.entry(check).or_default().insert(run.seed);
+        }
+        for path in &run.paths {
+            *self.runs_by_path.entry(path).or_default() += 1;
+        }
+    }
+
+    /// The paths that this many seeds should have reached, and did not.
+    fn missed(&self) -> Vec<&'static str> {
+        let expected = if self.runs >= SEEDS_FOR_ALL_PATHS { paths::all() } else { Paths::new() };
+        expected.into_iter().filter(|path| !self.runs_by_path.contains_key(path)).collect()
+    }
+
+    fn is_good(&self) -> bool {
+        self.failed == 0 && self.missed().is_empty()
+    }
+
+    fn summary(&self) -> String {
+        let mut text = "\n RUNS  PATH\n".to_owned();
+        for path in paths::all() {
+            text += &format!("{:5}  {path}\n", self.runs_by_path.get(path).unwrap_or(&0));
+        }
+        if self.failed > 0 {
+            text += "\n RUNS  FAILED CHECK    SEEDS\n";
+            for (check, seeds) in &self.seeds_by_check {
+                let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
+                text += &format!("{:5}  {check:15} {first}\n", seeds.len());
+            }
+            text += "shrink one: cargo run -p bruit-wide -- --seed SEED --check CHECK --out FOLDER\n";
+        }
+        text.extend(
+            self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
+        );
+        let Self { runs, failed, acknowledged, .. } = self;
+        text + &format!("\n{} passed, {failed} failed; {acknowledged} messages acknowledged\n", runs - failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_sweep_fails_if_no_seed_reaches_a_path() {
+        let mut others = paths::all();
+        let last = others.pop_last().unwrap();
+        let run =
+            |paths: &Paths| Run { seed: 1, findings: Vec::new(), paths: paths.clone(), acknowledged: 1 };
+        let mut tally = Tally::default();
+        (1..SEEDS_FOR_ALL_PATHS).for_each(|_| tally.add(&run(&others)));
+        assert!(tally.is_good());
+        tally.add(&run(&others));
+        assert!(!tally.is_good() && tally.summary().contains(&format!("reached this path: {last}")));
+        tally.add(&run(&[last].into()));
+        assert!(tally.is_good());
+    }
+}
