@@ -96,6 +96,13 @@ fn has_retired(view: &View, seen: &BTreeSet<NodeId>, node: NodeId) -> bool {
     })
 }
 
+/// How long to wait before serving an absent owner. One that `is_gone` for certain needs no waiting, unless its messages last
+/// came from a server that is still there. That server restarts its streams whenever it gains or loses an owner. If this
+/// node took over in each such gap, it would have to yield again, and restart its own streams, without end.
+const fn takeover_delay(is_gone: bool, has_live_server: bool) -> Duration {
+    if is_gone && !has_live_server { Duration::ZERO } else { FAILOVER_DELAY }
+}
+
 /// Have a map name these nodes, each with the time since which it does.
 fn keep_since(since: &mut BTreeMap<NodeId, Instant>, nodes: BTreeSet<NodeId>, now: Instant) {
     since.retain(|node, _| nodes.contains(node));
@@ -152,9 +159,10 @@ impl Replication {
             }
         }
         let is_due = |(owner, since): &(&NodeId, &Instant)| {
-            has_retired(view, &failover.seen, **owner)
-                || failover.probed.get(owner) == Some(&true)
-                || now - **since >= FAILOVER_DELAY
+            let is_gone =
+                has_retired(view, &failover.seen, **owner) || failover.probed.get(owner) == Some(&true);
+            let server = state.last_sender.get(owner).and_then(|server| view.member(*server));
+            now - **since >= takeover_delay(is_gone, server.is_some_and(|server| server.is_live()))
         };
         let due = failover.away.iter().filter(is_due).map(|(owner, _)| *owner);
         due.filter(|owner| !failover.served.contains_key(owner)).collect()
@@ -292,6 +300,13 @@ mod tests {
         assert_eq!((failover.silent[&owner], failover.away[&owner]), (began, later));
         failover.heard_of(&[owner]);
         assert!(failover.silent.is_empty() && failover.away.is_empty());
+    }
+
+    #[test]
+    fn a_gap_in_the_stream_of_a_live_server_is_no_reason_to_take_over_a_retired_owner() {
+        assert_eq!(takeover_delay(true, false), Duration::ZERO);
+        assert_eq!(takeover_delay(true, true), FAILOVER_DELAY);
+        assert_eq!(takeover_delay(false, false), FAILOVER_DELAY);
     }
 
     #[test]
