@@ -109,9 +109,15 @@ class Simulate(Case):
         self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='lost']/skipped"))
 
     def test_an_audit_finds_on_the_disks_what_clients_do_not_see(self):
-        faults = ["0s kill billing for 58s"]
-        self.assertEqual(self.report(plan("60s", *faults, more="audit = true"))["failed"], [])
-        report = self.report(plan("60s", *faults, "5s damage b1", more="audit = true"), code=5)
+        def audited(*faults):
+            text = plan("70s", "0s kill billing for 68s", *faults, more="audit = true")
+            return text.replace('"24/s"', '"5/s", size = 400')
+
+        self.assertEqual(self.report(audited())["failed"], [])
+        # A plan with this name is not shrunk.
+        (self.dir / "plan.failed.toml").write_text(audited("20s damage b1"))
+        self.call(BRUIT, "simulate", "plan.failed.toml", "--report=run.json", code=5)
+        report = json.loads(self.read("run.json"))
         self.assertEqual((report["failed"], report["lost"]), (["damage"], 0))
         self.assertRegex(report["findings"][0], "is damaged on b1, and intact only on .* and 0 at risk")
 

@@ -81,12 +81,13 @@ impl Disks for Inspection {
         let is_listed = |number: &&Number| {
             self.share(node, topic, **number).is_some_and(|share| share.present.contains(number.sequence))
         };
-        let mut listed = self.numbers(body).iter().filter(is_listed).peekable();
         let segments = &self.nodes[node].segments;
-        match listed.peek().copied() {
-            None => Copy::Absent,
-            Some(_) if listed.any(|number| segments.has(body, *number)) => Copy::Intact,
-            Some(_) => Copy::Damaged,
+        if self.numbers(body).iter().filter(is_listed).any(|number| segments.has(body, *number)) {
+            Copy::Intact
+        } else if segments.has_damaged(body) {
+            Copy::Damaged
+        } else {
+            Copy::Absent
         }
     }
 

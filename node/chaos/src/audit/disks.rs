@@ -46,7 +46,7 @@ pub trait Disks {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Copy {
     Absent,
-    /// The journal lists it, but its record cannot be read.
+    /// Its record cannot be read any more.
     Damaged,
     Intact,
 }

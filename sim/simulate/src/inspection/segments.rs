@@ -32,6 +32,8 @@ struct Segment {
     end: usize,
     checksum: u32,
     messages: BTreeSet<(u64, Number)>,
+    /// The bodies that it had before it was found damaged.
+    damaged: BTreeSet<u64>,
 }
 
 impl Segments {
@@ -54,6 +56,10 @@ impl Segments {
         }
     }
 
+    pub(super) fn has_damaged(&self, body: u64) -> bool {
+        self.0.values().any(|segment| segment.damaged.contains(&body))
+    }
+
     pub(super) fn has(&self, body: u64, number: Number) -> bool {
         self.0.values().rev().any(|segment| segment.messages.contains(&(body, number)))
     }
@@ -62,13 +68,14 @@ impl Segments {
 impl Segment {
     fn read(&mut self, bytes: &[u8], own: u64, numbers: &mut BTreeMap<u64, Vec<Number>>) {
         // Damage, a power cut or a restore may have changed what was read before.
-        if bytes.get(..self.end).map(crc32c::crc32c) != Some(self.checksum) {
-            *self = Self::default();
-        }
+        let has_changed = bytes.get(..self.end).map(crc32c::crc32c) != Some(self.checksum);
+        let before = if has_changed { std::mem::take(self) } else { Self::default() };
         let Front::Segment(header) = SegmentHeader::parse(bytes) else { return };
 
         let mut walk = Walk::new(bytes, header.stamp, self.end.max(FIRST_RECORD as usize));
+        let mut has_damage = false;
         for found in walk.by_ref() {
+            has_damage |= matches!(found, Found::Damage { .. });
             let Found::Record { record: Record::Messages { topic, span, frames, .. }, .. } = found else {
                 continue;
             };
@@ -82,6 +89,11 @@ impl Segment {
                     known.push(number);
                 }
             }
+        }
+
+        if has_damage {
+            let gone = before.messages.difference(&self.messages).map(|(body, _)| *body);
+            self.damaged.extend(gone.chain(before.damaged));
         }
 
         let end = walk.offset().min(bytes.len());
