@@ -152,7 +152,7 @@ pub(crate) fn obstacle(plan: &Plan, queue: &str) -> Option<Reason> {
         "max-depth" => policy.value.ends_with("drop"),
         _ => false,
     });
-    dropping.map(|policy| Reason::Policy(policy.key.clone()))
+    dropping.map(|policy| Reason::Policy(policy.key))
 }
 
 /// Whether a channel drops the messages that its consumers keep failing at. Each of those was delivered.

@@ -55,13 +55,7 @@ pub fn shrink(
     run: &dyn Fn(&Plan) -> Result<Outcome>,
 ) -> Smallest {
     let faults = plan.schedule(failure.seed);
-    let smallest = Smallest {
-        plan: plan.clone(),
-        outcome: None,
-        of: faults.len(),
-        faults: faults.clone(),
-        gave_up: false,
-    };
+    let smallest = Smallest { plan: plan.clone(), outcome: None, of: faults.len(), faults, gave_up: false };
     let mut search = Search { smallest, failure, run, effort, runs: 0, spent: 0 };
     search.end_when_noticed();
     let length = search.smallest.plan.length;
