@@ -119,8 +119,8 @@ class Conduct(Chaos):
         self.catches("by-id", plan)
 
     def test_a_consumer_that_stays_with_a_dead_host_is_named(self):
-        # Between two orders it has no FIN to send, which would be answered with a reset.
-        plan = orders("5s", "3s power-off n1 for 1s", more='settle = "1s"').replace('"50/s"', '"1/2s"')
+        # It is busy, and its last FINs must not earn it a reset.
+        plan = orders("5s", "3s power-off n1 for 1s", more='settle = "1s"')
         self.catches("no-timeout", plan, heartbeat=0)
 
     def test_a_consumer_that_never_comes_back_is_named(self):

@@ -18,7 +18,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     select,
     task::yield_now,
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use crate::{
@@ -32,6 +32,8 @@ use crate::{
 
 /// How long a `disconnect` waits for its moment.
 const CUT_WAIT: Duration = Duration::from_secs(1);
+/// For how long after a power cut a consumer's packets count as having arrived before it.
+const LAST_PACKETS: Duration = Duration::from_millis(250);
 /// How often one message of the run is sent in two pieces, and how long the second takes. Loopback never does that to
 /// a small frame, and real networks do.
 const SPLIT_INTERVAL_MS: u64 = 2000;
@@ -103,6 +105,12 @@ impl Passage {
         let now = self.board.clock();
         self.board.now.lock().clients.entry(self.number).and_modify(|it| it.manner.stranded = Some(now));
 
+        // The worst moment for a consumer is when the host has just received its last FINs. Without this, a busy one
+        // would nearly always be saved by a reset, and a quiet one would hang in production.
+        let is_consumer = self.client(|it| it.consumes.is_some());
+        let last_received = Instant::now() + if is_consumer { LAST_PACKETS } else { Duration::ZERO };
+        has_written &= !is_consumer;
+
         let mut lost = Vec::with_capacity(CHUNK);
         loop {
             let packet_arrives = async move {
@@ -117,7 +125,7 @@ impl Passage {
                 () = packet_arrives => return Err(io::ErrorKind::HostUnreachable.into()),
                 read = from.read_buf(&mut lost) => if read? == 0 { return Ok(()) },
             }
-            has_written = true;
+            has_written |= Instant::now() >= last_received;
         }
     }
 
