@@ -8,6 +8,10 @@
 use std::{
     io::Write,
     process::{Child, Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use crate::{binary, wait};
@@ -76,7 +80,11 @@ impl Running {
     /// When it does not end.
     #[must_use]
     pub fn end(self) -> Ended {
-        let ended = finish(self.child);
+        self.end_within(Limit::Whole)
+    }
+
+    fn end_within(self, limit: Limit) -> Ended {
+        let ended = finish(self.child, limit);
         self.feeder.join().expect("the feeder does not panic");
         ended
     }
@@ -91,6 +99,23 @@ pub fn run(command: Command, stdin: &[u8]) -> Ended {
     start(command, stdin).end()
 }
 
+/// Run a command that prints a line after each of its steps. On a busy machine the steps add up to any length, so the
+/// time limit applies to each by itself.
+///
+/// # Panics
+/// When it cannot be started, or a step does not end.
+#[must_use]
+pub fn run_in_steps(command: Command) -> Ended {
+    start(command, b"").end_within(Limit::EachStep)
+}
+
+/// What the time limit of a command applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    Whole,
+    EachStep,
+}
+
 fn start(mut command: Command, stdin: &[u8]) -> Running {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
@@ -102,14 +127,18 @@ fn start(mut command: Command, stdin: &[u8]) -> Running {
 }
 
 /// Wait for a child whose output is piped.
-fn finish(mut child: Child) -> Ended {
-    let (mut out, mut err) = (child.stdout.take(), child.stderr.take());
-    let stdout = std::thread::spawn(move || out.as_mut().map(read_all).unwrap_or_default());
-    let stderr = std::thread::spawn(move || err.as_mut().map(read_all).unwrap_or_default());
+fn finish(mut child: Child, limit: Limit) -> Ended {
+    let has_printed = Arc::new(AtomicBool::new(false));
+    let (out, err, printing) = (child.stdout.take(), child.stderr.take(), Arc::clone(&has_printed));
+    let stdout = std::thread::spawn(move || out.map(|out| read_all(out, &printing)).unwrap_or_default());
+    let stderr = std::thread::spawn(move || err.map(|err| read_all(err, &false.into())).unwrap_or_default());
     let mut status = None;
-    let started = wait::Stopwatch::start();
+    let mut started = wait::Stopwatch::start();
     while status.is_none() {
         status = child.try_wait().expect("the child can be waited for");
+        if limit == Limit::EachStep && has_printed.swap(false, Ordering::Relaxed) {
+            started = wait::Stopwatch::start();
+        }
         if started.elapsed() > 4 * wait::TIMEOUT {
             let _ = child.kill();
             let _ = child.wait();
@@ -125,8 +154,11 @@ fn finish(mut child: Child) -> Ended {
     }
 }
 
-fn read_all(pipe: &mut impl std::io::Read) -> String {
-    let mut bytes = Vec::new();
-    let _ = pipe.read_to_end(&mut bytes);
+fn read_all(mut pipe: impl std::io::Read, has_read: &AtomicBool) -> String {
+    let (mut bytes, mut piece) = (Vec::new(), [0; 16 * 1024]);
+    while let Ok(len @ 1..) = pipe.read(&mut piece) {
+        bytes.extend_from_slice(&piece[..len]);
+        has_read.store(true, Ordering::Relaxed);
+    }
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bruit_tests::{
-    Http, Mesh, Node, Options, Reply, binary, command::run, libraries, mesh::secret_file, tree, wait,
+    Http, Mesh, Node, Options, Reply, binary, command::run_in_steps, libraries, mesh::secret_file, tree, wait,
 };
 
 fn ask(node: &Node, method: &str, target: &str, headers: &str) -> Reply {
@@ -180,7 +180,7 @@ fn browse(part: &str, nodes: &[&Node]) {
     let mut browser = program("browser.mjs");
     browser.args([part, &nodes.last().map(|node| node.pid().to_string()).unwrap_or_default()]);
     browser.args(nodes.iter().map(|node| node.http_address().to_string()));
-    let ended = run(browser, b"");
+    let ended = run_in_steps(browser);
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
 }
 
@@ -213,7 +213,7 @@ fn a_new_user_breaks_a_consumer_and_mends_it_on_the_page() {
     let address = told.split(' ').nth(1).expect("an address");
     let mut browser = program("begins.mjs");
     browser.arg(address);
-    let ended = run(browser, b"");
+    let ended = run_in_steps(browser);
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
 }
 

@@ -5,7 +5,17 @@ use std::process::Command;
 use bruit_tests::{binary, libraries, tree};
 
 fn python(args: &[&str]) {
-    let mut command = Command::new("python3");
+    run(Command::new("python3"), args);
+}
+
+/// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests.
+fn simulations(args: &[&str]) {
+    let mut command = Command::new("nice");
+    command.args(["-n", "10", "python3"]);
+    run(command, args);
+}
+
+fn run(mut command: Command, args: &[&str]) {
     command
         .arg("-B")
         .args(args)
@@ -63,12 +73,12 @@ fn chaos_raises_no_false_alarm() {
 
 #[test]
 fn plans_are_exported_simulated_and_shrunk() {
-    python(&["simulate.py"]);
+    simulations(&["simulate.py"]);
 }
 
 #[test]
 fn each_fault_has_its_effect_in_a_simulation() {
-    python(&["faults.py", "Operators", "Hosts", "Waiting"]);
+    simulations(&["faults.py", "Operators", "Hosts", "Waiting"]);
 }
 
 #[test]

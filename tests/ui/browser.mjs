@@ -108,6 +108,7 @@ await step('looks', 'every screen is sound in both themes and on a phone', async
     await page.setViewportSize({ width: 390, height: 844 })
     const wide = await page.evaluate(() => document.documentElement.scrollWidth)
     assert.ok(wide <= 390, `${place} is ${wide} pixels wide on a phone`)
+    console.log(`${place} is sound`)
   }
   // On a busy machine, any of the screens above may be in this state.
   await page.setViewportSize({ width: 1280, height: 720 })

@@ -5,7 +5,7 @@ import re
 import unittest
 from pathlib import Path
 
-from harness import BRUIT, TIMEOUT, Case
+from harness import BRUIT, WORK_TIMEOUT, Case
 
 # Each node gets 10 messages a second.
 LOAD = """topics.orders.channels = ["billing"]
@@ -47,7 +47,7 @@ class Plans(Case):
         lines = [f'length = "{length}"', f"faults = {json.dumps(faults)}", *more, LOAD]
         (self.dir / "plan.toml").write_text("\n".join(lines))
         process = self.start(BRUIT, *self.COMMAND, f"--seed={seed}", "--report=run.json")
-        self.assertIn(process.wait(TIMEOUT), code if code == ANY else [code], process.log())
+        self.assertIn(process.wait(WORK_TIMEOUT), code if code == ANY else [code], process.log())
         return Run(process.log(), json.loads((self.dir / "run.json").read_text()))
 
 

@@ -19,6 +19,8 @@ LIBRARIES = Path(os.environ.get("LIBRARIES", ROOT / "target/clients"))
 # A node would take the tests' variables for settings, and nothing here goes through a proxy.
 ENV = {name: value for name, value in os.environ.items() if not re.match("BRUIT_|.*_proxy$", name, re.I)}
 TIMEOUT = 90
+# A simulation takes as long as a busy machine makes it. Like the limit above, this only turns a hang into a failure.
+WORK_TIMEOUT = 600
 
 
 def until(what, condition):
@@ -92,7 +94,7 @@ class Case(unittest.TestCase):
     def call(self, *words, code=0, **env):
         """Run a program to its end, and return its output."""
         process = self.start(*words, **env)
-        self.assertEqual(process.wait(TIMEOUT), code, f"{words}:\n{process.log()}")
+        self.assertEqual(process.wait(WORK_TIMEOUT), code, f"{words}:\n{process.log()}")
         return process.log()
 
     def sh(self, script, on=()):
