@@ -44,7 +44,9 @@ mod notes;
 mod orders;
 mod policies;
 mod registrants;
+mod removals;
 mod save;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -59,7 +61,9 @@ use notes::Notes;
 pub(crate) use policies::Policies;
 pub use policies::{POLICY_MAX, Policy};
 use registrants::Registrants;
+pub use removals::Removal;
 pub use save::saved_notes;
+pub use storage::Storage;
 
 /// How long a deleted name is remembered. A node that was away for longer may bring it back.
 const TOMBSTONE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -110,6 +114,10 @@ pub struct Catalogue {
     policies: Arc<Policies>,
     /// By node: of whose messages it has copies.
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
+    /// By node: a generation, and what the node has said about its disk in that one.
+    storages: BTreeMap<NodeId, (u64, Storage)>,
+    /// Each with when it was heard of, oldest first.
+    removals: VecDeque<(Duration, Removal)>,
     outbox: Outbox,
     commands: VecDeque<Command>,
     changed: u64,
@@ -140,6 +148,8 @@ impl Catalogue {
             notes: Notes::default(),
             policies: Arc::default(),
             failovers: BTreeMap::new(),
+            storages: BTreeMap::new(),
+            removals: VecDeque::new(),
             outbox: Outbox::default(),
             commands: VecDeque::new(),
             changed: 1,
@@ -330,6 +340,7 @@ impl Catalogue {
         members.sort_unstable_by_key(|member| member.peer.id);
         members.dedup_by_key(|member| member.peer.id);
         let failover_nodes = self.failover_nodes(&members);
+        let storages = self.storages_of(&members);
         let mut registrants = Vec::new();
         let with_held = members.into_iter().map(|mut member| {
             let fact = self.facts.get(&member.peer.id);
@@ -348,7 +359,7 @@ impl Catalogue {
         let names = self.names.snapshot();
         let hidden = Arc::clone(&self.hidden);
         let view = View::new(self.me, members, registrants, names, hidden, failover_nodes);
-        Arc::new(view.with_policies(&self.policies))
+        Arc::new(view.with_notes(&self.policies, storages))
     }
 
     /// Return a number that rises with every change that a view shows, changes of members aside.

@@ -150,7 +150,7 @@ pub(crate) fn take_member(rest: &mut &[u8]) -> Option<Member<Peer>> {
 }
 
 /// No node starts this often. Higher claims are refused, because no other node could outrank them.
-const GENERATION_MAX: u64 = 1 << 48;
+pub(crate) const GENERATION_MAX: u64 = 1 << 48;
 const IPV6: u8 = 1;
 /// The mesh port follows the gossip port, as by default.
 const NEXT_PORT: u8 = 2;

@@ -6,7 +6,7 @@ use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, Peer};
+use crate::{NodeId, Peer, Storage};
 
 /// Both clocks, as the shell has just read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +128,15 @@ pub enum Input<'a> {
         /// What was sealed.
         bytes: &'a [u8],
     },
+    /// A datagram with a good seal was dropped, because its sender has sealed others in a later life.
+    Outlived {
+        /// The address it came from.
+        from: SocketAddr,
+        /// The node that sealed it.
+        sender: NodeId,
+        /// The generation in the seals of that later life.
+        sealed: u64,
+    },
     /// The time given by [`Mesh::next_timeout`](crate::Mesh::next_timeout) has come. Harmless when early.
     Timeout,
     /// Say hello to whatever node is at this address.
@@ -141,6 +150,8 @@ pub enum Input<'a> {
     Local(LocalChange),
     /// What the node says about itself has changed.
     About(About),
+    /// What the node says about its disk.
+    Storage(Storage),
     /// A classic nsqd has registered here. Every node shows it until [`Deregister`](Self::Deregister), or until
     /// this node is gone.
     Register {

@@ -119,6 +119,9 @@ pub enum IdentityError {
 }
 
 impl Identity {
+    /// The name of the file in the data directory.
+    pub const FILE: &str = "node";
+
     /// The last generation that the first release can read in a seal.
     pub const SHORT_LAST: u64 = (1 << 28) - 1;
 

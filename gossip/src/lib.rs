@@ -45,7 +45,7 @@ mod view;
 
 pub use catalogue::{
     Catalogue, CatalogueStats, FAILOVER_OWNERS_MAX, Heard, Merged, NEWS_MAX, NewsKey, POLICY_MAX, Policy,
-    rank, saved_notes,
+    Removal, Storage, rank, saved_notes,
 };
 pub use digest::{Digest, Payload};
 pub use event::{
@@ -54,7 +54,7 @@ pub use event::{
 };
 pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
-pub use mesh::{ExchangeError, Mesh, Setup};
+pub use mesh::{ExchangeError, Mesh, Setup, answered_identity, ask_identity};
 pub use peer::Peer;
 pub use profile::Profile;
 pub use seal::{Opened, SEAL_OVERHEAD, SEALED_MAX, SealError, Sealer};

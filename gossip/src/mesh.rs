@@ -9,6 +9,7 @@
 mod down;
 mod exchange;
 mod join;
+mod lives;
 mod spread;
 mod suspect;
 mod swim;
@@ -25,10 +26,12 @@ use std::{
 use bytes::Bytes;
 pub use exchange::ExchangeError;
 use foca::{Foca, Incarnation, NoCustomBroadcast, State};
+pub use lives::{answered_identity, ask_identity};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    About, Event, Input, Member, MemberState, MeshStats, NodeId, Now, Output, Peer, Profile, View,
+    About, Event, Input, Member, MemberState, MeshStats, Name, NodeId, Now, Output, Peer, Profile, Removal,
+    View,
     broadcast::Broadcasts,
     catalogue::Catalogue,
     codec::PeerCodec,
@@ -83,6 +86,8 @@ pub struct Mesh {
     catalogue: Catalogue,
     news: Broadcasts<spread::NewsId>,
     bursts: spread::Allowance,
+    /// Limits the answers to datagrams of earlier lives, which anybody can replay.
+    corrections: spread::Allowance,
     /// Whether there is something that others should hear at once.
     eager: bool,
     summaries: spread::Summaries,
@@ -91,6 +96,8 @@ pub struct Mesh {
     joins: BTreeMap<SocketAddr, u32>,
     last_death: Duration,
     renewals: join::Renewals,
+    /// See [`Mesh::least_seal`].
+    least_seal: u64,
     left: bool,
     members_version: u64,
     rtts_shown: Duration,
@@ -164,12 +171,14 @@ impl Mesh {
             catalogue,
             news: Broadcasts::default(),
             bursts: spread::Allowance::default(),
+            corrections: spread::Allowance::default(),
             eager: false,
             summaries: spread::Summaries::default(),
             exchange: exchange::Exchanging::default(),
             joins: BTreeMap::new(),
             last_death: Duration::ZERO,
             renewals: join::Renewals::default(),
+            least_seal: 0,
             left: false,
             members_version: 0,
             rtts_shown: now.elapsed,
@@ -188,11 +197,13 @@ impl Mesh {
         self.notice_lateness(now);
         match input {
             Input::Datagram { from, sender, bytes } => self.datagram(now, from, sender, bytes),
+            Input::Outlived { from, sender, sealed } => self.outlived(now, from, sender, sealed),
             Input::Timeout => self.timeouts(now),
             Input::Join { address } => self.join(now, address),
             Input::Leave => self.leave(now),
             Input::Local(change) => self.catalogue.local(now, &change),
             Input::About(about) => self.catalogue.set_about(about),
+            Input::Storage(storage) => self.announce_storage(now, storage),
             Input::Register { id, about } => self.catalogue.register(id, about),
             Input::Registered { id, name, held } => self.catalogue.registered(now, id, &name, held),
             Input::Deregister(id) => self.catalogue.deregister(id),
@@ -248,6 +259,30 @@ impl Mesh {
     #[must_use]
     pub fn has_left(&self, peer: &Peer) -> bool {
         self.roster.exactly(peer).is_some_and(|entry| entry.left) || self.catalogue.is_gone_for_good(peer)
+    }
+
+    /// Whether a node that is no member has retired, or was forgotten at a user's request.
+    #[must_use]
+    pub fn was_written_off(&self, node: NodeId) -> bool {
+        self.catalogue.was_written_off(node)
+    }
+
+    /// Return when a name was last made, in milliseconds since 1970; 0 if nobody remembers.
+    #[must_use]
+    pub fn made_ms(&self, name: &Name) -> u64 {
+        self.catalogue.made_at(name).ms()
+    }
+
+    /// Return when a name, or its topic, was last deleted; 0 if nobody remembers.
+    #[must_use]
+    pub fn deleted_ms(&self, name: &Name) -> u64 {
+        self.catalogue.deleted_at(name).ms()
+    }
+
+    /// Return the deletions and orders to empty that this node has heard of since `elapsed`: see [`Now::elapsed`].
+    #[must_use]
+    pub fn removals_since(&self, elapsed: Duration) -> Vec<Removal> {
+        self.catalogue.removals_since(elapsed)
     }
 
     /// All other nodes, apart from those that are gone for good.
@@ -325,6 +360,10 @@ impl Mesh {
         let forgotten: Vec<Peer> = self.roster.iter().filter(old).map(|entry| entry.peer).collect();
         for peer in forgotten {
             self.forget(&peer);
+            if self.roster.best(peer.id).is_none() && peer.id != self.me.id {
+                // Every node does this at about the same time, so none has to be told.
+                self.catalogue.retract_storage(now, peer.id);
+            }
         }
     }
 

@@ -21,7 +21,7 @@ use foca::Incarnation;
 
 use crate::{
     NodeId, Peer,
-    codec::{put_peer, put_varint, take, take_byte, take_peer, take_slice, take_varint},
+    codec::{GENERATION_MAX, put_peer, put_varint, take, take_byte, take_peer, take_slice, take_varint},
     event::DATAGRAM_MAX,
 };
 
@@ -46,6 +46,9 @@ pub(crate) enum Datagram<'a> {
     Looked { nonce: u32, peer: Peer, incarnation: Incarnation },
     /// Some node believes that the receiver is dead.
     Revive(Peer),
+    /// The sender drops what `node` sends, because it remembers a later life: by its generation as a member, and by
+    /// the one in its seals.
+    Outlived { node: NodeId, generation: u64, sealed: u64 },
     /// A kind that only newer nodes know.
     Later,
 }
@@ -89,6 +92,11 @@ impl<'a> Datagram<'a> {
                 Self::Looked { nonce, incarnation, peer: take_peer(rest)? }
             }
             4 => Self::Revive(take_peer(rest)?),
+            5 => {
+                let node = NodeId::new(u64::from_le_bytes(take(rest)?));
+                let mut generation = || take_varint(rest).filter(|generation| *generation < GENERATION_MAX);
+                Self::Outlived { node, generation: generation()?, sealed: generation()? }
+            }
             _ => Self::Later,
         })
     }
@@ -119,6 +127,14 @@ pub(crate) fn looked(nonce: u32, peer: &Peer, incarnation: Incarnation) -> Bytes
 pub(crate) fn revive(peer: &Peer) -> Bytes {
     let mut out = vec![VERSION, 4];
     put_peer(&mut out, peer);
+    out.into()
+}
+
+pub(crate) fn outlived(node: NodeId, generation: u64, sealed: u64) -> Bytes {
+    let mut out = vec![VERSION, 5];
+    out.extend_from_slice(&node.bits().to_le_bytes());
+    put_varint(&mut out, generation);
+    put_varint(&mut out, sealed);
     out.into()
 }
 

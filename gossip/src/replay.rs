@@ -120,6 +120,14 @@ impl Taken {
         taken
     }
 
+    /// The generation in which `sender` has sealed datagrams, if it is later than that of `place`.
+    pub(crate) fn later_life(&self, sender: NodeId, place: Position) -> Option<u64> {
+        let sender = (sender, place.is_long());
+        let known = self.senders.get(&sender).map(|known| known.generation);
+        let known = known.or_else(|| self.forgotten.get(&sender).map(|known| known.last.generation));
+        known.filter(|generation| *generation > place.generation)
+    }
+
     fn rebuild_forgotten(&self, sender: SenderId) -> Option<Sender> {
         let Position { generation, salt, counter } = self.forgotten.get(&sender)?.last;
         let mut known = Sender::new(generation);

@@ -195,6 +195,26 @@ impl Sealer {
         }
     }
 
+    /// For a packet that was [`Replayed`](SealError::Replayed): its sender, and the generation of a later life in which
+    /// that has sealed others, if there is one.
+    #[must_use]
+    pub fn later_life(&self, packet: &[u8]) -> Option<(NodeId, u64)> {
+        let (Header { sender, place, .. }, _) = Header::parse(packet).ok()?;
+        Some((sender, self.taken.later_life(sender, place)?))
+    }
+
+    /// Seal in `generation` from now on, unless that is no later than the present one.
+    pub fn outlive(&mut self, generation: u64) {
+        let (next, generation) = (self.session.next, generation.min(GENERATION_LAST));
+        if generation > next.generation {
+            self.session = Session::new(&self.used, self.me, generation, next.salt);
+            // An existing short session goes on: its counters must not be used again.
+            if self.short.is_none() {
+                self.short = self.session.too_long_for_the_first(&self.used, self.me);
+            }
+        }
+    }
+
     /// Note whether the node at `from` reads long generations. It may have been replaced by another release.
     fn note_release(&mut self, from: SocketAddr, place: Position) {
         if self.short.is_none() {
@@ -236,13 +256,7 @@ impl Sealer {
         if mine || place.generation < next.generation {
             return SealError::Reflected;
         }
-        if place.generation > next.generation {
-            self.session = Session::new(&self.used, self.me, place.generation, next.salt);
-            // An existing short session goes on: its counters must not be used again.
-            if self.short.is_none() {
-                self.short = self.session.too_long_for_the_first(&self.used, self.me);
-            }
-        }
+        self.outlive(place.generation);
         SealError::SameNode
     }
 }

@@ -32,6 +32,11 @@ impl Stamp {
         Self::at(wall_ms.saturating_add(AHEAD_MAX_MS))
     }
 
+    /// Return the milliseconds since 1970.
+    pub(crate) const fn ms(self) -> u64 {
+        self.0 >> COUNTER_BITS
+    }
+
     pub(crate) const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }

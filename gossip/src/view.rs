@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     About, Name, NodeId, Peer,
-    catalogue::{FailoverNodes, Hide, Policies, Policy},
+    catalogue::{FailoverNodes, Hide, Policies, Policy, Storage},
     fact::{Items, holds},
     names::{Handle, Mark, Table},
     stamp::Stamp,
@@ -95,6 +95,7 @@ pub struct View {
     hidden: Arc<Hidden>,
     policies: Arc<Policies>,
     failover_nodes: FailoverNodes,
+    storages: BTreeMap<NodeId, Storage>,
 }
 
 impl View {
@@ -111,6 +112,7 @@ impl View {
             hidden: Arc::default(),
             policies: Arc::default(),
             failover_nodes: FailoverNodes::new(),
+            storages: BTreeMap::new(),
         }
     }
 
@@ -144,12 +146,24 @@ impl View {
                 !own.any(|endpoint| known.contains(&endpoint))
             });
         }
-        let policies = Arc::default();
-        Self { me, members, held, missed, registrants, names, hidden, failover_nodes, policies }
+        let (policies, storages) = Default::default();
+        Self { me, members, held, missed, registrants, names, hidden, failover_nodes, policies, storages }
     }
 
-    pub(crate) fn with_policies(self, policies: &Arc<Policies>) -> Self {
-        Self { policies: Arc::clone(policies), ..self }
+    pub(crate) fn with_notes(self, policies: &Arc<Policies>, storages: BTreeMap<NodeId, Storage>) -> Self {
+        Self { policies: Arc::clone(policies), storages, ..self }
+    }
+
+    /// Return what a member says about its disk. `None` until that has arrived, and for earlier releases.
+    #[must_use]
+    pub fn storage(&self, id: NodeId) -> Option<Storage> {
+        self.storages.get(&id).copied()
+    }
+
+    /// Whether a node delivers its own messages: it is live, and its disk works.
+    #[must_use]
+    pub fn serves_itself(&self, id: NodeId) -> bool {
+        self.member(id).is_some_and(Member::is_live) && !self.storage(id).is_some_and(|disk| disk.has_failed)
     }
 
     /// Return the policies that hold in the whole mesh, by pattern and key.
@@ -300,6 +314,11 @@ impl View {
         self.failover_nodes.get(&owner).into_iter().flatten().filter_map(|(node, _)| self.member(*node))
     }
 
+    /// Return each owner together with each of its [orphaned replicas](Self::orphaned_replicas).
+    pub fn all_orphaned_replicas(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+        self.failover_nodes.iter().flat_map(|(owner, nodes)| nodes.iter().map(|(node, _)| (*owner, *node)))
+    }
+
     /// Return those of them that serve messages of the node while it is away. The preferred one comes first.
     pub fn failover_nodes(&self, owner: NodeId) -> impl Iterator<Item = &Member> {
         let nodes = self.failover_nodes.get(&owner).into_iter().flatten().filter(|(_, serves)| *serves);
@@ -310,7 +329,6 @@ impl View {
     pub fn failed_over(&self, topic: &str) -> impl Iterator<Item = NodeId> {
         // Nobody keeps copies of ephemeral topics.
         let is_kept = !topic.ends_with("#ephemeral") && !self.was_deleted(topic);
-        let is_away = |owner: &NodeId| self.member(*owner).is_none_or(|member| !member.is_live());
         let owners = self.failover_nodes.keys().copied().filter(move |_| is_kept);
         // The owner may have died before this node heard of the topic. Whoever serves it holds a topic of that name.
         let handle = self.names.find(topic, None);
@@ -319,7 +337,8 @@ impl View {
             held.zip(handle).is_some_and(|(held, handle)| holds(held, handle))
         };
         owners.filter(move |owner| {
-            is_away(owner) && (self.missed(*owner, topic) || self.failover_nodes(*owner).any(has_topic))
+            !self.serves_itself(*owner)
+                && (self.missed(*owner, topic) || self.failover_nodes(*owner).any(has_topic))
         })
     }
 

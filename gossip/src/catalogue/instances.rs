@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bruit_wire::{ChannelName, TopicName};
 
-use super::{Catalogue, DOOMED_MAX, RECOVERED_BY};
+use super::{Catalogue, DOOMED_MAX, RECOVERED_BY, Removal};
 use crate::{
     Command, LocalChange, LocalWhat, Name, Now,
     names::{Handle, Mark},
@@ -124,8 +124,16 @@ impl Catalogue {
 
     /// Merge a mark into a name and update the instances here. Return whether the mark was new.
     pub(super) fn mark(&mut self, now: Now, handle: Handle, name: &Name, mark: Mark) -> bool {
+        let deleted_before = self.deleted_at(name);
         let is_news = self.names.apply(handle, mark);
         if is_news {
+            let deleted = self.deleted_at(name);
+            if deleted > deleted_before {
+                self.note_removal(
+                    now,
+                    Removal { name: name.clone(), until_ms: deleted.ms(), is_deletion: true },
+                );
+            }
             self.clock.observe(mark.latest());
             self.names_changed();
             self.end_orders(name);
@@ -190,10 +198,15 @@ impl Catalogue {
     }
 
     /// When the name, or its topic, was last deleted.
-    pub(super) fn deleted_at(&self, name: &Name) -> Stamp {
+    pub(crate) fn deleted_at(&self, name: &Name) -> Stamp {
         let topic = self.names.mark_of(name.topic.as_str(), None).gone;
         let channel = name.channel.as_ref().map(ChannelName::as_str);
         topic.max(self.names.mark_of(name.topic.as_str(), channel).gone)
+    }
+
+    /// When the name was last made.
+    pub(crate) fn made_at(&self, name: &Name) -> Stamp {
+        self.names.mark_of(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str)).made
     }
 
     fn is_doomed(&self, name: &Name) -> bool {

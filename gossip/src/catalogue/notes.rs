@@ -13,8 +13,8 @@
 //! note is about. These values are taken, or reserved for what is planned:
 //!
 //! ```text
-//! 1   more about a node or a registrant than `About` has room for: its id. The value begins with the generation
-//!     that it applies to, so that it means nothing once the node runs an older version again.
+//! 1   more about a node than `About` has room for: see `storage`. The value begins with the generation that it
+//!     applies to, so that it means nothing once the node runs an older version again.
 //! 2   an order for a name: see `orders`
 //! 3   a policy: see `policies`
 //! 4   a node that will not come back: see `orders`
@@ -183,6 +183,7 @@ impl Catalogue {
         }
         self.note_policy(&note);
         self.note_failover(&note);
+        self.note_storage(&note);
         Some(())
     }
 
@@ -196,7 +197,7 @@ impl Catalogue {
         if is_forgotten || self.is_void(&note) || self.keep_note(bytes).is_none() {
             return Heard::Known;
         }
-        self.obey(&note);
+        self.obey(now, &note);
         Heard::News(super::NewsKey::of_note(note.key))
     }
 

@@ -13,7 +13,7 @@
 use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 
-use super::{Catalogue, NewsKey, notes::Note, policies::POLICY};
+use super::{Catalogue, NewsKey, Removal, notes::Note, policies::POLICY};
 use crate::{Command, Name, NodeId, Now, Order, Peer, stamp::Stamp};
 
 const NAME: u8 = 2;
@@ -39,7 +39,14 @@ impl Catalogue {
         let key = key(kind, name);
         let bytes = Note { stamp: self.clock.next(now), key: &key, value: &value }.to_bytes();
         self.keep_note(&bytes)?;
+        self.note_order(now, name, order);
         Some((NewsKey::of_note(&key), bytes.into()))
+    }
+
+    fn note_order(&mut self, now: Now, name: &Name, order: Order) {
+        if let Order::Empty { until_ms } = order {
+            self.note_removal(now, Removal { name: name.clone(), until_ms, is_deletion: false });
+        }
     }
 
     /// Write down that a node will not come back with this generation or an earlier one. Return the note to broadcast.
@@ -58,9 +65,15 @@ impl Catalogue {
         generation.is_some_and(|generation| peer.generation <= generation)
     }
 
+    /// Whether users have said that some life of a node will not come back.
+    pub(crate) fn was_written_off(&self, node: NodeId) -> bool {
+        self.notes.get(&gone_key(node)).is_some()
+    }
+
     /// Obey an order that came from another node.
-    pub(super) fn obey(&mut self, note: &Note<'_>) {
+    pub(super) fn obey(&mut self, now: Now, note: &Note<'_>) {
         let Some((name, order)) = parse(note) else { return };
+        self.note_order(now, &name, order);
         let channel = name.channel.as_ref().map(ChannelName::as_str);
         let held = self.names.find(name.topic.as_str(), channel);
         if held.is_some_and(|handle| self.local.contains_key(&handle)) {

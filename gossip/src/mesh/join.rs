@@ -65,7 +65,7 @@ impl Mesh {
         self.roster.at(address).is_some_and(|entry| entry.is_active())
     }
 
-    fn hello_to(&mut self, now: Now, address: SocketAddr) {
+    pub(super) fn hello_to(&mut self, now: Now, address: SocketAddr) {
         let somebody = Peer { id: SOMEBODY, generation: 0, renewal: 0, gossip: address, mesh_port: 0 };
         let peer = self.roster.at(address).map_or(somebody, |entry| entry.peer);
         self.hello(now, peer);
@@ -145,6 +145,11 @@ impl Mesh {
         // The next start counts on from the generation on disk. It must not reach this number, or its changes
         // would be taken for those of now.
         let generation = peer.generation.saturating_add(self.rng.random_range(1..=OUTRANKED_BY));
+        self.begin_generation(now, generation);
+    }
+
+    /// Go on in a later generation, without a restart.
+    pub(super) fn begin_generation(&mut self, now: Now, generation: u64) {
         let me = Peer { generation, renewal: 0, ..self.me };
         self.catalogue.raise_generation(me.generation);
         self.change_identity(now, me);

@@ -48,7 +48,7 @@ impl Default for Allowance {
 
 impl Allowance {
     /// Take one burst, or return when the next one is allowed.
-    fn take(&mut self, now: Duration) -> Result<(), Duration> {
+    pub(super) fn take(&mut self, now: Duration) -> Result<(), Duration> {
         while self.left < BURSTS && now >= self.since + BURST_EVERY {
             self.left += 1;
             self.since += BURST_EVERY;
@@ -148,6 +148,13 @@ impl Mesh {
     /// Say of whose messages this node has copies, and tell the others.
     pub(super) fn announce_failovers(&mut self, now: Now, served: &[NodeId], others: &[NodeId]) {
         for (key, note) in self.catalogue.announce_failovers(now, self.me.generation, served, others) {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+        }
+    }
+
+    /// Say how this node's disk is, and tell the others.
+    pub(super) fn announce_storage(&mut self, now: Now, storage: crate::Storage) {
+        if let Some((key, note)) = self.catalogue.announce_storage(now, self.me.generation, storage) {
             self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
         }
     }

@@ -114,7 +114,10 @@ impl Mesh {
             }
             Some(Datagram::Looked { .. }) => self.refuse("sealed by somebody else"),
             Some(Datagram::Revive(peer)) => self.taken_for_dead(now, from, &peer),
-            Some(Datagram::Later) => {}
+            Some(Datagram::Outlived { node, generation, sealed }) if node == self.me.id => {
+                self.outlive(now, from, generation, sealed);
+            }
+            Some(Datagram::Outlived { .. } | Datagram::Later) => {}
             None => self.refuse("malformed datagram"),
         }
     }

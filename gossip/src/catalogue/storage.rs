@@ -1,0 +1,114 @@
+//! What a node says about its disk: whether it keeps copies for others, and whether it still works.
+//!
+//! This is a [note](super::notes), because [`About`](crate::About) cannot grow. Released versions write none, so the note
+//! also tells that a node speaks the current replication protocol.
+//!
+//! ```text
+//! key   1 | the node's id
+//! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Catalogue, NewsKey, notes::Note};
+use crate::{Member, NodeId, Now};
+
+const STORAGE: u8 = 1;
+const HOLDS_COPIES: u8 = 1;
+const HAS_FAILED: u8 = 2;
+
+/// What a node says about its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Storage {
+    /// Whether it keeps copies of other nodes' messages.
+    pub holds_copies: bool,
+    /// Whether its disk has stopped working, so that its replicas have to serve its messages.
+    pub has_failed: bool,
+}
+
+impl Catalogue {
+    /// Say how this node's disk is. Return the note to broadcast.
+    pub(crate) fn announce_storage(
+        &mut self,
+        now: Now,
+        generation: u64,
+        storage: Storage,
+    ) -> Option<(NewsKey, Bytes)> {
+        if self.storages.get(&self.me) == Some(&(generation, storage)) {
+            return None;
+        }
+        let flags =
+            (u8::from(storage.holds_copies) * HOLDS_COPIES) | (u8::from(storage.has_failed) * HAS_FAILED);
+        self.write_storage(now, self.me, &[&generation.to_le_bytes()[..], &[flags]].concat())
+    }
+
+    /// Delete the note of a node that is gone. Such notes would pile up, and crowd out the policies.
+    pub(crate) fn retract_storage(&mut self, now: Now, node: NodeId) -> Option<(NewsKey, Bytes)> {
+        self.storages.get(&node)?;
+        self.write_storage(now, node, &[])
+    }
+
+    fn write_storage(&mut self, now: Now, node: NodeId, value: &[u8]) -> Option<(NewsKey, Bytes)> {
+        let key = [&[STORAGE][..], &node.bits().to_le_bytes()].concat();
+        let bytes = Note { stamp: self.clock.next(now), key: &key, value }.to_bytes();
+        self.keep_note(&bytes)?;
+        Some((NewsKey::of_note(&key), bytes.into()))
+    }
+
+    /// Take in what a node says, if the note is about its disk.
+    pub(super) fn note_storage(&mut self, note: &Note<'_>) {
+        let [STORAGE, node @ ..] = note.key else { return };
+        let Ok(node) = node.try_into().map(u64::from_le_bytes).map(NodeId::new) else { return };
+        self.changed += 1;
+        let Some((generation, [flags, ..])) = note.value.split_first_chunk() else {
+            self.storages.remove(&node);
+            return;
+        };
+        let storage =
+            Storage { holds_copies: flags & HOLDS_COPIES != 0, has_failed: flags & HAS_FAILED != 0 };
+        self.storages.insert(node, (u64::from_le_bytes(*generation), storage));
+    }
+
+    /// What these members have said since they last started.
+    pub(super) fn storages_of(&self, members: &[Member]) -> BTreeMap<NodeId, Storage> {
+        let current = |Member { peer, .. }: &Member| {
+            let (generation, storage) = self.storages.get(&peer.id)?;
+            (*generation == peer.generation).then_some((peer.id, *storage))
+        };
+        members.iter().filter_map(current).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{About, MemberState, Peer};
+
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+
+    #[test]
+    fn a_note_holds_for_one_generation_and_goes_with_its_node() {
+        let (node, storage) = (NodeId::new(1), Storage { holds_copies: false, has_failed: true });
+        let mut teller = Catalogue::new(node, 3, About::default());
+        let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
+        hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage).unwrap().1);
+        assert_eq!(teller.announce_storage(NOW, 3, storage), None, "nothing has changed");
+
+        let seen = |catalogue: &Catalogue, generation| {
+            let peer =
+                Peer { id: node, generation, renewal: 0, gossip: ([127, 0, 0, 1], 1).into(), mesh_port: 2 };
+            let member = Member { peer, state: MemberState::Alive, about: None, rtt: None, since_ms: 0 };
+            let view = catalogue.view(vec![member]);
+            (view.storage(node), view.serves_itself(node))
+        };
+        assert_eq!(seen(&hearer, 3), (Some(storage), false));
+        assert_eq!(seen(&hearer, 4), (None, true), "it may run an earlier release now");
+
+        teller.hear_note(NOW, &hearer.retract_storage(NOW, node).unwrap().1);
+        assert_eq!([seen(&hearer, 3).0, seen(&teller, 3).0], [None, None]);
+    }
+}

@@ -1,0 +1,70 @@
+//! What happens when a data directory is set back or copied, so that the lives of a node are out of order.
+//!
+//! Others drop all datagrams of a life that is older than one they have heard. A node that was restored soon after some
+//! restarts, or whose clone has come and gone, would stay out of the mesh without knowing why. So they tell it.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+
+use super::{
+    Mesh,
+    join::{SOMEBODY, plain},
+};
+use crate::{
+    NodeId, Now, Peer,
+    packet::{self, Datagram, Look},
+};
+
+impl Mesh {
+    /// Answer a datagram that was dropped because `sender` has sealed others in the later generation `sealed`.
+    pub(super) fn outlived(&mut self, now: Now, from: SocketAddr, sender: NodeId, sealed: u64) {
+        let known = self.roster.best(sender);
+        // While the later life runs, the datagram is a replay, or comes from a clone. Two that run would outrank each other
+        // for ever.
+        if self.left || known.is_some_and(|entry| entry.is_active()) {
+            return;
+        }
+        let generation = known.map_or(0, |entry| entry.peer.generation);
+        if self.corrections.take(now.elapsed).is_ok() {
+            self.send(from, packet::outlived(sender, generation, sealed));
+        }
+    }
+
+    /// Begin a life that is later than the one that a peer remembers.
+    pub(super) fn outlive(&mut self, now: Now, from: SocketAddr, generation: u64, sealed: u64) {
+        // The peer says this for every datagram that was on its way.
+        if sealed < self.least_seal {
+            return;
+        }
+        self.least_seal = sealed + 1;
+        let latest = generation.max(sealed);
+        if latest >= self.me.generation {
+            self.begin_generation(now, latest + 1);
+        }
+        self.hello_to(now, plain(from));
+    }
+
+    /// Return the lowest generation whose seals the other nodes take: see [`Sealer::outlive`](crate::Sealer::outlive).
+    #[must_use]
+    pub const fn least_seal(&self) -> u64 {
+        self.least_seal
+    }
+}
+
+/// Return a datagram that asks whatever node is at `address` who it is. Every release answers it, and none takes the
+/// sender for a member.
+#[must_use]
+pub fn ask_identity(address: SocketAddr, nonce: u32) -> Bytes {
+    let subject = Peer { id: SOMEBODY, generation: 0, renewal: 0, gossip: address, mesh_port: 0 };
+    packet::look(&Look { nonce, subject, suspected: None })
+}
+
+/// Return who has answered [`ask_identity`] with this datagram, if it is such an answer.
+#[must_use]
+pub fn answered_identity(datagram: &[u8], asked: u32) -> Option<NodeId> {
+    match Datagram::parse(datagram)? {
+        Datagram::Looked { nonce, peer, .. } if nonce == asked => Some(peer.id),
+        _ => None,
+    }
+}
