@@ -12,7 +12,7 @@ use bruit_journal::segment::{FileKind, kind_of};
 /// File that is locked while the directory is in use.
 const LOCK: &str = "lock";
 /// File that holds the node's identity.
-const IDENTITY: &str = "node";
+const IDENTITY: &str = Identity::FILE;
 /// File in which nsqd keeps its topics and channels.
 pub(crate) const TOPICS_OF_NSQD: &str = "nsqd.dat";
 /// File that exists from the first start until nsqd's topics are in the journal, so that a crash in between loses

@@ -185,8 +185,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let (http_address, https_address) = (http.http_address(), http.https_address());
     let lookup_http_address = http.lookup_http_address();
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
-    let leave_out =
-        bruit_replication::numbers_to_leave_out(&env, &config.data_path, data.identity.generation).await;
+    let numbering = bruit_replication::numbering(&config, &env, data.identity).await;
     let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
     let opening = Opening {
         env: env.clone(),
@@ -196,7 +195,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         journal: config.journal.clone(),
         latency: config.latency.clone(),
         copies: config.copies.clone(),
-        leave_out: leave_out.map_err(unreadable)?,
+        numbering: numbering.map_err(unreadable)?,
     };
     let (commit_exit, commit_exiting) = exit::channel();
     let (broker, tasks, recovery) = Broker::open(opening, commit_exiting).await?;

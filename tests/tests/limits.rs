@@ -77,7 +77,10 @@ const TESTS: &[(&str, &str)] = &[
     ),
     ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
     ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),
-    ("nodes whose messages a node keeps copies of", "node/replication/src/receive.rs::a_server_too_many"),
+    (
+        "nodes whose messages a node keeps copies of",
+        "node/replication/control/src/tests.rs::a_server_too_many",
+    ),
     ("absent nodes that one node serves", "gossip/src/catalogue/failovers.rs::owners_beyond_one_note"),
     (
         "new messages waiting for one node that keeps copies",

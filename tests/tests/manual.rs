@@ -33,7 +33,7 @@ const FIXED: [(&str, &str); 33] = [
     ("histories for charts, each queue has up to two", "charts::SERIES_MAX"),
     ("answers to the web UI that are kept for 2 s", "data::KEPT_MAX"),
     ("events that wait to be written", "log::UNWRITTEN_MAX"),
-    ("nodes whose messages a node keeps copies of", "receive::INBOUND_MAX"),
+    ("nodes whose messages a node keeps copies of", "owners::INBOUND_MAX"),
     ("new messages waiting for one node that keeps copies", "outbox::WAITING_MAX bytes"),
     ("nodes whose topics are known", "digest::OWNERS_MAX"),
     ("topics and channels that one node announces", "fact::ITEMS_MAX"),

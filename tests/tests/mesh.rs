@@ -224,7 +224,8 @@ fn a_node_that_is_to_join_an_absent_one_does_so_although_it_is_killed_meanwhile(
     let peers = early.data_path().join("peers");
     let found = format!("{address}\n");
     wait::until("it need not be told again", || {
-        std::fs::read_to_string(&peers).is_ok_and(|peers| peers == found)
+        std::fs::read_to_string(&peers)
+            .is_ok_and(|peers| peers.starts_with(&found) && !peers.contains("join"))
     });
 }
 

@@ -108,7 +108,10 @@ fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTree
 fn no_crate_outgrows_its_readers() {
     for folder in crates().iter().map(String::as_str).chain(TESTING) {
         let sources = tree::sources(&format!("{folder}/src/"));
-        let lines: usize = sources.iter().map(|(_, text)| text.lines().count()).sum();
+        // A limit that counted tests would be a reason to write fewer.
+        let shipped =
+            sources.iter().filter(|(path, _)| !path.contains("/tests/") && !path.ends_with("/tests.rs"));
+        let lines: usize = shipped.map(|(_, text)| text.lines().count()).sum();
         assert!(lines <= 15_000, "{folder} has {lines} lines: split it");
     }
 }

@@ -7,17 +7,27 @@
 //!
 //! ```text
 //! frame     kind u8 | length u32 | content
-//! 1         open       version u8 = 1 | generation u64 | owners, a u64 each: whose messages the server sends on behalf of
+//! 1         open       version u8 = 1 | generation u64 | owners, a u64 each: whose messages the server sends | flags u8
 //! 2         records    stamp u64 | journal records that carry it
 //! 3         mark       number u64
 //! 4         refuse     a sentence for people
 //! 5         release    owner u64: the replica need not keep this owner's messages any more
 //! 6         room       bytes u64: how much more history the replica has room for
 //! 7         audit      the server asks which history the replica retains
+//! 8         open for   generation u64 | owner u64: the server sends the messages of this absent owner, and no others
+//! 9         welcome    flags u8: 1 the replica's disk is too full for more messages
+//! 10        decline    the replica takes this owner's messages from another server, or serves them itself
+//! 11        ask        a topic's key: the next audit is to list its messages
+//! 12        listed     the records before this frame answer the asks
+//! 13        holders    a u64 each: all replicas that the server has for the stream's owner
 //! ```
 //!
 //! A replica that retains history sends `room` before its first mark. It answers `audit` with index records, which list
 //! the synced messages of each topic that has a `keep` policy there, followed by `room`.
+//!
+//! Released versions know the kinds 1 to 7, and write no flags. Flag 1 of `open` says that the server knows the others. The
+//! replica then begins with `welcome`, and puts the answers to `ask` in front of those to `audit`. Released versions
+//! close a stream that begins with `open for`, so they get one stream for all owners.
 //!
 //! A node skips frames of kinds that it does not know, and bytes behind those that it reads.
 
@@ -39,7 +49,29 @@ pub enum Frame {
         generation: u64,
         /// Whose messages the server sends on behalf of: its own id, and the ids of those whose copies it serves.
         owners: Vec<u64>,
+        /// Whether the server knows the frames that released versions do not.
+        is_current: bool,
     },
+    /// The server's first frame on a stream for one absent owner.
+    OpenFor {
+        /// The server's generation.
+        generation: u64,
+        /// The owner's id.
+        owner: u64,
+    },
+    /// The replica's first frame, if the server is current.
+    Welcome {
+        /// Whether it has no room for more messages. It still takes everything else.
+        is_full: bool,
+    },
+    /// The replica does not take the owner's messages from this server.
+    Decline,
+    /// The server wants to know which messages of the topic with this key the replica has.
+    Ask(String),
+    /// The records since the last answer list the messages that were asked for.
+    Listed,
+    /// The nodes to which the server copies the stream's owner.
+    Holders(Vec<u64>),
     /// Journal records follow, `len` bytes long.
     Records {
         /// The stamp that each record carries.
@@ -70,13 +102,12 @@ impl Frame {
     /// Append the frame. The content of records has to follow.
     pub fn put(&self, out: &mut Vec<u8>) {
         let (kind, content, more) = match self {
-            Self::Open { generation, owners } => {
+            Self::Open { generation, owners, is_current } => {
                 let mut content = vec![VERSION];
                 content.extend_from_slice(&generation.to_le_bytes());
-                owners
-                    .iter()
-                    .take(OWNERS_MAX)
-                    .for_each(|owner| content.extend_from_slice(&owner.to_le_bytes()));
+                content.extend(words(owners));
+                // Released versions skip what is too short for another owner.
+                content.extend(is_current.then_some(1));
                 (1, content, 0)
             }
             Self::Records { stamp, len } => (2, stamp.to_le_bytes().to_vec(), *len),
@@ -85,6 +116,12 @@ impl Frame {
             Self::Release(owner) => (5, owner.to_le_bytes().to_vec(), 0),
             Self::Room(bytes) => (6, bytes.to_le_bytes().to_vec(), 0),
             Self::Audit => (7, Vec::new(), 0),
+            Self::OpenFor { generation, owner } => (8, words(&[*generation, *owner]), 0),
+            Self::Welcome { is_full } => (9, vec![u8::from(*is_full)], 0),
+            Self::Decline => (10, Vec::new(), 0),
+            Self::Ask(key) => (11, key.clone().into_bytes(), 0),
+            Self::Listed => (12, Vec::new(), 0),
+            Self::Holders(nodes) => (13, words(nodes), 0),
             Self::Later => return,
         };
         out.push(kind);
@@ -122,6 +159,15 @@ impl Frame {
             5 => Self::Release(number()?),
             6 => Self::Room(number()?),
             7 => Self::Audit,
+            8 => match numbers(content)[..] {
+                [generation, owner, ..] => Self::OpenFor { generation, owner },
+                _ => return Err(InvalidReplicationFrame),
+            },
+            9 => Self::Welcome { is_full: has_flag(content) },
+            10 => Self::Decline,
+            11 => Self::Ask(String::from_utf8_lossy(content).into_owned()),
+            12 => Self::Listed,
+            13 => Self::Holders(numbers(content)),
             _ => Self::Later,
         };
         Ok(Some((frame, HEAD + len as usize)))
@@ -130,10 +176,21 @@ impl Frame {
     fn open(content: &[u8]) -> Option<Self> {
         let (&VERSION, content) = content.split_first()? else { return None };
         let (generation, owners) = content.split_first_chunk()?;
-        let (owners, _) = owners.as_chunks();
-        let owners = owners.iter().take(OWNERS_MAX).map(|owner| u64::from_le_bytes(*owner));
-        Some(Self::Open { generation: u64::from_le_bytes(*generation), owners: owners.collect() })
+        let (generation, is_current) = (u64::from_le_bytes(*generation), has_flag(owners.as_chunks::<8>().1));
+        Some(Self::Open { generation, owners: numbers(owners), is_current })
     }
+}
+
+fn words(numbers: &[u64]) -> Vec<u8> {
+    numbers.iter().take(OWNERS_MAX).flat_map(|number| number.to_le_bytes()).collect()
+}
+
+fn numbers(words: &[u8]) -> Vec<u64> {
+    words.as_chunks().0.iter().take(OWNERS_MAX).map(|word| u64::from_le_bytes(*word)).collect()
+}
+
+fn has_flag(flags: &[u8]) -> bool {
+    flags.first().is_some_and(|flags| flags & 1 != 0)
 }
 
 #[cfg(test)]
@@ -148,12 +205,25 @@ mod tests {
 
     #[test]
     fn golden_frames() {
-        let golden: [(Frame, &[u8]); 7] = [
+        let golden: [(Frame, &[u8]); 14] = [
             (
-                Frame::Open { generation: 2, owners: vec![1, 3] },
+                Frame::Open { generation: 2, owners: vec![1, 3], is_current: false },
                 b"\x01\x19\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
             ),
             (Frame::Records { stamp: 7, len: 3 }, b"\x02\x0b\0\0\0\x07\0\0\0\0\0\0\0"),
+            (
+                Frame::Open { generation: 2, owners: vec![1], is_current: true },
+                b"\x01\x12\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01",
+            ),
+            (
+                Frame::OpenFor { generation: 2, owner: 3 },
+                b"\x08\x10\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
+            ),
+            (Frame::Welcome { is_full: true }, b"\x09\x01\0\0\0\x01"),
+            (Frame::Decline, b"\x0a\0\0\0\0"),
+            (Frame::Ask("t".to_owned()), b"\x0b\x01\0\0\0t"),
+            (Frame::Listed, b"\x0c\0\0\0\0"),
+            (Frame::Holders(vec![4]), b"\x0d\x08\0\0\0\x04\0\0\0\0\0\0\0"),
             (Frame::Room(9), b"\x06\x08\0\0\0\x09\0\0\0\0\0\0\0"),
             (Frame::Audit, b"\x07\0\0\0\0"),
             (Frame::Mark(9), b"\x03\x08\0\0\0\x09\0\0\0\0\0\0\0"),

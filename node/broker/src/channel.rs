@@ -11,7 +11,7 @@ use bruit_consumer::{
 };
 use bruit_journal::{
     checkpoint::{ChannelState, HeldRange},
-    ranges::RangeMap,
+    ranges::{RangeMap, RangeSet},
 };
 use bruit_wire::{ChannelName, TopicKey, relay::GiveBack};
 use bytes::Bytes;
@@ -56,6 +56,8 @@ pub struct Channel {
     moves: Arc<AtomicU64>,
     /// Whether the channel gets what is published, and not only redeliveries.
     follows: bool,
+    /// Where its cursor was when this process created or recovered it.
+    began: u64,
     /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
     ranked: AtomicBool,
     state: Mutex<ChannelCore>,
@@ -125,7 +127,13 @@ impl Channel {
             latencies,
         };
         let (follows, ranked) = (state.queue.follows(), AtomicBool::new(false));
-        Arc::new(Self { number, topic, name, shared, tail, moves, follows, ranked, state: Mutex::new(state) })
+        let (began, state) = (state.queue.cursor.next, Mutex::new(state));
+        Arc::new(Self { number, topic, name, shared, tail, moves, follows, began, ranked, state })
+    }
+
+    /// The number of the first message that a channel got which this process has created.
+    pub(crate) const fn began(&self) -> u64 {
+        self.began
     }
 
     /// The channel's number, unique over the node's life.
@@ -334,11 +342,13 @@ impl Channel {
         self.state.lock().queue.touch(now, sequence, client.id, timeout, max)
     }
 
-    /// Accept the messages that the fan-out mark has passed, and wake a consumer. Return the cursor.
-    pub(super) fn advance(self: &Arc<Self>, deferred: &[DeferredRecord]) -> u64 {
+    /// Accept the messages that the fan-out mark has passed, and wake a consumer. It has also passed so many `unused`
+    /// numbers. Return the cursor.
+    pub(super) fn advance(self: &Arc<Self>, deferred: &[DeferredRecord], unused: u64) -> u64 {
         // Nothing that is published reaches a channel that gets only redeliveries.
         let deferred = if self.follows { deferred } else { &[] };
         let mut state = self.change();
+        state.queue.pass_unused(unused);
         for record in deferred {
             state.queue.defer(record, self.shared.clock.monotonic(record.due));
         }
@@ -413,8 +423,12 @@ impl Channel {
     /// The channel's state for a checkpoint.
     pub(super) fn snapshot(&self) -> ChannelState {
         let state = self.state.lock();
-        let copied = state.queue.snapshot(&self.tail.lock());
+        let mut copied = state.queue.snapshot(&self.tail.lock());
         drop(state);
+        if self.topic.is_replica() {
+            // The copies know for each channel what it lacks.
+            copied.unknown = RangeSet::default();
+        }
         copied.state(self.name.as_str())
     }
 

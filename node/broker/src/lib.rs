@@ -20,6 +20,7 @@ mod opening;
 mod queue;
 mod queued_at;
 mod registry;
+mod removals;
 mod replication;
 mod shared;
 mod tasks;
@@ -34,7 +35,7 @@ pub use bruit_consumer::{
     proximity::Location,
     wait_queue::WaitState,
 };
-pub use bruit_journal::admission::Refused;
+pub use bruit_journal::{admission::Refused, numbering::Numbering};
 pub use bruit_policy::{EVENTS, KEYS, Policies, Policy, glob_for, span};
 
 pub use self::{
@@ -51,7 +52,7 @@ pub use self::{
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
-        outbox::{Behind, Outbox, Parcel},
+        outbox::{Behind, Cargo, Outbox, Overdue, Parcel},
     },
     opening::{Opening, Tasks},
     queue::{
@@ -61,6 +62,7 @@ pub use self::{
         window::{NotYours, Slot, Window},
     },
     registry::{Beginnings, Broker, JournalStats},
+    removals::Missed,
     replication::{
         catchup::CatchUp,
         description::{ChannelDescription, Description},

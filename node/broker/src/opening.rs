@@ -9,7 +9,9 @@ use std::{
 };
 
 use bruit_env::{Env, Spawn, exit::Exiting};
-use bruit_journal::{JournalConfig, OpenError, RecoveryReport, admission::Admission, upkeep};
+use bruit_journal::{
+    JournalConfig, OpenError, RecoveryReport, admission::Admission, numbering::Numbering, upkeep,
+};
 use bruit_wire::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -23,7 +25,7 @@ use crate::{
     log::commits::Commits,
     registry::{Broker, Floors},
     shared::Shared,
-    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim},
+    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim, scrub},
     timer::Timer,
     topic::Topic,
 };
@@ -44,9 +46,8 @@ pub struct Opening {
     pub latency: LatencyConfig,
     /// How many nodes keep each message.
     pub copies: ReplicationConfig,
-    /// How many numbers to leave out in each topic, since other nodes may have copies of messages that this one has
-    /// lost in a crash.
-    pub leave_out: u64,
+    /// Which numbers to leave out in each topic, since other nodes may have copies of messages that this one has lost.
+    pub numbering: Numbering,
 }
 
 /// Tells when the broker's tasks have ended.
@@ -76,12 +77,12 @@ impl Broker {
         opening: Opening,
         exit: Exiting,
     ) -> Result<(Arc<Self>, Tasks, RecoveryReport), OpenError> {
-        let Opening { env, dir, node, limits, journal, latency, copies, leave_out } = opening;
+        let Opening { env, dir, node, limits, journal, latency, copies, numbering } = opening;
         let clock = Clock::start(Arc::clone(&env.wall));
         let opened = bruit_journal::open(&journal, dir, env.clone()).await?;
         let bruit_journal::Opened { mut recovered, replicas: kept, report, store, writer, replay_from } =
             opened;
-        recovered.topics.iter_mut().for_each(|topic| topic.leave_out(leave_out));
+        recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
         let mut secret = [0; 16];
         env.entropy.fill(&mut secret);
         let shared = Arc::new(Shared {
@@ -104,13 +105,14 @@ impl Broker {
             have_policies: Notify::new(),
             secret,
             holds_back: AtomicBool::new(false),
-            needs_resync: AtomicBool::new(false),
+            resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),
         });
         // Seconds since the epoch, followed by 16 bits. Earlier starts have used only lower numbers, at fewer than
         // 65,536 messages a second.
         let floors = Floors {
-            journalled: recovered.sequence_floor.max(1) + leave_out,
+            journalled: recovered.sequence_floor.max(1),
+            this_start: numbering.first_after(recovered.sequence_floor.max(1)),
             ephemeral: (clock.wall() / 1000) << 16,
         };
         let broker = Arc::new(Self::new(Arc::clone(&shared), floors, replay_from, kept));
@@ -123,6 +125,7 @@ impl Broker {
         env.spawn.spawn(Box::pin(Arc::clone(&shared.timer).run(clock)));
         env.background.spawn(Box::pin(dead_lettering::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(bounds::run(Arc::clone(&broker), exit.clone())));
+        env.background.spawn(Box::pin(scrub::run(Arc::clone(&broker), exit.clone())));
         let (store, admission) = (Arc::clone(&shared.store), Arc::clone(&shared.admission));
         let (min_free, changed) = (shared.journal.min_free_bytes, Arc::clone(&shared.commits.changed));
         let upkeep = upkeep::keep(store, admission, min_free, changed, exit.clone());

@@ -500,6 +500,11 @@ impl Queue {
         if self.follows() { mark.saturating_sub(self.count_base) } else { self.redeliveries.total }
     }
 
+    /// Note that the fan-out mark has passed numbers without a message.
+    pub(super) const fn pass_unused(&mut self, count: u64) {
+        self.count_base = self.count_base.saturating_add(count);
+    }
+
     pub(super) fn deferred_count(&self) -> u64 {
         (self.deferred.len() - self.blocked_by_key()) as u64 + self.redeliveries.deferred()
     }
@@ -523,7 +528,7 @@ impl Queue {
     /// Whether something is left to deliver now.
     pub(super) fn has_more(&self, tail: &Tail) -> bool {
         let new = || self.redeliveries.waiting() > 0 || self.cursor.next < tail.mark();
-        let waits = !self.requeued.is_empty() || (!self.is_stuck() && new());
+        let waits = !self.requeued.is_empty() || self.has_key_turn() || (!self.is_stuck() && new());
         !self.paused && waits
     }
 

@@ -82,6 +82,9 @@ impl std::fmt::Debug for Broker {
 pub(super) struct Floors {
     /// For journalled topics. The journal keeps this number.
     pub(super) journalled: u64,
+    /// No journalled message gets a lower number since this start. A replica may have messages with those in between, of
+    /// a topic that the disk has lost.
+    pub(super) this_start: u64,
     /// For ephemeral topics. Starts from the time at which the node started, because earlier numbers are not kept.
     pub(super) ephemeral: u64,
 }
@@ -207,9 +210,15 @@ impl Broker {
         if self.topic_count() >= self.shared.limits.max_topics && !self.is_reserved(name.as_str()) {
             return Err(Refused::TooMany("topics"));
         }
-        let first = if name.is_ephemeral() { floors.ephemeral } else { floors.journalled };
-        let topic = Topic::new(name.clone(), Arc::clone(&self.shared), first, is_restored);
-        topic.created(first);
+        let unknown = match name.is_ephemeral() {
+            true => floors.ephemeral..floors.ephemeral,
+            false => floors.journalled..floors.this_start.max(floors.journalled),
+        };
+        let topic = Topic::new(name.clone(), Arc::clone(&self.shared), unknown.clone(), is_restored);
+        topic.created(unknown.start);
+        // Hold back messages before the topic can be found. Otherwise a message could miss a channel that is still
+        // to be created. Wait before asking, because the answer may come before `must_ask` returns.
+        topic.wait();
         let beginnings = self.beginnings.get();
         for channel in beginnings.map_or_else(Vec::new, |beginnings| beginnings.channels(name)) {
             // Other nodes must keep the channels that exceed this node's limits.
@@ -217,9 +226,6 @@ impl Broker {
                 tracing::warn!("the new topic {name} begins without the channel {channel}: {refused}");
             }
         }
-        // Hold back messages before the topic can be found. Otherwise a message could miss a channel that is still
-        // to be created. Wait before asking, because the answer may come before `must_ask` returns.
-        topic.wait();
         if !beginnings.is_some_and(|beginnings| beginnings.must_ask(&topic)) {
             topic.release();
         }

@@ -1,8 +1,11 @@
 //! What all topics and channels of a node share.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use bruit_env::Env;
@@ -49,9 +52,9 @@ pub(crate) struct Shared {
     pub(super) secret: [u8; 16],
     /// Whether deliveries wait until other nodes have told what consumers finished while this one was away.
     pub(super) holds_back: AtomicBool,
-    /// Whether this node and those that keep its messages have to tell each other again what they have: some are damaged
-    /// here, or other topics should be copied than before.
-    pub(super) needs_resync: AtomicBool,
+    /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other
+    /// topics should be copied than before.
+    pub(super) resyncs: Mutex<BTreeSet<Option<u64>>>,
     /// The next number for a topic or channel, unique over the node's life.
     pub(super) numbers: AtomicU64,
 }
@@ -60,6 +63,11 @@ impl Shared {
     /// The policies that hold now.
     pub(super) fn policies(&self) -> Arc<Policies> {
         Arc::clone(&self.policies.lock())
+    }
+
+    /// Have this node and the others that have a topic tell each other again what they have of it.
+    pub(super) fn request_resync(&self, topic: &TopicKey) {
+        self.resyncs.lock().insert(topic.owner());
     }
 
     /// Whether publishes to a topic are synced before `OK`.

@@ -6,3 +6,4 @@ pub(crate) mod committer;
 pub(crate) mod dead_lettering;
 pub(crate) mod dedupe_recovery;
 pub(crate) mod reclaim;
+pub(crate) mod scrub;

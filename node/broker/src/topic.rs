@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -33,6 +34,7 @@ pub(crate) mod directory;
 mod events;
 mod figures;
 pub(crate) mod history;
+mod late;
 mod replication;
 pub(crate) mod stager;
 pub(crate) mod times;
@@ -77,6 +79,13 @@ struct Core {
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,
     /// Channels that were made because an absent owner had them, and not by a user.
     restored: Vec<ChannelName>,
+    /// See [`Topic::renewals`].
+    renewals: u64,
+    /// The first number of this start.
+    first: u64,
+    /// Numbers of this start that are below those of a life which the disk has lost. A replica may call them finished
+    /// although it has never seen them.
+    reissued: RangeSet,
 }
 
 impl Core {
@@ -87,10 +96,16 @@ impl Core {
 }
 
 impl Topic {
-    /// Create a topic whose first message gets the number `first`.
-    pub(super) fn new(name: TopicName, shared: Arc<Shared>, first: u64, is_restored: bool) -> Arc<Self> {
-        let tail = Tail::new(bruit_journal::RunList::default(), first, first);
-        Self::build(name.into(), shared, first, tail, is_restored)
+    /// Create a topic whose first message gets the number behind the `unknown` ones.
+    pub(super) fn new(
+        name: TopicName,
+        shared: Arc<Shared>,
+        unknown: Range<u64>,
+        is_restored: bool,
+    ) -> Arc<Self> {
+        let mut tail = Tail::new(bruit_journal::RunList::default(), unknown.end, unknown.start);
+        tail.lost.insert(unknown.start, unknown.end);
+        Self::build(name.into(), shared, unknown.end, tail, is_restored)
     }
 
     fn build(key: TopicKey, shared: Arc<Shared>, next: u64, tail: Tail, is_restored: bool) -> Arc<Self> {
@@ -102,7 +117,7 @@ impl Topic {
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
         let syncs = AtomicBool::new(shared.syncs(key.name(), &policies));
         let is_replicated = AtomicBool::new(shared.replicates(&key, &policies));
-        let (core, moves) = (Mutex::default(), Arc::default());
+        let (core, moves) = (Mutex::new(Core { first: next, ..Core::default() }), Arc::default());
         Arc::new(Self { number, key, syncs, is_replicated, is_restored, shared, stage, core, tail, moves })
     }
 
@@ -174,7 +189,7 @@ impl Topic {
         self.syncs.store(self.shared.syncs(self.name(), policies), Ordering::Relaxed);
         let is_replicated = self.shared.replicates(&self.key, policies);
         if self.is_replicated.swap(is_replicated, Ordering::Relaxed) != is_replicated {
-            self.shared.needs_resync.store(true, Ordering::Relaxed);
+            self.shared.request_resync(&self.key);
         }
         self.channels().iter().for_each(|channel| channel.follow_policies(policies));
     }
@@ -387,9 +402,10 @@ impl Topic {
             // There is nothing to show, as when one of many channels is made.
             return;
         }
+        let unused = tail.unused_above_mark();
         let deferred = tail.advance();
         drop(tail);
-        let cursors = core.channels.values().map(|channel| channel.advance(&deferred));
+        let cursors = core.channels.values().map(|channel| channel.advance(&deferred, unused));
         if let Some(lowest) = cursors.min().filter(|_| !self.is_journalled()) {
             self.tail.lock().forget_below(lowest);
         }

@@ -8,7 +8,7 @@ use std::{
 
 use bruit_broker::ChangedNames;
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Event, Input, Output, Peer};
+use bruit_gossip::{Event, Input, Output, Peer, SealError};
 use tokio::{
     select,
     time::{Instant, sleep_until, timeout},
@@ -65,6 +65,9 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
         let has_names = core.has_names.load(Relaxed) || state.mesh.has_names();
         drop(state);
         act(&core, socket.as_ref(), &mut local, &mut sealed);
+        if has_names {
+            local.lateness.got_names(now);
+        }
         if leaving {
             break;
         }
@@ -114,10 +117,7 @@ impl Core {
 /// Wait for datagrams, or forever without a socket.
 async fn receive(socket: Option<&mut Datagrams>) {
     let Some(socket) = socket else { return std::future::pending().await };
-    // Errors concern packets sent earlier, to ports where nothing listens any more.
-    while socket.receive().await.is_err() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    socket.receive_patiently().await;
 }
 
 /// Open the received datagrams and hand them to the machine.
@@ -133,8 +133,16 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);
                 state.mesh.handle(now, Input::Datagram { from, sender, bytes });
+                state.sealer.outlive(state.mesh.least_seal());
             }
-            Err(why) => state.dropped.note(from, why),
+            Err(why) => {
+                state.dropped.note(from, why);
+                if why == SealError::Replayed
+                    && let Some((sender, sealed)) = state.sealer.later_life(packet)
+                {
+                    state.mesh.handle(now, Input::Outlived { from, sender, sealed });
+                }
+            }
         }
     });
 }
@@ -143,7 +151,10 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
 pub(super) fn act(core: &Arc<Core>, socket: Option<&Datagrams>, local: &mut Local, sealed: &mut Vec<u8>) {
     loop {
         let mut state = core.state.lock();
-        let Some(output) = state.mesh.poll_output() else { return };
+        let Some(output) = state.mesh.poll_output() else {
+            drop(state);
+            return local.create_channels(core);
+        };
         match output {
             Output::Send { to, datagram } => {
                 sealed.clear();
@@ -160,7 +171,10 @@ pub(super) fn act(core: &Arc<Core>, socket: Option<&Datagrams>, local: &mut Loca
                     Output::Exchange { peer } => exchange::begin(core, peer),
                     Output::Check { peer } => check(core, peer),
                     Output::Broker(command) => local.obey(core, command),
-                    Output::Event(event) => tell(core, event),
+                    Output::Event(event) => {
+                        local.hear(core, &event);
+                        tell(core, event);
+                    }
                     Output::Send { .. } => {}
                 }
             }

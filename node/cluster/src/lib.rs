@@ -2,8 +2,8 @@
 //!
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
 //! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] tells a node what
-//! cannot wait for gossip; [`local`] connects the machine to the broker; [`saved`] keeps names and peers on disk;
-//! [`tls`] and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
+//! cannot wait for gossip; [`local`] connects the machine to the broker, minding [`lateness`]; [`saved`] keeps names and
+//! peers on disk; [`original`] refuses a clone; [`tls`] and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
@@ -16,7 +16,9 @@ mod discovery;
 mod exchange;
 mod gossip;
 pub mod keys;
+mod lateness;
 mod local;
+mod original;
 pub mod policies;
 mod quic;
 mod reach;
@@ -38,7 +40,9 @@ use std::{
 use bruit_broker::Broker;
 use bruit_config::{Config, Role, Sockets};
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{About, Identity, Input, Keyring, Mesh, Name, NodeId, Order, Peer, Sealer, Setup, View};
+use bruit_gossip::{
+    About, Identity, Input, Keyring, Mesh, Name, NodeId, Order, Peer, Removal, Sealer, Setup, Storage, View,
+};
 use bruit_layers::certificates::TlsError;
 use bruit_wire::{Endpoint, TopicName, peer::Purpose};
 use parking_lot::Mutex;
@@ -55,6 +59,7 @@ use self::{
     bulk::ServeStream,
     core::{Core, Dropped, Machine},
     keys::Challenges,
+    lateness::Lateness,
     local::Local,
     quic::{Incoming, Pool},
     saved::Peers,
@@ -111,6 +116,20 @@ pub enum MeshError {
     Unprotected {
         /// The address.
         address: SocketAddr,
+    },
+    /// The data directory is a copy of that of a running node.
+    #[error(
+        "node {node} is running at {address}, and {dir} is a copy of its data directory: stop that node first, or \
+         give this one an empty --data-path",
+        dir = dir.display()
+    )]
+    Clone {
+        /// The id that both have.
+        node: NodeId,
+        /// The gossip address of the other one.
+        address: SocketAddr,
+        /// This node's data directory.
+        dir: PathBuf,
     },
     /// The certificates cannot be used.
     #[error(transparent)]
@@ -184,6 +203,15 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         gossip: bound.as_ref().map_or(nowhere, |bound| bound.gossip_address),
         mesh_port: bound.as_ref().map_or(0, |bound| bound.mesh_address.port()),
     };
+    let remembered = Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
+    if let Some((bound, address)) = bound.as_ref().zip(remembered.own.filter(|own| *own != peer.gossip)) {
+        let (cluster, socket) = (config.mesh.cluster_name.clone(), Datagrams::new(Arc::clone(&bound.gossip)));
+        let search =
+            original::Search { env: env.clone(), cluster, keyring: keyring.clone(), identity, address };
+        if env.background.run(search.finds_original(socket)).await.unwrap_or(false) {
+            return Err(MeshError::Clone { node: me, address, dir: dir.clone() });
+        }
+    }
     let about = about(&opening, peer);
     let broadcast_addresses = about.broadcast_addresses.clone();
     let pool = match &bound {
@@ -196,7 +224,6 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         }
         None => None,
     };
-    let remembered = Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
     let names = read(env, dir, saved::CATALOGUE, saved::CATALOGUE_MAX).await?;
     let notes = read(env, dir, saved::NOTES, saved::CATALOGUE_MAX).await?;
     let [seed @ .., s0, s1, s2, s3] = env.random::<36>();
@@ -244,7 +271,9 @@ fn spawn(
     exit: &Exiting,
 ) -> [oneshot::Receiver<()>; 3] {
     let MeshHandle { core, seeds, .. } = handle;
-    let mut local = Local::default();
+    let has_mesh =
+        core.config.has_seeds() || !(remembered.members.is_empty() && remembered.awaited.is_empty());
+    let mut local = Local::new(Lateness::new(core.now(), has_mesh));
     local.recovered(core);
     // A crash may have come between a topic and the channels with which it begins: they are created before anybody
     // publishes.
@@ -455,6 +484,27 @@ impl MeshHandle {
     /// Announce the absent owners that this node is a replica of: those whose messages it serves, and the others.
     pub fn announce_failovers(&self, served: Vec<NodeId>, others: Vec<NodeId>) {
         self.core.input(Input::FailedOver { served, others });
+    }
+
+    /// Say whether this node keeps copies, and whether its disk works.
+    pub fn announce_storage(&self, storage: Storage) {
+        self.core.input(Input::Storage(storage));
+    }
+
+    /// Whether a node that is no member has retired, or was forgotten at a user's request.
+    pub fn was_written_off(&self, node: NodeId) -> bool {
+        self.core.state.lock().mesh.was_written_off(node)
+    }
+
+    /// The deletions and orders to empty that this node has heard of `within` the last stretch of time.
+    pub fn recent_removals(&self, within: std::time::Duration) -> Vec<Removal> {
+        let since = self.core.now().elapsed.saturating_sub(within);
+        self.core.state.lock().mesh.removals_since(since)
+    }
+
+    /// When a name, or its topic, was last deleted, in milliseconds since 1970; 0 if nobody remembers.
+    pub fn deleted_ms(&self, name: &Name) -> u64 {
+        self.core.state.lock().mesh.deleted_ms(name)
     }
 
     pub fn node_id(&self) -> NodeId {

@@ -6,21 +6,24 @@ use std::{
 };
 
 use bruit_broker::{Broker, ChangedNames, Topic};
-use bruit_gossip::{Command, Input, LocalChange, LocalWhat, Name, Order};
+use bruit_gossip::{Command, Event, Input, LocalChange, LocalWhat, Name, Order};
 use bruit_wire::{ChannelName, TopicName};
 
-use super::core::Core;
+use super::{core::Core, lateness::Lateness};
 
 /// This node's topics as last reported to the mesh.
-#[derive(Default)]
 pub(super) struct Local {
     told: BTreeMap<TopicName, Held>,
+    pub(super) lateness: Lateness,
+    /// Channels that the mesh wants created, each with when it was made there.
+    wanted: Vec<(u64, TopicName, ChannelName)>,
 }
 
 /// The numbers of a topic and of its channels.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Held {
     number: u64,
+    renewals: u64,
     is_restored: bool,
     restored_channels: Vec<ChannelName>,
     channels: BTreeSet<(ChannelName, u64)>,
@@ -52,6 +55,22 @@ impl Held {
 }
 
 impl Local {
+    pub(super) const fn new(lateness: Lateness) -> Self {
+        Self { told: BTreeMap::new(), lateness, wanted: Vec::new() }
+    }
+
+    /// Note when this node gets in touch with others again.
+    pub(super) fn hear(&mut self, core: &Core, event: &Event) {
+        let down_since = match event {
+            Event::Up(peer) => {
+                core.view().member(peer.id).filter(|was| !was.is_live()).map(|was| was.since_ms)
+            }
+            Event::Revived(_) => Some(core.env.wall_ms()),
+            _ => return,
+        };
+        self.lateness.met(core.now(), down_since);
+    }
+
     /// Report the topics recovered from the journal.
     pub(super) fn recovered(&mut self, core: &Core) {
         for topic in core.broker.topics() {
@@ -63,7 +82,7 @@ impl Local {
     pub(super) fn changed(&mut self, core: &Core, changed: ChangedNames) {
         for (name, channels) in changed {
             match core.broker.topic(name.as_str()).zip(self.told.get_mut(&name)) {
-                Some((topic, told)) if topic.number() == told.number => {
+                Some((topic, told)) if (topic.number(), topic.renewals()) == (told.number, told.renewals) => {
                     channels.iter().for_each(|channel| told.compare_channel(core, &topic, channel));
                 }
                 _ => self.compare(core, &name, LocalWhat::Created),
@@ -73,20 +92,18 @@ impl Local {
     }
 
     /// Carry out a command of the mesh in the broker.
-    pub(super) fn obey(&mut self, core: &Core, command: Command) {
+    pub(super) fn obey(&mut self, core: &Arc<Core>, command: Command) {
+        if !matches!(command, Command::CreateChannel { .. }) {
+            self.create_channels(core);
+        }
         match command {
             Command::CreateChannel { topic, channel } => {
-                // Gossip never creates a topic.
-                let Some(topic) = core.broker.topic(topic.as_str()) else { return };
-                if let Err(refused) = topic.channel_or_create(&channel) {
-                    tracing::warn!("cannot make channel {channel} of topic {}: {refused}", topic.name());
-                }
+                let made_ms = core.state.lock().mesh.made_ms(&Name::channel(topic.clone(), channel.clone()));
+                self.wanted.push((made_ms, topic, channel));
             }
             Command::Obey { name, order } => obey(core, &name, order),
-            Command::Delete { name: Name { topic, channel: None }, number } => {
-                if core.broker.delete_topic(topic.as_str(), number).is_some() {
-                    tracing::info!("topic {topic} was deleted in the mesh");
-                }
+            Command::Delete { name: name @ Name { channel: None, .. }, number } => {
+                self.delete_topic(core, &name, number)
             }
             Command::Delete { name: Name { topic, channel: Some(channel) }, number } => {
                 let Some(held) = core.broker.topic(topic.as_str()) else { return };
@@ -95,6 +112,54 @@ impl Local {
                 }
             }
         }
+    }
+
+    /// Create the channels that were asked for together, the oldest first: a topic's first channel gets its backlog.
+    pub(super) fn create_channels(&mut self, core: &Core) {
+        let mut wanted = std::mem::take(&mut self.wanted);
+        wanted.sort();
+        for (made_ms, topic, name) in wanted {
+            // Gossip never creates a topic.
+            let topic = core.broker.topic(topic.as_str());
+            let Some(topic) = topic.filter(|topic| topic.channel(name.as_str()).is_none()) else { continue };
+            match (topic.channel_or_create(&name), self.lateness.missed_since(core.now())) {
+                (Err(refused), _) => {
+                    tracing::warn!("cannot make channel {name} of topic {}: {refused}", topic.name())
+                }
+                (Ok(channel), Some(since)) => {
+                    let backdate = async move { topic.backdate(&channel, since.max(made_ms)).await };
+                    core.env.background.spawn(Box::pin(backdate));
+                }
+                (Ok(_), None) => {}
+            }
+        }
+    }
+
+    /// Delete a topic. If the news comes late, what was published since stays.
+    fn delete_topic(&self, core: &Arc<Core>, name: &Name, number: u64) {
+        let Some(topic) = core.broker.topic(name.topic.as_str()).filter(|topic| topic.number() == number)
+        else {
+            return;
+        };
+        let deleted_ms = core.state.lock().mesh.deleted_ms(name);
+        if name.is_ephemeral() || !self.lateness.is_late(core.now(), deleted_ms) {
+            core.broker.delete_topic(name.topic.as_str(), number);
+            return tracing::info!("topic {} was deleted in the mesh", name.topic);
+        }
+
+        let (core, name) = (Arc::clone(core), name.topic.clone());
+        Arc::clone(&core.env.background).spawn(Box::pin(async move {
+            let lasting = || {
+                core.show();
+                core.view().lasting_channels(name.as_str())
+            };
+            match core.broker.delete_topic_as_of(&topic, deleted_ms, lasting).await {
+                true => tracing::warn!(
+                    "topic {name} was deleted in the mesh; it stays with the messages published since"
+                ),
+                false => tracing::info!("topic {name} was deleted in the mesh"),
+            }
+        }));
     }
 
     /// Report how a topic differs from its last report.
@@ -155,7 +220,8 @@ fn held(broker: &Broker, topic: &TopicName) -> Option<Held> {
         topic.channels().iter().map(|channel| (channel.name().clone(), channel.number())).collect();
     Some(Held {
         number: topic.number(),
-        is_restored: topic.is_restored(),
+        renewals: topic.renewals(),
+        is_restored: topic.is_restored() && topic.renewals() == 0,
         restored_channels: topic.restored_channels(),
         channels,
     })
@@ -173,7 +239,9 @@ fn differences(
     let channel_name = |channel: &ChannelName| Name::channel(topic.clone(), channel.clone());
     let empty = Held::default();
     let (before, after) = (told.unwrap_or(&empty), held.unwrap_or(&empty));
-    let another = told.is_none() || held.is_none() || before.number != after.number;
+    let another = told.is_none()
+        || held.is_none()
+        || (before.number, before.renewals) != (after.number, after.renewals);
     let none = BTreeSet::new();
     let (stay, were) = if another { (&none, &none) } else { (&after.channels, &before.channels) };
     for (channel, number) in before.channels.difference(stay) {
@@ -201,6 +269,7 @@ mod tests {
         let channels = channels.iter().map(|(name, number)| (ChannelName::new(name).unwrap(), *number));
         Held {
             number,
+            renewals: 0,
             is_restored: number == 8,
             restored_channels: vec![ChannelName::new("served").unwrap()],
             channels: channels.collect(),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bruit_env::exit::Exiting;
-use bruit_gossip::{MemberState, saved_notes};
+use bruit_gossip::{Identity, MemberState, saved_notes};
 use bruit_wire::Endpoint;
 use tokio::{
     select,
@@ -24,7 +24,7 @@ use super::{
 pub(super) const CATALOGUE: &str = "catalogue";
 /// Policies and orders once more: the first release leaves them out when it saves the names.
 pub(super) const NOTES: &str = "notes";
-/// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`.
+/// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160` and `self 10.0.0.1:4160`.
 pub(super) const PEERS: &str = "peers";
 /// Maximum size of a saved catalogue, in bytes.
 pub(super) const CATALOGUE_MAX: usize = 256 * 1024 * 1024;
@@ -47,6 +47,8 @@ struct OnDisk {
     /// The content of [`NOTES`], once it was written.
     notes: Option<Vec<u8>>,
     peers: Peers,
+    /// The generation in the node's identity.
+    generation: u64,
     /// How long the last save took.
     took: Duration,
 }
@@ -57,11 +59,13 @@ pub(super) struct Peers {
     pub(super) members: BTreeSet<SocketAddr>,
     /// Nodes that a user has named and that have yet to answer.
     pub(super) awaited: BTreeSet<Endpoint>,
+    /// Where this node itself was.
+    pub(super) own: Option<SocketAddr>,
 }
 
 /// Save changes until `exit`, then once more. `peers` are on disk.
 pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: Exiting) {
-    let mut kept = OnDisk { peers, ..OnDisk::default() };
+    let mut kept = OnDisk { peers, generation: core.me.generation, ..OnDisk::default() };
     loop {
         let mut exiting = select! {
             biased;
@@ -92,6 +96,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: 
 async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     let asked = core.saves.asked.load(Relaxed);
     save_peers(core, seeds, &mut kept.peers).await;
+    save_generation(core, &mut kept.generation).await;
     let changed = core.state.lock().mesh.names_to_save();
     kept.unsaved = changed.or(kept.unsaved.take());
     // An order is obeyed once, so what it has changed here has to be on disk before it counts as obeyed.
@@ -120,6 +125,19 @@ async fn save_names(core: &Core, names: &[u8], written: &mut Option<Vec<u8>>) ->
     core.env.disk.replace_small(&core.dir, CATALOGUE, names).await
 }
 
+/// If the node had to outlive a later life of its own, its next start has to count on from there.
+async fn save_generation(core: &Core, saved: &mut u64) {
+    let generation = core.view().member(core.id()).map_or(0, |me| me.peer.generation);
+    if generation <= *saved || core.state.lock().mesh.least_seal() == 0 {
+        return;
+    }
+    let identity = Identity { id: core.id(), generation };
+    match core.env.disk.replace_small(&core.dir, Identity::FILE, &identity.to_bytes()).await {
+        Ok(()) => *saved = generation,
+        Err(error) => tracing::warn!("cannot save the node's generation in {}: {error}", core.dir.display()),
+    }
+}
+
 async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
     let view = core.view();
     let alive = view.members().iter().filter(|member| {
@@ -128,11 +146,13 @@ async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
     let mut peers = Peers {
         members: alive.map(|member| member.peer.gossip).take(REMEMBERED).collect(),
         awaited: seeds.awaited(),
+        own: None,
     };
     if peers.members.is_empty() {
         // The remembered addresses may still be right.
         peers.members.clone_from(&saved.members);
     }
+    peers.own = Some(core.me.gossip).filter(|_| !peers.members.is_empty());
     if peers == *saved {
         return;
     }
@@ -147,7 +167,8 @@ async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
 impl Peers {
     fn text(&self) -> String {
         let members = self.members.iter().map(|address| format!("{address}\n"));
-        members.chain(self.awaited.iter().map(|name| format!("join {name}\n"))).collect()
+        let own = self.own.iter().map(|address| format!("self {address}\n"));
+        members.chain(own).chain(self.awaited.iter().map(|name| format!("join {name}\n"))).collect()
     }
 
     /// Read what an earlier start remembered. Skip what follows in a line, and lines that say something else: a newer version
@@ -160,6 +181,7 @@ impl Peers {
                 Some("join") => {
                     peers.awaited.extend(words.next().and_then(|name| Endpoint::parse(name, None).ok()));
                 }
+                Some("self") => peers.own = words.next().and_then(|address| address.parse().ok()),
                 address => {
                     peers.members.extend(address.and_then(|address| address.parse::<SocketAddr>().ok()))
                 }

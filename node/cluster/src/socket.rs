@@ -38,10 +38,14 @@ impl Datagrams {
     }
 
     /// Wait for datagrams; [`drain`](Self::drain) then hands them out.
-    ///
-    /// # Errors
-    /// The operating system's error. The socket stays usable.
-    pub(super) async fn receive(&mut self) -> io::Result<()> {
+    pub(super) async fn receive_patiently(&mut self) {
+        // Errors concern packets sent earlier, to ports where nothing listens any more.
+        while self.receive().await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+    }
+
+    async fn receive(&mut self) -> io::Result<()> {
         let Self { socket, buffers, received } = self;
         let mut meta = [RecvMeta::default(); BUFFERS];
         let count = poll_fn(|cx| {

@@ -42,6 +42,8 @@ use crate::{
 
 /// How long TCP may take to connect, beyond two round trips. Behind a firewall, a stream opens this much later.
 const CONNECT: Duration = Duration::from_millis(300);
+/// How long a new trunk may take to carry its first large packets.
+const STALL: Duration = Duration::from_secs(3);
 /// How long new streams use QUIC after a peer could not be reached over TCP.
 const RETRY: Duration = Duration::from_secs(60);
 /// Most bytes of a pass.
@@ -134,8 +136,12 @@ async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
     let (address, quic) = (SocketAddr::new(peer.gossip.ip(), pass.port), granting.connection.clone());
     let tls = pool.certificates().dial(peer.id)?;
     // A socket belongs to the runtime that opens it.
-    match env.spawn.run(connect(env.clone(), address, quic.rtt(), pass, tls)).await? {
-        Ok(conn) => Ok(Some(start(mesh, conn, peer.id, quic, place))),
+    let trunk = match env.spawn.run(connect(env.clone(), address, quic.rtt(), pass, tls)).await? {
+        Ok(conn) => try_out(start(mesh, conn, peer.id, quic.clone(), place)).await,
+        Err(error) => Err(error),
+    };
+    match trunk {
+        Ok(mux) => Ok(Some(mux)),
         Err(error) => {
             // If the whole network has just failed, that is no reason to avoid TCP later.
             pool.ping(&quic).await?;
@@ -146,6 +152,13 @@ async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
             Ok(None)
         }
     }
+}
+
+/// Where large packets vanish, TCP connects and then stalls. QUIC finds out by itself what fits.
+async fn try_out(mux: Arc<Mux>) -> io::Result<Arc<Mux>> {
+    let stalls = |_| io::Error::new(ErrorKind::TimedOut, "large packets get no answer");
+    timeout(STALL, mux.round_trip()).await.map_err(stalls)?;
+    if mux.is_open() { Ok(mux) } else { Err(ErrorKind::ConnectionReset.into()) }
 }
 
 async fn connect(
@@ -221,6 +234,7 @@ fn start(
 ) -> Arc<Mux> {
     let (spawn, mesh, mux) = (&mesh.core.env.spawn, mesh.clone(), Mux::new());
     let started = Arc::clone(&mux);
+    mux.pad();
     mesh.trunks.open.fetch_add(1, Relaxed);
     spawn.spawn(Box::pin(async move {
         let serve = |purpose, stream: mux::Stream| mesh.dispatch(peer, purpose, stream.into());

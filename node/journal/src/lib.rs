@@ -1,8 +1,8 @@
 //! The journal: the messages of all topics in one append-only log of segment files.
 //!
 //! `FORMAT.md` beside this file specifies the bytes. In reading order: [`record`] and [`segment`] encode and
-//! decode, [`index`] finds, [`checkpoint`] and [`replay`] rebuild (all pure); [`store`] owns the files, [`writer`]
-//! appends, [`mod@open`] starts, [`upkeep`] prepares and releases files.
+//! decode, [`index`] finds, [`checkpoint`] and [`replay`] rebuild, [`numbering`] leaves gaps (all pure); [`store`]
+//! owns the files, [`writer`] appends, [`mod@open`] starts, [`upkeep`] prepares and releases files.
 //!
 //! **Invariant:** the journal has no notion of a topic, only of names and sequence numbers. Only the broker's
 //! commit loop holds the [`writer::Writer`].
@@ -11,6 +11,7 @@ pub mod admission;
 pub mod checkpoint;
 mod config;
 pub(crate) mod index;
+pub mod numbering;
 mod op;
 mod open;
 pub mod ranges;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     checkpoint::{ChannelState, Checkpoint, HeldRange, TopicState},
     index::{Run, RunList},
+    numbering::left_out,
     ranges::{RangeMap, RangeSet},
     record::{IndexRun, Op, Record, Redelivery, Span},
 };
@@ -333,13 +334,15 @@ impl ChannelReplay {
                 }
             }
         }
-        let message_count = self.message_count(mark) - left_out(runs, self.counted_to, mark);
+        let message_count = self.message_count(runs, mark);
         ChannelState { name, next, paused: self.paused, held, finished: Vec::new(), message_count }
     }
 
     /// Messages that have reached the channel when the topic's mark is at `mark`.
-    pub(crate) fn message_count(&self, mark: u64) -> u64 {
-        self.message_count.saturating_add(mark.saturating_sub(self.counted_to))
+    pub(crate) fn message_count(&self, runs: &RunList, mark: u64) -> u64 {
+        let since =
+            mark.saturating_sub(self.counted_to).saturating_sub(left_out(runs, self.counted_to, mark));
+        self.message_count.saturating_add(since)
     }
 
     /// The redeliveries that the channel has finished, if it gets nothing else. The latest ones, if they are many.
@@ -353,30 +356,6 @@ impl ChannelReplay {
         known.filter_map(|(first, end, known)| {
             known.map(|(due, attempts)| HeldRange { first, count: end - first, due, attempts })
         })
-    }
-}
-
-/// How many of the numbers `from..to` earlier starts have left out ([`RecoveredTopic::leave_out`]).
-fn left_out(runs: &RunList, from: u64, to: u64) -> u64 {
-    let gaps = runs.missing(from, to).into_iter().map(|(first, end)| end - first);
-    gaps.filter(|gap| *gap >= LEFT_OUT).sum()
-}
-
-/// The fewest numbers that a start leaves out.
-pub const LEFT_OUT: u64 = 1 << 24;
-
-impl RecoveredTopic {
-    /// Leave out the next `count` numbers. Other nodes may have copies of messages with these numbers, which this
-    /// node took but lost in a crash.
-    pub fn leave_out(&mut self, count: u64) {
-        let state = &mut self.state;
-        let flows = state.mark == state.next && !state.channels.is_empty();
-        let first = state.next;
-        state.next = first.saturating_add(count);
-        self.lost.insert(first, state.next);
-        if flows {
-            state.mark = state.next;
-        }
     }
 }
 
@@ -467,12 +446,15 @@ fn emptied(channels: &BTreeMap<String, Box<ChannelReplay>>) -> RangeSet {
 
 /// Numbers without a message that some channel has not finished, or that none has seen.
 fn lost(state: &TopicState, runs: &RunList, channels: &BTreeMap<String, Box<ChannelReplay>>) -> RangeSet {
-    let from = if channels.is_empty() { state.mark } else { 0 };
-    let gaps = runs.missing(from, state.next);
+    let gaps = runs.missing(0, state.next);
     let unfinished = |gap: &(u64, u64)| -> Vec<(u64, u64)> {
         channels.values().flat_map(|channel| channel.finished.missing(gap.0, gap.1)).collect()
     };
-    if channels.is_empty() { gaps.into_iter().collect() } else { gaps.iter().flat_map(unfinished).collect() }
+    let mut lost: RangeSet = gaps.iter().flat_map(unfinished).collect();
+    if !channels.values().any(|channel| channel.follows()) {
+        lost.extend(runs.missing(state.mark, state.next));
+    }
+    lost
 }
 
 /// Append `entry`, or extend the last entry if `entry` continues it.

@@ -127,7 +127,8 @@ impl Replicas {
                 true => (0, channel.finished.iter().collect()),
                 false => (u64::MAX, channel.ended().iter().collect()),
             };
-            let (held, message_count) = (channel.known().collect(), channel.message_count(topic.state.mark));
+            let (held, message_count) =
+                (channel.known().collect(), channel.message_count(&topic.runs, topic.state.mark));
             ChannelState { name: name.clone(), next, paused: channel.paused, held, finished, message_count }
         });
         Some(TopicState { channels: channels.collect(), ..topic.state.clone() })
@@ -164,9 +165,22 @@ impl Replicas {
         let backlog = unfinished(topic, 0, u64::MAX);
         topic.runs.retain(|run| keep(run, backlog.within(run.span.first, run.span.end()).collect()));
         if let Some(mean) = topic.state.message_bytes.checked_div(topic.state.message_count) {
-            let history_end = backlog.iter().next().map_or(u64::MAX, |(first, _)| first);
+            let waits = |&(first, end): &(u64, u64)| {
+                Some(topic.runs.between(first, end).next()?.span.first.max(first))
+            };
+            let history_end = backlog.iter().find_map(|range| waits(&range)).unwrap_or(u64::MAX);
             topic.runs.merge_below(history_end, mean + MESSAGE_OVERHEAD as u64);
         }
+    }
+
+    /// Forget messages that cannot be read from `segment`, unless they have been stored anew meanwhile. Return whether
+    /// there were any.
+    pub fn forget_damaged(&mut self, name: &TopicKey, segment: u64, span: Span) -> bool {
+        let Some(topic) = self.unpack(name.as_str()).filter(|topic| topic.runs.lies_in(segment, span)) else {
+            return false;
+        };
+        topic.runs.remove(span.first, span.end());
+        true
     }
 
     /// Where the messages of a replica lie.

@@ -1,7 +1,7 @@
 //! The segment files of a data directory: their list, reading them, and the spare files.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io,
     path::{Path, PathBuf},
     sync::{
@@ -29,6 +29,8 @@ const OPEN_MAX: usize = 64;
 const SPARES_MAX: usize = 2;
 /// Bytes of a segment to read at once where other records lie between those that are wanted.
 const READ_STEP: u32 = 1024 * 1024;
+/// Places with damage that are remembered.
+const DAMAGED_PLACES_MAX: usize = 1024;
 /// Bytes zeroed in one write while a spare is prepared.
 const FILL_STEP: usize = 1024 * 1024;
 /// Zeroing this many bytes in advance costs about as much as it saves one sync.
@@ -49,6 +51,8 @@ pub struct Store {
     /// Notified when a spare was taken or more are wanted.
     pub(super) spare_taken: Notify,
     damaged_records: AtomicU64,
+    /// The segments and offsets at which reads have found damage. Each place is reported once, however often it is read.
+    damaged_places: Mutex<BTreeSet<(u64, u64)>>,
     /// Held while a checkpoint is written: two may have the same name.
     pub(super) checkpointing: tokio::sync::Mutex<()>,
 }
@@ -96,6 +100,7 @@ impl Store {
             zeroing_gain: AtomicI64::new(0),
             spare_taken: Notify::new(),
             damaged_records: AtomicU64::new(0),
+            damaged_places: Mutex::default(),
             checkpointing: tokio::sync::Mutex::default(),
         }
     }
@@ -234,6 +239,13 @@ impl Store {
 
     fn note_damaged_run(&self, topic: &TopicKey, run: &Run, offset: usize, len: usize) {
         let at = u64::from(run.offset) + offset as u64;
+        let mut known = self.damaged_places.lock();
+        if !known.insert((run.segment, at)) {
+            return;
+        }
+        if known.len() > DAMAGED_PLACES_MAX {
+            known.pop_first();
+        }
         self.note_damage(&format!(
             "segment {} at {at}: {len} bytes unreadable in topic {topic}",
             run.segment

@@ -24,7 +24,7 @@ const RETIRED: &[u8] = b"retired\n";
 const LOOK: Duration = Duration::from_millis(500);
 /// How often to say it in the log.
 const SAY: Duration = Duration::from_secs(30);
-/// How often to ask whether the replicas have confirmed the last messages. They have less than a second for it.
+/// How often to ask whether the replicas have confirmed the last messages. They have a second for it.
 const STEP: Duration = Duration::from_millis(10);
 
 /// Whether the node has handed over everything and left the mesh for good.
@@ -83,8 +83,8 @@ pub async fn begin(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) ->
 pub async fn flush(broker: &Broker) {
     // Publishers are told if their messages could not be written. Those need not be served.
     drop(broker.settled(broker.barrier()).await);
-    let last = broker.clock().now();
-    while !broker.commits().outbox.overdue(last).is_empty() {
+    let last = broker.commits().outbox.last();
+    while !broker.commits().outbox.is_flushed(last) {
         sleep(STEP).await;
     }
 }

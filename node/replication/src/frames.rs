@@ -4,6 +4,7 @@ use std::io;
 
 use bruit_broker::{Chunk, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
+use bruit_control::End;
 use bruit_wire::{replication::Frame, trunk::DATA_MAX};
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -111,6 +112,9 @@ pub(super) enum Ended {
     /// The node keeps no copies, for this reason.
     #[error("{0}")]
     Refused(String),
+    /// The node takes the owner's messages from another server, or is one.
+    #[error("it follows a server that comes first")]
+    Declined,
     /// The node has failed to keep them, for this reason. It may have some.
     #[error("{0}")]
     Failed(String),
@@ -123,6 +127,15 @@ pub(super) enum Ended {
 pub(super) const CUT: &str = "the server is gone, or has opened another stream";
 
 impl Ended {
+    pub(super) const fn kind(&self) -> End {
+        match self {
+            Self::Refused(_) => End::Refused,
+            Self::Declined => End::Declined,
+            Self::Failed(_) => End::Failed,
+            Self::Lost(_) => End::Lost,
+        }
+    }
+
     /// What a replica's refusal means: `usually`, unless the replica has only cut the stream.
     pub(super) fn by_refusal(why: String, usually: fn(String) -> Self) -> Self {
         if why == CUT { Self::Lost(io::Error::other(why)) } else { usually(why) }

@@ -4,21 +4,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
 use bruit_broker::{Chunk, Description, Inventory, ReplicaRecords, Ticket};
 use bruit_cluster::SendHalf;
+use bruit_control::Progress;
 use bruit_gossip::NodeId;
 use bruit_journal::ranges::RangeSet;
 use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
 use tokio::time::timeout;
 
 use super::{
-    Replication, StreamProgress,
+    Replication,
     check::check,
     frames::{Ended, Frames, Received, put_records},
+    send::Task,
 };
 
 /// How long the replica may take for each frame. Before the first one it waits for its consumers.
@@ -31,33 +33,40 @@ pub(super) struct Greeting {
     pub(super) topics: BTreeMap<TopicKey, Description>,
     /// False for releases that drop a message as soon as it is finished.
     pub(super) retains_history: bool,
+    /// False for releases that cannot be asked which unfinished messages they have.
+    pub(super) is_current: bool,
+    /// Whether it has no room for more messages.
+    pub(super) is_full: bool,
 }
 
 impl Replication {
     pub(super) async fn handshake(
         &self,
-        owners: &[NodeId],
+        task: &Task,
         send: &mut SendHalf,
         frames: &mut Frames,
-        progress: &StreamProgress,
     ) -> Result<Greeting, Ended> {
         // An earlier stream may have been dropped in the middle of a fetch.
-        self.reload_served().await;
-        let mut greeting = self.learn(owners, frames).await?;
+        self.reload_all(task).await;
+        let mut greeting = self.learn(task, frames).await?;
+
         let missing = self.missing(&mut greeting).await;
         let request = (!missing.0.is_empty()).then(|| missing.encode());
         put_records(send, request, Some(0)).await?;
         if !missing.0.is_empty() {
-            progress.supplies.store(true, Ordering::Relaxed);
-            let fetched = self.fetch(owners, frames, &greeting).await;
-            // Even after a failure: the next stream will not ask again for what has arrived.
-            self.reload_served().await;
-            fetched?;
+            self.fetch(task, frames, &greeting).await?;
+            self.reload_all(task).await;
             self.merge(&greeting).await?;
         }
-        progress.covers.store(self.state.lock().failover.loaded, Ordering::Relaxed);
-        progress.heard.store(true, Ordering::Relaxed);
+
+        self.progressed(task.id, Progress::Heard);
         Ok(greeting)
+    }
+
+    async fn reload_all(&self, task: &Task) {
+        for owner in &task.route.owners {
+            self.reload(*owner).await;
+        }
     }
 
     /// The key under which this node has what a replica calls `key`.
@@ -65,20 +74,27 @@ impl Replication {
         if key.owner() == Some(self.mesh.node_id().bits()) { key.name().clone().into() } else { key }
     }
 
-    async fn learn(&self, owners: &[NodeId], frames: &mut Frames) -> Result<Greeting, Ended> {
-        let (mut greeting, mut chunks) = (Greeting::default(), Vec::new());
-        loop {
+    async fn learn(&self, task: &Task, frames: &mut Frames) -> Result<Greeting, Ended> {
+        let (mut greeting, mut chunks, mut is_whole) = (Greeting::default(), Vec::new(), false);
+        while !is_whole {
             match next(frames).await? {
-                Received::Records(chunk) => chunks.push(chunk),
-                Received::Frame(Frame::Room(_)) => greeting.retains_history = true,
-                Received::Frame(Frame::Mark(_)) => break,
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Refused)),
+                Received::Frame(Frame::Decline) => return Err(Ended::Declined),
+                Received::Frame(Frame::Mark(_)) => is_whole = true,
+                Received::Frame(Frame::Welcome { is_full }) => {
+                    (greeting.is_current, greeting.is_full) = (true, is_full)
+                }
+                Received::Frame(Frame::Room(_)) => greeting.retains_history = true,
+                Received::Records(chunk) => chunks.push(chunk),
                 Received::Frame(_) => {}
             }
+            self.progressed(task.id, Progress::Answered { is_full: greeting.is_full });
         }
         for (key, theirs) in chunks.iter().flat_map(Description::parse) {
             self.broker.pass_change(theirs.last_change);
-            greeting.topics.insert(self.local_key(key), theirs);
+            if key.owner().is_some_and(|owner| task.route.owners.contains(&NodeId::new(owner))) {
+                greeting.topics.insert(self.local_key(key), theirs);
+            }
         }
         self.merge(&greeting).await?;
         let view = self.mesh.view();
@@ -87,7 +103,7 @@ impl Replication {
         };
         let mut tickets = BTreeSet::new();
         for news in chunks.iter().filter_map(|chunk| self.broker.replica_news(chunk, is_wanted)) {
-            check(&news, owners, &BTreeSet::new()).map_err(io::Error::other)?;
+            check(&news, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
             tickets.insert(self.store(news));
         }
         // The replicas must exist here before their messages are fetched.
@@ -148,7 +164,7 @@ impl Replication {
         lost
     }
 
-    async fn fetch(&self, owners: &[NodeId], frames: &mut Frames, greeting: &Greeting) -> Result<(), Ended> {
+    async fn fetch(&self, task: &Task, frames: &mut Frames, greeting: &Greeting) -> Result<(), Ended> {
         let mut tickets = BTreeSet::new();
         loop {
             let chunk = match next(frames).await? {
@@ -157,13 +173,13 @@ impl Replication {
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
                 Received::Frame(_) => continue,
             };
-            check(&chunk, owners, &BTreeSet::new()).map_err(io::Error::other)?;
+            check(&chunk, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
             self.broker.wait_for_room().await;
             let key = chunk.walk().next().and_then(|record| TopicKey::parse_replica(record.topic()));
             let Some(key) = key.map(|key| self.local_key(key)) else { continue };
-            if key.is_replica() {
+            if let Some(owner) = key.owner() {
                 tickets.insert(self.store(chunk));
-                self.state.lock().failover.fetched += 1;
+                self.progressed(task.id, Progress::Fetching(NodeId::new(owner)));
             } else if let Some((topic, theirs)) =
                 self.broker.topic(key.as_str()).zip(greeting.topics.get(&key))
             {

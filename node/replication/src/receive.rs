@@ -6,37 +6,53 @@ use std::{
     collections::{BTreeSet, VecDeque},
     future::poll_fn,
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::Poll,
     time::Duration,
 };
 
 use bruit_broker::{Inventory, ReplicaRecords, Signal, Ticket};
 use bruit_cluster::{BulkStream, SendHalf};
+use bruit_control::{InboundId, Offer, Refusal};
 use bruit_env::exit::{self, Exiting};
-use bruit_gossip::{NodeId, rank};
-use bruit_wire::replication::Frame;
+use bruit_gossip::NodeId;
+use bruit_wire::{TopicKey, replication::Frame};
 use parking_lot::Mutex;
-use tokio::{select, time::timeout};
+use tokio::{
+    select,
+    time::{sleep, timeout},
+};
 
 use super::{
-    Inbound, Replication, Streams,
+    Replication,
     check::check,
+    failover::Ending,
     frames::{CUT, Frames, Pieces, Received, STATE_PIECE, put, put_records},
 };
 
 /// How long the server may take to say whom it sends on behalf of.
 const STEP: Duration = Duration::from_secs(5);
-
-/// Most servers whose messages a node keeps.
-const INBOUND_MAX: usize = 256;
+/// Most bytes of copies that are stored between two looks at the free space.
+const UNCHECKED_MAX: u64 = 64 * 1024 * 1024;
+/// Most topics that one audit lists.
+const ASKED_MAX: usize = 1 << 20;
+/// How often a replica without room looks whether there is some again.
+const ROOM_LOOK: Duration = Duration::from_secs(2);
+/// Why a replica takes no more messages.
+const NO_ROOM: &str = "its disk is nearly full: it keeps copies only above twice --min-free-disk";
 
 struct Receiver {
     replication: Arc<Replication>,
-    /// The sender, and the absent owners whose messages this node takes from it.
+    id: InboundId,
+    server: NodeId,
+    /// The owners whose messages this node takes from the server.
     owners: Vec<NodeId>,
-    /// The other owners on whose behalf it sends.
+    /// The others that an earlier release sends on the same stream.
     left_out: Arc<BTreeSet<u64>>,
+    /// Whether the server knows the frames that earlier releases do not.
+    is_current: bool,
+    /// Whether the server was told to send no messages.
+    is_full: bool,
     send: tokio::sync::Mutex<SendHalf>,
     owed: Mutex<Owed>,
     signal: Arc<Signal>,
@@ -63,22 +79,29 @@ pub(super) async fn serve(
     let BulkStream { mut send, recv, .. } = stream;
     let mut frames = Frames::new(recv);
     let opened = timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
-    let Received::Frame(Frame::Open { generation, owners }) = opened else {
-        return Err(io::ErrorKind::InvalidData.into());
+    let (offer, is_current) = offer_of(from, opened)?;
+    let is_full = match replication.admit(&offer, is_current).await {
+        Ok(is_full) => is_full,
+        Err(why) => return put(&mut send, &[Frame::Refuse(why.to_owned())]).await,
     };
-    let owners: Vec<NodeId> = owners.into_iter().map(NodeId::new).collect();
-    if owners.first() != Some(&from) {
-        return Err(io::Error::other("it speaks for another node"));
-    }
-    if let Some(why) = replication.refusal(from).await {
-        return put(&mut send, &[Frame::Refuse(why)]).await;
-    }
-    let (taken, left_out) = replication.divide(from, owners);
-    let (number, stop) = replication.begin_inbound(from, generation, &taken, Arc::clone(&left_out));
+    let offered = offer.owners.clone();
+    let (id, owners, stop) = match replication.begin_inbound(offer) {
+        Ok(accepted) => accepted,
+        Err(Refusal::Outranked) => return put(&mut send, &[Frame::Decline]).await,
+        Err(refusal) => return put(&mut send, &[Frame::Refuse(refusal.to_string())]).await,
+    };
+    // The control has stopped serving them, however soon the stream ends.
+    let endings: Vec<Ending<'_>> = owners.iter().map(|owner| Ending { replication, owner: *owner }).collect();
+
+    let left_out = offered.iter().filter(|owner| !owners.contains(owner)).map(|owner| owner.bits()).collect();
     let receiver = Arc::new(Receiver {
         replication: Arc::clone(replication),
-        owners: taken,
-        left_out,
+        id,
+        server: from,
+        owners,
+        left_out: Arc::new(left_out),
+        is_current,
+        is_full,
         send: send.into(),
         owed: Mutex::default(),
         signal: Arc::default(),
@@ -86,24 +109,44 @@ pub(super) async fn serve(
     });
     let mut has_greeted = false;
     let serving = async {
-        receiver.greet(from).await?;
+        receiver.greet(endings).await?;
         has_greeted = true;
         receiver.keep(frames).await
     };
     let outcome = select! {
         biased;
         () = stop.told() => Err(io::Error::other(CUT)),
+        // The server then opens a stream with messages.
+        () = replication.room_returns(), if is_full => Ok(()),
         outcome = serving => outcome,
     };
-    // The server passes over a node that refuses: after the greeting for seconds, and in its place for a minute.
+    // The server passes over a node that refuses: after the greeting as one that has failed, and in its place as one without copies.
     let has_failed = has_greeted && !stop.is_told();
-    replication.end_inbound(from, number);
+    replication.state.lock().control.inbound_ended(id);
+    replication.woken.notify_one();
     if has_failed && let Err(error) = &outcome {
         // The server may still be there, and then tells its operator.
         let mut send = receiver.send.lock().await;
         let _ = timeout(STEP, put(&mut send, &[Frame::Refuse(error.to_string())])).await;
     }
     outcome
+}
+
+/// Read a stream's first frame. Return also whether the server is current.
+fn offer_of(server: NodeId, first: Received) -> io::Result<(Offer, bool)> {
+    match first {
+        Received::Frame(Frame::Open { generation, owners, is_current }) => {
+            let owners: Vec<NodeId> = owners.into_iter().map(NodeId::new).collect();
+            if owners.first() != Some(&server) {
+                return Err(io::Error::other("it speaks for another node"));
+            }
+            Ok((Offer { server, generation, owners }, is_current))
+        }
+        Received::Frame(Frame::OpenFor { generation, owner }) => {
+            Ok((Offer { server, generation, owners: vec![NodeId::new(owner)] }, true))
+        }
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
 }
 
 /// Say what this node has of the owners' messages.
@@ -151,10 +194,13 @@ async fn send_requested(
 
 impl Receiver {
     /// Stop serving the owners' messages, and say what this node has of them.
-    async fn greet(&self, from: NodeId) -> io::Result<()> {
+    async fn greet(&self, endings: Vec<Ending<'_>>) -> io::Result<()> {
         let Self { replication, owners, send, .. } = self;
-        for owner in owners {
-            replication.yield_to(*owner, from).await;
+        if self.is_current {
+            put(&mut *send.lock().await, &[Frame::Welcome { is_full: self.is_full }]).await?;
+        }
+        for ending in endings {
+            ending.yield_to(self.server).await;
         }
         // An earlier stream may have staged a release or a deletion. The server would not send what the greeting lists.
         replication.broker.settled(replication.broker.barrier()).await.map_err(io::Error::other)?;
@@ -185,23 +231,24 @@ impl Receiver {
     async fn receive(self: &Arc<Self>, mut frames: Frames) -> io::Result<()> {
         let Self { replication, owners, left_out, owed, signal, .. } = &**self;
         let background = &replication.env.background;
-        let me = replication.mesh.node_id();
-        let owner = owners.first().copied().unwrap_or(me);
-        let mut is_first = true;
+        let (mut is_first, mut asked) = (true, BTreeSet::new());
         loop {
             let received = frames.next().await?;
             if std::mem::take(&mut is_first) {
-                replication.state.lock().inbound.entry(owner).and_modify(|stream| stream.has_merged = true);
+                replication.state.lock().control.merged(self.id);
             }
             match received {
                 Received::Records(chunk) => {
                     check(&chunk, owners, left_out).map_err(io::Error::other)?;
+                    if !self.is_full {
+                        replication.use_room(chunk.records.len()).await?;
+                    }
                     replication.broker.wait_for_room().await;
                     self.check_current()?;
-                    let ticket = replication.broker.keep(
-                        ReplicaRecords { owner: owner.bits(), chunk, left_out: Arc::clone(left_out) },
-                        signal,
-                    );
+                    // Keys without an owner are those of the stream's first one.
+                    let owner = owners.first().unwrap_or(&self.server).bits();
+                    let records = ReplicaRecords { owner, chunk, left_out: Arc::clone(left_out) };
+                    let ticket = replication.broker.keep(records, signal);
                     let mut owed = owed.lock();
                     // A mark covers every batch since the last mark, and any of them may fail.
                     if std::mem::replace(&mut owed.latest, ticket) != ticket {
@@ -215,7 +262,15 @@ impl Receiver {
                     drop(owed);
                     signal.wake();
                 }
-                Received::Frame(Frame::Audit) => background.run(Arc::clone(self).answer_audit()).await??,
+                Received::Frame(Frame::Ask(key)) => {
+                    asked.extend(self.key_here(&key).filter(|_| asked.len() < ASKED_MAX))
+                }
+                Received::Frame(Frame::Audit) => {
+                    background.run(Arc::clone(self).answer_audit(std::mem::take(&mut asked))).await??;
+                }
+                Received::Frame(Frame::Holders(nodes)) => {
+                    replication.state.lock().control.note_peers(self.id, nodes.into_iter().map(NodeId::new));
+                }
                 Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
                     background.run(Arc::clone(self).release(released)).await??;
                 }
@@ -230,9 +285,26 @@ impl Receiver {
         self.replication.broker.settled(latest).await.map_err(io::Error::other)
     }
 
-    async fn answer_audit(self: Arc<Self>) -> io::Result<()> {
+    /// The key under which this node has what the server calls `key`.
+    fn key_here(&self, key: &str) -> Option<TopicKey> {
+        let key = TopicKey::parse(key)?;
+        let owner = key.owner().unwrap_or(self.server.bits());
+        TopicKey::replica(owner, key.name()).filter(|_| self.owners.contains(&NodeId::new(owner)))
+    }
+
+    /// Say which messages are synced here: of the topics that were `asked` for, and of those that retain history.
+    async fn answer_audit(self: Arc<Self>, asked: BTreeSet<TopicKey>) -> io::Result<()> {
         self.written().await?;
         let broker = &self.replication.broker;
+        if self.is_current {
+            let synced = asked
+                .into_iter()
+                .filter_map(|key| broker.replica_present(&key).map(|present| (key, present)));
+            let synced = Inventory(synced.collect()).encode();
+            let mut send = self.send.lock().await;
+            put_records(&mut send, [synced], None).await?;
+            put(&mut send, &[Frame::Listed]).await?;
+        }
         let room = broker.room_for_history().await;
         let inventory = broker.history_inventory(self.owners.iter().map(|owner| owner.bits()));
         let mut send = self.send.lock().await;
@@ -275,130 +347,63 @@ impl Receiver {
     }
 }
 
-impl Streams {
-    /// End the streams of nodes that come before `me` in serving `owner`, and were turned down because the owner's own
-    /// stream was still open. They offer its messages again, and this node steps down. Otherwise both would serve for good.
-    pub(super) fn reconsider(&mut self, owner: NodeId, me: NodeId) {
-        self.inbound.retain(|server, stream| {
-            !stream.left_out.contains(&owner.bits()) || rank(owner, *server) < rank(owner, me)
-        });
-    }
-
-    fn has_room_for(&self, server: NodeId) -> bool {
-        self.inbound.len() < INBOUND_MAX || self.inbound.contains_key(&server)
-    }
-}
-
 impl Replication {
-    /// Why this node keeps no copies for a server, if it does not.
-    async fn refusal(&self, server: NodeId) -> Option<String> {
-        if !self.broker.commits().outbox.config().hold {
-            return Some("it keeps no copies (--hold-copies=false)".to_owned());
-        }
-        if !self.state.lock().has_room_for(server) {
-            return Some(format!("it keeps copies for {INBOUND_MAX} nodes already"));
-        }
+    /// Bytes of copies that still fit. Copies stop well before the node would have to refuse its own publishers.
+    async fn room_for_copies(&self) -> u64 {
         let free = self.env.disk.free_bytes(&self.dir).await.unwrap_or(u64::MAX);
-        (free < self.min_free.saturating_mul(2)).then(|| {
-            let free = free >> 20;
-            format!("its disk has {free} MiB free, and it keeps copies only above twice --min-free-disk")
-        })
+        free.saturating_sub(self.min_free.saturating_mul(2))
     }
 
-    /// Divide the owners that a stream carries into those whose messages this node takes from it, and the others.
+    /// Count bytes that are about to be stored, and look at the disk once they could have used up much of its room.
     ///
-    /// Several nodes may serve the same absent owner. This node follows the one that comes first by
-    /// rank, and nobody else: what only another one has would otherwise seem to be served already.
-    fn divide(&self, from: NodeId, owners: Vec<NodeId>) -> (Vec<NodeId>, Arc<BTreeSet<u64>>) {
-        let me = self.mesh.node_id();
-        let known: BTreeSet<u64> = self.broker.replica_owners().into_iter().collect();
-        let mut state = self.state.lock();
-        let (taken, left_out): (Vec<NodeId>, Vec<NodeId>) = owners.into_iter().partition(|owner| {
-            let is_new = !known.contains(&owner.bits()) || state.last_sender.get(owner) == Some(&from);
-            let comes_first = |other: NodeId| other != *owner && rank(*owner, from) > rank(*owner, other);
-            let mut others = state.inbound.iter().filter(|(server, _)| **server != from);
-            let is_first =
-                others.all(|(server, stream)| !stream.owners.contains(owner) || comes_first(*server));
-            *owner != me && (*owner == from || (is_first && (is_new || comes_first(me))))
-        });
-        // Whoever else was sending them has to restart, and is told that this node does not take them from it.
-        state.inbound.retain(|server, stream| {
-            *server == from || !taken.iter().any(|owner| owner != server && stream.owners.contains(owner))
-        });
-        state.last_sender.extend(taken.iter().map(|owner| (*owner, from)));
-        (taken, Arc::new(left_out.into_iter().map(NodeId::bits).collect()))
-    }
-
-    /// Note that a server feeds this node. An earlier stream of the same server ends.
-    fn begin_inbound(
-        &self,
-        from: NodeId,
-        generation: u64,
-        owners: &[NodeId],
-        left_out: Arc<BTreeSet<u64>>,
-    ) -> (u64, Exiting) {
-        let (stop, stopped) = exit::channel();
-        let mut state = self.state.lock();
-        let number = state.inbound.get(&from).map_or(0, |stream| stream.number + 1);
-        // Nobody may look while a short stream is open. It would then seem as if the owner had been silent all along.
-        state.failover.heard_of(owners);
-        state.inbound.insert(
-            from,
-            Inbound {
-                peer_generation: generation,
-                owners: owners.to_vec(),
-                left_out,
-                has_merged: false,
-                number,
-                _stop: stop,
-            },
-        );
-        (number, stopped)
-    }
-
-    fn end_inbound(&self, from: NodeId, number: u64) {
-        let mut state = self.state.lock();
-        if state.inbound.get(&from).is_some_and(|stream| stream.number == number) {
-            state.inbound.remove(&from);
+    /// # Errors
+    /// There is no more room.
+    async fn use_room(&self, bytes: usize) -> io::Result<()> {
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        if self.room.fetch_sub(bytes, Ordering::Relaxed) >= bytes {
+            return Ok(());
         }
+        let room = self.room_for_copies().await;
+        self.room.store(i64::try_from((room / 4).min(UNCHECKED_MAX)).unwrap_or(0), Ordering::Relaxed);
+        if room == 0 { Err(io::Error::other(NO_ROOM)) } else { Ok(()) }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn stream() -> Inbound {
-        Inbound {
-            peer_generation: 1,
-            owners: Vec::new(),
-            left_out: Arc::default(),
-            has_merged: false,
-            number: 0,
-            _stop: exit::channel().0,
+    /// Return once there is room for copies again, with some to spare.
+    async fn room_returns(&self) {
+        while self.room_for_copies().await <= self.min_free / 4 {
+            sleep(ROOM_LOOK).await;
         }
     }
 
-    #[test]
-    fn a_preferred_server_that_was_turned_down_is_heard_again() {
-        let (owner, mut nodes) = (NodeId::new(9), [1, 2, 3, 4].map(NodeId::new));
-        nodes.sort_by_key(|node| rank(owner, *node));
-        let [after, me, before, unrelated] = nodes;
-        let turned_down = || Inbound { left_out: Arc::new([owner.bits()].into()), ..stream() };
-        let mut state = Streams::default();
-        state.inbound.extend([(after, turned_down()), (before, turned_down()), (unrelated, stream())]);
-        state.reconsider(owner, me);
-        assert_eq!(state.inbound.into_keys().collect::<BTreeSet<_>>(), BTreeSet::from([after, unrelated]));
+    /// Whether this node takes an offer although its disk is full, so as to learn what is finished and to hand back what
+    /// the server lacks.
+    ///
+    /// # Errors
+    /// Why it keeps no copies for this server.
+    async fn admit(&self, offer: &Offer, is_current: bool) -> Result<bool, &'static str> {
+        if !self.broker.commits().outbox.config().hold {
+            return Err("it keeps no copies (--hold-copies=false)");
+        }
+        if self.room_for_copies().await > 0 {
+            return Ok(false);
+        }
+        let has_copies =
+            offer.owners.iter().any(|owner| self.broker.replicas_of(owner.bits()).next().is_some());
+        if is_current && has_copies { Ok(true) } else { Err(NO_ROOM) }
     }
 
-    #[test]
-    fn a_server_too_many_finds_room_once_another_has_gone() {
-        let mut state = Streams::default();
-        state.inbound.extend((0..INBOUND_MAX as u64).map(|server| (NodeId::new(server), stream())));
-        let more = NodeId::new(INBOUND_MAX as u64);
-        assert!(state.has_room_for(NodeId::new(7)), "it opens its stream again");
-        assert!(!state.has_room_for(more));
-        state.inbound.remove(&NodeId::new(7));
-        assert!(state.has_room_for(more));
+    /// Have the control answer an offer. If it is taken, return the stream's owners, and what tells it to end.
+    fn begin_inbound(self: &Arc<Self>, offer: Offer) -> Result<(InboundId, Vec<NodeId>, Exiting), Refusal> {
+        let accepted = {
+            let mut state = self.state.lock();
+            state.control.accept(offer).map(|(id, owners)| {
+                let (stop, stopped) = exit::channel();
+                state.inbound.insert(id, stop);
+                (id, owners, stopped)
+            })
+        };
+        // At once: streams that this one replaces must not change the copies behind its greeting.
+        self.step();
+        accepted
     }
 }

@@ -3,10 +3,11 @@
 use std::fmt::{self, Display};
 
 use bruit_broker::Topic;
+use bruit_control::Share;
 use bruit_gossip::{NodeId, View};
 use serde::{Deserialize, Serialize};
 
-use super::{Replication, handover::is_leaving};
+use super::{Replication, steering::State};
 
 /// The copies of this node's messages, and those that it keeps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +21,8 @@ pub struct ReplicationReport {
     pub at_risk: u64,
     /// Messages retained by the policy `keep` that a replica lacked at its last audit.
     pub history_at_risk: u64,
+    /// Messages that were acknowledged on fewer disks than `--copies-synced`, since the node started.
+    pub lone_oks: u64,
     /// Further nodes that keep only the topics for which a policy wants more copies.
     pub extra_holders: Vec<ReplicaReport>,
     /// The other nodes that keep copies.
@@ -56,86 +59,74 @@ impl Replication {
 
     /// Like [`Self::report`], for somebody who knows how many messages of this node to copy are not finished.
     pub fn report_with(&self, unfinished_replicated: impl FnOnce() -> u64) -> ReplicationReport {
-        let outbox = &self.broker.commits().outbox;
-        let config = outbox.config();
-        let view = self.mesh.view();
-        let replicas = self.replicas();
-        let (served, on_behalf_of) = {
-            let state = self.state.lock();
-            (state.failover.served.clone(), state.on_behalf_of.clone())
+        let (outbox, view) = (&self.broker.commits().outbox, self.mesh.view());
+        let (own_risk, history_at_risk, owners) = {
+            let control = &self.state.lock().control;
+            // What an owner that is away has on its disk may be lost, so it does not count.
+            let risk = |owner| control.is_served(owner).then(|| control.at_risk(owner));
+            let owners: Vec<_> =
+                control.notable_owners().into_iter().map(|owner| (owner, risk(owner))).collect();
+            let lacking =
+                control.served().into_iter().chain([view.me()]).filter_map(|owner| control.safety(owner));
+            (control.at_risk(view.me()), lacking.map(|safety| safety.history_lacking).sum(), owners)
         };
-        let complete = replicas.iter().filter(|replica| replica.complete).count();
-        let is_whole = complete >= config.others();
-        let is_shown =
-            |owner: &u64| self.broker.replicas_of(*owner).any(|key| !self.broker.is_replica_hidden(&key));
-        let owners = self.broker.replica_owners().into_iter().filter(is_shown).map(|owner| {
-            let node = NodeId::new(owner);
-            Owner {
-                node,
-                host: host(&view, node),
-                messages: self
-                    .broker
-                    .replicas_of(owner)
-                    .map(|name| self.broker.replica_unfinished(&name))
-                    .sum(),
-                handed_out: served.contains_key(&node),
+
+        let mut at_risk = match own_risk {
+            Some(0) => 0,
+            lacking => unfinished_replicated().min(lacking.unwrap_or(u64::MAX)),
+        };
+        let mut shown = Vec::new();
+        for (node, risk) in owners {
+            let keys = || self.broker.replicas_of(node.bits());
+            if keys().all(|key| self.broker.is_replica_hidden(&key)) {
+                continue;
             }
-        });
-        let owners: Vec<Owner> = owners.collect();
-        // What an owner that is away has on its disk may be lost.
-        let lone = owners.iter().filter(|owner| owner.handed_out);
-        let lone = lone.filter(|owner| !(is_whole && on_behalf_of.contains(&owner.node)));
-        let history_at_risk = self
-            .state
-            .lock()
-            .full_replicas(&view)
-            .map(|progress| progress.history.lock().0)
-            .max()
-            .unwrap_or(0);
-        let own = if is_whole { 0 } else { unfinished_replicated() };
-        let at_risk = own + lone.map(|owner| owner.messages).sum::<u64>();
+            let messages: u64 = keys().map(|key| self.broker.replica_unfinished(&key)).sum();
+            at_risk += risk.map_or(0, |lacking| messages.min(lacking.unwrap_or(u64::MAX)));
+            shown.push(Owner { node, host: host(&view, node), messages, handed_out: risk.is_some() });
+        }
+
         ReplicationReport {
-            wanted: config.copies,
-            have: 1 + outbox.counted().min(config.others()),
+            wanted: outbox.config().copies,
+            have: 1 + outbox.counted().min(outbox.config().others()),
             at_risk,
             history_at_risk,
+            lone_oks: outbox.lone_messages(),
             extra_holders: self.replicas_that(true),
-            holders: replicas,
-            owners,
+            holders: self.replicas(),
+            owners: shown,
         }
     }
-}
 
-impl Replication {
     /// The other nodes that keep this one's messages.
     pub fn replicas(&self) -> Vec<ReplicaReport> {
         self.replicas_that(false)
     }
 
-    fn replicas_that(&self, are_partial: bool) -> Vec<ReplicaReport> {
-        let view = self.mesh.view();
-        let state = self.state.lock();
-        let replicas = state
-            .outbound
-            .iter()
-            .filter(|(_, outbound)| outbound.progress.is_partial() == are_partial)
-            .map(|(node, outbound)| ReplicaReport {
-                node: *node,
-                host: host(&view, *node),
-                complete: state.has_all(&outbound.progress) && outbound.progress.history.lock().1.is_some(),
-            });
-        replicas.collect()
+    fn replicas_that(&self, are_extra: bool) -> Vec<ReplicaReport> {
+        let (view, control) = (self.mesh.view(), &self.state.lock().control);
+        let streams = control.streams().values();
+        let own = streams.filter(|it| {
+            it.cargo.get(&view.me()).is_some_and(|it| matches!(it, Share::Extra(_)) == are_extra)
+        });
+        let reports = own.map(|stream| ReplicaReport {
+            node: stream.peer.id,
+            host: host(&view, stream.peer.id),
+            complete: control.is_complete(view.me(), stream),
+        });
+        let mut reports: Vec<ReplicaReport> = reports.collect();
+        reports.sort_by_key(|report| report.node);
+        reports
     }
 
     /// Whether another node has everything that this one has taken.
     pub fn is_fully_replicated(&self) -> bool {
-        let state = self.state.lock();
-        state.outbound.values().any(|outbound| state.is_complete(&outbound.progress))
+        self.state.lock().control.complete_replicas(self.mesh.node_id()) > 0
     }
 
     /// Whether this node knows of no other one that could keep copies.
     pub fn is_alone(&self) -> bool {
-        self.state.lock().noted.is_empty() && self.mesh.view().members().len() < 2
+        self.state.lock().control.own_holders().is_empty() && self.mesh.view().members().len() < 2
     }
 
     /// Whether this node reports on a topic and carries out replays in it. For a moment several nodes may serve the same
@@ -153,22 +144,16 @@ impl Replication {
     }
 
     /// Say in the log when messages come to be at risk, and when they no longer are.
-    pub(super) fn tell_risk(&self, view: &View) {
+    pub(super) fn tell_risk(&self, state: &mut State, view: &View) {
         let config = self.broker.commits().outbox.config();
         // A node that is being drained gives its messages away, and then has no replicas.
-        if config.others() == 0 || is_leaving(view, view.me()) {
+        if config.others() == 0 || self.is_draining() {
             return;
         }
-        let complete = {
-            let mut state = self.state.lock();
-            let has_all = |outbound: &&super::Outbound| state.is_complete(&outbound.progress);
-            let complete = state.outbound.values().filter(has_all).count();
-            let is_safe = complete >= config.others();
-            if std::mem::replace(&mut state.is_safe, is_safe) == is_safe {
-                return;
-            }
-            complete + 1
-        };
+        let complete = 1 + state.control.complete_replicas(view.me());
+        if std::mem::replace(&mut state.is_safe, complete >= config.copies) == state.is_safe {
+            return;
+        }
         if complete >= config.copies {
             tracing::info!("copies: {complete} nodes have every message that this one has taken");
         } else {

@@ -3,25 +3,29 @@
 //! A node asks them after a restart what consumers have finished meanwhile. The file has a line for each, its id, and one
 //! with the time at which it was written, in milliseconds since 1970.
 
-use std::{collections::BTreeSet, io, path::Path};
+use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
+use bruit_broker::Numbering;
+use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::{Identity, NodeId};
-use bruit_journal::replay::LEFT_OUT;
+use tokio::sync::oneshot;
+
+use super::Replication;
 
 const REPLICAS_FILE: &str = "holders";
 /// Longest file, bytes.
 const REPLICAS_FILE_MAX: usize = 64 * 1024;
 /// Begins the line with the time.
 const WRITTEN: &str = "written=";
-/// A topic takes fewer messages than this each millisecond, on average since the file was written.
-const RATE: u64 = 64;
-/// Longest time for which numbers are left out, ms: ten years.
-const AGE_MAX: u64 = 3650 * 86_400_000;
 
 /// Read the file. Lines that are no id are skipped.
 pub(super) async fn read(env: &Env, dir: &Path) -> io::Result<BTreeSet<NodeId>> {
-    Ok(lines(env, dir).await?.iter().filter_map(|line| line.parse().ok()).collect())
+    Ok(holders(&lines(env, dir).await?))
+}
+
+fn holders(lines: &[String]) -> BTreeSet<NodeId> {
+    lines.iter().filter_map(|line| line.parse().ok()).collect()
 }
 
 async fn lines(env: &Env, dir: &Path) -> io::Result<Vec<String>> {
@@ -29,28 +33,51 @@ async fn lines(env: &Env, dir: &Path) -> io::Result<Vec<String>> {
     Ok(String::from_utf8_lossy(&content).lines().map(str::to_owned).collect())
 }
 
-/// Replace the file.
-pub(super) async fn write(env: &Env, dir: &Path, replicas: &BTreeSet<NodeId>) -> io::Result<()> {
+async fn write(env: &Env, dir: &Path, replicas: &BTreeSet<NodeId>) -> io::Result<()> {
     let lines: String = replicas.iter().map(|replica| format!("{replica}\n")).collect();
     env.disk
         .replace_small(dir, REPLICAS_FILE, format!("{WRITTEN}{}\n{lines}", env.wall_ms()).as_bytes())
         .await
 }
 
-/// How many numbers each topic leaves out at this start. Other nodes may have messages that this one has taken and lost
-/// since, in a crash or because its disk was set back, and their numbers must not stand for other messages.
+impl Replication {
+    /// Bring the file up to date, unless it names the node that is `needed` already.
+    ///
+    /// # Errors
+    /// The disk cannot be written.
+    pub(super) async fn save_holders(self: &Arc<Self>, needed: Option<NodeId>) -> io::Result<()> {
+        let (replication, (done, outcome)) = (Arc::clone(self), oneshot::channel());
+        // In a task of its own, which outlives the caller's stream: all writers share one temporary file.
+        self.env.background.spawn(Box::pin(async move {
+            let mut saved = replication.saved.lock().await;
+            let holders = replication.state.lock().control.own_holders().clone();
+            let mut written = Ok(());
+            if *saved != holders && !needed.is_some_and(|node| saved.contains(&node)) {
+                written =
+                    write(&replication.env, &replication.dir, &holders).await.map(|()| *saved = holders);
+            }
+            drop(done.send(written));
+        }));
+        outcome.await.map_err(io::Error::other)?
+    }
+}
+
+/// Where this start's sequence numbers begin. Other nodes may have messages that this one has taken and lost since, in a
+/// crash or because its disk was set back, and their numbers must not stand for other messages.
 ///
 /// # Errors
 /// The data directory cannot be read or written.
-pub async fn numbers_to_leave_out(env: &Env, dir: &Path, generation: u64) -> io::Result<u64> {
-    let lines = lines(env, dir).await?;
-    let replicas: BTreeSet<NodeId> = lines.iter().filter_map(|line| line.parse().ok()).collect();
-    if replicas.is_empty() {
-        return Ok(0);
+pub async fn numbering(config: &Config, env: &Env, identity: Identity) -> io::Result<Numbering> {
+    let lines = lines(env, &config.data_path).await?;
+    // A backup may be older than the node's first replica, so the settings count too.
+    if lines.is_empty() && !config.mesh.has_seeds() && config.mesh.secret.is_none() {
+        return Ok(Numbering::default());
     }
+
     let written = lines.iter().find_map(|line| line.strip_prefix(WRITTEN)?.parse().ok());
-    let age = written.map_or(0, |written| env.wall_ms().saturating_sub(written)).min(AGE_MAX);
-    write(env, dir, &replicas).await?;
-    // Starts in a row use different numbers, even if none of them gets to write anything.
-    Ok((generation % Identity::TURNS + 1) * LEFT_OUT + age * RATE)
+    let age = written.map_or(0, |written| env.wall_ms().saturating_sub(written));
+    if written.is_some() {
+        write(env, &config.data_path, &holders(&lines)).await?;
+    }
+    Ok(Numbering::new(identity.id.bits(), identity.generation % Identity::TURNS, env.wall_ms(), age))
 }

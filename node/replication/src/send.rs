@@ -1,44 +1,103 @@
 //! The sending end of a stream to a replica. After the handshake it sends the state of all topics, then every commit, and
-//! between commits the backlog and the history that the replica lacks.
+//! between commits what a [comparison](compare) finds lacking.
 //!
 //! Commits and confirmations are handled on the data plane. Whatever walks over all topics stays in the background.
 
-mod history;
+mod compare;
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     future::pending,
     io,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
+    sync::{Arc, atomic::AtomicU64},
 };
 
-use bruit_broker::{CatchUp, Inventory, Topic};
+use bruit_broker::{Cargo, Parcel, Topic};
 use bruit_cluster::{BulkStream, SendHalf};
-use bruit_env::exit::Exiting;
+use bruit_control::{Progress, Share, Stream, StreamId};
 use bruit_gossip::{NodeId, Peer};
+use bruit_journal::record::Record;
 use bruit_wire::{TopicKey, peer::Purpose, replication::Frame};
 use parking_lot::Mutex;
 use tokio::{
     select,
     sync::{MutexGuard, Notify, mpsc},
-    time::{Instant, sleep_until},
 };
 
+use self::compare::Answer;
 use super::{
-    Replication, StreamProgress,
+    Replication,
     frames::{Ended, Frames, Pieces, Received, STATE_PIECE, put, put_records},
     handshake::Greeting,
+    steering::generation,
 };
 
-/// Bytes per second at which a replica catches up. New messages have no such limit.
-const CATCH_UP_RATE: f64 = 50e6;
+/// What a stream's task shares with the steering.
+pub(super) struct Task {
+    pub(super) id: StreamId,
+    pub(super) route: Route,
+    pub(super) orders: Mutex<Orders>,
+    /// Asks for a comparison before the next one is due.
+    pub(super) compare: Notify,
+    /// Bytes left of what the last comparison found lacking.
+    pub(super) bytes_left: AtomicU64,
+}
+
+/// Where a stream goes, and what it carries.
+pub(super) struct Route {
+    pub(super) peer: Peer,
+    /// This node first, if it is among them.
+    pub(super) owners: Vec<NodeId>,
+    shares: BTreeMap<NodeId, Share>,
+}
+
+/// What the replica has to be told between two commits.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub(super) struct Orders {
+    /// All full replicas of the stream's first owner.
+    pub(super) holders: Vec<NodeId>,
+    pub(super) is_released: bool,
+}
+
+impl Task {
+    pub(super) fn new(id: StreamId, route: Route) -> Self {
+        let (orders, compare, bytes_left) = Default::default();
+        Self { id, route, orders, compare, bytes_left }
+    }
+}
+
+impl Route {
+    pub(super) fn of(stream: &Stream, me: NodeId) -> Self {
+        let mut owners: Vec<NodeId> = stream.cargo.keys().copied().collect();
+        owners.sort_by_key(|owner| *owner != me);
+        Self { peer: stream.peer, owners, shares: stream.cargo.clone() }
+    }
+
+    /// Whose copies these are, for the log.
+    pub(super) fn whom(&self, me: NodeId) -> String {
+        self.owners
+            .first()
+            .filter(|owner| **owner != me)
+            .map_or_else(|| "this node".to_owned(), NodeId::to_string)
+    }
+
+    fn opening(&self, me: NodeId, generation: u64) -> Frame {
+        match self.owners[..] {
+            [owner] if owner != me => Frame::OpenFor { generation, owner: owner.bits() },
+            _ => {
+                let owners = self.owners.iter().map(|owner| owner.bits()).collect();
+                Frame::Open { generation, owners, is_current: true }
+            }
+        }
+    }
+}
 
 /// What the confirmation of a mark means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Milestone {
     Batch(u64),
-    CaughtUp,
+    /// The replica has answered a comparison.
+    Answered,
     Released,
 }
 
@@ -51,10 +110,9 @@ struct Marks {
 
 struct Sender {
     replication: Arc<Replication>,
-    peer: Peer,
-    /// This node, and the absent owners on whose behalf it sends.
-    owners: Vec<NodeId>,
-    progress: Arc<StreamProgress>,
+    task: Arc<Task>,
+    /// Whether the replica has no room for messages, whatever its share.
+    is_full: bool,
     stamp: u64,
     stream: tokio::sync::Mutex<SendHalf>,
     marks: Mutex<Marks>,
@@ -64,85 +122,67 @@ struct Sender {
 ///
 /// # Errors
 /// The node refuses to be a replica, or the stream broke.
-pub(super) async fn run(
-    replication: &Arc<Replication>,
-    peer: &Peer,
-    owners: &[NodeId],
-    progress: &Arc<StreamProgress>,
-    stop: &Exiting,
-) -> Result<(), Ended> {
-    select! {
-        biased;
-        () = stop.told() => Err(io::Error::other("it does not answer").into()),
-        ended = serve(replication, peer, owners, progress) => ended,
+pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Result<(), Ended> {
+    let (route, me) = (&task.route, replication.mesh.node_id());
+    if route.shares.contains_key(&me) {
+        // First this, so that the replica is asked after a restart.
+        let noted = replication.save_holders(Some(route.peer.id)).await;
+        noted.map_err(|error| Ended::Failed(format!("cannot note who keeps copies: {error}")))?;
     }
-}
 
-async fn serve(
-    replication: &Arc<Replication>,
-    peer: &Peer,
-    owners: &[NodeId],
-    progress: &Arc<StreamProgress>,
-) -> Result<(), Ended> {
-    let opened = replication.mesh.open_bulk(peer, Purpose::Copy).await;
+    let opened = replication.mesh.open_bulk(&route.peer, Purpose::Copy).await;
     let BulkStream { mut send, recv, .. } = opened.map_err(|error| match error.kind() {
         io::ErrorKind::Unsupported => Ended::Refused("it runs a version that keeps no copies".to_owned()),
         _ => Ended::Lost(error),
     })?;
-    let ids = owners.iter().map(|owner| owner.bits()).collect();
-    put(&mut send, &[Frame::Open { generation: replication.generation(), owners: ids }]).await?;
+    put(&mut send, &[route.opening(me, generation(&replication.mesh.view()))]).await?;
     let mut frames = Frames::new(recv);
-    let greeting = replication.handshake(owners, &mut send, &mut frames, progress).await?;
-    replication.woken.notify_one();
-    let woken = replication.broker.commits().outbox.join(peer.id.bits());
-    // The batch that is being written now misses the outbox. Once it is settled, the topics have it.
+    let greeting = replication.handshake(task, &mut send, &mut frames).await?;
+
+    let served = route.owners.iter().filter(|owner| **owner != me).map(|owner| owner.bits()).collect();
+    let cargo = Cargo { own: route.shares.contains_key(&me), served };
+    let woken = replication.broker.commits().outbox.join(task.id.0, cargo);
+    // The batch that is being written now may miss the outbox. Once it is settled, the topics have it.
     drop(replication.broker.settled(replication.broker.barrier()).await);
-    let mut stamp = [0; 8];
-    replication.env.entropy.fill(&mut stamp);
-    let stamp = u64::from_le_bytes(stamp).max(1);
+
     let sender = Arc::new(Sender {
         replication: Arc::clone(replication),
-        peer: *peer,
-        owners: owners.to_vec(),
-        progress: Arc::clone(progress),
-        stamp,
+        task: Arc::clone(task),
+        is_full: greeting.is_full,
+        stamp: u64::from_le_bytes(replication.env.random()).max(1),
         stream: send.into(),
         marks: Mutex::default(),
     });
-    let (audited, audits) = mpsc::channel(1);
+    let (answered, answers) = mpsc::channel(1);
     select! {
         biased;
-        ended = replication.env.spawn.run(Arc::clone(&sender).listen(frames, audited)) => ended?,
-        ended = sender.replicate(greeting, woken, audits) => Ok(ended?),
+        ended = replication.env.spawn.run(Arc::clone(&sender).listen(frames, answered)) => ended?,
+        ended = sender.replicate(greeting, woken, answers) => Ok(ended?),
     }
 }
 
 impl Sender {
-    /// Read the replica's confirmations, and its answers to audits.
+    /// Read the replica's confirmations, and its answers to comparisons.
     async fn listen(
         self: Arc<Self>,
         mut frames: Frames,
-        audited: mpsc::Sender<(Inventory, u64)>,
+        answered: mpsc::Sender<Answer>,
     ) -> Result<(), Ended> {
-        let mut inventory = Inventory::default();
+        let mut answer = Answer::default();
         loop {
             match frames.next().await? {
-                Received::Records(chunk) => inventory.read(&chunk),
-                Received::Frame(Frame::Room(room)) => {
-                    drop(audited.try_send((std::mem::take(&mut inventory), room)))
-                }
+                Received::Records(chunk) => answer.history.read(&chunk),
+                Received::Frame(Frame::Listed) => answer.synced = std::mem::take(&mut answer.history),
+                Received::Frame(Frame::Room(room)) => answer.room = room,
                 Received::Frame(Frame::Mark(confirmed)) => {
                     let mut marks = self.marks.lock();
                     let until = marks.open.partition_point(|(number, _)| *number <= confirmed);
                     for (_, milestone) in marks.open.drain(..until) {
                         match milestone {
                             Milestone::Batch(number) => {
-                                self.replication.broker.commits().outbox.confirm(self.peer.id.bits(), number)
+                                self.replication.broker.commits().outbox.confirm(self.task.id.0, number);
                             }
-                            Milestone::CaughtUp => {
-                                self.progress.caught_up.store(true, Ordering::Relaxed);
-                                self.replication.woken.notify_one();
-                            }
+                            Milestone::Answered => drop(answered.try_send(std::mem::take(&mut answer))),
                             Milestone::Released => return Ok(()),
                         }
                     }
@@ -157,41 +197,32 @@ impl Sender {
         self: &Arc<Self>,
         greeting: Greeting,
         woken: Arc<Notify>,
-        audits: mpsc::Receiver<(Inventory, u64)>,
+        answers: mpsc::Receiver<Answer>,
     ) -> io::Result<()> {
         self.describe(&greeting).await?;
-        if !self.progress.is_partial() {
-            self.replication.broker.commits().outbox.count(self.peer.id.bits());
+        self.replication.progressed(self.task.id, Progress::Described);
+        let Peer { id, gossip, .. } = self.task.route.peer;
+        if self.share_of(None).is_some_and(|share| share != Share::Progress) {
+            tracing::info!("{id} at {gossip} keeps copies of what this node takes");
         }
-        tracing::info!("{} at {} keeps copies of what this node takes", self.peer.id, self.peer.gossip);
-        let Greeting { mut topics, retains_history } = greeting;
-        let backlog = self.topics().map(move |topic| {
-            let present = topics.remove(topic.key()).unwrap_or_default().present;
-            CatchUp::backlog(topic, &present)
-        });
-        let backlog = backlog.collect();
-        let catch_up = async {
-            self.catch_up(backlog).await?;
-            let mut stream = self.flush().await?;
-            put(&mut stream, &[Frame::Mark(self.mark(Milestone::CaughtUp))]).await?;
-            drop(stream);
-            self.replicate_history(retains_history.then_some(audits)).await
-        };
         select! {
             biased;
             ended = self.replication.env.spawn.run(Arc::clone(self).send_commits(woken)) => ended?,
-            ended = catch_up => ended,
+            ended = self.keep_comparing(greeting, answers) => ended,
         }
     }
 
     async fn send_commits(self: Arc<Self>, woken: Arc<Notify>) -> io::Result<()> {
+        let mut told = Orders::default();
         loop {
             let mut stream = self.flush().await?;
-            if self.progress.released.load(Ordering::Relaxed) {
-                let released = self.owners.iter().map(|owner| Frame::Release(owner.bits()));
-                let frames: Vec<Frame> =
-                    released.chain([Frame::Mark(self.mark(Milestone::Released))]).collect();
-                put(&mut stream, &frames).await?;
+            let news =
+                Some(self.task.orders.lock()).filter(|orders| **orders != told).map(|orders| orders.clone());
+            if let Some(orders) = news {
+                told = orders;
+                put(&mut stream, &self.frames_for(&told)).await?;
+            }
+            if told.is_released {
                 // Hold the stream until `listen` ends it: any further record would create a replica again.
                 return pending().await;
             }
@@ -200,22 +231,26 @@ impl Sender {
         }
     }
 
+    fn frames_for(&self, orders: &Orders) -> Vec<Frame> {
+        if !orders.is_released {
+            return vec![Frame::Holders(orders.holders.iter().map(|node| node.bits()).collect())];
+        }
+        let released = self.task.route.owners.iter().map(|owner| Frame::Release(owner.bits()));
+        released.chain([Frame::Mark(self.mark(Milestone::Released))]).collect()
+    }
+
     /// Lock the stream, and send the commits that are waiting. Publishers wait for those, so they always go first.
     async fn flush(&self) -> io::Result<MutexGuard<'_, SendHalf>> {
-        let (outbox, replica) = (&self.replication.broker.commits().outbox, self.peer.id.bits());
+        let (outbox, id) = (&self.replication.broker.commits().outbox, self.task.id.0);
         let mut stream = self.stream.lock().await;
-        while let Some(mut parcel) = outbox.take(replica).map_err(io::Error::other)? {
-            if self.progress.is_partial() {
-                let is_carried = |topic: &str| TopicKey::parse(topic).is_some_and(|key| self.carries(&key));
-                let carried = parcel.chunks.iter().filter_map(|chunk| chunk.joined().filtered(is_carried));
-                parcel.chunks = carried.map(Into::into).collect();
+        while let Some(Parcel { number, mut chunks }) = outbox.take(id).map_err(io::Error::other)? {
+            if self.is_full || self.task.route.shares.values().any(|share| *share != Share::Full) {
+                let carried =
+                    chunks.iter().filter_map(|chunk| chunk.joined().filtered(|record| self.is_sent(record)));
+                chunks = carried.map(Into::into).collect();
             }
-            if parcel.chunks.is_empty() {
-                outbox.confirm(replica, parcel.number);
-            } else {
-                put_records(&mut stream, parcel.chunks, Some(self.mark(Milestone::Batch(parcel.number))))
-                    .await?;
-            }
+            // Even without records: a confirmation speaks for all batches before it too.
+            put_records(&mut stream, chunks, Some(self.mark(Milestone::Batch(number)))).await?;
         }
         Ok(stream)
     }
@@ -226,35 +261,6 @@ impl Sender {
         *last += 1;
         open.push_back((*last, milestone));
         *last
-    }
-
-    /// Send messages that the replica lacks, at a limited rate.
-    async fn catch_up(&self, topics: Vec<CatchUp>) -> io::Result<()> {
-        let mut left: u64 = topics.iter().map(CatchUp::bytes).sum();
-        let mut next = Instant::now();
-        for mut lacking in topics {
-            while let Some(chunk) = lacking.read(self.stamp).await? {
-                self.progress.bytes_left.store(left, Ordering::Relaxed);
-                if next > Instant::now() {
-                    sleep_until(next).await;
-                }
-                let mut stream = self.flush().await?;
-                if self
-                    .replication
-                    .broker
-                    .topic_here(lacking.topic().key().as_str())
-                    .is_none_or(|now| !now.key().is_replica() && !Arc::ptr_eq(&now, lacking.topic()))
-                {
-                    // The topic was deleted, and its messages would bring it back.
-                    break;
-                }
-                left = left.saturating_sub(chunk.records.len() as u64);
-                next = Instant::now() + Duration::from_secs_f64(chunk.records.len() as f64 / CATCH_UP_RATE);
-                put_records(&mut stream, [chunk], None).await?;
-            }
-        }
-        self.progress.bytes_left.store(0, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Send the state of every topic, and delete the topics and channels that the replica should not have.
@@ -289,16 +295,37 @@ impl Sender {
     /// The topics that this stream replicates.
     fn topics(&self) -> impl Iterator<Item = Arc<Topic>> + '_ {
         let broker = &self.replication.broker;
-        let served = self.owners.iter().skip(1).flat_map(|owner| broker.served_for(owner.bits()));
-        broker.topics().filter(|topic| topic.is_replicated() && self.carries(topic.key())).chain(served)
+        let own = self.share_of(None).into_iter().flat_map(|_| broker.topics());
+        let served = self.task.route.owners.iter().flat_map(|owner| broker.served_for(owner.bits()));
+        own.filter(|topic| topic.is_replicated() && self.carries(topic.key())).chain(served)
     }
 
-    /// Of this node's own topics, a partial replica gets only those with enough extra copies for its tier.
+    /// How much the replica gets of an owner; `None` is this node.
+    fn share_of(&self, owner: Option<u64>) -> Option<Share> {
+        let share =
+            self.task.route.shares.get(&owner.map_or(self.replication.mesh.node_id(), NodeId::new))?;
+        Some(if self.is_full { Share::Progress } else { *share })
+    }
+
+    /// Whether the replica should have a topic at all.
     fn carries(&self, key: &TopicKey) -> bool {
         let broker = &self.replication.broker;
         let usual = broker.commits().outbox.config().copies;
-        !self.progress.is_partial()
-            || key.is_replica()
-            || broker.policies().copies(key.name().as_str(), usual) >= Some(usual + self.progress.tier)
+        match self.share_of(key.owner()) {
+            Some(Share::Extra(extra)) => {
+                broker.policies().copies(key.name().as_str(), usual) >= Some(usual + extra)
+            }
+            share => share.is_some(),
+        }
+    }
+
+    fn takes_messages(&self, key: &TopicKey) -> bool {
+        self.share_of(key.owner()) != Some(Share::Progress)
+    }
+
+    fn is_sent(&self, record: &Record<'_>) -> bool {
+        let is_message = matches!(record, Record::Messages { .. });
+        TopicKey::parse(record.topic())
+            .is_some_and(|key| self.carries(&key) && (!is_message || self.takes_messages(&key)))
     }
 }

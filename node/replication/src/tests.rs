@@ -64,7 +64,7 @@ impl Host {
             journal: config.journal.clone(),
             latency: config.latency.clone(),
             copies: config.copies.clone(),
-            leave_out: 0,
+            numbering: Default::default(),
         };
         let (broker, ..) = Broker::open(opening, exiting.clone()).await.unwrap();
         let joining = bruit_cluster::Opening {
@@ -100,7 +100,7 @@ impl Host {
     async fn open(&self, replica: &Self) -> (SendHalf, Frames) {
         let peer = self.mesh.view().member(replica.mesh.node_id()).unwrap().peer;
         let BulkStream { mut send, recv, .. } = self.mesh.open_bulk(&peer, Purpose::Copy).await.unwrap();
-        let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()] };
+        let open = Frame::Open { generation: 1, owners: vec![self.mesh.node_id().bits()], is_current: false };
         put(&mut send, &[open]).await.unwrap();
         (send, Frames::new(recv))
     }
@@ -139,7 +139,7 @@ async fn an_earlier_release_that_cuts_a_handshake_is_asked_again() {
     let cut = Frame::Refuse("the server is gone, or has opened another stream".to_owned());
     put(&mut first.send, &[cut]).await.unwrap();
     assert!(timeout(PATIENCE, streams.recv()).await.is_ok(), "the replica is passed over");
-    assert!(replication.state.lock().noted.contains(&replica.mesh.node_id()));
+    assert!(replication.state.lock().control.own_holders().contains(&replica.mesh.node_id()));
 }
 
 /// A data plane that can stand still, as it does while it waits for the disk.

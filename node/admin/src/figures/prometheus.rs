@@ -128,6 +128,8 @@ fn copies(out: &mut Exposition, report: &ReplicationReport) {
         .by("complete", [("true", complete), ("false", report.holders.len() - complete)]);
     let help = "Unfinished messages that may be on fewer nodes than wanted.";
     out.gauge("copies_at_risk", help).value(report.at_risk);
+    let help = "Messages that were acknowledged on fewer disks than wanted.";
+    out.counter("copies_lone_oks", help).value(report.lone_oks);
     let owners: Vec<_> = report.owners.iter().map(|owner| (owner.node.to_string(), owner)).collect();
     out.gauge("copies_kept", "Unfinished messages of other nodes that this one keeps, by owner.");
     for (node, owner) in &owners {

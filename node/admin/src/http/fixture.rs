@@ -84,7 +84,7 @@ impl Fixture {
             limits: config.limits.clone(),
             journal: config.journal.clone(),
             copies: config.copies.clone(),
-            leave_out: Default::default(),
+            numbering: Default::default(),
         };
         let (exit, exiting) = exit::channel();
         let (broker, _, _) = Broker::open(opening, exiting.clone()).await.unwrap();

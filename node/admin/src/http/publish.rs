@@ -5,7 +5,7 @@ use std::{iter, time::Duration};
 use axum::response::{IntoResponse, Response};
 use bruit_broker::{Limits, Refused};
 use bruit_wire::TopicName;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 
 use super::{
     HttpState,
@@ -62,10 +62,19 @@ async fn store<'a>(
 ) -> Answer {
     let staged = state.broker.topic_or_create(topic).and_then(|topic| topic.publish(bodies, delay));
     let stored = match staged {
-        Ok(ticket) => state.broker.settled(ticket).await,
+        Ok(ticket) => {
+            state.broker.settled(ticket).await.map(|()| state.broker.commits().too_few_copies(ticket))
+        }
         Err(refused) => Err(refused),
     };
-    Ok(stored.map_or_else(|refused| refusal(state, &refused), |()| reply::text("OK")))
+    Ok(match stored {
+        Ok(None) => reply::text("OK"),
+        // The body has to be nsqd's.
+        Ok(Some(copies)) => {
+            ([("x-bruit-copies", HeaderValue::from(copies))], reply::text("OK")).into_response()
+        }
+        Err(refused) => refusal(state, &refused),
+    })
 }
 
 /// nsqd has one answer for a publish that cannot be stored, whatever the reason: a status and `EXITING`. Clients read the

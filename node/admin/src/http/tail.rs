@@ -90,7 +90,7 @@ async fn newest(call: &Call, topic: &Topic, limit: usize, since: Option<u64>) ->
     let filter = Filter::parse(&call.query.first("filter").unwrap_or_default());
     // The last matches of a filter may lie far back.
     let span = if filter == Filter::All { limit } else { MESSAGES_MAX } as u64;
-    let from = topic.end().saturating_sub(span).max(since.unwrap_or(0));
+    let from = topic.last(span).max(since.unwrap_or(0));
     let browsed = match topic.browse(from, MESSAGES_MAX, BYTES_MAX).await {
         Ok(browsed) => browsed,
         Err(error) => {
@@ -102,7 +102,8 @@ async fn newest(call: &Call, topic: &Topic, limit: usize, since: Option<u64>) ->
     let mut wanted: Vec<MessageView<'_>> = read.filter(|message| filter.accepts(message.body)).collect();
     wanted.drain(..wanted.len().saturating_sub(limit));
     let left_out = (browsed.messages.len() - wanted.len()) as u64;
-    let skipped = since.map_or(0, |since| left_out + if since == 0 { 0 } else { from - since });
+    let skipped =
+        since.map_or(0, |since| left_out + if since == 0 { 0 } else { topic.published_between(since, from) });
     let cut = call.query.number("cut").unwrap_or(usize::MAX);
     let messages = wanted.iter().map(|message| call.here(Message::new(message, cut))).collect();
     NodePage { messages, next: browsed.next.max(1), skipped, served: Vec::new() }

@@ -8,6 +8,7 @@
 pub(crate) mod charts;
 pub(crate) mod collect;
 mod findings;
+mod lone_oks;
 mod measure;
 mod membership;
 pub(crate) mod neighbours;
@@ -103,11 +104,13 @@ impl Watch {
 
     async fn follow_queues(&self) {
         let mut problems = Problems::restore(self).await;
+        let mut lone_oks = lone_oks::LoneOks::default();
         self.measure().await;
         loop {
             sleep_until(self.next_step()).await;
             self.measure().await;
             problems.update(self);
+            lone_oks.update(self);
             self.ask_neighbours().await;
         }
     }

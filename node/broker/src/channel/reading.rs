@@ -1,6 +1,6 @@
 //! Reads messages of a channel back from the journal.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use bruit_env::Backoff;
 use bruit_journal::Run;
@@ -45,7 +45,7 @@ impl Channel {
         let mut state = self.change();
         let mut tail = self.tail.lock();
         if tail.forget_unread(&run, &records) {
-            self.shared.needs_resync.store(true, Ordering::Relaxed);
+            self.shared.request_resync(&self.topic);
         }
         drop(tail);
         state.queue.loaded(reader, records);

@@ -26,12 +26,12 @@ impl Chunk {
         })
     }
 
-    /// The records about the `wanted` topics, or `None` if there are none. For chunks that this node has written.
-    pub fn filtered(&self, wanted: impl Fn(&str) -> bool) -> Option<Self> {
+    /// The `wanted` records, or `None` if there are none. For chunks that this node has written.
+    pub fn filtered(&self, wanted: impl Fn(&Record<'_>) -> bool) -> Option<Self> {
         let mut records = BytesMut::new();
         for found in Walk::checked(&self.records, self.stamp) {
             if let Found::Record { offset, len, record } = found
-                && wanted(record.topic())
+                && wanted(&record)
             {
                 records.extend_from_slice(&self.records[offset..offset + len]);
             }

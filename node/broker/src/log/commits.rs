@@ -151,6 +151,7 @@ pub struct Commits {
     failed: AtomicU64,
     failures: Mutex<VecDeque<Failure>>,
     changes: AtomicU64,
+    awaited_write: AtomicU64,
     /// What other nodes keep of the batches.
     pub outbox: Outbox,
 }
@@ -174,6 +175,7 @@ impl Commits {
             failed: AtomicU64::new(0),
             failures: Mutex::default(),
             changes: AtomicU64::new(changes),
+            awaited_write: AtomicU64::new(0),
             outbox: Outbox::new(copies),
         }
     }
@@ -325,12 +327,28 @@ impl Commits {
         Settled { written, copied: self.outbox.copied() }
     }
 
+    /// How many nodes have the messages of a settled batch, this one included, if that is fewer than were to sync them.
+    pub fn too_few_copies(&self, ticket: Ticket) -> Option<usize> {
+        ticket.copied.then(|| self.outbox.shortfall(ticket.batch)).flatten().map(|replicas| replicas + 1)
+    }
+
+    /// Say what the commit loop waits for: see [`Self::awaited_write`].
+    pub(crate) fn await_write(&self, write: u64) {
+        self.awaited_write.store(write, Ordering::Relaxed);
+    }
+
+    /// A number for the write that the disk has yet to carry out; 0 if there is none. It stays the same while a write hangs,
+    /// and while one after the other fails. A full disk does not count.
+    pub fn awaited_write(&self) -> u64 {
+        self.awaited_write.load(Ordering::Relaxed)
+    }
+
     /// The outcome of a settled batch. The default ticket stands for no batch, which cannot fail.
     ///
     /// # Errors
     /// The batch was not written.
     pub fn outcome(&self, ticket: Ticket) -> Result<(), Refused> {
-        if ticket.copied && self.outbox.has_missed(ticket.batch) {
+        if self.outbox.config().refuses_alone() && self.too_few_copies(ticket).is_some() {
             return Err(Refused::Alone(self.outbox.config().synced));
         }
         if ticket == Ticket::default() || ticket.batch > self.failed.load(Ordering::Acquire) {

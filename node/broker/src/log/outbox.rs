@@ -1,10 +1,18 @@
-//! The records of each commit on their way to the replicas, and which commits enough replicas have confirmed.
+//! The records of each commit on their way to the replicas, and which publishers may be answered.
 //!
-//! The commit loop posts what it writes while it writes it. Tasks of the node take it from here to the replicas, and
-//! say what those have confirmed. Nothing is kept here while there is no replica.
+//! The commit loop posts what it writes while it writes it. Each stream to a replica takes it from here, and says what
+//! the replica has confirmed.
+//!
+//! A batch with messages *waits* until enough replicas have confirmed it. A replica that joins meanwhile gets it too. If none
+//! is expected, or a second is nearly over, the batch is *short*: its publishers are refused, or get their `OK` on too few
+//! disks, which is counted.
+//!
+//! Times are in milliseconds, and come from [`Outbox::tick`]. They leave out this node's own pauses, which are no fault of
+//! a replica.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -12,7 +20,7 @@ use std::{
 };
 
 use bruit_consumer::Signal;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::chunk::Scattered;
@@ -20,10 +28,23 @@ use crate::config::ReplicationConfig;
 
 /// Bytes that may wait for one replica. One that falls further behind is given up, and catches up from the journal.
 const WAITING_MAX: usize = 64 * 1024 * 1024;
-/// Ranges of batches to remember that too few nodes have confirmed.
-const MISSED_MAX: usize = 1024;
+/// Ranges of short batches to remember.
+const SHORT_MAX: usize = 1024;
+/// How long a batch waits at most, ms. With the time between two ticks, every publisher is answered within a second.
+const PATIENCE_MS: u64 = 900;
+/// After how long without a confirmation another replica should be tried, ms. It has the rest of the patience to answer.
+const SLOW_MS: u64 = 400;
 
-/// What one commit writes for others to keep.
+/// The streams whose replicas keep publishers waiting.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Overdue {
+    /// They may still confirm in time.
+    pub slow: Vec<u64>,
+    /// They have not, or have fallen too far behind.
+    pub late: Vec<u64>,
+}
+
+/// What one commit writes for a replica to keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parcel {
     /// The number of the batch.
@@ -32,45 +53,74 @@ pub struct Parcel {
     pub chunks: Vec<Scattered>,
 }
 
-/// The replicas, and what is on its way to them.
+/// What one commit writes for all replicas to keep.
+#[derive(Debug, Default)]
+pub(crate) struct Posting {
+    /// The records of this node's own topics; none if the outbox was off when the commit began.
+    pub(crate) own: Vec<Scattered>,
+    /// The records of the absent owners that this node serves.
+    pub(crate) served: BTreeMap<u64, Vec<Scattered>>,
+    /// How many messages of clients are to be copied.
+    pub(crate) messages: u64,
+}
+
+/// Whose records a stream carries.
+#[derive(Debug, Clone, Default)]
+pub struct Cargo {
+    /// Whether this node's own are among them.
+    pub own: bool,
+    /// The absent owners.
+    pub served: Vec<u64>,
+}
+
+/// The streams to replicas, and what is on its way to them.
 #[derive(Debug)]
 pub struct Outbox {
     config: ReplicationConfig,
-    /// Whether there is any replica.
+    /// Whether there is any stream, or one is expected.
     is_on: AtomicBool,
-    /// The latest batch that enough replicas have confirmed; `u64::MAX` while there are too few to wait for.
+    /// No batch up to this one waits.
     copied: AtomicU64,
+    /// The latest batch that was short.
+    last_short: AtomicU64,
     state: Mutex<OutboxState>,
 }
 
 #[derive(Debug, Default)]
 struct OutboxState {
+    now: u64,
     /// The latest batch that was posted.
     last: u64,
-    replicas: BTreeMap<u64, ReplicaQueue>,
-    /// Owners that are away and whose copies go to the replicas too.
-    on_behalf_of: BTreeSet<u64>,
-    /// Woken once the batch is copied.
+    streams: BTreeMap<u64, StreamQueue>,
+    expects_replica: bool,
+    /// The first batch that waits, and all later ones with own records. A replica that joins needs them without a gap.
+    waiting: VecDeque<Waiting>,
+    /// Woken once the batch waits no more.
     waiters: BTreeMap<u64, Vec<Arc<Signal>>>,
-    /// Batches that were written while too few nodes could keep them, although that is to be refused.
-    missed: VecDeque<(u64, u64)>,
-    /// What is copied up to here stays so, whoever comes and goes: publishers may look later.
-    floor: u64,
+    /// The latest short batches, with how many replicas have them.
+    short: VecDeque<(RangeInclusive<u64>, usize)>,
+    /// Whether the latest batch with messages was short.
+    was_short: bool,
+    /// Messages that were acknowledged although they were short.
+    lone_messages: u64,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    parcel: Parcel,
+    messages: u64,
+    posted: u64,
 }
 
 #[derive(Debug, Default)]
-struct ReplicaQueue {
+struct StreamQueue {
+    cargo: Cargo,
     parcels: VecDeque<Parcel>,
     bytes: usize,
-    /// Batches that are not confirmed, each with the time at which it was posted, node time in ms.
+    /// Batches that are not confirmed, each with the time since which the replica owes that.
     unconfirmed: VecDeque<(u64, u64)>,
-    /// The latest batch from before it came.
-    joined: u64,
-    /// Whether it has, or is about to get, everything before.
-    is_ready: bool,
-    /// Whether publishers wait for this replica, and the latest batch that it has confirmed.
+    /// Whether publishers wait for this replica.
     counts: bool,
-    confirmed: u64,
     /// Whether it has fallen too far behind.
     is_lost: bool,
     woken: Arc<Notify>,
@@ -78,12 +128,8 @@ struct ReplicaQueue {
 
 impl Outbox {
     pub(crate) fn new(config: ReplicationConfig) -> Self {
-        Self {
-            config,
-            is_on: AtomicBool::new(false),
-            copied: AtomicU64::new(u64::MAX),
-            state: Mutex::default(),
-        }
+        let (is_on, copied, last_short, state) = Default::default();
+        Self { config, is_on, copied, last_short, state }
     }
 
     /// The settings.
@@ -91,7 +137,8 @@ impl Outbox {
         &self.config
     }
 
-    pub(crate) fn is_on(&self) -> bool {
+    /// Whether commits have to gather their records for replicas.
+    pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
@@ -99,126 +146,132 @@ impl Outbox {
         self.copied.load(Ordering::Acquire)
     }
 
-    /// Hand the records of a batch to all replicas.
-    pub(crate) fn post(&self, number: u64, chunks: Vec<Scattered>, now: u64) {
-        let parcel = Parcel { number, chunks };
-        let bytes: usize = parcel.chunks.iter().map(Scattered::bytes).sum();
+    /// Hand the records of a batch to the streams. Every batch is posted, in order.
+    pub(crate) fn post(&self, number: u64, Posting { own, served, messages }: Posting) {
         let mut state = self.state.lock();
+        let now = state.now;
         state.last = number;
-        if parcel.chunks.is_empty() {
-            // Nothing to keep, so nothing to confirm: most commits of a node that only keeps copies are like that.
-            for replica in state.replicas.values_mut().filter(|replica| replica.unconfirmed.is_empty()) {
-                replica.confirmed = number;
-            }
-            return self.advance(state);
+
+        for stream in state.streams.values_mut() {
+            let others = stream.cargo.served.iter().filter_map(|owner| served.get(owner));
+            let chunks =
+                stream.cargo.own.then_some(&own).into_iter().chain(others).flatten().cloned().collect();
+            stream.push(Parcel { number, chunks }, now);
         }
-        for replica in state.replicas.values_mut().filter(|replica| !replica.is_lost) {
-            replica.bytes += bytes;
-            replica.is_lost = replica.bytes > WAITING_MAX;
-            replica.parcels.push_back(parcel.clone());
-            replica.unconfirmed.push_back((number, now));
-            replica.woken.notify_one();
+
+        if messages > 0 || (!own.is_empty() && !state.waiting.is_empty()) {
+            state.waiting.push_back(Waiting {
+                parcel: Parcel { number, chunks: own },
+                messages,
+                posted: now,
+            });
         }
-        if self.is_refusing(&state) {
-            state.miss(number, number);
-        }
+        self.advance(state);
     }
 
-    /// Post everything to a new replica from now on. The returned notification tells of it.
-    pub fn join(&self, replica: u64) -> Arc<Notify> {
+    /// Post to a new stream from now on, beginning with the batches that wait. The returned notification tells of them.
+    pub fn join(&self, stream: u64, cargo: Cargo) -> Arc<Notify> {
         let mut state = self.state.lock();
-        let woken = Arc::default();
-        let joined = state.last;
-        state
-            .replicas
-            .insert(replica, ReplicaQueue { joined, woken: Arc::clone(&woken), ..ReplicaQueue::default() });
-        self.is_on.store(true, Ordering::Relaxed);
+        let mut queue = StreamQueue { cargo, ..StreamQueue::default() };
+        if queue.cargo.own {
+            state.waiting.iter().for_each(|waiting| queue.push(waiting.parcel.clone(), state.now));
+        }
+        let woken = Arc::clone(&queue.woken);
+        state.streams.insert(stream, queue);
         self.advance(state);
         woken
     }
 
-    /// Have publishers wait for a replica from now on: it has, or is about to get, everything before.
-    pub fn count(&self, replica: u64) {
+    /// Post nothing more to a stream, and let nobody wait for it.
+    pub fn leave(&self, stream: u64) {
         let mut state = self.state.lock();
-        if let Some(replica) = state.replicas.get_mut(&replica) {
-            replica.is_ready = true;
-        }
+        state.streams.remove(&stream);
         self.advance(state);
     }
 
-    /// Take what should go to a replica next. An error means that the replica has fallen too far behind.
+    /// Say for which streams publishers wait, and whether they should wait for more if those are too few.
+    pub fn count(&self, counting: &[u64], expects_replica: bool) {
+        let mut state = self.state.lock();
+        let now = state.now;
+        for (id, stream) in &mut state.streams {
+            let counted_before = std::mem::replace(&mut stream.counts, counting.contains(id));
+            if stream.counts && !counted_before {
+                stream.unconfirmed.iter_mut().for_each(|(_, since)| *since = now);
+            }
+        }
+        state.expects_replica = expects_replica;
+        self.advance(state);
+    }
+
+    /// Take what should go over a stream next.
     ///
     /// # Errors
-    /// The replica has to begin again.
-    pub fn take(&self, replica: u64) -> Result<Option<Parcel>, Behind> {
+    /// The replica has fallen too far behind, and has to begin again.
+    pub fn take(&self, stream: u64) -> Result<Option<Parcel>, Behind> {
         let mut state = self.state.lock();
-        let replica = state.replicas.get_mut(&replica).filter(|replica| !replica.is_lost).ok_or(Behind)?;
-        let parcel = replica.parcels.pop_front();
-        for chunk in parcel.iter().flat_map(|parcel| &parcel.chunks) {
-            replica.bytes -= chunk.bytes();
-        }
+        let stream = state.streams.get_mut(&stream).filter(|stream| !stream.is_lost).ok_or(Behind)?;
+        let parcel = stream.parcels.pop_front();
+        stream.bytes -= parcel.as_ref().map_or(0, Parcel::bytes);
         Ok(parcel)
     }
 
-    /// Note that a replica has every batch up to `number`.
-    pub fn confirm(&self, replica: u64, number: u64) {
+    /// Note that the replica at the end of a stream has every batch up to `number`.
+    pub fn confirm(&self, stream: u64, number: u64) {
         let mut state = self.state.lock();
-        let last = state.last;
-        if let Some(replica) = state.replicas.get_mut(&replica) {
-            replica.confirmed = replica.confirmed.max(number.min(last));
-            let confirmed = replica.unconfirmed.partition_point(|(posted, _)| *posted <= number);
-            replica.unconfirmed.drain(..confirmed);
-            // Between this batch and the next one that is not confirmed, others may have had nothing to keep.
-            let reached = replica.unconfirmed.front().map_or(last, |(next, _)| next - 1);
-            replica.confirmed = replica.confirmed.max(reached);
+        if let Some(stream) = state.streams.get_mut(&stream) {
+            let confirmed = stream.unconfirmed.partition_point(|(posted, _)| *posted <= number);
+            stream.unconfirmed.drain(..confirmed);
         }
         self.advance(state);
     }
 
-    /// Post the records of these owners' copies too. Call this while there is no replica: each has to know of whom it
-    /// gets records.
-    pub fn send_on_behalf_of(&self, owners: BTreeSet<u64>) {
-        self.state.lock().on_behalf_of = owners;
-    }
-
-    /// Whether records of an owner's copies are posted.
-    pub(crate) fn sends_on_behalf_of(&self, owner: u64) -> bool {
-        self.state.lock().on_behalf_of.contains(&owner)
-    }
-
-    /// Wake the task that talks to a replica.
-    pub fn wake(&self, replica: u64) {
-        if let Some(replica) = self.state.lock().replicas.get(&replica) {
-            replica.woken.notify_one();
+    /// Wake the task that writes to a stream.
+    pub fn wake(&self, stream: u64) {
+        if let Some(stream) = self.state.lock().streams.get(&stream) {
+            stream.woken.notify_one();
         }
     }
 
-    /// Post nothing more to a replica, and let nobody wait for it.
-    pub fn leave(&self, replica: u64) {
+    /// Tell the time, and learn which replicas are overdue.
+    pub fn tick(&self, now: u64) -> Overdue {
         let mut state = self.state.lock();
-        state.replicas.remove(&replica);
-        self.is_on.store(!state.replicas.is_empty(), Ordering::Relaxed);
+        state.now = state.now.max(now);
+        let mut overdue = Overdue::default();
+        for (id, stream) in &state.streams {
+            let owed_since =
+                stream.unconfirmed.front().filter(|_| stream.counts).map_or(now, |(_, since)| *since);
+            if stream.is_lost || now >= owed_since + PATIENCE_MS {
+                overdue.late.push(*id);
+            } else if now >= owed_since + SLOW_MS {
+                overdue.slow.push(*id);
+            }
+        }
         self.advance(state);
+        overdue
     }
 
-    /// The replicas that have left a batch unconfirmed since `limit`, node time in ms, and those that are lost.
-    pub fn overdue(&self, limit: u64) -> Vec<u64> {
+    /// The latest batch that was posted.
+    pub fn last(&self) -> u64 {
+        self.state.lock().last
+    }
+
+    /// Whether all replicas that count have confirmed batch `number`, and nothing up to it waits for another one.
+    pub fn is_flushed(&self, number: u64) -> bool {
         let state = self.state.lock();
-        let is_late =
-            |replica: &ReplicaQueue| replica.unconfirmed.front().is_some_and(|(_, at)| *at <= limit);
-        let late = state
-            .replicas
-            .iter()
-            .filter(|(_, replica)| replica.is_lost || (replica.counts && is_late(replica)));
-        late.map(|(id, _)| *id).collect()
+        self.copied() >= number && state.streams.values().all(|stream| !stream.counts || stream.has(number))
     }
 
     /// Other nodes that have each new message synced before its publisher hears `OK`.
     pub fn counted(&self) -> usize {
-        self.state.lock().replicas.values().filter(|replica| replica.counts).count()
+        self.state.lock().streams.values().filter(|stream| stream.counts).count()
     }
 
-    /// Wake `waiters` once batch `number` is copied.
+    /// How many messages were acknowledged on fewer disks than wanted, since the start.
+    pub fn lone_messages(&self) -> u64 {
+        self.state.lock().lone_messages
+    }
+
+    /// Wake `waiters` once batch `number` waits no more.
     pub(crate) fn wake_once_replicated(&self, number: u64, waiters: impl IntoIterator<Item = Arc<Signal>>) {
         // Without the lock first: most nodes copy nothing.
         if self.copied() < number {
@@ -231,65 +284,95 @@ impl Outbox {
         waiters.into_iter().for_each(|signal| signal.wake());
     }
 
-    /// Whether too few nodes have kept batch `number`, although its publishers were to be refused then.
-    pub(crate) fn has_missed(&self, number: u64) -> bool {
-        self.config.refuses_alone()
-            && self.state.lock().missed.iter().any(|(first, last)| (*first..=*last).contains(&number))
-    }
-
-    /// Whether fewer replicas count than publishers are to wait for, and that is to be refused.
-    fn is_refusing(&self, state: &OutboxState) -> bool {
-        self.config.refuses_alone() && self.is_alone(state)
-    }
-
-    fn is_alone(&self, state: &OutboxState) -> bool {
-        state.replicas.values().filter(|replica| replica.counts).count() < self.config.others_synced()
-    }
-
-    /// The latest batch that enough replicas have confirmed; `u64::MAX` while there are too few to wait for. This never
-    /// falls below what it was.
-    fn reached(&self, state: &mut OutboxState) -> u64 {
-        let mut reached = u64::MAX;
-        if !self.is_alone(state) {
-            let counted = state.replicas.values().filter(|replica| replica.counts);
-            let mut confirmed: Vec<u64> = counted.map(|replica| replica.confirmed).collect();
-            confirmed.sort_unstable_by(|a, b| b.cmp(a));
-            let last = self.config.others_synced().checked_sub(1).and_then(|at| confirmed.get(at));
-            reached = last.map_or(u64::MAX, |last| state.floor.max(*last));
+    /// How many replicas have batch `number`, if they are too few.
+    pub(crate) fn shortfall(&self, number: u64) -> Option<usize> {
+        if number > self.last_short.load(Ordering::Acquire) {
+            return None;
         }
-        state.floor = reached.min(state.last);
-        reached
+        let state = self.state.lock();
+        state.short.iter().rev().find(|(batches, _)| batches.contains(&number)).map(|(_, replicas)| *replicas)
     }
 
-    /// Find out which batches are copied, and wake those who waited for them.
-    fn advance(&self, mut state: parking_lot::MutexGuard<'_, OutboxState>) {
-        let (before, last) = (self.copied(), state.last);
-        let reached = self.reached(&mut state);
-        if reached == u64::MAX && before < last && self.config.refuses_alone() {
-            state.miss(before + 1, last);
+    /// Let go of the batches that need not wait any more, and wake their publishers.
+    fn advance(&self, mut state: MutexGuard<'_, OutboxState>) {
+        while let Some(first) = state.waiting.front() {
+            let (number, messages) = (first.parcel.number, first.messages);
+            let Some(replicas) = state.outcome(first, self.config.others_synced()) else { break };
+            state.waiting.pop_front();
+            if messages == 0 {
+                continue;
+            }
+            let is_short = replicas < self.config.others_synced();
+            if is_short {
+                state.note_short(number, replicas);
+                state.lone_messages += if self.config.refuses_alone() { 0 } else { messages };
+                self.last_short.store(number, Ordering::Release);
+            }
+            state.was_short = is_short;
         }
-        // A new replica cannot confirm batches from before it came, so it counts once these are copied.
-        for replica in state.replicas.values_mut().filter(|replica| replica.joined <= reached) {
-            replica.counts |= replica.is_ready;
-        }
-        let copied = self.reached(&mut state);
+
+        let copied = state.waiting.front().map_or(state.last, |first| first.parcel.number - 1);
         self.copied.store(copied, Ordering::Release);
-        let later = copied.checked_add(1).map_or_else(BTreeMap::new, |next| state.waiters.split_off(&next));
-        let woken = std::mem::replace(&mut state.waiters, later);
-        drop(state);
-        woken.into_values().flatten().for_each(|signal| signal.wake());
+        self.is_on.store(state.expects_replica || !state.streams.is_empty(), Ordering::Relaxed);
+
+        if state.waiters.first_key_value().is_some_and(|(first, _)| *first <= copied) {
+            let later = state.waiters.split_off(&(copied + 1));
+            let woken = std::mem::replace(&mut state.waiters, later);
+            drop(state);
+            woken.into_values().flatten().for_each(|signal| signal.wake());
+        }
     }
 }
 
 impl OutboxState {
-    fn miss(&mut self, first: u64, last: u64) {
-        match self.missed.back_mut() {
-            Some(range) if range.1 + 1 >= first => range.1 = last,
-            _ => self.missed.push_back((first, last)),
+    /// How many replicas have a batch. `None` while it has to wait for more of the `wanted` ones.
+    fn outcome(&self, batch: &Waiting, wanted: usize) -> Option<usize> {
+        if batch.messages == 0 || batch.parcel.chunks.is_empty() {
+            return Some(0);
         }
-        if self.missed.len() > MISSED_MAX {
-            self.missed.pop_front();
+        let counting = || self.streams.values().filter(|stream| stream.counts);
+        let have = counting().filter(|stream| stream.has(batch.parcel.number)).count();
+        let may_get_more = self.expects_replica || have < counting().count();
+        let waits = have < wanted && may_get_more && self.now < batch.posted + PATIENCE_MS;
+        (!waits).then_some(have)
+    }
+
+    fn note_short(&mut self, number: u64, replicas: usize) {
+        match self.short.back_mut() {
+            // The batches in between had no messages.
+            Some((batches, have)) if self.was_short && *have == replicas => {
+                *batches = *batches.start()..=number
+            }
+            _ => self.short.push_back((number..=number, replicas)),
         }
+        if self.short.len() > SHORT_MAX {
+            self.short.pop_front();
+        }
+    }
+}
+
+impl StreamQueue {
+    fn push(&mut self, parcel: Parcel, now: u64) {
+        // Nothing to keep, so nothing to confirm: most commits of a node that only keeps copies are like that.
+        if parcel.chunks.is_empty() || self.is_lost {
+            return;
+        }
+        self.bytes += parcel.bytes();
+        self.is_lost = self.bytes > WAITING_MAX;
+        self.unconfirmed.push_back((parcel.number, now));
+        self.parcels.push_back(parcel);
+        self.woken.notify_one();
+    }
+
+    /// Whether the replica has a batch that was posted to it.
+    fn has(&self, number: u64) -> bool {
+        !self.is_lost && self.unconfirmed.front().is_none_or(|(first, _)| number < *first)
+    }
+}
+
+impl Parcel {
+    fn bytes(&self) -> usize {
+        self.chunks.iter().map(Scattered::bytes).sum()
     }
 }
 
@@ -299,85 +382,4 @@ impl OutboxState {
 pub struct Behind;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::WhenAlone;
-
-    fn outbox(synced: usize, when_alone: WhenAlone) -> Outbox {
-        Outbox::new(ReplicationConfig { copies: 3, synced, when_alone, ..ReplicationConfig::default() })
-    }
-
-    fn post(outbox: &Outbox, number: u64) {
-        let gathered = vec![Scattered { stamp: 7, pieces: vec!["record".into()] }];
-        outbox.post(number, gathered, number * 10);
-    }
-
-    #[test]
-    fn publishers_wait_for_as_many_replicas_as_are_to_have_synced() {
-        let outbox = outbox(2, WhenAlone::Accept);
-        post(&outbox, 1);
-        assert_eq!(outbox.copied(), u64::MAX, "there is nobody to wait for");
-        outbox.join(8);
-        post(&outbox, 2);
-        assert_eq!(outbox.copied(), u64::MAX, "the replica does not count yet");
-        outbox.count(8);
-        post(&outbox, 3);
-        assert_eq!(outbox.copied(), 2);
-        outbox.join(9);
-        outbox.count(9);
-        post(&outbox, 4);
-        outbox.confirm(9, 4);
-        assert_eq!(outbox.copied(), 2, "a new replica knows nothing of batch 3");
-        outbox.confirm(8, 3);
-        assert_eq!(outbox.copied(), 4, "the quicker of two is enough");
-        assert_eq!(outbox.overdue(40), [8]);
-        outbox.leave(9);
-        assert_eq!(outbox.copied(), 4, "what is copied stays so");
-        outbox.leave(8);
-        assert_eq!((outbox.copied(), outbox.is_on()), (u64::MAX, false));
-    }
-
-    #[test]
-    fn a_batch_with_nothing_to_keep_is_not_sent_and_counts_once_those_before_it_do() {
-        let outbox = outbox(2, WhenAlone::Accept);
-        outbox.join(8);
-        outbox.count(8);
-        outbox.post(1, Vec::new(), 0);
-        assert_eq!((outbox.take(8), outbox.copied()), (Ok(None), 1));
-        post(&outbox, 2);
-        outbox.post(3, Vec::new(), 0);
-        post(&outbox, 4);
-        outbox.post(5, Vec::new(), 0);
-        assert_eq!(outbox.copied(), 1);
-        outbox.confirm(8, 2);
-        assert_eq!(outbox.copied(), 3);
-        outbox.confirm(8, 4);
-        assert_eq!(outbox.copied(), 5);
-    }
-
-    #[test]
-    fn a_replica_that_does_not_keep_up_is_given_up() {
-        let outbox = outbox(2, WhenAlone::Accept);
-        outbox.join(8);
-        let large = vec![0; WAITING_MAX / 2 + 1];
-        for number in 1..=2 {
-            let gathered = vec![Scattered { stamp: 7, pieces: vec![large.clone().into()] }];
-            outbox.post(number, gathered, 0);
-        }
-        assert_eq!(outbox.take(8).unwrap_err(), Behind);
-        assert_eq!(outbox.overdue(0), [8]);
-    }
-
-    #[test]
-    fn what_too_few_nodes_have_kept_is_refused_where_that_is_wanted() {
-        let outbox = outbox(2, WhenAlone::Refuse);
-        outbox.join(8);
-        outbox.count(8);
-        post(&outbox, 1);
-        outbox.confirm(8, 1);
-        post(&outbox, 2);
-        outbox.leave(8);
-        post(&outbox, 3);
-        assert_eq!([1, 2, 3].map(|number| outbox.has_missed(number)), [false, true, true]);
-    }
-}
+mod tests;

@@ -79,6 +79,13 @@ impl Stage {
         self.next
     }
 
+    /// Leave out the numbers below `next`.
+    pub(crate) fn skip_to(&mut self, next: u64) {
+        debug_assert!(next >= self.next, "numbers never go back");
+        self.end_record();
+        (self.first, self.next) = (next, next);
+    }
+
     /// Stage `bodies` as one unit: they go into one record, of which a crash keeps all or nothing.
     pub(crate) fn push<'a>(&mut self, timestamp: i64, due: u64, bodies: impl Iterator<Item = &'a [u8]>) {
         if due != self.due {

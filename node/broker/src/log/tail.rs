@@ -8,6 +8,8 @@ use bruit_journal::{Run, RunList, Span, checkpoint::HeldRange, ranges::RangeSet}
 use bruit_wire::nsq;
 use bytes::{Buf, Bytes};
 
+pub(crate) use self::lost::unread;
+
 /// Messages that a commit has added.
 #[derive(Debug, Clone)]
 pub(crate) struct Committed {
@@ -74,7 +76,8 @@ pub(crate) struct Tail {
     /// The fan-out mark: channels see only messages below it. It stands still while the topic is paused or has no
     /// channel.
     mark: u64,
-    /// Messages that the journal has lost and some channel has not finished. Other nodes may have them.
+    /// Unknown numbers: the journal has no message for them, and some channel has not finished them. Other nodes may have
+    /// such messages, which were damaged here, or lost with a crash or a restore.
     pub(crate) lost: RangeSet,
     /// Those of them that were found damaged while the node runs. Channels have counted them, and may still hold them.
     pub(crate) damaged: RangeSet,
@@ -130,6 +133,22 @@ impl Tail {
         held.attempts == 0 && held.due > 0 && self.due(held.first) != held.due
     }
 
+    /// How many of the numbers above the mark stand for no message.
+    pub(crate) const fn unused_above_mark(&self) -> u64 {
+        (self.end - self.mark).saturating_sub(self.waiting + self.deferred_count)
+    }
+
+    /// Move the mark back, in a topic without channels. The messages from there on wait for the first one again.
+    pub(crate) fn rewind(&mut self, mark: u64) {
+        // Deferred messages are handed over as whole runs.
+        let deferred = self.runs.at_or_after(mark).filter(|run| run.due > 0);
+        let mark = deferred.map_or(mark, |run| run.span.first.min(mark)).min(self.mark);
+        self.seen = self.seen.saturating_sub(self.count(mark, self.mark));
+        self.mark = mark;
+        self.recent.retain(|recent| recent.span.end() <= mark);
+        self.count_unseen();
+    }
+
     /// Move the mark to the end. Return the deferred messages that it passes.
     pub(crate) fn advance(&mut self) -> Vec<DeferredRecord> {
         self.mark = self.end;
@@ -144,6 +163,7 @@ impl Tail {
         let (from, to) = (self.mark, self.end);
         self.mark = to;
         self.runs.remove(from, to);
+        self.lost.remove(from, to);
         self.unseen.clear();
         self.deferred.clear();
         (self.deferred_count, self.waiting) = (0, 0);
@@ -162,6 +182,7 @@ impl Tail {
         }
         self.mark = to;
         self.runs.remove(from, to);
+        self.lost.remove(from, to);
         self.unseen.retain(|recent| recent.span.first >= to);
         self.deferred.retain(|deferred| deferred.span.first >= to);
         self.deferred_count = self.deferred.iter().map(|deferred| u64::from(deferred.span.count)).sum();
@@ -404,7 +425,12 @@ impl Tail {
 
     /// The lowest number of the newest messages that take about `bytes` on disk.
     pub(crate) fn newest(&self, bytes: u64) -> u64 {
-        let mut room = bytes / self.mean();
+        self.last_messages(bytes / self.mean())
+    }
+
+    /// The lowest number of the newest messages on disk, of which there is `room` for so many. Numbers have gaps, so this
+    /// is no subtraction.
+    pub(crate) fn last_messages(&self, mut room: u64) -> u64 {
         for run in self.runs.iter().rev() {
             let count = u64::from(run.span.count);
             if room < count {

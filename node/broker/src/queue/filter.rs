@@ -127,6 +127,11 @@ impl Queue {
         self.key_order().is_some_and(KeyOrder::is_stuck)
     }
 
+    /// Whether a message has its turn that has waited behind another of its key.
+    pub(super) fn has_key_turn(&self) -> bool {
+        self.key_order().is_some_and(KeyOrder::has_next)
+    }
+
     /// Number of messages that wait behind others of their key.
     pub(super) fn blocked_by_key(&self) -> usize {
         self.key_order().map_or(0, KeyOrder::waiting)

@@ -97,6 +97,11 @@ impl KeyOrder {
         self.next.pop_first()
     }
 
+    /// Whether the turn of some message has come.
+    pub(super) fn has_next(&self) -> bool {
+        !self.next.is_empty()
+    }
+
     /// Number of messages that wait without a due time.
     pub(super) fn waiting(&self) -> usize {
         self.behind + self.next.len()

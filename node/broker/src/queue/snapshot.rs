@@ -3,7 +3,7 @@
 use bruit_journal::{
     Span,
     checkpoint::{ChannelState, HeldRange},
-    ranges::RangeMap,
+    ranges::{RangeMap, RangeSet},
 };
 
 use super::{Queue, in_order};
@@ -21,7 +21,9 @@ pub(crate) struct Snapshot {
     /// When some of them were queued for redelivery in the channel.
     since: RangeMap<u64>,
     /// Ranges between cursor and mark without a message.
-    gaps: Vec<(u64, u64)>,
+    gaps: RangeSet,
+    /// Numbers whose messages this node lacks and others may have. A cursor passes over them, but that does not finish them.
+    pub(crate) unknown: RangeSet,
     /// The topic's deferred messages between cursor and mark.
     deferred: Vec<Span>,
 }
@@ -29,7 +31,19 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// The state of the channel `name`.
     pub(crate) fn state(self, name: &str) -> ChannelState {
-        let Self { next, paused, message_count, held, since, gaps: mut finished, deferred } = self;
+        let Self { next, paused, message_count, mut held, since, gaps, mut unknown, deferred } = self;
+        let mut finished: Vec<(u64, u64)> = gaps.difference(&unknown).iter().collect();
+        if !unknown.is_empty() {
+            unknown.remove(next, u64::MAX);
+            held.iter().for_each(|range| unknown.remove(range.first, range.first + range.count));
+            held.extend(unknown.iter().map(|(first, end)| HeldRange {
+                first,
+                count: end - first,
+                due: 0,
+                attempts: 0,
+            }));
+        }
+
         let begun = |range: HeldRange| {
             let parts = since.parts(range.first, range.first + range.count).into_iter();
             parts.map(move |(first, end, since)| {
@@ -67,7 +81,8 @@ impl Queue {
             message_count: self.message_count(mark),
             held: self.held(),
             since: self.since().clone(),
-            gaps: tail.gaps(next, mark),
+            gaps: tail.gaps(next, mark).into_iter().collect(),
+            unknown: if self.follows() { tail.lost.clone() } else { RangeSet::default() },
             deferred: tail.deferred_in(next, mark).map(|run| run.span).collect(),
         }
     }

@@ -1,9 +1,6 @@
 //! Reads the messages that another node lacks back from the journal.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{io, sync::Arc};
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
@@ -41,14 +38,8 @@ impl Broker {
 }
 
 impl CatchUp {
-    /// Read the topic's unfinished messages, except those that the other node `has`.
-    pub fn backlog(topic: Arc<Topic>, has: &RangeSet) -> Self {
-        let wanted = topic.retention().backlog().difference(has);
-        Self::of(topic, wanted, true)
-    }
-
-    /// Read part of the topic's history.
-    pub fn history(topic: Arc<Topic>, wanted: RangeSet) -> Self {
+    /// Read messages of a topic that this node serves.
+    pub fn new(topic: Arc<Topic>, wanted: RangeSet) -> Self {
         Self::of(topic, wanted, true)
     }
 
@@ -105,9 +96,9 @@ impl CatchUp {
                 Err(error) => return Err(error),
             };
             self.wanted.remove(0, run.span.end());
-            if self.is_served && self.topic.with_tail(|tail| tail.forget_unread(&run, &records)) {
+            if self.is_served {
                 // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
-                self.topic.shared().needs_resync.store(true, Ordering::Relaxed);
+                self.topic.note_unread(&run, &records);
             }
             for record in &records {
                 for (first, end) in wanted.within(record.span.first, record.span.end()) {

@@ -28,6 +28,8 @@ pub struct Description {
     pub(super) finished_here: RangeSet,
     /// The messages that it has.
     pub present: RangeSet,
+    /// The number behind the highest one that it has heard of.
+    pub(crate) next: u64,
     /// The number of the latest change that it knows.
     pub(crate) change: u64,
     /// The highest change number in the description.
@@ -62,8 +64,8 @@ impl Description {
                 Record::Index { runs, .. } => {
                     topic.present.extend(runs.iter().map(|run| (run.span.first, run.span.end())))
                 }
-                Record::Control { op: Op::TopicCreated { .. }, number, .. } => {
-                    (topic.change, topic.last_change) = (number, number)
+                Record::Control { op: Op::TopicCreated { first }, number, .. } => {
+                    (topic.next, topic.change, topic.last_change) = (first, number, number)
                 }
                 Record::Control { number, .. } => topic.last_change = topic.last_change.max(number),
                 _ => {}
@@ -135,10 +137,6 @@ impl Broker {
         let mut state = topic.state_to_replicate()?;
         if topic.key().is_replica() {
             self.hold_what_is_lacking(topic, &mut state);
-        } else {
-            // Cursors pass over these too, and another replica may yet give them back.
-            let damaged = topic.with_tail(|tail| tail.damaged.clone());
-            following(&mut state).for_each(|channel| hold(channel, &damaged));
         }
         let mut records = AlignedBuf::default();
         replicas::describe(&state, changes, stamp, &mut records);

@@ -38,6 +38,7 @@ impl Broker {
         theirs: &Description,
         is_deleted: impl Fn(&ChannelName) -> bool,
     ) -> Result<(), Refused> {
+        topic.number_above(theirs.next).await?;
         let is_current = topic.has_no_redeliveries_after(theirs.change);
         let resumed = resume_redeliveries(topic, theirs, is_deleted)?;
         for (name, channel) in theirs.channels.iter().filter(|(name, _)| !is_dead_letter_channel(name)) {
@@ -108,6 +109,9 @@ impl Broker {
                 }
                 _ => {}
             }
+            // The numbers of a node begin far from 0. The highest ones are those that stand for messages.
+            let end = finished.iter().last().map_or(0, |(_, end)| end);
+            finished.remove(0, end.saturating_sub(SPANS_MAX as u64 / 2 * u64::from(u32::MAX)));
             let spans: Vec<Span> = finished.spans().take(SPANS_MAX).collect();
             if !spans.is_empty() {
                 NewRecord::Finished { topic, channel, spans: &spans }.encode(chunk.stamp, &mut news);

@@ -128,7 +128,7 @@ impl Broker {
     }
 
     /// The numbers whose messages a replica has a use for: all of them if the topic retains history.
-    pub(super) fn worth_having(&self, key: &TopicKey) -> RangeSet {
+    pub(crate) fn worth_having(&self, key: &TopicKey) -> RangeSet {
         match self.policies().history(key.name().as_str()) {
             Some(_) => RangeSet::from_iter([(0, u64::MAX)]),
             None => self.replicas.lock().unfinished(key, 0, u64::MAX),
@@ -142,6 +142,12 @@ impl Broker {
             .flat_map(|owner| self.replicas_of(owner))
             .filter(|key| policies.history(key.name().as_str()).is_some());
         Inventory(keys.map(|key| (key.clone(), self.replicas.lock().present(&key))).collect())
+    }
+
+    /// The messages that a replica has; `None` if there is no such replica.
+    pub fn replica_present(&self, key: &TopicKey) -> Option<RangeSet> {
+        let replicas = self.replicas.lock();
+        replicas.contains(key).then(|| replicas.present(key))
     }
 
     /// A snapshot of a replica's messages as a topic without channels.

@@ -2,8 +2,8 @@
 //! to an earlier state, as by a backup.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 use bruit_journal::{
@@ -50,6 +50,19 @@ impl Stored for Restored {
 impl Broker {
     /// The messages of one of this node's topics to fetch from a replica: lost ones, and gaps in the history.
     pub async fn missing_from_topic(&self, topic: &Topic, theirs: &mut Description) -> RangeSet {
+        // If the journal cannot be written, neither can what is fetched.
+        drop(topic.number_above(theirs.next).await);
+        let needed_there =
+            theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));
+        let needed_there: RangeSet = needed_there.chain(theirs.present.iter()).collect();
+        topic.close_gaps(theirs.change, |name| {
+            theirs
+                .channels
+                .get(name)
+                .map(|channel| channel.finished.difference(&needed_there))
+                .unwrap_or_default()
+        });
+
         let mut useful = theirs.redeliveries();
         useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
         let (gaps, mut missing) = topic.with_tail(|tail| {
@@ -110,8 +123,8 @@ impl Broker {
         self.commits().relocate(moves.collect())
     }
 
-    /// Return whether all streams to replicas have to restart, so that both ends compare what they have, and clear the flag.
-    pub fn take_resync_request(&self) -> bool {
-        self.shared().needs_resync.swap(false, Ordering::Relaxed)
+    /// Take the owners whose streams have to begin again, so that both ends compare what they have. `None` is this node.
+    pub fn take_resync_requests(&self) -> BTreeSet<Option<u64>> {
+        std::mem::take(&mut self.shared().resyncs.lock())
     }
 }

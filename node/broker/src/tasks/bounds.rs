@@ -118,7 +118,7 @@ impl Broker {
         let mut sifted = Sifted::default();
         for topic in topics.iter().filter(|topic| policy.matches_topic(topic.name().as_str())).take(SIFTED.0)
         {
-            let first = topic.end().saturating_sub(SIFTED.1);
+            let first = topic.last(SIFTED.1);
             // What cannot be read says nothing.
             let last = topic.browse(first, usize::MAX, SIFTED.2).await.unwrap_or_default();
             let bodies = last.messages.iter().filter_map(|(_, frame)| frame.get(MESSAGE_OVERHEAD..));

@@ -4,7 +4,7 @@
 //! holds the journal's writer.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -18,6 +18,7 @@ use bruit_journal::{
     upkeep,
     writer::Full,
 };
+use bruit_policy::EVENTS;
 use bruit_wire::TopicKey;
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -27,6 +28,7 @@ use crate::{
     log::{
         chunk::RecordBuffer,
         commits::{Batch, Change, ChannelProgress, CommitSource, Move, ReplicaRecords, Stored},
+        outbox::Posting,
         pending::Pending,
         stage::Staged,
     },
@@ -54,7 +56,17 @@ pub(crate) struct Committer {
     /// When to sync records of finished messages, unless a publish does so earlier.
     sync_at: Option<Instant>,
     /// What other nodes should keep of the batch, if any keeps something.
-    outgoing: Option<RecordBuffer>,
+    outgoing: Option<Outgoing>,
+    /// Whether the last write has failed, and not for lack of space.
+    is_failing: bool,
+}
+
+/// The records of a batch that other nodes should keep.
+#[derive(Default)]
+struct Outgoing {
+    own: RecordBuffer,
+    /// By the absent owners that this node serves.
+    served: BTreeMap<u64, RecordBuffer>,
 }
 
 /// A batch on its way to disk.
@@ -81,6 +93,17 @@ struct Publishes {
     staged: Staged,
 }
 
+impl Written {
+    /// How many messages of clients other nodes are to keep.
+    fn messages_to_copy(&self, are_events_reserved: bool) -> u64 {
+        let is_copied = |one: &&Publishes| {
+            one.topic.is_replicated() && !(are_events_reserved && one.topic.key().as_str() == EVENTS)
+        };
+        let parts = self.topics.iter().filter(is_copied).flat_map(|one| &one.staged.parts);
+        parts.map(|part| u64::from(part.span.count)).sum()
+    }
+}
+
 impl Committer {
     pub(crate) fn new(broker: Arc<Broker>, writer: Writer, exit: Exiting) -> Self {
         Self {
@@ -92,6 +115,7 @@ impl Committer {
             retry: None,
             sync_at: None,
             outgoing: None,
+            is_failing: false,
         }
     }
 
@@ -165,6 +189,7 @@ impl Committer {
         let incoming = std::mem::take(&mut batch.incoming);
         shared.commits.unstaged(incoming.iter().map(|incoming| incoming.chunk.records.len()).sum());
         let mut kept = Vec::new();
+        self.await_write(number);
         let (mut written, outcome) = self.write(batch, &incoming, &mut kept).await;
         match &outcome {
             Ok(()) => {
@@ -182,7 +207,13 @@ impl Committer {
             }
         }
         waiters.iter().for_each(|signal| signal.wake());
+        self.await_write(0);
         self.tell_segment();
+    }
+
+    /// Show whether the disk owes a write. While it fails, all of them count as one.
+    fn await_write(&self, write: u64) {
+        self.broker.commits().await_write(if self.is_failing { u64::MAX } else { write });
     }
 
     /// Append a batch and commit it.
@@ -206,7 +237,7 @@ impl Committer {
         };
         let shared = Arc::clone(self.broker.shared());
         let outbox = &shared.commits.outbox;
-        self.outgoing = outbox.is_on().then(RecordBuffer::default);
+        self.outgoing = outbox.is_on().then(Outgoing::default);
         let own = written.topics.iter().map(|publishes| publishes.staged.bytes());
         let others = incoming.iter().map(|incoming| incoming.chunk.records.len());
         let bytes: usize = own.chain(others).map(|bytes| bytes + bytes / 512 + RECORD_OVERHEAD).sum();
@@ -217,14 +248,21 @@ impl Committer {
             result = self.append_incoming(&mut written, incoming, kept).await;
         }
         // Before the write, so that others write at the same time. Of a batch that fails, they keep nothing.
-        if let Some(outgoing) = self.outgoing.take() {
-            let outgoing = if result.is_ok() { outgoing.chunks() } else { Vec::new() };
-            let is_sent = !outgoing.is_empty();
-            outbox.post(number, outgoing, shared.clock.now());
-            if is_sent {
-                // The streams to replicas share this thread, which may be about to wait for the disk.
-                tokio::task::yield_now().await;
-            }
+        let Outgoing { own, served } = self.outgoing.take().filter(|_| result.is_ok()).unwrap_or_default();
+        let posting = Posting {
+            own: own.chunks(),
+            served: served.into_iter().map(|(owner, records)| (owner, records.chunks())).collect(),
+            messages: if result.is_ok() {
+                written.messages_to_copy(self.broker.is_reserved(EVENTS))
+            } else {
+                0
+            },
+        };
+        let is_sent = !posting.own.is_empty();
+        outbox.post(number, posting);
+        if is_sent {
+            // The streams to replicas share this thread, which may be about to wait for the disk.
+            tokio::task::yield_now().await;
         }
         let overdue = self.sync_at.is_some_and(|at| at <= Instant::now());
         let result = match result {
@@ -261,7 +299,7 @@ impl Committer {
         {
             let run = self.append_messages(&*topic, span, due, &frames).await?;
             if from == 0 {
-                self.gather(run.offset.into(), Some(&frames));
+                self.gather(None, run.offset.into(), Some(&frames));
             }
             written.moved.push((topic, from, run));
             (written.writes, written.syncs) = (true, true);
@@ -297,7 +335,7 @@ impl Committer {
         for part in staged.parts.iter_mut().filter(|_| topic.durability() != Durability::Memory) {
             let run = self.append_messages(topic, part.span, part.due, &part.frames).await?;
             if topic.is_replicated() {
-                self.gather(run.offset.into(), Some(&part.frames));
+                self.gather(None, run.offset.into(), Some(&part.frames));
             }
             part.run = Some(run);
         }
@@ -333,8 +371,8 @@ impl Committer {
             }
         };
         let owner = TopicKey::parse_replica(record.topic()).and_then(|key| key.owner());
-        if copied && owner.is_none_or(|owner| self.broker.commits().outbox.sends_on_behalf_of(owner)) {
-            self.gather(offset, None);
+        if copied {
+            self.gather(owner, offset, None);
         }
         if owner.is_some()
             && let Some((stamp, record)) = self.writer.appended(offset)
@@ -344,11 +382,11 @@ impl Committer {
         Ok(())
     }
 
-    /// Note the record at `offset`, the last one appended, for other nodes.
-    fn gather(&mut self, offset: u64, frames: Option<&Bytes>) {
-        let Some(outgoing) = &mut self.outgoing else { return };
+    /// Note the record at `offset`, the last one appended, for the replicas of its `owner`; `None` is this node.
+    fn gather(&mut self, owner: Option<u64>, offset: u64, frames: Option<&Bytes>) {
+        let Some(Outgoing { own, served }) = &mut self.outgoing else { return };
         if let Some((stamp, record)) = self.writer.appended(offset) {
-            outgoing.add(stamp, record, frames);
+            owner.map_or(own, |owner| served.entry(owner).or_default()).add(stamp, record, frames);
         }
     }
 
@@ -444,6 +482,8 @@ impl Committer {
             _ => error.to_string().into(),
         };
         self.broker.set_last_error(Some(Arc::clone(&why)));
+        self.is_failing = !is_full;
+        self.await_write(0);
         if is_full {
             // Small writes may still fit, so try again soon. Upkeep reports when there is more room.
             admission.set_disk_full(Some(Arc::clone(&why)));
@@ -464,6 +504,8 @@ impl Committer {
     /// Accept publishes again, because the disk works.
     fn recovered(&mut self) {
         if self.retry.take().is_some() {
+            self.is_failing = false;
+            self.await_write(0);
             self.broker.shared().admission.set_failed(None);
             self.broker.set_last_error(None);
         }
@@ -471,9 +513,11 @@ impl Committer {
 
     /// Try to begin a new segment.
     async fn reopen(&mut self) {
+        self.await_write(u64::MAX);
         match self.writer.roll().await {
             Ok(()) => {
                 self.recovered();
+                self.await_write(0);
                 self.tell_segment();
             }
             Err(error) => {

@@ -31,7 +31,7 @@ impl Topic {
     async fn recover_dedupe(&self, policy: &Dedupe) -> io::Result<()> {
         let clock = &self.shared().clock;
         let since = self.sequence_at(clock.wall().saturating_sub(policy.within)).await;
-        let mut next = since.max(self.end().saturating_sub(REMEMBERED_MAX as u64));
+        let mut next = since.max(self.last(REMEMBERED_MAX as u64));
         loop {
             let browsed = self.browse(next, usize::MAX, READ).await?;
             if browsed.next == next {

@@ -42,7 +42,7 @@ async fn rot(node: &Fixture) {
 
 /// Have the node read all messages of a topic from its disk.
 async fn read_back(topic: &Arc<Topic>) {
-    CatchUp::history(Arc::clone(topic), RangeSet::from_iter([ALL])).read(1).await.unwrap();
+    CatchUp::new(Arc::clone(topic), RangeSet::from_iter([ALL])).read(1).await.unwrap();
 }
 
 fn greeting(replica: &Fixture, topic: &Topic) -> (TopicKey, Description) {
@@ -114,10 +114,10 @@ async fn damage_that_a_catch_up_meets_is_repaired_and_never_called_finished() {
     fill(&owner, &topic).await;
     replicate(&owner, &topic, &replica, ALL).await;
     rot(&owner).await;
-    CatchUp::backlog(Arc::clone(&topic), &RangeSet::default()).read(1).await.unwrap();
-    assert!(owner.broker.take_resync_request(), "no replica is asked for it");
+    CatchUp::new(Arc::clone(&topic), topic.backlog()).read(1).await.unwrap();
+    assert_eq!(owner.broker.take_resync_requests(), [None].into(), "no replica is asked for it");
     replicate(&owner, &topic, &stand_in, ALL).await;
-    assert!(!owner.broker.take_resync_request(), "the streams would restart for ever");
+    assert!(owner.broker.take_resync_requests().is_empty(), "the streams would restart for ever");
     repair(&owner, &topic, &replica).await;
     owner.broker.merge(&topic, &greeting(&stand_in, &topic).1, |_| false).await.unwrap();
     assert_each_comes_once(&owner, &topic, "c").await;
@@ -135,7 +135,7 @@ async fn a_replica_that_serves_a_damaged_copy_asks_another_replica_for_it() {
     rot(&serving).await;
     serving.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
     let served = serving.broker.served_for(OWNER).next().unwrap();
-    CatchUp::backlog(served, &RangeSet::default()).read(1).await.unwrap();
+    CatchUp::new(Arc::clone(&served), served.backlog()).read(1).await.unwrap();
     let (key, theirs) = greeting(&intact, &topic);
     assert!(serving.broker.missing_from_replica(&key, &theirs).contains(2));
 }

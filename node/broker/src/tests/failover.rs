@@ -17,7 +17,7 @@ pub(super) const OWNER: u64 = 7;
 /// Have a node take over what another one has of a topic.
 async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) -> Arc<Topic> {
     let state = owner.broker.describe(topic, owner.broker.reserve_changes(), 1).unwrap();
-    let messages = CatchUp::backlog(Arc::clone(topic), &RangeSet::default()).read(1).await.unwrap().unwrap();
+    let messages = CatchUp::new(Arc::clone(topic), topic.backlog()).read(1).await.unwrap().unwrap();
     for chunk in [state, messages] {
         let incoming = ReplicaRecords { owner: OWNER, chunk, left_out: Arc::default() };
         replica.broker.settled(replica.broker.keep(incoming, &Arc::<Signal>::default())).await.unwrap();
@@ -114,7 +114,7 @@ async fn store(node: &Fixture, chunk: Chunk) {
 /// Send a topic's state, and these of its messages.
 pub(super) async fn replicate(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture, messages: (u64, u64)) {
     store(replica, owner.broker.describe(topic, owner.broker.reserve_changes(), 1).unwrap()).await;
-    let mut messages = CatchUp::history(Arc::clone(topic), RangeSet::from_iter([messages]));
+    let mut messages = CatchUp::new(Arc::clone(topic), RangeSet::from_iter([messages]));
     while let Some(chunk) = messages.read(1).await.unwrap() {
         store(replica, chunk).await;
     }

@@ -62,7 +62,7 @@ impl Fixture {
             journal,
             latency: LatencyConfig::default(),
             copies: ReplicationConfig::default(),
-            leave_out: 0,
+            numbering: Default::default(),
         };
         let (exit, exiting) = exit::channel();
         let (broker, _, _) = Broker::open(opening, exiting).await.unwrap();

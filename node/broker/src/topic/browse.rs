@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use bruit_journal::Run;
+use bruit_journal::{Run, numbering::LEFT_OUT};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
@@ -22,6 +22,21 @@ impl Topic {
     /// The number of the next message that is committed.
     pub fn end(&self) -> u64 {
         self.with_tail(|tail| tail.end())
+    }
+
+    /// The number from which on the topic has its last `count` messages.
+    pub fn last(&self, count: u64) -> u64 {
+        let is_journalled = self.is_journalled();
+        self.with_tail(|tail| {
+            if is_journalled { tail.last_messages(count) } else { tail.end().saturating_sub(count) }
+        })
+    }
+
+    /// How many messages were published with the numbers `from..to`, whether or not they are still there. The gap that
+    /// a start leaves counts for none.
+    pub fn published_between(&self, from: u64, to: u64) -> u64 {
+        let gaps = self.with_tail(|tail| tail.gaps(from, to)).into_iter().map(|(first, end)| end - first);
+        to.saturating_sub(from) - gaps.filter(|gap| *gap >= LEFT_OUT).sum::<u64>()
     }
 
     /// Read messages from number `from` on, up to `count` messages or somewhat more than `bytes`.

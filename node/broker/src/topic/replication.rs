@@ -2,16 +2,22 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_journal::{Op, Run, checkpoint::TopicState, ranges::RangeSet, replicas::CHANGES_MAX};
+use bruit_journal::{
+    Op, Run, admission::Refused, checkpoint::TopicState, numbering::LEFT_OUT, ranges::RangeSet,
+    replicas::CHANGES_MAX, store::ReadBack,
+};
 use bruit_wire::ChannelName;
 
 use super::Topic;
 use crate::{
     channel::Channel,
     dead_letters::{DeadLetters, without},
-    log::tail::Tail,
+    log::{retention::Retention, tail::Tail},
     queued_at::QueuedAt,
 };
+
+/// A higher number from another node is not believed: ids have 48 bits, and the topic needs room to go on.
+const NEXT_MAX: u64 = (1 << 47) + (1 << 46);
 
 /// Mark the replays and redrives that an absent owner began, so that a replica that missed them cannot cancel them.
 pub(super) fn inherit_redeliveries(state: &mut TopicState, tail: &Tail) {
@@ -57,6 +63,7 @@ impl Topic {
             // The other node takes for finished what a user wants to be delivered again.
             return;
         }
+        let finished = &finished.difference(&core.reissued);
         if let Some(channel) = core.channels.get(name) {
             let replayed = channel.failover_redeliveries();
             // A message can be in both channels there. It leaves this one only if it has left that one.
@@ -69,6 +76,67 @@ impl Topic {
             let known = core.finished_elsewhere.entry(name.clone()).or_default();
             without(finished, dead).iter().for_each(|(first, end)| known.insert(first, end));
         }
+    }
+
+    /// Go on above the numbers that a replica knows, of which `next` is the first unused one. They are higher than this node's
+    /// only if its disk was set back.
+    ///
+    /// # Errors
+    /// The journal cannot be written.
+    pub(crate) async fn number_above(&self, next: u64) -> Result<(), Refused> {
+        if self.key.is_replica() || next <= self.end() || next > NEXT_MAX {
+            return Ok(());
+        }
+        let (before, staged_to) = {
+            let mut stage = self.stage.lock();
+            let before = stage.next();
+            // Another replica may have a few more messages of the same life.
+            stage.skip_to(if next > before { next + LEFT_OUT } else { before });
+            (before, stage.next())
+        };
+        if staged_to > before {
+            let mut core = self.core.lock();
+            let first = core.first;
+            core.reissued.insert(first, before);
+            self.tail.lock().lost.insert(before, staged_to);
+        }
+
+        // Cursors would pass over the messages that are staged.
+        self.shared.commits.wait(self.shared.commits.barrier()).await?;
+        let core = self.core.lock();
+        self.tail.lock().skip_to(staged_to);
+        self.advance(&core);
+        Ok(())
+    }
+
+    /// Stop looking for unknown messages that every channel has `finished` at a replica, which knows the topic's changes up
+    /// to `change`.
+    pub(crate) fn close_gaps(&self, change: u64, finished: impl Fn(&ChannelName) -> RangeSet) {
+        let core = self.core.lock();
+        let following =
+            core.channels.values().filter(|channel| channel.follows() && !channel.name().is_ephemeral());
+        let everywhere =
+            following.map(|channel| finished(channel.name())).reduce(|all, one| all.intersection(&one));
+        if let Some(everywhere) = everywhere.filter(|_| change >= core.redelivered_at) {
+            let mut tail = self.tail.lock();
+            tail.lost = tail.lost.difference(&everywhere.difference(&tail.damaged));
+        }
+    }
+
+    /// Forget the messages of `run` that are missing from `records`, and have the replicas asked for them.
+    pub(crate) fn note_unread(&self, run: &Run, records: &[ReadBack]) {
+        if self.with_tail(|tail| tail.forget_unread(run, records)) {
+            self.shared.request_resync(&self.key);
+        }
+    }
+
+    /// The messages that a replica has to have, because a lasting channel has not finished them or none has seen them.
+    pub fn backlog(&self) -> RangeSet {
+        let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
+        let lasting = self.channels().into_iter().filter(|channel| !channel.name().is_ephemeral());
+        let channels = lasting.map(|channel| channel.cursor_and_held()).collect();
+        let unfinished = Retention { redeliveries, mark, channels, kept: None }.backlog();
+        self.with_tail(|tail| unfinished.iter().flat_map(|(first, end)| tail.existing(first, end)).collect())
     }
 
     /// Take back messages that the journal had lost. Each channel gets those that it has not finished elsewhere.

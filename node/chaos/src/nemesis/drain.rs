@@ -68,6 +68,7 @@ impl Nemesis {
                 }
                 if asked == Some(process)
                     && self.has_handed_over(process).await
+                    && self.knows_other(position, process).await
                     && let Ok(node) = self.nodes[position].try_lock()
                     && self.process_of(position) == Some(process)
                     && self.post_to(process, "/mesh/leave?for_good=1").await
@@ -82,6 +83,19 @@ impl Nemesis {
     async fn has_handed_over(&self, process: Addresses) -> bool {
         let handover = self.ask(Method::GET, process, "/mesh/drain", ANSWER_TIMEOUT).await;
         handover.is_ok_and(|handover| handover["left"] == 0)
+    }
+
+    /// Whether the mesh outlives a node. Names are kept on the nodes' disks, so without another one that has them, the run
+    /// would go on without its channels and policies.
+    async fn knows_other(&self, position: usize, process: Addresses) -> bool {
+        let topics = async |process| self.ask(Method::GET, process, "/topics", ANSWER_TIMEOUT).await.ok();
+        let (known, running) = (topics(process).await, self.board.now.lock().running.clone());
+        for (_, other) in running.into_iter().filter(|(other, _)| *other != position) {
+            if known.is_some() && topics(other).await == known {
+                return true;
+            }
+        }
+        self.nodes.len() == 1
     }
 
     async fn cancel_drain(&self, position: usize) {

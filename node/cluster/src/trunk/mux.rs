@@ -44,6 +44,9 @@ const BLOCK: usize = 6 * DATA_MAX as usize;
 /// Most blocks that are kept for reuse, until the peer's next heartbeat.
 const BLOCKS_KEPT: usize = 32;
 
+/// Bytes that take more than one packet on any path.
+static PADDING: [u8; 10_000] = [0; 10_000];
+
 /// One end of a connection.
 pub(crate) struct Mux {
     /// `None` once the connection has ended.
@@ -115,6 +118,20 @@ impl Mux {
         let stream = self.add(number)?;
         self.send(Frame::Open(purpose), number);
         Some(stream)
+    }
+
+    /// Send full-sized packets. They belong to no stream, so the peer drops them.
+    pub(super) fn pad(&self) {
+        let head = Frame::Data(PADDING.len() as u32).encode(0);
+        self.enqueue(Queued { head, data: vec![Bytes::from_static(&PADDING)], _room: None });
+    }
+
+    /// Return once the peer has read everything so far, or the connection has ended.
+    pub(super) async fn round_trip(self: &Arc<Self>) {
+        // Nothing serves this purpose on a trunk, so the peer closes the stream.
+        if let Some((_send, mut recv)) = self.open(Purpose::Ping) {
+            while recv.read().await.is_ok() {}
+        }
     }
 
     /// Carry the streams until the connection fails, goes unused, or `revoked` resolves. `serve` gets the streams that

@@ -4,21 +4,27 @@ use bruit_journal::{Run, Span, store::ReadBack};
 
 use super::{DeferredRecord, Recent, Tail};
 
+/// The messages of `run` that are missing from `records`, which were read back from it.
+pub(crate) fn unread(run: &Run, records: &[ReadBack]) -> Vec<(u64, u64)> {
+    let mut at = run.span.first;
+    let mut missing = Vec::new();
+    for record in records {
+        if at < record.span.first {
+            missing.push((at, record.span.first));
+        }
+        at = at.max(record.span.end());
+    }
+    if at < run.span.end() {
+        missing.push((at, run.span.end()));
+    }
+    missing
+}
+
 impl Tail {
     /// Forget the messages of `run` that are missing from `records`, which were read back from it: they are
     /// damaged. Keep those that were moved or repaired meanwhile. Return whether any are lost.
     pub(crate) fn forget_unread(&mut self, run: &Run, records: &[ReadBack]) -> bool {
-        let mut at = run.span.first;
-        let mut missing = Vec::new();
-        for record in records {
-            if at < record.span.first {
-                missing.push((at, record.span.first));
-            }
-            at = at.max(record.span.end());
-        }
-        if at < run.span.end() {
-            missing.push((at, run.span.end()));
-        }
+        let mut missing = unread(run, records);
         let is_there =
             |now: &Run| now.segment == run.segment && now.offset < run.offset.saturating_add(run.len);
         missing.retain(|(first, end)| {
@@ -43,6 +49,11 @@ impl Tail {
         if !has_channels {
             self.mark = 0;
         }
+    }
+
+    /// Say that all messages below `end` are committed. The numbers up to there are left out.
+    pub(crate) fn skip_to(&mut self, end: u64) {
+        self.end = self.end.max(end);
     }
 
     /// Add messages that were lost, and that another node had. Cursors pass over them, as over others with a due time.

@@ -1,0 +1,122 @@
+use super::*;
+use crate::WhenAlone;
+
+fn outbox(synced: usize, when_alone: WhenAlone) -> Outbox {
+    Outbox::new(ReplicationConfig { copies: 3, synced, when_alone, ..ReplicationConfig::default() })
+}
+
+fn record() -> Vec<Scattered> {
+    vec![Scattered { stamp: 7, pieces: vec!["record".into()] }]
+}
+
+/// Post a batch with five messages.
+fn publish(outbox: &Outbox, number: u64) {
+    outbox.post(number, Posting { own: record(), messages: 5, ..Posting::default() });
+}
+
+fn join(outbox: &Outbox, stream: u64) {
+    outbox.join(stream, Cargo { own: true, served: Vec::new() });
+}
+
+fn taken(outbox: &Outbox, stream: u64) -> Vec<u64> {
+    std::iter::from_fn(|| outbox.take(stream).unwrap()).map(|parcel| parcel.number).collect()
+}
+
+#[test]
+fn publishers_wait_for_as_many_replicas_as_are_to_have_synced() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    [8, 9].into_iter().for_each(|stream| join(&outbox, stream));
+    outbox.count(&[8, 9], true);
+    publish(&outbox, 1);
+    assert_eq!(outbox.copied(), 0);
+    outbox.confirm(9, 1);
+    assert_eq!(outbox.copied(), 1, "the quicker of two is enough");
+    assert!(!outbox.is_flushed(1));
+    assert_eq!(outbox.tick(SLOW_MS - 1), Overdue::default());
+    assert_eq!((outbox.tick(SLOW_MS).slow, outbox.tick(PATIENCE_MS).late), (vec![8], vec![8]));
+    outbox.leave(9);
+    assert_eq!((outbox.copied(), outbox.shortfall(1)), (1, None), "what is copied stays so");
+}
+
+#[test]
+fn a_batch_waits_for_the_next_replica_which_gets_it_first() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    join(&outbox, 8);
+    outbox.count(&[8], true);
+    publish(&outbox, 1);
+    outbox.post(2, Posting { own: record(), ..Posting::default() });
+    outbox.leave(8);
+    publish(&outbox, 3);
+    assert_eq!(outbox.copied(), 0);
+
+    join(&outbox, 9);
+    assert_eq!(taken(&outbox, 9), [1, 2, 3]);
+    outbox.confirm(9, 1);
+    assert_eq!(outbox.copied(), 0, "it does not count yet");
+    outbox.count(&[9], true);
+    assert_eq!((outbox.copied(), outbox.lone_messages()), (2, 0));
+}
+
+#[test]
+fn an_ok_on_too_few_disks_is_counted_and_comes_after_a_bounded_wait() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    outbox.count(&[], true);
+    publish(&outbox, 1);
+    outbox.tick(PATIENCE_MS - 1);
+    publish(&outbox, 2);
+    assert_eq!(outbox.copied(), 0);
+    outbox.tick(PATIENCE_MS);
+    assert_eq!((outbox.copied(), outbox.shortfall(1), outbox.lone_messages()), (1, Some(0), 5));
+    outbox.count(&[], false);
+    assert_eq!((outbox.copied(), outbox.shortfall(2), outbox.lone_messages()), (2, Some(0), 10));
+    assert!(!outbox.is_on());
+}
+
+#[test]
+fn one_replica_of_two_is_still_waited_for() {
+    let outbox = outbox(3, WhenAlone::Accept);
+    join(&outbox, 8);
+    outbox.count(&[8], false);
+    publish(&outbox, 1);
+    assert_eq!(outbox.copied(), 0);
+    outbox.confirm(8, 1);
+    assert_eq!((outbox.copied(), outbox.shortfall(1)), (1, Some(1)));
+}
+
+#[test]
+fn each_stream_gets_the_records_of_its_owners() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    join(&outbox, 8);
+    outbox.join(9, Cargo { own: false, served: vec![70] });
+    publish(&outbox, 1);
+    outbox.post(2, Posting { served: [(70, record())].into(), ..Posting::default() });
+    outbox.post(3, Posting { served: [(71, record())].into(), ..Posting::default() });
+    assert_eq!((taken(&outbox, 8), taken(&outbox, 9)), (vec![1], vec![2]));
+}
+
+#[test]
+fn a_replica_that_does_not_keep_up_is_given_up() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    join(&outbox, 8);
+    let large = vec![0; WAITING_MAX / 2 + 1];
+    for number in 1..=2 {
+        let own = vec![Scattered { stamp: 7, pieces: vec![large.clone().into()] }];
+        outbox.post(number, Posting { own, ..Posting::default() });
+    }
+    assert_eq!(outbox.take(8).unwrap_err(), Behind);
+    assert_eq!(outbox.tick(0).late, [8]);
+}
+
+#[test]
+fn what_is_refused_is_not_counted_as_acknowledged() {
+    let outbox = outbox(2, WhenAlone::Refuse);
+    join(&outbox, 8);
+    outbox.count(&[8], false);
+    publish(&outbox, 1);
+    outbox.confirm(8, 1);
+    publish(&outbox, 2);
+    outbox.leave(8);
+    publish(&outbox, 3);
+    assert_eq!([1, 2, 3].map(|number| outbox.shortfall(number)), [None, Some(0), Some(0)]);
+    assert_eq!(outbox.lone_messages(), 0);
+}

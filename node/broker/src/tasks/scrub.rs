@@ -1,0 +1,119 @@
+//! Reads stored messages back before they are needed, so that damage is found while the other copy is intact.
+//!
+//! A message that cannot be read is forgotten here. The streams of its owner then begin again, both ends compare what they
+//! have, and the message comes back from the other one.
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_env::exit::Exiting;
+use bruit_journal::{Run, Span, ranges::RangeSet};
+use bruit_wire::TopicKey;
+use tokio::time::sleep;
+
+use crate::{log::tail::unread, registry::Broker, topic::Topic};
+
+/// Bytes per second during a pass.
+const RATE: f64 = 8e6;
+/// Bytes per second over passes and the rests between them.
+const MEAN_RATE: f64 = 256e3;
+/// The least that a read counts for, bytes. Small ones cost as much.
+const READ_MIN: u32 = 8 * 1024;
+/// Bytes that are read between two pauses.
+const BURST: u64 = 256 * 1024;
+/// How long after the start the first pass begins.
+const FIRST_REST: Duration = Duration::from_secs(2);
+/// Shortest and longest rest between two passes.
+const REST_MIN: Duration = Duration::from_secs(10);
+const REST_MAX: Duration = Duration::from_secs(86_400);
+
+/// Read everything that has another copy, again and again, until the node exits.
+pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
+    let passes = async {
+        sleep(FIRST_REST).await;
+        loop {
+            let bytes = pass(&broker).await;
+            sleep(Duration::from_secs_f64(bytes as f64 / MEAN_RATE).clamp(REST_MIN, REST_MAX)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = exit.told() => {}
+        () = passes => {}
+    }
+}
+
+/// Read all backlogs and history once. Return how many bytes that counts for.
+pub(crate) async fn pass(broker: &Broker) -> u64 {
+    let mut reader = Reader { broker, bytes: 0, unpaid: 0 };
+    // Without a replica nothing could be mended.
+    if broker.commits().outbox.is_on() {
+        for topic in broker.topics().filter(|topic| topic.is_replicated()) {
+            reader.own(&topic).await;
+        }
+    }
+    for key in broker.replica_keys() {
+        reader.copy(&key).await;
+    }
+    reader.bytes
+}
+
+struct Reader<'a> {
+    broker: &'a Broker,
+    bytes: u64,
+    /// Bytes since the last pause.
+    unpaid: u64,
+}
+
+impl Reader<'_> {
+    async fn own(&mut self, topic: &Topic) {
+        let mut needed = topic.backlog();
+        needed.extend(topic.retained().await.iter());
+        self.pay(0).await;
+
+        let mut at = 0;
+        // The cleaner may move runs meanwhile, so each is looked up when its turn has come.
+        while let Some(run) =
+            next_number(&needed, at).and_then(|at| topic.with_tail(|tail| tail.run_from(at)))
+        {
+            at = run.span.end();
+            if let Ok(records) = topic.store().read(topic.key(), &run).await {
+                topic.note_unread(&run, &records);
+            }
+            self.pay(run.len.max(READ_MIN)).await;
+        }
+    }
+
+    async fn copy(&mut self, key: &TopicKey) {
+        let (broker, needed) = (self.broker, self.broker.worth_having(key));
+        let is_needed = |run: &Run| needed.within(run.span.first, run.span.end()).next().is_some();
+        self.pay(0).await;
+
+        for run in broker.replica_runs(key).into_iter().filter(is_needed) {
+            // An error says nothing about the messages. A segment may have been cleaned, or the disk may come back.
+            if let Ok(records) = broker.shared().store.read(key, &run).await {
+                for span in unread(&run, &records).into_iter().flat_map(|(first, end)| Span::over(first, end))
+                {
+                    if broker.replicas.lock().forget_damaged(key, run.segment, span) {
+                        broker.shared().request_resync(key);
+                    }
+                }
+            }
+            self.pay(run.len.max(READ_MIN)).await;
+        }
+    }
+
+    /// Count a read, or a look at a topic, and pause if enough have come together.
+    async fn pay(&mut self, bytes: u32) {
+        let bytes = u64::from(bytes).max(256);
+        self.bytes += bytes;
+        self.unpaid += bytes;
+        if self.unpaid >= BURST {
+            sleep(Duration::from_secs_f64(std::mem::take(&mut self.unpaid) as f64 / RATE)).await;
+        }
+    }
+}
+
+/// The first number of `set` from `at` on.
+fn next_number(set: &RangeSet, at: u64) -> Option<u64> {
+    set.iter().find(|(_, end)| at < *end).map(|(first, _)| first.max(at))
+}

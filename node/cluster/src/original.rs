@@ -1,0 +1,64 @@
+//! Finds out whether this node is a clone, before it speaks to the mesh.
+//!
+//! A copy of a data directory has the node's id, and starts in a later generation. The mesh would follow it and shut the
+//! original out. So a node that starts at another address than last time first asks who is at the old one.
+
+use std::{net::SocketAddr, time::Duration};
+
+use bruit_env::Env;
+use bruit_gossip::{Identity, Keyring, NodeId, Sealer, answered_identity, ask_identity};
+use tokio::time::timeout;
+
+use super::socket::Datagrams;
+
+/// How often to ask, and how long to wait each time. A node that has only moved starts that much later.
+const TRIES: u32 = 3;
+const WAIT: Duration = Duration::from_millis(100);
+
+/// Where to look for the original, and how to speak to it.
+pub(super) struct Search {
+    pub(super) env: Env,
+    pub(super) cluster: String,
+    pub(super) keyring: Keyring,
+    pub(super) identity: Identity,
+    /// This node's gossip address, as its data directory remembers it.
+    pub(super) address: SocketAddr,
+}
+
+impl Search {
+    /// Whether a node with this one's id answers at the address.
+    pub(super) async fn finds_original(self, mut socket: Datagrams) -> bool {
+        let number = || u32::from_le_bytes(self.env.random());
+        // Under its own id, the question would be dropped.
+        let stranger = NodeId::new(u64::from_le_bytes(self.env.random()));
+        let mut sealer = Sealer::new(&self.cluster, &self.keyring, stranger, 1, number());
+        let (nonce, mut sealed) = (number(), Vec::new());
+        let question = ask_identity(self.address, nonce);
+
+        let mut found = None;
+        for _ in 0..TRIES {
+            sealer.seal(&question, &mut sealed);
+            socket.send(self.address, &sealed);
+            let answer = async {
+                while found.is_none() {
+                    socket.receive_patiently().await;
+                    socket.drain(|from, packet| {
+                        let opened = sealer.open(from, packet).ok();
+                        found = found.or(opened.and_then(|opened| answered_identity(opened.bytes, nonce)));
+                    });
+                }
+            };
+            if timeout(WAIT, answer).await.is_ok() {
+                break;
+            }
+        }
+
+        let Identity { id, generation } = self.identity;
+        if found == Some(id) {
+            // A datagram under its own id makes the original log this too.
+            Sealer::new(&self.cluster, &self.keyring, id, generation, number()).seal(&question, &mut sealed);
+            socket.send(self.address, &sealed);
+        }
+        found == Some(id)
+    }
+}

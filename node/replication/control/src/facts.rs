@@ -1,0 +1,109 @@
+//! What a step knows of the mesh.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bruit_gossip::{About, MemberState, NodeId, Peer, Storage, View};
+
+use crate::Time;
+
+/// The mesh and this node at one moment.
+#[derive(Debug, Clone)]
+pub struct Facts {
+    pub me: NodeId,
+    pub now: Time,
+    /// All members, this node too.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// By owner: the other live nodes that say that they have its copies and hear nothing of it.
+    pub announced: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// Whether this node has got the mesh's names since it started, or has nobody to join.
+    pub has_settled: bool,
+    /// Whether it has left the mesh.
+    pub has_left: bool,
+    /// Whether its disk has stopped working.
+    pub has_failed: bool,
+    /// How many more replicas than usual the policies want of some topic.
+    pub extra_copies: usize,
+}
+
+/// A member of the mesh.
+#[derive(Debug, Clone)]
+pub struct Node {
+    pub peer: Peer,
+    pub state: MemberState,
+    pub about: Option<Arc<About>>,
+    /// `None` if it runs an earlier release, or its note has yet to arrive.
+    pub storage: Option<Storage>,
+}
+
+impl Facts {
+    pub const fn alone(me: NodeId) -> Self {
+        Self {
+            me,
+            now: Time::ZERO,
+            nodes: BTreeMap::new(),
+            announced: BTreeMap::new(),
+            has_settled: false,
+            has_left: false,
+            has_failed: false,
+            extra_copies: 0,
+        }
+    }
+
+    /// As much as a view tells.
+    pub fn of(view: &View) -> Self {
+        let mut facts = Self::alone(view.me());
+        for member in view.members() {
+            let (peer, about) = (member.peer, member.about.clone());
+            facts
+                .nodes
+                .insert(peer.id, Node { peer, state: member.state, about, storage: view.storage(peer.id) });
+        }
+        for (owner, node) in view.all_orphaned_replicas().filter(|(_, node)| *node != view.me()) {
+            facts.announced.entry(owner).or_default().insert(node);
+        }
+        facts
+    }
+
+    /// Whether this node is being drained.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.nodes.get(&self.me).is_some_and(Node::is_draining)
+    }
+
+    /// A member that is live, and whose disk works.
+    pub(crate) fn working(&self, id: NodeId) -> Option<&Node> {
+        self.nodes.get(&id).filter(|node| node.is_live() && !node.storage.is_some_and(|disk| disk.has_failed))
+    }
+
+    /// The other nodes that say that they have an owner's copies and hear nothing of it.
+    pub(crate) fn announcers(&self, owner: NodeId) -> impl Iterator<Item = NodeId> {
+        self.announced.get(&owner).into_iter().flatten().copied()
+    }
+
+    /// The other nodes that take copies, as far as they say.
+    pub(crate) fn keepers(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| {
+            let has_messages =
+                node.about.as_ref().is_some_and(|about| about.tcp_port != 0 && !about.draining);
+            let holds_copies = node.storage.is_none_or(|disk| disk.holds_copies && !disk.has_failed);
+            node.peer.id != self.me && node.is_live() && has_messages && holds_copies
+        })
+    }
+}
+
+impl Node {
+    pub(crate) const fn is_live(&self) -> bool {
+        matches!(self.state, MemberState::Alive | MemberState::Suspect)
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.about.as_ref().is_some_and(|about| about.draining)
+    }
+
+    /// Whether it takes a stream for each owner.
+    pub(crate) const fn is_current(&self) -> bool {
+        self.storage.is_some()
+    }
+}

@@ -1,0 +1,557 @@
+//! The server's side: which streams each lane needs, and when a replica may go.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bruit_gossip::{NodeId, rank};
+
+use crate::{
+    Action, Comparison, Control, Lane, Round, Share, Standing, Stream, StreamId, Time,
+    facts::Node,
+    placement::{self, Candidate},
+};
+
+/// How long a node may take to answer a new stream before another one is tried as well.
+const SILENCE: Duration = Duration::from_millis(400);
+/// For how long publishers wait for some node to answer. The outbox limits the wait of each one.
+const ANSWER: Duration = Duration::from_secs(1);
+/// The same for the handshake that follows.
+const HANDSHAKE: Duration = Duration::from_secs(2);
+/// How long a node has to be a member before copies move to it for its rank.
+const ESTABLISHED: Duration = Duration::from_secs(60);
+/// How long after its last resort a node that is passed over is asked what it has.
+const CONTACT: Duration = Duration::from_secs(2);
+/// How long a node is passed over that does not take the history which another one has.
+const SHUNNED: Duration = Duration::from_secs(3600);
+/// How many further nodes a drain tries when its replicas will not take the history.
+const HISTORY_TRIES: usize = 3;
+
+/// What the task of a stream reports.
+#[derive(Debug, Clone, Copy)]
+pub enum Progress {
+    /// The replica has said something. One that `is_full` takes no messages.
+    Answered {
+        is_full: bool,
+    },
+    /// Messages of this owner, which only the replica had, are being stored.
+    Fetching(NodeId),
+    /// This node knows everything that the replica knows.
+    Heard,
+    /// The replica has the state of the topics.
+    Described,
+    Compared(Comparison),
+}
+
+/// Why a stream has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    /// The replica has deleted its copies, as it was told to.
+    Released,
+    /// It follows another server of the owner, or is one.
+    Declined,
+    /// It keeps no copies.
+    Refused,
+    /// It has failed to keep them, and may have some.
+    Failed,
+    /// It has not confirmed a batch in time.
+    Late,
+    /// The stream broke off.
+    Lost,
+}
+
+/// A node whose last stream has ended. This holds until the node restarts, for it may then run another version.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PassedOver {
+    generation: u64,
+    /// From when on it is taken if there is no other node.
+    last_resort: Time,
+    /// From when on it is taken like any other.
+    until: Time,
+    /// Whether it has let publishers down, so that they do not wait for it to come back.
+    is_doubted: bool,
+    /// Whether it has said that it keeps no copies.
+    has_refused: bool,
+}
+
+impl PassedOver {
+    fn after(end: End, stream: &Stream, now: Time) -> Self {
+        let has_worked = stream.is_described && now >= stream.opened + ANSWER;
+        let (last_resort_ms, until_ms, is_doubted) = match end {
+            // Gossip goes on saying for a moment that it has copies.
+            End::Released => (0, 2000, false),
+            End::Declined => (2000, 2000, false),
+            End::Refused => (15_000, 15_000, true),
+            End::Failed => (1000, 30_000, true),
+            End::Late => (250, 30_000, true),
+            // Its process may have died, so another node is the better guess.
+            End::Lost if has_worked => (0, 1000, false),
+            End::Lost => (250, 1000, true),
+        };
+        let [last_resort, until] = [last_resort_ms, until_ms].map(|ms| now + Duration::from_millis(ms));
+        Self {
+            generation: stream.peer.generation,
+            last_resort,
+            until,
+            is_doubted,
+            has_refused: end == End::Refused,
+        }
+    }
+
+    fn may_be_contacted(&self, now: Time) -> bool {
+        now >= self.until.min(self.last_resort + CONTACT)
+    }
+
+    pub(crate) fn is_due_soon(&self, now: Time) -> bool {
+        now < self.last_resort && self.last_resort <= now + Duration::from_secs(1)
+    }
+}
+
+/// By replica and lane: what a stream has to carry.
+type Routes = BTreeMap<(NodeId, NodeId), BTreeMap<NodeId, Share>>;
+
+impl Control {
+    /// Open, restart and release streams, so that every lane has the replicas of its plan.
+    pub(crate) fn tend_lanes(&mut self) -> Vec<Action> {
+        self.end_dead_streams();
+
+        let (mut routes, mut actions) = (Routes::new(), Vec::new());
+        for owner in self.lanes.keys().copied().collect::<Vec<_>>() {
+            self.update_holders(owner);
+            self.update_plan(owner);
+            for (node, share) in self.shares(owner) {
+                self.route(&mut routes, owner, node, share);
+            }
+            if self.lane(owner).is_unloaded && !self.is_fetching(owner) {
+                actions.push(Action::Reload(owner));
+            }
+        }
+
+        self.follow(routes);
+        for id in self.streams.keys().copied().collect::<Vec<_>>() {
+            self.update_standing(id);
+        }
+        actions
+    }
+
+    /// End the streams whose replica is gone, and those that began before messages were fetched from another one.
+    fn end_dead_streams(&mut self) {
+        let is_alive = |stream: &Stream| {
+            let node = self.facts.working(stream.peer.id);
+            let is_stale = |owner: &NodeId| {
+                let fetched = self.lanes.get(owner).map(|lane| lane.fetched);
+                let is_stale = stream.heard.zip(fetched).is_some_and(|(heard, fetched)| heard < fetched);
+                is_stale && !self.is_fetching(*owner)
+            };
+            node.is_some_and(|node| node.peer.generation == stream.peer.generation)
+                && !stream.cargo.keys().any(is_stale)
+        };
+        let dead: Vec<StreamId> =
+            self.streams.iter().filter(|(_, it)| !is_alive(it)).map(|(id, _)| *id).collect();
+        self.streams.retain(|id, _| !dead.contains(id));
+    }
+
+    fn is_fetching(&self, owner: NodeId) -> bool {
+        self.streams_of(owner).any(|(_, stream)| stream.is_supplying)
+    }
+
+    fn update_holders(&mut self, owner: NodeId) {
+        let Self { facts, lanes, .. } = self;
+        let Some(Lane { holders, passed_over, .. }) = lanes.get_mut(&owner) else { return };
+        passed_over
+            .retain(|id, one| facts.nodes.get(id).is_some_and(|node| node.peer.generation == one.generation));
+
+        let is_news = |node: &NodeId| passed_over.get(node).is_none_or(|one| one.may_be_contacted(facts.now));
+        holders.extend(facts.announcers(owner).filter(is_news));
+    }
+
+    /// How many full replicas an owner should have. A node that is being drained needs one more, as it will not count itself.
+    pub(crate) fn wanted(&self, owner: NodeId) -> usize {
+        let is_worth_it = self.owners.get(&owner).is_none_or(|it| it.needs_replicas(owner, &self.facts));
+        match self.wishes.others {
+            0 => 0,
+            _ if !is_worth_it => 0,
+            others => others + usize::from(self.facts.is_draining()),
+        }
+    }
+
+    /// The same, with the further nodes that a drain tries while no replica takes all history.
+    fn width(&self, owner: NodeId) -> usize {
+        let finals = self.streams_of(owner).filter(|(_, stream)| stream.cargo[&owner] == Share::Full);
+        let finals: Vec<Comparison> =
+            finals.filter_map(|(_, it)| it.comparison).filter(|it| it.is_final).collect();
+        let wanted = self.wanted(owner);
+        let seeks_room = self.facts.is_draining() && wanted > 0 && finals.iter().all(|it| it.history > 0);
+        if seeks_room { (finals.len() + 1).clamp(wanted, wanted + HISTORY_TRIES) } else { wanted }
+    }
+
+    fn update_plan(&mut self, owner: NodeId) {
+        let width = self.width(owner);
+        let count = width + if owner == self.facts.me && width > 0 { self.facts.extra_copies } else { 0 };
+        let plan = match self.facts.nodes.get(&self.facts.me).filter(|_| count > 0) {
+            Some(me) => {
+                let candidates = self.facts.keepers().filter_map(|node| self.candidate(owner, node));
+                placement::plan(owner, me, candidates.collect(), count)
+            }
+            None => Vec::new(),
+        };
+        self.lanes.entry(owner).and_modify(|lane| lane.plan = plan);
+    }
+
+    fn candidate<'a>(&self, owner: NodeId, node: &'a Node) -> Option<Candidate<'a>> {
+        let (id, now, lane) = (node.peer.id, self.facts.now, self.lane(owner));
+        let passed_over = lane.passed_over.get(&id);
+        if !self.could_keep(owner, node) || passed_over.is_some_and(|one| now < one.last_resort) {
+            return None;
+        }
+        let is_silent = |(_, stream): (_, &Stream)| {
+            stream.is_slow || (stream.answered.is_none() && now >= stream.opened + SILENCE)
+        };
+        let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);
+        Some(Candidate {
+            node,
+            is_last_resort: passed_over.is_some_and(|one| now < one.until)
+                || self.stream_to(owner, id).is_some_and(is_silent),
+            is_established: is_member || lane.holders.contains(&id),
+        })
+    }
+
+    /// Whether a node that takes copies would take this owner's from this node, sooner or later.
+    pub(crate) fn could_keep(&self, owner: NodeId, node: &Node) -> bool {
+        let id = node.peer.id;
+        let has_refused = |one: &PassedOver| one.has_refused && self.facts.now < one.until;
+        id != owner
+            && !self.lane(owner).passed_over.get(&id).is_some_and(has_refused)
+            && !self.streams.values().any(|stream| stream.peer.id == id && stream.is_full)
+            && !self.would_ignore(owner, node)
+    }
+
+    /// An earlier release that comes first in serving an owner drops what this node sends, and confirms it all the same.
+    fn would_ignore(&self, owner: NodeId, node: &Node) -> bool {
+        let (id, me) = (node.peer.id, self.facts.me);
+        owner != me
+            && !node.is_current()
+            && rank(owner, id) > rank(owner, me)
+            && self.facts.announcers(owner).any(|announcer| announcer == id)
+    }
+
+    /// The share that the plan gives a node, if any.
+    fn planned(&self, owner: NodeId, node: NodeId) -> Option<Share> {
+        let position = self.lane(owner).plan.iter().position(|planned| *planned == node)?;
+        Some(position.checked_sub(self.width(owner)).map_or(Share::Full, |beyond| Share::Extra(beyond + 1)))
+    }
+
+    /// The nodes to which a lane needs a stream, and what each gets.
+    fn shares(&self, owner: NodeId) -> BTreeMap<NodeId, Share> {
+        let (lane, now) = (self.lane(owner), self.facts.now);
+        // Others serve the messages of a node that has left or failed, once it sends them nothing more.
+        if self.facts.has_left || self.facts.has_failed {
+            return BTreeMap::new();
+        }
+
+        let is_reachable = |id: &&NodeId| {
+            self.facts.working(**id).is_some_and(|node| !self.would_ignore(owner, node))
+                && lane.passed_over.get(id).is_none_or(|one| one.may_be_contacted(now))
+        };
+        let mut shares: BTreeMap<_, _> =
+            lane.holders.iter().filter(is_reachable).map(|id| (*id, Share::Progress)).collect();
+
+        // A stand-in that is no longer needed does not go on catching up.
+        let keepers = self.keepers(owner, Share::Full);
+        let is_covered =
+            keepers.is_some_and(|keepers| keepers.iter().all(|it| it.is_described && !it.is_slow));
+        for (_, stream) in self.streams_of(owner) {
+            let is_catching_up = self.lacking(owner, stream).is_some_and(|lacking| lacking > 0);
+            let is_spare = is_covered && is_catching_up && !lane.plan.contains(&stream.peer.id);
+            shares.insert(stream.peer.id, if is_spare { Share::Progress } else { stream.cargo[&owner] });
+        }
+
+        for node in &lane.plan {
+            let Some(planned) = self.planned(owner, *node) else { continue };
+            let share = shares.entry(*node).or_insert(planned);
+            // A replica gets more at once, but less only when those in front of it have everything.
+            if planned < *share || (planned > *share && self.keepers_lack_nothing(owner, planned)) {
+                *share = planned;
+            }
+        }
+        shares
+    }
+
+    /// This is all that is special about earlier releases: they take one stream from each server, which begins with its own
+    /// topics. So that stream restarts whenever this node gains or loses an owner.
+    fn route(&self, routes: &mut Routes, owner: NodeId, node: NodeId, share: Share) {
+        let me = self.facts.me;
+        let lane = if self.facts.nodes.get(&node).is_some_and(Node::is_current) { owner } else { me };
+        let cargo = routes.entry((node, lane)).or_default();
+        cargo.entry(lane).or_insert(Share::Progress);
+        cargo.insert(owner, share);
+    }
+
+    /// End the streams that carry something else than their route says, and open the missing ones.
+    fn follow(&mut self, mut routes: Routes) {
+        self.streams.retain(|_, stream| {
+            let keys = stream.cargo.keys().map(|lane| (stream.peer.id, *lane));
+            let route = keys.clone().find(|key| routes.get(key) == Some(&stream.cargo));
+            route.is_some_and(|key| routes.remove(&key).is_some())
+        });
+
+        for ((node, _), cargo) in routes {
+            let Some(peer) = self.facts.nodes.get(&node).map(|node| node.peer) else { continue };
+            for owner in cargo.keys() {
+                self.lanes.entry(*owner).or_default().holders.insert(node);
+            }
+            let id = StreamId(self.next_number());
+            self.streams.insert(
+                id,
+                Stream {
+                    peer,
+                    cargo,
+                    opened: self.facts.now,
+                    answered: None,
+                    is_slow: false,
+                    is_full: false,
+                    is_supplying: false,
+                    heard: None,
+                    is_described: false,
+                    asked: Round::default(),
+                    comparison: None,
+                    standing: Standing::Stays,
+                },
+            );
+        }
+    }
+
+    /// Take a replica that no plan names one step towards its release, or back.
+    fn update_standing(&mut self, id: StreamId) {
+        let stream = &self.streams[&id];
+        let (node, owners) = (stream.peer.id, stream.cargo.keys().copied().collect::<Vec<_>>());
+        let is_replaced = |owner: &NodeId| {
+            self.planned(*owner, node).is_none()
+                && self.is_heard(*owner, stream)
+                && self.keepers_lack_nothing(*owner, stream.cargo[owner])
+        };
+        let standing = stream.standing;
+        if standing == Standing::Released {
+            return;
+        }
+        if !owners.iter().all(is_replaced) {
+            return self.set_standing(id, Standing::Stays);
+        }
+
+        if standing == Standing::Stays {
+            self.set_standing(id, Standing::StandsDown);
+            return owners.into_iter().for_each(|owner| self.review(owner));
+        }
+        let verdicts: Vec<Option<bool>> =
+            owners.iter().map(|owner| self.history_is_safe(*owner, id)).collect();
+        if verdicts.iter().all(|is_safe| *is_safe == Some(true)) {
+            self.set_standing(id, Standing::Released);
+        }
+    }
+
+    fn set_standing(&mut self, id: StreamId, standing: Standing) {
+        self.streams.entry(id).and_modify(|stream| stream.standing = standing);
+    }
+
+    /// The streams to the planned replicas that have to be complete before one with `share` may go: the full ones, and those
+    /// with a larger extra share. `None` if the plan has too few, or one of them has no stream.
+    fn keepers(&self, owner: NodeId, share: Share) -> Option<Vec<&Stream>> {
+        let plan = &self.lane(owner).plan;
+        let is_ahead =
+            |planned: Share| planned == Share::Full || (planned < share && share != Share::Progress);
+        let keepers = plan
+            .iter()
+            .filter_map(|node| Some((*node, self.planned(owner, *node).filter(|it| is_ahead(*it))?)));
+        let streams = keepers.map(|(node, planned)| {
+            let (_, stream) = self.stream_to(owner, node)?;
+            (stream.cargo[&owner] <= planned && stream.standing == Standing::Stays).then_some(stream)
+        });
+        streams.collect::<Option<Vec<_>>>().filter(|_| plan.len() >= self.wanted(owner))
+    }
+
+    fn keepers_lack_nothing(&self, owner: NodeId, share: Share) -> bool {
+        self.keepers(owner, share)
+            .is_some_and(|keepers| keepers.iter().all(|it| self.lacking(owner, it) == Some(0)))
+    }
+
+    /// Whether a replica that stands down has no history that the others lack. `None` until all have been compared anew.
+    ///
+    /// If it has, those that lack it make way for it.
+    fn history_is_safe(&mut self, owner: NodeId, id: StreamId) -> Option<bool> {
+        let stream = &self.streams[&id];
+        let mut lacking = Vec::new();
+        for keeper in self.keepers(owner, stream.cargo[&owner])? {
+            if !self.has_history(owner, keeper)? {
+                lacking.push(keeper.peer);
+            }
+        }
+        if lacking.is_empty() || !self.has_history(owner, stream)? {
+            return Some(true);
+        }
+
+        let could_stay = self.facts.keepers().any(|node| node.peer.id == stream.peer.id);
+        let (last_resort, until) = (self.facts.now, self.facts.now + SHUNNED);
+        for peer in lacking.into_iter().filter(|_| could_stay) {
+            let shunned = PassedOver {
+                generation: peer.generation,
+                last_resort,
+                until,
+                is_doubted: false,
+                has_refused: false,
+            };
+            self.lanes.entry(owner).or_default().passed_over.insert(peer.id, shunned);
+        }
+        Some(false)
+    }
+
+    /// The streams for whose confirmations publishers wait.
+    pub fn counting(&self) -> Vec<StreamId> {
+        let counts = |stream: &Stream| {
+            stream.cargo[&self.facts.me] == Share::Full
+                && stream.is_described
+                && stream.standing == Standing::Stays
+        };
+        self.streams_of(self.facts.me).filter(|(_, stream)| counts(stream)).map(|(id, _)| id).collect()
+    }
+
+    /// Whether publishers should wait if too few replicas count, because one is about to.
+    pub fn expects_replica(&self) -> bool {
+        let (me, now) = (self.facts.me, self.facts.now);
+        // While there are enough, the answer is for the moment at which one fails, before the next step.
+        let Some(short_since) = self.short_since else { return self.wishes.others_synced > 0 };
+        let lane = self.lane(me);
+
+        let is_about_to_count = |stream: &Stream| {
+            let arrived = self.arrivals.get(&stream.peer.id).map_or(Time::ZERO, |(_, since)| *since);
+            let deadline = stream.answered.map_or(short_since.max(arrived) + ANSWER, |at| at + HANDSHAKE);
+            let is_doubted = lane.passed_over.get(&stream.peer.id).is_some_and(|one| one.is_doubted);
+            stream.cargo[&me] == Share::Full && !stream.is_described && !is_doubted && now < deadline
+        };
+        let is_joining = now < ANSWER && !self.facts.has_settled && !self.facts.has_left;
+        is_joining || self.streams_of(me).any(|(_, stream)| is_about_to_count(stream))
+    }
+
+    /// Note how far a stream has got.
+    pub fn progressed(&mut self, now: Time, id: StreamId, progress: Progress) {
+        if let Progress::Fetching(owner) = progress {
+            self.note_fetch(owner, true);
+        }
+        let round = Round(self.last_number);
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        match progress {
+            Progress::Answered { is_full } => {
+                stream.answered.get_or_insert(now);
+                stream.is_full |= is_full;
+                stream.cargo.values_mut().filter(|_| is_full).for_each(|share| *share = Share::Progress);
+            }
+            Progress::Fetching(_) => stream.is_supplying = true,
+            Progress::Heard => (stream.heard, stream.is_supplying) = (Some(round), false),
+            Progress::Described => stream.is_described = true,
+            Progress::Compared(comparison) => {
+                stream.comparison = Some(comparison);
+                for owner in stream.cargo.keys() {
+                    let passed_over =
+                        self.lanes.get_mut(owner).and_then(|lane| lane.passed_over.get_mut(&stream.peer.id));
+                    passed_over.into_iter().for_each(|one| one.is_doubted = false);
+                }
+            }
+        }
+    }
+
+    fn note_fetch(&mut self, owner: NodeId, is_unloaded: bool) {
+        let round = Round(self.next_number());
+        self.lanes.entry(owner).and_modify(|lane| (lane.fetched, lane.is_unloaded) = (round, is_unloaded));
+        self.owners.entry(owner).and_modify(|owner| owner.has_grown());
+    }
+
+    /// Whether the served topics of an owner have to be made anew now. The caller does that at once.
+    pub fn take_unloaded(&mut self, owner: NodeId) -> bool {
+        let is_unloaded = self.is_unloaded(owner);
+        if is_unloaded {
+            self.note_fetch(owner, false);
+        }
+        is_unloaded
+    }
+
+    /// Whether messages were fetched that the served topics of an owner do not contain yet.
+    pub fn is_unloaded(&self, owner: NodeId) -> bool {
+        self.lanes.get(&owner).is_some_and(|lane| lane.is_unloaded)
+    }
+
+    /// Note which replicas keep publishers waiting. Return whether that is news.
+    pub fn note_slow(&mut self, slow: &[StreamId]) -> bool {
+        let mut is_news = false;
+        for (id, stream) in &mut self.streams {
+            is_news |= std::mem::replace(&mut stream.is_slow, slow.contains(id)) != stream.is_slow;
+        }
+        is_news
+    }
+
+    /// Note that a stream has ended by itself. Return false if it had been given up before.
+    pub fn ended(&mut self, now: Time, id: StreamId, end: End) -> bool {
+        let Some(stream) = self.streams.remove(&id) else { return false };
+        for owner in stream.cargo.keys() {
+            let Some(lane) = self.lanes.get_mut(owner) else { continue };
+            lane.passed_over.insert(stream.peer.id, PassedOver::after(end, &stream, now));
+            if matches!(end, End::Released | End::Declined | End::Refused) {
+                lane.holders.remove(&stream.peer.id);
+            }
+        }
+        true
+    }
+
+    /// Forget those holders of this node's copies that will not come back.
+    pub fn write_off_holders(&mut self, is_written_off: impl Fn(NodeId) -> bool) {
+        let Self { facts, lanes, .. } = self;
+        let is_gone = |node: &NodeId| !facts.nodes.contains_key(node) && is_written_off(*node);
+        lanes.entry(facts.me).or_default().holders.retain(|node| !is_gone(node));
+    }
+
+    /// Have all streams of an owner begin again, in whichever direction they go, so that both ends say what they have.
+    pub fn resync(&mut self, owner: NodeId) {
+        self.streams.retain(|_, stream| !stream.cargo.contains_key(&owner));
+        self.inbound.retain(|_, stream| !stream.owners.contains(&owner));
+        self.owners.entry(owner).and_modify(|owner| owner.has_grown());
+    }
+
+    /// Note that the policies have changed, and with them what each replica has to have.
+    pub fn follow_policies(&mut self) {
+        self.streams.retain(|_, stream| !stream.cargo.values().any(|share| matches!(share, Share::Extra(_))));
+        self.review_all();
+    }
+
+    /// Have all replicas compared anew, and all owners looked at.
+    pub fn review_all(&mut self) {
+        let round = Round(self.next_number());
+        self.lanes.values_mut().for_each(|lane| lane.reviewed = round);
+        self.owners.values_mut().for_each(|owner| owner.surveyed = None);
+    }
+
+    fn review(&mut self, owner: NodeId) {
+        let round = Round(self.next_number());
+        self.lanes.entry(owner).and_modify(|lane| lane.reviewed = round);
+    }
+
+    /// Whether a decision waits for the next comparison on this stream.
+    pub fn wants_comparison(&self, stream: &Stream) -> bool {
+        stream
+            .cargo
+            .keys()
+            .any(|owner| self.lanes.get(owner).is_some_and(|lane| stream.asked < lane.reviewed))
+    }
+
+    /// Note that a comparison begins. Return its round, and whether a decision waits for it.
+    pub fn begin_comparison(&mut self, id: StreamId) -> (Round, bool) {
+        let round = Round(self.last_number);
+        let is_wanted = self.streams.get(&id).is_some_and(|stream| self.wants_comparison(stream));
+        self.streams.entry(id).and_modify(|stream| stream.asked = round);
+        (round, is_wanted)
+    }
+
+    /// The nodes that get all of an owner's messages from this one.
+    pub fn full_replicas(&self, owner: NodeId) -> Vec<NodeId> {
+        let is_full = |stream: &Stream| stream.cargo[&owner] == Share::Full && stream.is_described;
+        self.streams_of(owner)
+            .filter(|(_, stream)| is_full(stream))
+            .map(|(_, stream)| stream.peer.id)
+            .collect()
+    }
+}

@@ -1,0 +1,431 @@
+//! The replica's side: whose stream it follows for each owner, and when it serves an owner itself.
+//!
+//! ```text
+//!              away for long enough                     removals applied
+//! Following -------------------------> TakingOver -------------------------> Serving
+//!     ^                                                                         |
+//!     +--------- the owner or a server of higher rank opens a stream -----------+
+//!     +--------- nothing is left, and the owner is no member: a tombstone ------+
+//! ```
+//!
+//! A tombstone is the record of what was finished, without messages. It has no stream, and nobody is told of it. It wakes up
+//! if a stale replica appears, which would otherwise deliver those messages again.
+
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+
+use bruit_gossip::{MemberState, NodeId, rank};
+
+use crate::{Action, Control, Facts, InboundId, Lane, Time};
+
+/// Most servers whose messages a node keeps.
+const INBOUND_MAX: usize = 256;
+
+/// How long an owner is away before its messages are served by another node. Most restarts are faster.
+const FAILOVER_DELAY: Duration = Duration::from_secs(5);
+/// The same if its process is known to be dead. A paused or unreachable one gets the full delay.
+const KILLED_DELAY: Duration = Duration::from_millis(1500);
+/// How much longer a replica waits if it knows of one that comes first. That one will open a stream to it.
+const SECOND_IN_LINE: Duration = Duration::from_secs(2);
+/// How long after its start a node waits to hear whether somebody serves an owner already.
+const SETTLING: Duration = Duration::from_secs(1);
+/// How long an absent owner with nothing left keeps its replicas, unless it has retired.
+const LINGERING: Duration = Duration::from_secs(60);
+/// How often to look at what is left of an owner that had no messages last time.
+const SURVEY: Duration = Duration::from_secs(60);
+/// How long a tombstone stays while no member is down, and while one is. That one may be a stale replica.
+const TOMBSTONE: Duration = Duration::from_secs(10 * 60);
+const TOMBSTONE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The most valuable thing that is stored here of an owner.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Left {
+    /// Not even a topic.
+    NoCopies,
+    /// Topics without messages.
+    Nothing,
+    /// The owner's events.
+    Events,
+    /// Finished messages that the policy `keep` retains.
+    History,
+    /// Unfinished messages. This is assumed until somebody has looked.
+    #[default]
+    Backlog,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Following,
+    TakingOver,
+    Serving,
+}
+
+/// Another node whose messages are stored here.
+#[derive(Debug, Default)]
+pub(crate) struct Owner {
+    role: Role,
+    left: Left,
+    /// When `left` was found out.
+    pub(crate) surveyed: Option<Time>,
+    /// Since when no stream has carried its messages.
+    silent_since: Option<Time>,
+    /// Since when it has, besides, not been serving them itself.
+    away_since: Option<Time>,
+    /// Whether its host has said that the process is dead. `None` until the host is asked.
+    is_dead: Option<bool>,
+    /// Whether it is known to have been a member. If it is none now, it has retired.
+    was_member: bool,
+    /// The node from which its copies came last, in which generation.
+    server: Option<(NodeId, u64)>,
+    /// The other replicas of that server.
+    peers: BTreeSet<NodeId>,
+}
+
+/// A stream from a server.
+#[derive(Debug)]
+pub(crate) struct Inbound {
+    offer: Offer,
+    /// The owners whose messages this node takes from it.
+    pub(crate) owners: Vec<NodeId>,
+    /// Whether the server has fetched what only this node had.
+    has_merged: bool,
+}
+
+/// The first frame of a stream from a server.
+#[derive(Debug, Clone)]
+pub struct Offer {
+    pub server: NodeId,
+    pub generation: u64,
+    /// The server itself, or one absent owner. An earlier release names itself and all its absent owners.
+    pub owners: Vec<NodeId>,
+}
+
+/// Why an offer is not taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("it keeps copies for {INBOUND_MAX} nodes already")]
+    TooMany,
+    #[error("it follows a server that comes first")]
+    Outranked,
+}
+
+impl Owner {
+    pub(crate) fn is_served(&self) -> bool {
+        self.role == Role::Serving
+    }
+
+    /// Note that more may be stored of it than was found last time.
+    pub(crate) const fn has_grown(&mut self) {
+        (self.left, self.surveyed) = (Left::Backlog, None);
+    }
+
+    pub(crate) fn is_due_soon(&self, now: Time) -> bool {
+        let is_recent =
+            |since: Option<Time>| since.is_some_and(|since| now < since + FAILOVER_DELAY + SECOND_IN_LINE);
+        self.role == Role::Following && (is_recent(self.silent_since) || is_recent(self.away_since))
+    }
+
+    /// Whether it will not come back: it was drained and has left, or the mesh has dropped it.
+    fn has_retired(&self, id: NodeId, facts: &Facts) -> bool {
+        facts
+            .nodes
+            .get(&id)
+            .map_or(self.was_member, |node| node.state == MemberState::Left && node.is_draining())
+    }
+
+    /// Whether it is away and has no messages of users here, for long enough or for good.
+    fn is_idle(&self, id: NodeId, facts: &Facts) -> bool {
+        let is_over = |since| {
+            facts.now >= since + LINGERING || self.has_retired(id, facts) || !facts.nodes.contains_key(&id)
+        };
+        self.left <= Left::Events && self.away_since.is_some_and(is_over)
+    }
+
+    /// Whether this node, which serves it, has to copy it to others. What an idle owner has left is not worth a stream, but
+    /// a drain hands it on.
+    pub(crate) fn needs_replicas(&self, id: NodeId, facts: &Facts) -> bool {
+        let is_asked_for = self.left == Left::Events || facts.nodes.contains_key(&id);
+        !self.is_idle(id, facts) || (facts.is_draining() && is_asked_for)
+    }
+
+    /// Whether nobody has a use for it. Commands still ask who serves a member that is down.
+    fn is_tombstone(&self, id: NodeId, facts: &Facts) -> bool {
+        self.left <= Left::Nothing && !facts.nodes.contains_key(&id) && facts.announcers(id).next().is_none()
+    }
+
+    /// When to take over, if the owner is away and stays so.
+    fn due(&self, id: NodeId, facts: &Facts) -> Option<Time> {
+        let (silent_since, away_since) = self.silent_since.zip(self.away_since)?;
+        let has_failed = facts.nodes.get(&id).is_some_and(|node| node.is_live());
+        let is_gone = has_failed || self.has_retired(id, facts) || self.is_dead == Some(true);
+        let mut due = away_since + if is_gone { Duration::ZERO } else { FAILOVER_DELAY };
+
+        // A server restarts its streams now and then. Taking over in such a gap would only repeat messages.
+        let is_there =
+            |(server, generation)| facts.working(server).is_some_and(|it| it.peer.generation == generation);
+        if self.server.is_some_and(is_there) || facts.announcers(id).next().is_some() {
+            due = due.max(silent_since + FAILOVER_DELAY);
+        }
+        if !facts.has_settled {
+            due = due.max(SETTLING);
+        }
+        let comes_first =
+            |peer: &NodeId| rank(id, *peer) > rank(id, facts.me) && facts.working(*peer).is_some();
+        Some(due + if self.peers.iter().any(comes_first) { SECOND_IN_LINE } else { Duration::ZERO })
+    }
+}
+
+impl Control {
+    /// Take over the owners that have been away for long enough, and let go of those that have nothing left.
+    pub(crate) fn tend_owners(&mut self) -> Vec<Action> {
+        self.end_dead_inbound();
+        let mut actions = Vec::new();
+        for id in self.owners.keys().copied().collect::<Vec<_>>() {
+            self.note_silence(id);
+            match self.owners[&id].role {
+                Role::Following => actions.extend(self.tend_followed(id)),
+                Role::TakingOver | Role::Serving if self.should_step_down(id) => {
+                    self.step_down(id);
+                    actions.push(Action::StepDown(id));
+                }
+                Role::TakingOver | Role::Serving => {}
+            }
+        }
+        actions
+    }
+
+    fn end_dead_inbound(&mut self) {
+        let is_alive = |Inbound { offer, owners, .. }: &Inbound| {
+            // Gossip may not have heard of the server's new life yet.
+            let is_there = self.facts.nodes.get(&offer.server).is_none_or(|node| {
+                let generation = node.peer.generation;
+                generation < offer.generation || (generation == offer.generation && node.is_live())
+            });
+            // An earlier release is not told that an owner was left out, so it has to offer that one again.
+            let is_wanted_now =
+                |owner: &NodeId| !owners.contains(owner) && self.would_follow(*owner, offer.server);
+            is_there && !offer.owners.iter().any(is_wanted_now)
+        };
+        let dead: Vec<InboundId> =
+            self.inbound.iter().filter(|(_, it)| !is_alive(it)).map(|(id, _)| *id).collect();
+        self.inbound.retain(|id, _| !dead.contains(id));
+    }
+
+    fn feeder(&self, owner: NodeId) -> Option<&Inbound> {
+        self.inbound.values().find(|stream| stream.owners.contains(&owner))
+    }
+
+    fn note_silence(&mut self, id: NodeId) {
+        let (is_silent, Self { facts, owners, .. }) = (self.feeder(id).is_none(), &mut *self);
+        let Some(owner) = owners.get_mut(&id) else { return };
+        owner.was_member |= facts.nodes.contains_key(&id);
+        owner.silent_since = is_silent.then(|| owner.silent_since.unwrap_or(facts.now));
+        let is_away = is_silent && facts.working(id).is_none();
+        owner.away_since = is_away.then(|| owner.away_since.unwrap_or(facts.now));
+        owner.is_dead = owner.is_dead.filter(|_| is_away);
+    }
+
+    fn tend_followed(&mut self, id: NodeId) -> Option<Action> {
+        let (facts, owner) = (&self.facts, self.owners.get_mut(&id)?);
+        let silent_for = facts.now.saturating_sub(owner.silent_since?);
+        if owner.left == Left::NoCopies {
+            self.owners.remove(&id);
+            return None;
+        }
+
+        // If it has other replicas, one node has to release them first.
+        if owner.is_tombstone(id, facts) && owner.peers.is_empty() {
+            let is_whole = owner.was_member && facts.nodes.values().all(|node| node.is_live());
+            let is_over = silent_for >= if is_whole { TOMBSTONE } else { TOMBSTONE_MAX };
+            return is_over.then(|| self.owners.remove(&id)).map(|_| Action::Purge(id));
+        }
+
+        if owner.due(id, facts)? <= facts.now && !facts.has_failed {
+            owner.role = Role::TakingOver;
+            return None;
+        }
+        let is_down = facts.nodes.get(&id).is_some_and(|node| node.state == MemberState::Down);
+        let is_probed = is_down && owner.is_dead.is_none() && facts.now >= owner.away_since? + KILLED_DELAY;
+        is_probed.then(|| owner.is_dead = Some(false)).map(|()| Action::Probe(id))
+    }
+
+    fn should_step_down(&self, id: NodeId) -> bool {
+        let owner = &self.owners[&id];
+        let has_replicas = |lane: &Lane| lane.holders.iter().any(|node| self.facts.working(*node).is_some());
+        let is_over = owner.is_tombstone(id, &self.facts)
+            && self.lanes.get(&id).is_some_and(|lane| !has_replicas(lane));
+        is_over || self.facts.has_failed
+    }
+
+    fn step_down(&mut self, id: NodeId) {
+        self.lanes.remove(&id);
+        self.streams.retain(|_, stream| !stream.cargo.contains_key(&id));
+        self.owners.entry(id).and_modify(|owner| owner.role = Role::Following);
+    }
+
+    /// The owners whose takeover the shell has to prepare, each with since when it has been silent.
+    pub fn taking_over(&self) -> impl Iterator<Item = (NodeId, Time)> {
+        let due = self.owners.iter().filter(|(_, owner)| owner.role == Role::TakingOver);
+        due.map(|(id, owner)| (*id, owner.silent_since.unwrap_or_default()))
+    }
+
+    /// Note that a takeover is prepared. Return whether it is still wanted; the caller then serves the owner at once.
+    pub fn take_over(&mut self, id: NodeId) -> bool {
+        let Some(owner) = self.owners.get_mut(&id).filter(|owner| owner.role == Role::TakingOver) else {
+            return false;
+        };
+        owner.role = Role::Serving;
+        owner.has_grown();
+        self.lanes.insert(id, Lane { holders: std::mem::take(&mut owner.peers), ..Lane::default() });
+        true
+    }
+
+    /// Note that an absent owner's host has said that the process is dead.
+    pub fn probed(&mut self, id: NodeId) {
+        self.owners.entry(id).and_modify(|owner| owner.is_dead = owner.is_dead.map(|_| true));
+    }
+
+    /// Find out what is left of the silent owners, as far as that may have changed. `look` also says whether the mesh has
+    /// written the owner off.
+    pub fn survey(&mut self, now: Time, mut look: impl FnMut(NodeId) -> (Left, bool)) {
+        let fed: BTreeSet<NodeId> =
+            self.inbound.values().flat_map(|stream| stream.owners.iter().copied()).collect();
+        for (id, owner) in self.owners.iter_mut().filter(|(id, _)| !fed.contains(id)) {
+            if owner.left > Left::Events
+                || owner.is_due_soon(now)
+                || owner.surveyed.is_none_or(|at| now >= at + SURVEY)
+            {
+                let (left, is_written_off) = look(*id);
+                (owner.left, owner.surveyed) = (left, Some(now));
+                owner.was_member |= is_written_off;
+            }
+        }
+    }
+
+    /// Whether this node would take an owner's messages from `server`. It follows only one, for what another one has would
+    /// otherwise seem to be served already.
+    fn would_follow(&self, owner: NodeId, server: NodeId) -> bool {
+        let comes_before =
+            |other: NodeId| other == server || (other != owner && rank(owner, server) > rank(owner, other));
+        let rival = self.feeder(owner).map(|stream| stream.offer.server);
+        let rival = rival.or(self.is_served(owner).then_some(self.facts.me));
+        owner != self.facts.me && (owner == server || rival.is_none_or(comes_before))
+    }
+
+    /// Answer a server that opens a stream. Return the owners whose messages this node takes from it. It stops serving those,
+    /// and their other streams end.
+    ///
+    /// # Errors
+    /// It takes none.
+    pub fn accept(&mut self, offer: Offer) -> Result<(InboundId, Vec<NodeId>), Refusal> {
+        let servers: BTreeSet<NodeId> = self.inbound.values().map(|stream| stream.offer.server).collect();
+        if servers.len() >= INBOUND_MAX && !servers.contains(&offer.server) {
+            return Err(Refusal::TooMany);
+        }
+
+        let (taken, left_out): (Vec<NodeId>, Vec<NodeId>) =
+            offer.owners.iter().partition(|owner| self.would_follow(**owner, offer.server));
+        for owner in left_out {
+            // It has copies, so it gets a stream from here, and steps down.
+            self.lanes.entry(owner).and_modify(|lane| lane.holders.extend([offer.server]));
+        }
+        if taken.is_empty() {
+            return Err(Refusal::Outranked);
+        }
+
+        self.inbound.retain(|_, stream| !taken.iter().any(|owner| stream.owners.contains(owner)));
+        for id in &taken {
+            self.step_down(*id);
+            let was_member = self.owners.get(id).is_some_and(|owner| owner.was_member) || *id == offer.server;
+            self.owners.insert(
+                *id,
+                Owner { was_member, server: Some((offer.server, offer.generation)), ..Owner::default() },
+            );
+        }
+        let id = InboundId(self.next_number());
+        self.inbound.insert(id, Inbound { offer, owners: taken.clone(), has_merged: false });
+        Ok((id, taken))
+    }
+
+    /// The streams from servers that are to go on.
+    pub fn inbound(&self) -> impl Iterator<Item = InboundId> {
+        self.inbound.keys().copied()
+    }
+
+    /// Whether a stream from a server is to go on.
+    pub fn follows(&self, id: InboundId) -> bool {
+        self.inbound.contains_key(&id)
+    }
+
+    /// Note that a server has fetched what only this node had.
+    pub fn merged(&mut self, id: InboundId) {
+        self.inbound.entry(id).and_modify(|stream| stream.has_merged = true);
+    }
+
+    /// Note which replicas a server has for the first owner of its stream.
+    pub fn note_peers(&mut self, id: InboundId, peers: impl Iterator<Item = NodeId>) {
+        let first = self.inbound.get(&id).and_then(|stream| stream.owners.first());
+        if let Some(owner) = first.and_then(|first| self.owners.get_mut(first)) {
+            owner.peers = peers.filter(|peer| *peer != self.facts.me).collect();
+        }
+    }
+
+    /// Note that a stream from a server has ended.
+    pub fn inbound_ended(&mut self, id: InboundId) {
+        self.inbound.remove(&id);
+    }
+
+    /// Whether this node serves an absent owner's messages.
+    pub fn is_served(&self, owner: NodeId) -> bool {
+        self.owners.get(&owner).is_some_and(Owner::is_served)
+    }
+
+    /// The absent owners whose messages this node serves.
+    pub fn served(&self) -> Vec<NodeId> {
+        self.owners.iter().filter(|(_, owner)| owner.is_served()).map(|(id, _)| *id).collect()
+    }
+
+    /// The owners whose messages are stored here, without those that are idle.
+    pub fn notable_owners(&self) -> Vec<NodeId> {
+        self.owners
+            .iter()
+            .filter(|(id, owner)| !owner.is_idle(**id, &self.facts))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Whether an owner's server has everything that this node had, and no other node could take this one's place. A drain
+    /// need not wait for a release then.
+    pub fn is_irreplaceable(&self, owner: NodeId) -> bool {
+        self.feeder(owner).filter(|stream| stream.has_merged).is_some_and(|stream| {
+            let others =
+                self.facts.keepers().filter(|node| ![stream.offer.server, owner].contains(&node.peer.id));
+            others.count() < self.wishes.others
+        })
+    }
+
+    /// What to tell the mesh: the owners whose backlog this node serves, and the others of which it hears nothing.
+    ///
+    /// Consumers link only to the first kind. History needs no links until it is replayed.
+    pub fn announcement(&self) -> (Vec<NodeId>, Vec<NodeId>) {
+        let facts = &self.facts;
+        let (mut with_backlog, mut others) = (Vec::new(), Vec::new());
+        for (id, owner) in &self.owners {
+            let Some(silent_since) = owner.silent_since else { continue };
+            // Commands take an announced owner for served, so the wait is cut short only if somebody does serve it.
+            let is_orphaned =
+                facts.now >= silent_since + FAILOVER_DELAY || facts.announcers(*id).next().is_some();
+            match owner.role {
+                Role::Serving if owner.left == Left::Backlog => with_backlog.push(*id),
+                Role::Serving => others.push((Reverse(silent_since), *id)),
+                _ if is_orphaned && !facts.has_failed && !owner.is_tombstone(*id, facts) => {
+                    others.push((Reverse(Time::MAX), *id));
+                }
+                _ => {}
+            }
+        }
+        // Gossip carries a limited number of owners. The latest ones matter most.
+        others.sort_unstable();
+        (with_backlog, others.into_iter().map(|(_, id)| id).collect())
+    }
+}

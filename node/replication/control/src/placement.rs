@@ -1,0 +1,49 @@
+//! Which nodes should keep an owner's copies.
+//!
+//! The answer depends only on the members, so copies return to the same nodes after restarts, whatever the order of starting.
+//! Each owner ranks the nodes differently, which spreads the copies evenly.
+
+use bruit_gossip::{NodeId, rank};
+
+use crate::facts::Node;
+
+/// A node that could keep the copies.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) node: &'a Node,
+    /// Whether it was late or failed a moment ago. It is taken only if there is no other.
+    pub(crate) is_last_resort: bool,
+    /// Whether it has copies already, or has been a member for a while. Copies do not move to a newcomer for its rank alone:
+    /// it may be gone again in a minute.
+    pub(crate) is_established: bool,
+}
+
+/// The best `count` candidates for the copies that `server` has of `owner`, the best one first.
+///
+/// Another host comes first, then the server's region, since publishers wait for it, then another zone.
+pub(crate) fn plan(
+    owner: NodeId,
+    server: &Node,
+    mut candidates: Vec<Candidate<'_>>,
+    count: usize,
+) -> Vec<NodeId> {
+    let mut group = vec![server];
+    while group.len() <= count {
+        let best = candidates.iter().enumerate().max_by_key(
+            |(_, Candidate { node, is_last_resort, is_established })| {
+                let is_elsewhere = group.iter().all(|other| other.peer.gossip.ip() != node.peer.gossip.ip());
+                let is_near = place(node).0 == place(server).0;
+                let is_apart = group.iter().all(|other| place(other) != place(node));
+                (!is_last_resort, is_elsewhere, is_near, is_apart, *is_established, rank(owner, node.peer.id))
+            },
+        );
+        let Some((position, _)) = best else { break };
+        group.push(candidates.swap_remove(position).node);
+    }
+    group.iter().skip(1).map(|node| node.peer.id).collect()
+}
+
+/// A node's region and zone.
+fn place(node: &Node) -> (&str, &str) {
+    node.about.as_deref().map_or(("", ""), |about| (&about.topology_region, &about.topology_zone))
+}

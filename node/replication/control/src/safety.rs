@@ -1,0 +1,105 @@
+//! How safe an owner's messages are, by the latest comparisons. Reports, drains and releases all read it here.
+
+use bruit_gossip::NodeId;
+
+use crate::{Control, Share, Standing, Stream, StreamId};
+
+/// What the full replicas of one owner have. Those that are being drained are left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Safety {
+    /// How many of them lack no unfinished message.
+    pub complete: usize,
+    /// How many should. Where there are too few nodes, those that there are have to do.
+    pub wanted: usize,
+    /// Whether one of them has all history. `None` until each has taken what it will, by a comparison that is up to date.
+    pub has_history: Option<bool>,
+    /// The most messages of history that one of them lacks.
+    pub history_lacking: u64,
+    /// Whether another node that has copies has yet to be merged with this one.
+    pub has_rivals: bool,
+}
+
+impl Safety {
+    /// Whether the unfinished messages would survive this node's disk.
+    pub const fn has_backlog(&self) -> bool {
+        self.complete > 0 && self.complete >= self.wanted
+    }
+
+    /// Whether the history would too: every replica has taken what it will, and at least one has all of it.
+    pub fn has_everything(&self) -> bool {
+        self.has_backlog() && self.has_history == Some(true)
+    }
+
+    /// Whether a replica may still take history. Events are waited for only that long.
+    pub const fn is_sending_history(&self) -> bool {
+        self.complete > 0 && self.has_history.is_none()
+    }
+}
+
+impl Control {
+    /// Whether this node knows all that a replica knows, and has fetched nothing from another one since.
+    pub(crate) fn is_heard(&self, owner: NodeId, stream: &Stream) -> bool {
+        stream.heard.zip(self.lanes.get(&owner)).is_some_and(|(heard, lane)| heard >= lane.fetched)
+    }
+
+    /// How many unfinished messages a replica lacks. `None` if that is not known, so it may be all.
+    pub(crate) fn lacking(&self, owner: NodeId, stream: &Stream) -> Option<u64> {
+        stream.comparison.filter(|_| self.is_heard(owner, stream)).map(|comparison| comparison.backlog)
+    }
+
+    /// Whether a replica has all history. `None` until it has taken what it will, by a comparison that is up to date.
+    pub(crate) fn has_history(&self, owner: NodeId, stream: &Stream) -> Option<bool> {
+        let reviewed = self.lanes.get(&owner)?.reviewed;
+        let comparison = stream
+            .comparison
+            .filter(|it| it.is_final && it.round >= reviewed && self.is_heard(owner, stream));
+        comparison.map(|comparison| comparison.history == 0)
+    }
+
+    /// Whether a replica has all unfinished messages of its share, and has been sent the history.
+    pub fn is_complete(&self, owner: NodeId, stream: &Stream) -> bool {
+        stream.cargo.get(&owner).is_some_and(|share| *share != Share::Progress)
+            && self.lacking(owner, stream) == Some(0)
+            && stream.comparison.is_some_and(|comparison| comparison.is_final)
+    }
+
+    fn full_streams(&self, owner: NodeId) -> impl Iterator<Item = (StreamId, &Stream)> {
+        self.streams_of(owner)
+            .filter(move |(_, it)| it.cargo[&owner] == Share::Full && it.standing != Standing::Released)
+    }
+
+    /// How many other nodes lack none of an owner's unfinished messages.
+    pub fn complete_replicas(&self, owner: NodeId) -> usize {
+        self.full_streams(owner).filter(|(_, stream)| self.lacking(owner, stream) == Some(0)).count()
+    }
+
+    /// How many of an owner's unfinished messages are on fewer nodes than wanted. `None` if all may be.
+    pub fn at_risk(&self, owner: NodeId) -> Option<u64> {
+        let mut lacking: Vec<u64> =
+            self.full_streams(owner).filter_map(|(_, it)| self.lacking(owner, it)).collect();
+        lacking.sort_unstable();
+        // Two replicas may lack different messages.
+        lacking.get(..self.wishes.others).map(|best| best.iter().sum())
+    }
+
+    /// What is safe of an owner that this node serves, which may be itself. `None` for other owners.
+    pub fn safety(&self, owner: NodeId) -> Option<Safety> {
+        self.lanes.get(&owner)?;
+        let stays =
+            |stream: &Stream| self.facts.nodes.get(&stream.peer.id).is_some_and(|node| !node.is_draining());
+        let streams: Vec<(StreamId, &Stream)> =
+            self.full_streams(owner).filter(|(_, stream)| stays(stream)).collect();
+        let histories: Option<Vec<bool>> =
+            streams.iter().map(|(_, stream)| self.has_history(owner, stream)).collect();
+        let comparisons = streams.iter().filter_map(|(_, stream)| stream.comparison);
+        Some(Safety {
+            complete: streams.iter().filter(|(_, stream)| self.lacking(owner, stream) == Some(0)).count(),
+            wanted: self
+                .wanted(owner)
+                .min(self.facts.keepers().filter(|node| self.could_keep(owner, node)).count()),
+            has_history: histories.map(|histories| histories.contains(&true)),
+            history_lacking: comparisons.map(|comparison| comparison.history).max().unwrap_or(0),
+            has_rivals: self.facts.announcers(owner).next().is_some(),
+        })
+    }
+}

@@ -1,0 +1,254 @@
+//! Compares what a replica needs with what it says it has, and sends the difference. Again and again, so that any gap closes,
+//! whatever has opened it.
+//!
+//! Commits keep a replica up to date, so the difference is normally empty. It is not if the replica is new, has found damage,
+//! had dropped messages that are now replayed, was short of space for history, or heard of a `keep` late.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bruit_broker::{CatchUp, Inventory, Topic};
+use bruit_control::{Comparison, Progress};
+use bruit_env::Backoff;
+use bruit_journal::ranges::RangeSet;
+use bruit_wire::{TopicKey, replication::Frame};
+use tokio::{
+    sync::mpsc::Receiver,
+    task::yield_now,
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{Milestone, Sender};
+use crate::{
+    frames::{put, put_records},
+    handshake::Greeting,
+};
+
+/// Shortest and longest time between two comparisons. The interval doubles after each one, except during a drain.
+const INTERVAL: Backoff = Backoff::millis(1_000, 20_000);
+/// How much longer the interval is for each topic.
+const PER_TOPIC: Duration = Duration::from_millis(1);
+/// Topics to look at before other background tasks get their turn.
+const AT_A_TIME: usize = 256;
+/// Bytes per second at which a replica catches up. New messages have no such limit.
+const CATCH_UP_RATE: f64 = 50e6;
+
+/// What a replica says it has.
+#[derive(Default)]
+pub(super) struct Answer {
+    /// The messages of the topics that it was asked about.
+    pub(super) synced: Inventory,
+    /// Those of all topics whose history it retains.
+    pub(super) history: Inventory,
+    /// Bytes of further history for which it has room.
+    pub(super) room: u64,
+}
+
+/// A topic that has something to compare.
+struct Question {
+    topic: Arc<Topic>,
+    /// Messages from this number on may reach the replica after the question does.
+    end: u64,
+    has_backlog: bool,
+}
+
+/// What a replica lacks.
+#[derive(Default)]
+struct Difference {
+    backlog: u64,
+    history: u64,
+    backlog_to_send: Vec<CatchUp>,
+    /// The history that it would retain, and has room for.
+    history_to_send: Vec<CatchUp>,
+}
+
+/// How much a replica can be asked.
+enum Replica {
+    Current,
+    /// An earlier release says only in its greeting which unfinished messages it has. Once the rest is sent and confirmed,
+    /// it is taken to have them all.
+    Released {
+        greeted_with: Option<Inventory>,
+        retains_history: bool,
+    },
+}
+
+impl Sender {
+    /// Compare until the stream ends.
+    pub(super) async fn keep_comparing(
+        &self,
+        greeting: Greeting,
+        mut answers: Receiver<Answer>,
+    ) -> io::Result<()> {
+        let mut replica = match greeting {
+            Greeting { is_current: true, .. } => Replica::Current,
+            Greeting { topics, retains_history, .. } => {
+                let present = topics.into_iter().map(|(key, theirs)| (key, theirs.present)).collect();
+                Replica::Released { greeted_with: Some(Inventory(present)), retains_history }
+            }
+        };
+        // A replica with a shorter `keep` of its own would drop the same history again and again.
+        let mut history_sent = BTreeSet::new();
+        let (mut interval, mut has_just_sent) = (INTERVAL.first, false);
+        loop {
+            let wanted_sooner = self.task.compare.notified();
+            let (round, is_awaited) = self.replication.state.lock().control.begin_comparison(self.task.id);
+            if is_awaited {
+                (history_sent, interval) = (BTreeSet::new(), INTERVAL.first);
+            }
+
+            let (questions, topics) = self.questions().await;
+            let answer = self.ask(&questions, &mut replica, &mut answers).await?;
+            let Difference { backlog, history, mut backlog_to_send, history_to_send } =
+                self.difference(questions, answer, &history_sent).await;
+
+            // What is still lacking right after it was sent cannot be read here. That must not keep the stream busy.
+            if has_just_sent {
+                backlog_to_send.clear();
+            }
+            has_just_sent = !backlog_to_send.is_empty();
+            let is_final = backlog_to_send.is_empty() && history_to_send.is_empty();
+            self.replication.progressed(
+                self.task.id,
+                Progress::Compared(Comparison { round, backlog, history, is_final }),
+            );
+
+            if has_just_sent {
+                // The backlog is safe before the history takes its time.
+                self.catch_up(backlog_to_send).await?;
+            } else if !is_final {
+                history_sent.extend(history_to_send.iter().map(|lacking| lacking.topic().key().clone()));
+                self.catch_up(history_to_send).await?;
+            } else {
+                let _ = timeout(interval + PER_TOPIC * topics, wanted_sooner).await;
+                let is_urgent = backlog > 0 || self.replication.is_draining();
+                interval = if is_urgent { INTERVAL.first } else { INTERVAL.after(interval) };
+            }
+        }
+    }
+
+    /// The topics with a backlog or history, and how many topics there are in all.
+    async fn questions(&self) -> (Vec<Question>, u32) {
+        let (policies, mut questions, mut count) = (self.replication.broker.policies(), Vec::new(), 0);
+        for topic in self.topics() {
+            let (end, has_backlog) = (topic.end(), !topic.is_hidden() && !topic.backlog().is_empty());
+            if has_backlog || policies.history(topic.name().as_str()).is_some() {
+                questions.push(Question { topic, end, has_backlog });
+            }
+            count += 1;
+            if count % AT_A_TIME == 0 {
+                yield_now().await;
+            }
+        }
+        (questions, u32::try_from(count).unwrap_or(u32::MAX))
+    }
+
+    /// Ask the replica, and wait until it has synced everything before the question.
+    async fn ask(
+        &self,
+        questions: &[Question],
+        replica: &mut Replica,
+        answers: &mut Receiver<Answer>,
+    ) -> io::Result<Answer> {
+        let with_backlog = || questions.iter().filter(|it| it.has_backlog).map(|it| it.topic.key());
+        let mut frames: Vec<Frame> = match replica {
+            Replica::Current => with_backlog().map(|key| Frame::Ask(key.to_string())).collect(),
+            Replica::Released { .. } => Vec::new(),
+        };
+        if !questions.is_empty() && !matches!(replica, Replica::Released { retains_history: false, .. }) {
+            frames.push(Frame::Audit);
+        }
+        let mut stream = self.flush().await?;
+        frames.push(Frame::Mark(self.mark(Milestone::Answered)));
+        put(&mut stream, &frames).await?;
+        drop(stream);
+
+        let mut answer = answers.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
+        for inventory in [&mut answer.synced, &mut answer.history] {
+            let by_their_keys = std::mem::take(&mut inventory.0).into_iter();
+            inventory.0 =
+                by_their_keys.map(|(key, present)| (self.replication.local_key(key), present)).collect();
+        }
+        if let Replica::Released { greeted_with, .. } = replica {
+            let all =
+                || with_backlog().map(|key| (key.clone(), RangeSet::from_iter([(0, u64::MAX)]))).collect();
+            answer.synced = greeted_with.take().unwrap_or_else(|| Inventory(all()));
+        }
+        Ok(answer)
+    }
+
+    /// What is needed *now* counts: a replica may have dropped what was finished since the question.
+    async fn difference(
+        &self,
+        questions: Vec<Question>,
+        mut answer: Answer,
+        history_sent: &BTreeSet<TopicKey>,
+    ) -> Difference {
+        let mut difference = Difference::default();
+        for (count, Question { topic, end, has_backlog }) in (1..).zip(questions) {
+            let key = topic.key();
+            let lacking = |mut needed: RangeSet, has: Option<&RangeSet>| {
+                needed.remove(end, u64::MAX);
+                has.map_or_else(|| needed.clone(), |has| needed.difference(has))
+            };
+
+            let backlog = if has_backlog {
+                lacking(topic.backlog(), answer.synced.0.get(key))
+            } else {
+                RangeSet::default()
+            };
+            difference.backlog += backlog.count();
+            let retained = answer.history.0.get(key);
+            let history = lacking(topic.retained().await, retained);
+            // Events go to replicas that take them, but their absence raises no alarm and holds up no drain.
+            difference.history += if topic.is_reserved() { 0 } else { history.count() };
+
+            if self.takes_messages(key) && !backlog.is_empty() {
+                difference.backlog_to_send.push(CatchUp::new(Arc::clone(&topic), backlog));
+            }
+            if self.takes_messages(key)
+                && !history.is_empty()
+                && retained.is_some()
+                && !history_sent.contains(key)
+            {
+                let history = CatchUp::new(Arc::clone(&topic), history);
+                if let Some(room) = answer.room.checked_sub(history.bytes().max(1)) {
+                    answer.room = room;
+                    difference.history_to_send.push(history);
+                }
+            }
+            if count % AT_A_TIME == 0 {
+                yield_now().await;
+            }
+        }
+        difference
+    }
+
+    /// Send messages that the replica lacks, at a limited rate.
+    async fn catch_up(&self, topics: Vec<CatchUp>) -> io::Result<()> {
+        let mut left: u64 = topics.iter().map(CatchUp::bytes).sum();
+        let mut next = Instant::now();
+        for mut lacking in topics {
+            while let Some(chunk) = lacking.read(self.stamp).await? {
+                self.task.bytes_left.store(left, Ordering::Relaxed);
+                if next > Instant::now() {
+                    sleep_until(next).await;
+                }
+                let mut stream = self.flush().await?;
+                if lacking.topic().is_closed() {
+                    // The topic was deleted, and its messages would bring it back.
+                    break;
+                }
+                left = left.saturating_sub(chunk.records.len() as u64);
+                next = Instant::now() + Duration::from_secs_f64(chunk.records.len() as f64 / CATCH_UP_RATE);
+                put_records(&mut stream, [chunk], None).await?;
+            }
+        }
+        self.task.bytes_left.store(0, Ordering::Relaxed);
+        Ok(())
+    }
+}

@@ -1,0 +1,308 @@
+//! Runs the [`Control`]: gives it the facts, and makes streams, outbox, broker and gossip match what it has decided.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bruit_broker::{Overdue, Policies, millis};
+use bruit_control::{Action, Control, End, Facts, InboundId, Progress, Standing, Stream, StreamId, Time};
+use bruit_env::exit::{self, Exit, Exiting};
+use bruit_gossip::{NodeId, Storage, View};
+use tokio::{select, time::sleep};
+
+use super::{
+    Replication,
+    clocks::DiskWatch,
+    frames::Ended,
+    send::{self, Orders, Route, Task},
+};
+
+/// How often to step while something is about to become due, and to look for late replicas.
+const SOON: Duration = Duration::from_millis(100);
+/// How often to do so otherwise.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// The control, and the tasks that carry out its decisions. Each task ends when its [`Exit`] is dropped.
+pub(super) struct State {
+    pub(super) control: Control,
+    pub(super) outbound: BTreeMap<StreamId, (Arc<Task>, Exit)>,
+    pub(super) inbound: BTreeMap<InboundId, Exit>,
+    takeovers: BTreeMap<NodeId, Exit>,
+    /// Those of the last step.
+    policies: Arc<Policies>,
+    disk: DiskWatch,
+    has_failed: bool,
+    /// What the mesh was last told of absent owners, and in which generation of this node.
+    announced: (u64, (Vec<NodeId>, Vec<NodeId>)),
+    /// Whether the log says last that enough nodes have every message.
+    pub(super) is_safe: bool,
+    has_exited: bool,
+}
+
+impl State {
+    pub(super) fn new(control: Control, policies: Arc<Policies>) -> Self {
+        let (outbound, inbound, takeovers, disk, announced) = Default::default();
+        let (has_failed, is_safe, has_exited) = Default::default();
+        Self {
+            control,
+            outbound,
+            inbound,
+            takeovers,
+            policies,
+            disk,
+            has_failed,
+            announced,
+            is_safe,
+            has_exited,
+        }
+    }
+}
+
+impl Replication {
+    /// Step whenever something has happened or time has passed, until the node exits.
+    pub(super) async fn run(self: Arc<Self>, exit: Exiting) {
+        loop {
+            let shown = self.mesh.views_shown();
+            self.step();
+            let pause = if self.state.lock().control.is_busy() { SOON } else { IDLE };
+            select! {
+                biased;
+                () = exit.told() => break,
+                () = self.mesh.view_after(shown) => {}
+                () = self.woken.notified() => {}
+                () = sleep(pause) => {}
+            }
+        }
+
+        // No confirmation comes any more, so no publisher may wait for one.
+        let (mut state, outbox) = (self.state.lock(), &self.broker.commits().outbox);
+        state.has_exited = true;
+        state.takeovers.clear();
+        outbox.count(&[], false);
+        std::mem::take(&mut state.outbound).into_keys().for_each(|id| outbox.leave(id.0));
+    }
+
+    /// Tell the outbox the time, and give up replicas that are late. This runs on the data plane, which reads their
+    /// confirmations: while that stands still, so does the time.
+    pub(super) async fn keep_time(self: Arc<Self>, exit: Exiting) {
+        let outbox = &self.broker.commits().outbox;
+        let (mut was_overdue, mut is_asked) = (false, true);
+        while !exit.is_told() {
+            let pause = if outbox.is_on() || is_asked { SOON } else { IDLE };
+            let now = self.clock.tick(pause);
+            let overdue = outbox.tick(millis(now));
+            // A step may hold the lock for a while, and clients must not wait for it each time.
+            let is_overdue = overdue != Overdue::default();
+            if std::mem::replace(&mut was_overdue, is_overdue) || is_overdue {
+                self.note_overdue(now, overdue);
+            }
+            is_asked = select! {
+                biased;
+                () = exit.told() => false,
+                () = self.ticked.notified() => true,
+                () = sleep(pause) => false,
+            };
+        }
+    }
+
+    fn note_overdue(&self, now: Time, Overdue { slow, late }: Overdue) {
+        let control = &mut self.state.lock().control;
+        let is_news = control.note_slow(&slow.into_iter().map(StreamId).collect::<Vec<_>>());
+        if is_news || !late.is_empty() {
+            self.woken.notify_one();
+        }
+        for id in late.into_iter().map(StreamId) {
+            if let Some(node) = control.streams().get(&id).map(|stream| stream.peer.id) {
+                tracing::warn!(
+                    "{node} does not keep copies for this node now: it has not confirmed them in time"
+                );
+                control.ended(now, id, End::Late);
+            }
+        }
+    }
+
+    /// Decide anew, and carry that out.
+    pub(super) fn step(self: &Arc<Self>) {
+        let view = self.mesh.view();
+        let state = &mut *self.state.lock();
+        if state.has_exited {
+            return;
+        }
+        let facts = self.gather(state, &view);
+        for action in state.control.step(facts) {
+            self.act(action);
+        }
+
+        self.steer_outbound(state);
+        state.inbound.retain(|id, _| state.control.follows(*id));
+        self.steer_takeovers(state);
+
+        let synced = self.broker.commits().outbox.config().synced;
+        self.broker.refuse_alone(state.control.refuses().then_some(synced));
+        self.broker.hold_back(state.control.holds_back());
+        self.broker.start_served_channels();
+        self.announce(state, &view);
+        self.tell_risk(state, &view);
+    }
+
+    /// Tell the control what the broker has found since the last step, and return the facts for the next.
+    fn gather(&self, state: &mut State, view: &View) -> Facts {
+        let (now, control) = (self.clock.now(), &mut state.control);
+        // A comparison that has come across damage asks for this before it reports, so no decision rests on it.
+        for owner in self.broker.take_resync_requests() {
+            control.resync(owner.map_or(view.me(), NodeId::new));
+        }
+        let policies = self.broker.policies();
+        if !Arc::ptr_eq(&policies, &state.policies) {
+            let before = std::mem::replace(&mut state.policies, Arc::clone(&policies));
+            control.follow_policies();
+            for owner in control.served().into_iter().filter(|owner| self.serves_more(*owner, &before, view))
+            {
+                control.resync(owner);
+            }
+        }
+        control.survey(now, |owner| (self.left_of(owner), self.mesh.was_written_off(owner)));
+        control.write_off_holders(|node| self.mesh.was_written_off(node));
+
+        let has_failed = state.disk.has_failed(self.broker.commits().awaited_write());
+        match (std::mem::replace(&mut state.has_failed, has_failed), has_failed) {
+            (false, true) => {
+                tracing::error!("the disk has stopped working: this node leaves its messages to its replicas")
+            }
+            (true, false) => tracing::info!("the disk works again: this node takes its messages back"),
+            _ => {}
+        }
+        Facts {
+            now,
+            has_settled: self.mesh.has_settled(),
+            has_left: self.mesh.has_left(),
+            has_failed,
+            extra_copies: policies.most_copies().saturating_sub(self.broker.commits().outbox.config().copies),
+            ..Facts::of(view)
+        }
+    }
+
+    fn act(self: &Arc<Self>, action: Action) {
+        let replication = Arc::clone(self);
+        match action {
+            Action::Probe(owner) => self.env.background.spawn(Box::pin(replication.probe(owner))),
+            Action::Reload(owner) => {
+                self.env.background.spawn(Box::pin(async move { replication.reload(owner).await }))
+            }
+            Action::StepDown(owner) => self.broker.step_down(owner.bits()),
+            Action::Purge(owner) => drop(self.broker.release_replicas(owner.bits())),
+        }
+    }
+
+    fn steer_outbound(self: &Arc<Self>, State { control, outbound, .. }: &mut State) {
+        let outbox = &self.broker.commits().outbox;
+        if !outbox.is_on() && (control.expects_replica() || !control.streams().is_empty()) {
+            // The ticks have been rare, and publishers are about to wait by them.
+            outbox.tick(millis(self.clock.now()));
+            self.ticked.notify_one();
+        }
+
+        // First this, so that publishers wait for the next replica when one leaves.
+        outbox
+            .count(&control.counting().iter().map(|id| id.0).collect::<Vec<_>>(), control.expects_replica());
+        for (id, _) in outbound.extract_if(.., |id, _| !control.streams().contains_key(id)) {
+            outbox.leave(id.0);
+        }
+
+        for (id, stream) in control.streams() {
+            let (task, _) = outbound.entry(*id).or_insert_with(|| self.open(*id, stream));
+            let holders =
+                task.route.owners.first().map(|owner| control.full_replicas(*owner)).unwrap_or_default();
+            let orders = Orders { holders, is_released: stream.standing == Standing::Released };
+            if std::mem::replace(&mut *task.orders.lock(), orders.clone()) != orders {
+                outbox.wake(id.0);
+            }
+            if control.wants_comparison(stream) {
+                task.compare.notify_waiters();
+            }
+        }
+    }
+
+    fn open(self: &Arc<Self>, id: StreamId, stream: &Stream) -> (Arc<Task>, Exit) {
+        let task = Arc::new(Task::new(id, Route::of(stream, self.mesh.node_id())));
+        let ((stop, stopped), replication, running) = (exit::channel(), Arc::clone(self), Arc::clone(&task));
+        self.env.background.spawn(Box::pin(async move {
+            select! {
+                biased;
+                () = stopped.told() => {}
+                ended = send::run(&replication, &running) => replication.ended(&running, &ended).await,
+            }
+        }));
+        (task, stop)
+    }
+
+    /// Note that a stream to a replica has ended by itself.
+    async fn ended(self: &Arc<Self>, task: &Task, ended: &Result<(), Ended>) {
+        let end = ended.as_ref().map_or_else(Ended::kind, |()| End::Released);
+        if !self.state.lock().control.ended(self.clock.now(), task.id, end) {
+            return;
+        }
+        let (node, whom) = (task.route.peer.id, task.route.whom(self.mesh.node_id()));
+        match ended {
+            Ok(()) => tracing::info!("{node} keeps no more copies for {whom}"),
+            Err(why) => tracing::info!("{node} does not keep copies for {whom} now: {why}"),
+        }
+
+        // The step ends this task.
+        let replication = Arc::clone(self);
+        self.env.background.spawn(Box::pin(async move {
+            if let Err(error) = replication.save_holders(None).await {
+                tracing::warn!("cannot note that {node} keeps no copies: {error}");
+            }
+        }));
+        self.step();
+    }
+
+    /// Tell the control how far a stream has got.
+    pub(super) fn progressed(&self, id: StreamId, progress: Progress) {
+        self.state.lock().control.progressed(self.clock.now(), id, progress);
+        self.woken.notify_one();
+    }
+
+    fn steer_takeovers(self: &Arc<Self>, State { control, takeovers, .. }: &mut State) {
+        let due: BTreeMap<_, _> = control.taking_over().collect();
+        takeovers.retain(|owner, _| due.contains_key(owner));
+        for (owner, silent_since) in due {
+            takeovers.entry(owner).or_insert_with(|| {
+                let (stop, stopped) = exit::channel();
+                self.env.spawn_until(&stopped, Arc::clone(self).take_over(owner, silent_since));
+                stop
+            });
+        }
+    }
+
+    /// Tell the mesh of this node's disk, and of whose messages it has copies without hearing of them.
+    fn announce(&self, state: &mut State, view: &View) {
+        let storage = Storage {
+            holds_copies: self.broker.commits().outbox.config().hold,
+            has_failed: state.has_failed,
+        };
+        if view.storage(view.me()) != Some(storage) && !self.mesh.has_left() {
+            self.mesh.announce_storage(storage);
+        }
+
+        let announcement = (generation(view), state.control.announcement());
+        let is_nothing =
+            |(served, others): &(Vec<NodeId>, Vec<NodeId>)| served.is_empty() && others.is_empty();
+        if announcement != state.announced && !(is_nothing(&announcement.1) && is_nothing(&state.announced.1))
+        {
+            state.announced = announcement.clone();
+            let (_, (served, others)) = announcement;
+            self.mesh.announce_failovers(served, others);
+        }
+    }
+
+    /// Tell the mesh at once that a replay has given an absent owner a backlog again, and see that the replicas have it.
+    pub fn announce_backlog(&self) {
+        self.state.lock().control.review_all();
+        self.woken.notify_one();
+    }
+}
+
+/// This node's generation, as the mesh knows it. It may rise while the node runs.
+pub(super) fn generation(view: &View) -> u64 {
+    view.member(view.me()).map_or(0, |me| me.peer.generation)
+}
