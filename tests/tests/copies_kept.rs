@@ -1,10 +1,13 @@
 //! Replicas come and go, and none gives up a copy that no other node has.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::FileExt};
+use std::{collections::BTreeSet, fs, os::unix::fs::FileExt, path::PathBuf};
 
 use bruit_tests::{Node, Options, wait};
 
-use crate::copies::{copies, copying, destroy, fill, finish_all, wait_until_safe};
+use crate::{
+    copies::{copies, copying, destroy, fill, finish_all, wait_until_safe},
+    events,
+};
 
 /// Wait until `replica` has everything of `node`, and is its only replica.
 fn wait_for_replica(node: &Node, replica: &Node) {
@@ -16,23 +19,26 @@ fn wait_for_replica(node: &Node, replica: &Node) {
 }
 
 /// How many unfinished messages of `owner` a node keeps.
-fn kept(node: &Node, owner: &str) -> u64 {
+pub(crate) fn kept(node: &Node, owner: &str) -> u64 {
     let owners = copies(node)["owners"].as_array().cloned().unwrap_or_default();
     owners.iter().filter(|one| one["node"] == owner).filter_map(|one| one["messages"].as_u64()).sum()
 }
 
+/// The segment that has a message with this body, and where.
+fn place_of(node: &Node, body: &str) -> Option<(PathBuf, usize)> {
+    let paths = fs::read_dir(node.data_path()).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "segment")).find_map(|path| {
+        let at = fs::read(&path).ok()?.windows(body.len()).position(|bytes| bytes == body.as_bytes())?;
+        Some((path, at))
+    })
+}
+
 /// Flip a bit of the message with this body, on the disk of a running node.
 fn rot(node: &Node, body: &str) {
-    let paths = fs::read_dir(node.data_path()).unwrap().map(|entry| entry.unwrap().path());
-    for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "segment")) {
-        let bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes.windows(body.len()).position(|bytes| bytes == body.as_bytes()) {
-            let file = fs::OpenOptions::new().write(true).open(path).unwrap();
-            file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
-            return file.sync_all().unwrap();
-        }
-    }
-    panic!("{body} is in no segment");
+    let (path, at) = place_of(node, body).unwrap();
+    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all_at(&[body.as_bytes()[0] ^ 1], at as u64).unwrap();
+    file.sync_all().unwrap();
 }
 
 #[test]
@@ -105,4 +111,81 @@ fn what_a_replica_fetches_after_a_failover_reaches_its_own_replica() {
         counts.sort_unstable();
         counts == [0, 111, 111]
     });
+}
+
+#[test]
+fn a_damaged_copy_is_replaced_before_it_is_needed() {
+    let mut mesh = copying(2, &Options::new().arg("--events=false"));
+    let mut bodies = fill(&mesh[0], "t", 10);
+    for body in ["rotten".to_owned(), "x".repeat(100_000)] {
+        mesh[0].client().publish("t", &body);
+        bodies.insert(body);
+    }
+    wait_until_safe(&mesh[0]);
+    rot(&mesh[1], "rotten");
+    wait::until("the replica has the message again", || place_of(&mesh[1], "rotten").is_some());
+    wait_until_safe(&mesh[0]);
+    destroy(&mut mesh[0]);
+    finish_all(&mut mesh[1].consumer("t", "c", 5), bodies);
+}
+
+#[test]
+fn copies_return_to_the_other_zone_after_its_restart() {
+    let zone = |name: &str| Options::new().arg(format!("--topology-zone={name}"));
+    let owner = zone("a").start();
+    let neighbour = zone("a").join(&owner).start();
+    wait_for_replica(&owner, &neighbour);
+    let mut far = zone("b").join(&owner).start();
+    wait_for_replica(&owner, &far);
+    far.terminate();
+    wait_for_replica(&owner, &neighbour);
+    far.start_again();
+    wait_for_replica(&owner, &far);
+}
+
+#[test]
+fn a_drain_does_not_end_before_a_replica_that_was_away_has_what_it_missed() {
+    let mut stale = Options::new().arg("--topology-zone=b").start();
+    let mut owner = Options::new().join(&stale).start();
+    let mut server = Options::new().join(&owner).start();
+    let mut bodies = fill(&owner, "t", 10);
+    wait_for_replica(&owner, &stale);
+    stale.terminate();
+    bodies.extend(fill(&owner, "t", 100));
+    wait_for_replica(&owner, &server);
+    wait_until_safe(&owner);
+    destroy(&mut owner);
+    wait::until("the failover begins", || server.log().contains("this node serves"));
+    server.signal("USR2");
+    stale.start_again_with(format!("--join={}", server.gossip_address()));
+    assert!(server.wait_for_exit().success());
+    finish_all(&mut stale.consumer("t", "c", 20), bodies);
+}
+
+#[test]
+fn a_retired_sidecar_leaves_nothing_to_serve() {
+    let mesh = copying(2, &Options::new().arg("--events=false"));
+    let flags = Options::new().arg("--hold-copies=false").arg("--drain-on-stop").arg("--events=false");
+    let mut sidecar = flags.join(&mesh[0]).start();
+    let (id, bodies) = (sidecar.id(), fill(&sidecar, "t", 5));
+    wait::until("it has a replica", || copies(&sidecar)["holders"][0]["complete"] == true);
+    assert!(sidecar.terminate().success());
+    finish_all(&mut mesh[0].consumer("t", "c", 5), bodies);
+    for node in mesh.iter() {
+        wait::until("it is not listed", || !copies(node)["owners"].to_string().contains(&id));
+        assert!(!node.http().get("/metrics").text().contains(&format!("owner=\"{id}")));
+    }
+}
+
+#[test]
+fn an_ok_on_one_disk_is_said_counted_and_recorded() {
+    let mesh = copying(2, &Options::new());
+    let copies_said = || mesh[0].http().post("/pub?topic=t", "x").header("x-bruit-copies").map(str::to_owned);
+    wait::until("an ordinary OK says nothing", || copies_said().is_none());
+    let before = copies(&mesh[0])["lone_oks"].as_u64().unwrap();
+    mesh[1].signal("STOP");
+    assert_eq!(copies_said().as_deref(), Some("1"));
+    wait::until("it is counted", || copies(&mesh[0])["lone_oks"].as_u64() > Some(before));
+    mesh[1].signal("CONT");
+    assert_eq!(events::wait_for(&mesh[0], "lone_oks")["level"], "warning");
 }

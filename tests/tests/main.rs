@@ -13,6 +13,8 @@ mod clients;
 mod compression;
 mod copies;
 mod copies_kept;
+mod copies_names;
+mod copies_restored;
 mod data_directory;
 mod dead;
 mod debug_bundle;

@@ -1,0 +1,81 @@
+//! Topics and channels are made, deleted and emptied while a node is away. Each change takes effect at its own time.
+
+use bruit_tests::{Mesh, Node, Options, texts, wait};
+
+use crate::{
+    copies::{bring_back, copying, fill, finish_all, wait_until_safe},
+    copies_kept::kept,
+};
+
+fn make_channel(node: &Node, channel: &str) {
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok(&format!("/channel/create?topic=t&channel={channel}"), "");
+}
+
+/// A mesh of two whose first node has left with a backlog in `t/c`, and that node's id.
+fn one_has_left() -> (Mesh, String) {
+    let mut mesh = copying(2, &Options::new());
+    let id = mesh[0].id();
+    fill(&mesh[0], "t", 50);
+    mesh[1].wait_for_channel_name("t", "c");
+    make_channel(&mesh[1], "c");
+    wait_until_safe(&mesh[0]);
+    mesh[0].terminate();
+    mesh[1].wait_for_state(&id, "left");
+    (mesh, id)
+}
+
+#[test]
+fn what_is_removed_before_the_failover_is_not_served() {
+    for removal in ["topic/delete?topic=t", "channel/empty?topic=t&channel=c"] {
+        let (mesh, id) = one_has_left();
+        mesh[1].http().post_ok(&format!("/{removal}"), "");
+        let mut consumer = mesh[1].consumer("t", "c", 0);
+        wait::until("the copies are gone", || kept(&mesh[1], &id) == 0);
+        mesh[1].client().publish("t", "new");
+        consumer.ready(1);
+        assert_eq!(texts(&consumer.finish_messages(1)), ["new"], "{removal}");
+    }
+}
+
+#[test]
+fn a_deletion_in_another_mesh_takes_only_what_came_before_it() {
+    let (mine, other) = (Node::start(), Node::start());
+    make_channel(&mine, "c");
+    mine.client().publish("t", "before");
+    make_channel(&other, "c");
+    other.http().post_ok("/topic/delete?topic=t", "");
+    make_channel(&other, "c");
+    mine.client().publish("t", "after");
+    mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
+    mine.wait_for("t", "c", "depth", 1);
+    assert_eq!(texts(&mine.consumer("t", "c", 5).finish_messages(1)), ["after"]);
+}
+
+#[test]
+fn a_channel_gets_what_a_node_accepted_before_it_heard_of_the_channel() {
+    let (mut mesh, _) = one_has_left();
+    make_channel(&mesh[1], "new");
+    mesh[1].signal("STOP");
+    mesh[0].start_again();
+    mesh[0].client().publish("t", "unheard");
+    mesh[1].signal("CONT");
+    mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
+    finish_all(&mut mesh[1].consumer("t", "new", 5), ["unheard".to_owned()].into());
+}
+
+#[test]
+fn a_first_channel_that_was_made_during_a_failover_keeps_the_backlog() {
+    let mut mesh = copying(2, &Options::new());
+    let bodies: Vec<String> = (0..50).map(|number| number.to_string()).collect();
+    mesh[0].client().publish_all("t", &bodies);
+    wait_until_safe(&mesh[0]);
+    mesh[0].kill();
+    let mut worker = mesh[1].consumer("t", "worker", 1);
+    worker.message();
+    drop(worker);
+    make_channel(&mesh[1], "archive");
+    bring_back(&mut mesh);
+    mesh[0].wait_for("t", "worker", "depth", 50);
+    finish_all(&mut mesh[0].consumer("t", "worker", 5), bodies.into_iter().collect());
+}

@@ -1,0 +1,98 @@
+//! A node starts from a backup, or a copy of it is started by mistake.
+
+use std::{collections::BTreeSet, path::PathBuf};
+
+use bruit_tests::{Mesh, Node, Options, command::bruit, wait};
+use tempfile::TempDir;
+
+use crate::copies::{bring_back, copies, copying, destroy, fill, finish_all, wait_until_safe};
+
+struct Backup(TempDir);
+
+impl Backup {
+    fn of(node: &Node) -> Self {
+        let backup = Self(tempfile::tempdir().unwrap());
+        backup.run("backup", node.data_path().to_owned());
+        backup
+    }
+
+    fn run(&self, command: &str, data: PathBuf) {
+        let ended = bruit(&[command, self.0.path().to_str().unwrap(), "--data-path", data.to_str().unwrap()]);
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+    }
+
+    /// Replace the disk of a node, which stays stopped.
+    fn restore(&self, node: &mut Node) {
+        destroy(node);
+        self.run("restore", node.data_path().to_owned());
+    }
+}
+
+/// Publish to the first node, and return the bodies.
+fn publish(mesh: &Mesh, prefix: &str) -> BTreeSet<String> {
+    let bodies: Vec<String> = (0..50).map(|number| format!("{prefix} {number}")).collect();
+    mesh[0].client().publish_all("t", &bodies);
+    bodies.into_iter().collect()
+}
+
+#[test]
+fn a_node_that_is_restored_while_its_replica_is_down_reuses_no_number_however_often_it_restarts() {
+    let mut mesh = copying(2, &Options::new());
+    let mut bodies = fill(&mesh[0], "t", 10);
+    let backup = Backup::of(&mesh[0]);
+    bodies.extend(publish(&mesh, "after the backup"));
+    wait_until_safe(&mesh[0]);
+    mesh[1].terminate();
+    backup.restore(&mut mesh[0]);
+    mesh[0].start_again();
+    bodies.extend(publish(&mesh, "after the restore"));
+    mesh[0].restart();
+    mesh[1].start_again_with(format!("--join={}", mesh[0].gossip_address()));
+    mesh[0].wait_for("t", "c", "depth", 110);
+    finish_all(&mut mesh[0].consumer("t", "c", 20), bodies);
+}
+
+#[test]
+fn a_topic_that_is_newer_than_the_backup_keeps_its_messages_when_it_is_published_to_again() {
+    let mut mesh = copying(2, &Options::new());
+    let backup = Backup::of(&mesh[0]);
+    let mut bodies = fill(&mesh[0], "t", 50);
+    wait_until_safe(&mesh[0]);
+    mesh[1].terminate();
+    backup.restore(&mut mesh[0]);
+    mesh[0].start_again();
+    bodies.extend(publish(&mesh, "after the restore"));
+    mesh[1].start_again_with(format!("--join={}", mesh[0].gossip_address()));
+    finish_all(&mut mesh[0].consumer("t", "c", 20), bodies);
+}
+
+#[test]
+fn a_node_is_let_in_although_the_mesh_has_seen_many_starts_since_its_backup() {
+    let mut mesh = copying(2, &Options::new());
+    let backup = Backup::of(&mesh[0]);
+    for _ in 0..6 {
+        mesh[0].terminate();
+        bring_back(&mut mesh);
+        mesh.wait_until_whole();
+    }
+    backup.restore(&mut mesh[0]);
+    bring_back(&mut mesh);
+    mesh.wait_until_whole();
+    wait::until("it has a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
+}
+
+#[test]
+fn a_clone_of_a_running_node_is_refused_and_both_say_so() {
+    let mesh = copying(2, &Options::new());
+    let address = format!("self {}", mesh[0].gossip_address());
+    wait::until("the node has saved its address", || {
+        std::fs::read_to_string(mesh[0].data_path().join("peers")).is_ok_and(|text| text.contains(&address))
+    });
+    let clone = tempfile::tempdir().unwrap();
+    Backup::of(&mesh[0]).run("restore", clone.path().to_owned());
+    let (status, said) = Options::new().data_path(clone.path()).join(&mesh[1]).start_refused();
+    assert!(!status.success() && said.contains("is a copy of its data directory"), "{said}");
+    wait::until("the original says so", || mesh[0].log().contains("runs under this node's id"));
+    fill(&mesh[0], "t", 5);
+    wait_until_safe(&mesh[0]);
+}
