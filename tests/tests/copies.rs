@@ -380,7 +380,7 @@ fn a_message_that_fails_while_its_node_is_away_is_a_dead_letter_and_still_one_wh
     mesh[0].wait_for("t", LETTERS, "depth", 0);
 }
 
-fn copy_files(from: &Path, to: &Path) {
+pub(crate) fn copy_files(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("the directory can be made");
     for entry in fs::read_dir(from).expect("the directory can be read").flatten() {
         fs::copy(entry.path(), to.join(entry.file_name())).expect("the file can be copied");

@@ -1,5 +1,7 @@
 //! Topics and channels are made, deleted and emptied while a node is away. Each change takes effect at its own time.
 
+use std::time::Duration;
+
 use bruit_tests::{Mesh, Node, Options, texts, wait};
 
 use crate::{
@@ -46,6 +48,8 @@ fn a_deletion_in_another_mesh_takes_only_what_came_before_it() {
     make_channel(&other, "c");
     other.http().post_ok("/topic/delete?topic=t", "");
     make_channel(&other, "c");
+    // Deletions are timed to the millisecond.
+    wait::pause(Duration::from_millis(5));
     mine.client().publish("t", "after");
     mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
     mine.wait_for("t", "c", "depth", 1);

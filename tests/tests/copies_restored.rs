@@ -35,6 +35,11 @@ fn publish(mesh: &Mesh, prefix: &str) -> BTreeSet<String> {
     bodies.into_iter().collect()
 }
 
+fn bring_back_replica(mesh: &mut Mesh) {
+    let seed = mesh[0].gossip_address();
+    mesh[1].start_again_with(format!("--join={seed}"));
+}
+
 #[test]
 fn a_node_that_is_restored_while_its_replica_is_down_reuses_no_number_however_often_it_restarts() {
     let mut mesh = copying(2, &Options::new());
@@ -47,7 +52,7 @@ fn a_node_that_is_restored_while_its_replica_is_down_reuses_no_number_however_of
     mesh[0].start_again();
     bodies.extend(publish(&mesh, "after the restore"));
     mesh[0].restart();
-    mesh[1].start_again_with(format!("--join={}", mesh[0].gossip_address()));
+    bring_back_replica(&mut mesh);
     mesh[0].wait_for("t", "c", "depth", 110);
     finish_all(&mut mesh[0].consumer("t", "c", 20), bodies);
 }
@@ -62,7 +67,7 @@ fn a_topic_that_is_newer_than_the_backup_keeps_its_messages_when_it_is_published
     backup.restore(&mut mesh[0]);
     mesh[0].start_again();
     bodies.extend(publish(&mesh, "after the restore"));
-    mesh[1].start_again_with(format!("--join={}", mesh[0].gossip_address()));
+    bring_back_replica(&mut mesh);
     finish_all(&mut mesh[0].consumer("t", "c", 20), bodies);
 }
 

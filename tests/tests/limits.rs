@@ -84,7 +84,7 @@ const TESTS: &[(&str, &str)] = &[
     ("absent nodes that one node serves", "gossip/src/catalogue/failovers.rs::owners_beyond_one_note"),
     (
         "new messages waiting for one node that keeps copies",
-        "node/broker/src/log/outbox.rs::a_replica_that_does_not_keep_up",
+        "node/broker/src/log/outbox/tests.rs::a_replica_that_does_not_keep_up",
     ),
     ("nodes whose topics are known", "gossip/src/catalogue/tests/size.rs::a_node_too_many"),
     ("topics and channels that one node announces", "gossip/src/catalogue/tests/size.rs::a_name_too_many"),

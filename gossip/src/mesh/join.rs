@@ -141,7 +141,7 @@ impl Mesh {
     /// Outrank an identity that others remember at this address with a later generation. Another node had the
     /// address before, or a backup has reset this node's own generation. Without this, no node would ever listen
     /// to this one.
-    fn outrank(&mut self, now: Now, peer: &Peer) {
+    pub(super) fn outrank(&mut self, now: Now, peer: &Peer) {
         // The next start counts on from the generation on disk. It must not reach this number, or its changes
         // would be taken for those of now.
         let generation = peer.generation.saturating_add(self.rng.random_range(1..=OUTRANKED_BY));

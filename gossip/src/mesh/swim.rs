@@ -287,6 +287,10 @@ impl Mesh {
                 self.last_death = now.elapsed;
                 self.timers.set_no_later(Due::Heal, now.elapsed + self.heal_interval(now));
                 self.outputs.push_back(Output::Event(Event::Down(peer)));
+                // A clone has come and gone. Others would keep its topics in place of this node's.
+                if peer.id == self.me.id && peer.generation >= self.me.generation && !self.left {
+                    self.outrank(now, &peer);
+                }
             }
             State::Down => {}
             State::Alive | State::Suspect => {

@@ -11,7 +11,7 @@ use bruit_gossip::Now;
 const CATCHING_UP: Duration = Duration::from_secs(15);
 /// How long a node may have been out of reach before it was marked down, ms.
 const UNNOTICED_MS: u64 = 30_000;
-/// A deletion that is younger than this has come in time, ms.
+/// A deletion that is younger than this has come in time, unless a member has come since, ms.
 const PROMPT_MS: u64 = 1000;
 
 /// Since when this node may have missed news.
@@ -21,12 +21,14 @@ pub(super) struct Lateness {
     waiting_since: Option<u64>,
     /// Until when what arrives may be old, and since when it may have been missed.
     catching_up: Option<(Duration, u64)>,
+    /// When a member last came.
+    met_ms: u64,
 }
 
 impl Lateness {
     /// For a node that has just started, and `has_mesh` to join.
     pub(super) fn new(now: Now, has_mesh: bool) -> Self {
-        Self { waiting_since: has_mesh.then_some(now.wall_ms), catching_up: None }
+        Self { waiting_since: has_mesh.then_some(now.wall_ms), ..Self::default() }
     }
 
     /// Note that the mesh's names have arrived. The stragglers among them are late too.
@@ -39,6 +41,7 @@ impl Lateness {
     /// Note that a member has come. One that was `down_since` some time has been out of touch, and a new one was not in
     /// this mesh before.
     pub(super) fn met(&mut self, now: Now, down_since: Option<u64>) {
+        self.met_ms = now.wall_ms;
         self.catch_up(now, down_since.map_or(now.wall_ms, |since| since.saturating_sub(UNNOTICED_MS)));
     }
 
@@ -55,7 +58,8 @@ impl Lateness {
 
     /// Whether a deletion that was made at `deleted_ms` arrives late.
     pub(super) fn is_late(&self, now: Now, deleted_ms: u64) -> bool {
-        self.missed_since(now).is_some() && deleted_ms + PROMPT_MS < now.wall_ms
+        self.missed_since(now).is_some()
+            && deleted_ms < now.wall_ms.saturating_sub(PROMPT_MS).max(self.met_ms)
     }
 }
 
@@ -83,6 +87,7 @@ mod tests {
         lateness.met(at(900), None);
         assert_eq!(lateness.missed_since(at(901)), Some(at(900).wall_ms));
         assert!(lateness.is_late(at(901), at(5).wall_ms) && !lateness.is_late(at(901), at(901).wall_ms));
+        assert!(lateness.is_late(at(900), at(900).wall_ms - 1));
     }
 
     #[test]

@@ -16,6 +16,8 @@ const ADJACENT_MAX: u32 = 1024 * 1024;
 const SPARSE_MAX: u32 = 256 * 1024;
 /// The same for messages of the past, which few will ask for, and bytes of messages that share an entry then.
 const PAST_MAX: (u32, u64) = (10 * 1024 * 1024, 512 * 1024);
+/// The fewest numbers that a start leaves out. A narrower gap comes from damage or a failed write.
+pub const LEFT_OUT: u64 = 1 << 24;
 
 /// Consecutive sequence numbers in one stretch of one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,6 +180,12 @@ impl RunList {
     /// The sequence numbers of all runs.
     pub fn numbers(&self) -> RangeSet {
         RangeSet::from_iter([(0, u64::MAX)]).difference(&self.missing(0, u64::MAX).into_iter().collect())
+    }
+
+    /// How many of the numbers `from..to` starts have left out.
+    pub fn left_out(&self, from: u64, to: u64) -> u64 {
+        let gaps = self.missing(from, to).into_iter().map(|(first, end)| end - first);
+        gaps.filter(|gap| *gap >= LEFT_OUT).sum()
     }
 
     /// The ranges of `from..to` that no run holds.

@@ -32,7 +32,7 @@ pub use self::{
     open::{OpenError, RecoveryReport},
 };
 pub use self::{
-    index::{Run, RunList},
+    index::{LEFT_OUT, Run, RunList},
     open::{Opened, open},
     record::{Held, NewRecord, Op, Redelivery, Span},
     store::Store,

@@ -12,10 +12,8 @@
 //! The numbers of a gap are *unknown*: neither present nor finished. They stay so in checkpoints and in what other nodes are
 //! told, so a replica that has such a message can give it back, however many restarts later.
 
-use crate::{index::RunList, ranges::RangeSet, replay::RecoveredTopic};
+use crate::{index::LEFT_OUT, ranges::RangeSet, replay::RecoveredTopic};
 
-/// The fewest numbers that a start leaves out.
-pub const LEFT_OUT: u64 = 1 << 24;
 /// How fast first numbers rise with the time, per millisecond. A topic takes fewer messages than that on average.
 const RATE: u64 = 64;
 /// When they were 0: 1 January 2020, in milliseconds since 1970.
@@ -95,16 +93,10 @@ impl Numbering {
     }
 }
 
-/// How many of the numbers `from..to` starts have left out.
-pub(crate) fn left_out(runs: &RunList, from: u64, to: u64) -> u64 {
-    let gaps = runs.missing(from, to).into_iter().map(|(first, end)| end - first);
-    gaps.filter(|gap| *gap >= LEFT_OUT).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkpoint::TopicState;
+    use crate::{checkpoint::TopicState, index::RunList};
 
     const TODAY: u64 = 1_800_000_000_000;
     const DAY: u64 = 86_400_000;

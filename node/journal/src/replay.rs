@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     checkpoint::{ChannelState, Checkpoint, HeldRange, TopicState},
     index::{Run, RunList},
-    numbering::left_out,
     ranges::{RangeMap, RangeSet},
     record::{IndexRun, Op, Record, Redelivery, Span},
 };
@@ -340,8 +339,7 @@ impl ChannelReplay {
 
     /// Messages that have reached the channel when the topic's mark is at `mark`.
     pub(crate) fn message_count(&self, runs: &RunList, mark: u64) -> u64 {
-        let since =
-            mark.saturating_sub(self.counted_to).saturating_sub(left_out(runs, self.counted_to, mark));
+        let since = mark.saturating_sub(self.counted_to).saturating_sub(runs.left_out(self.counted_to, mark));
         self.message_count.saturating_add(since)
     }
 

@@ -203,9 +203,9 @@ impl Replication {
         // First this, so that publishers wait for the next replica when one leaves.
         outbox
             .count(&control.counting().iter().map(|id| id.0).collect::<Vec<_>>(), control.expects_replica());
-        for (id, _) in outbound.extract_if(.., |id, _| !control.streams().contains_key(id)) {
-            outbox.leave(id.0);
-        }
+        let is_wanted = |id: &StreamId| control.streams().contains_key(id);
+        outbound.keys().filter(|id| !is_wanted(id)).for_each(|id| outbox.leave(id.0));
+        outbound.retain(|id, _| is_wanted(id));
 
         for (id, stream) in control.streams() {
             let (task, _) = outbound.entry(*id).or_insert_with(|| self.open(*id, stream));

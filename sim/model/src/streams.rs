@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bruit_control::{Comparison, End, InboundId, Offer, Progress, Round, Share, Standing, StreamId};
 use bruit_gossip::{NodeId, Peer};
 
-use crate::world::{Copies, Messages, Mistake, World};
+use crate::world::{Copies, Messages, Mistake, Process, World};
 
 /// Most steps that a stream takes at a time.
 const BURST: usize = 6;
@@ -20,6 +20,8 @@ pub struct Task {
     stage: Stage,
     /// Commits on their way: messages that are new, and those that are finished.
     commits: VecDeque<Copies>,
+    /// Messages whose publishers have not waited for this replica, because it had stood down.
+    unawaited: Messages,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +57,7 @@ impl World {
                 inbound: None,
                 stage: Stage::Opening,
                 commits,
+                unawaited: 0,
             });
         }
     }
@@ -64,8 +67,11 @@ impl World {
         let copies = self.hosts[host].disk.copies.entry(owner).or_default();
         (copies.present, copies.finished) =
             (copies.present | commit.present, copies.finished | commit.finished);
-        let tasks = self.hosts[host].process.iter_mut().flat_map(|process| process.tasks.values_mut());
-        for task in tasks.filter(|task| task.owner == owner) {
+        let Some(Process { control, tasks, .. }) = &mut self.hosts[host].process else { return };
+        for (id, task) in tasks.iter_mut().filter(|(_, task)| task.owner == owner) {
+            if control.streams().get(id).is_some_and(|stream| stream.standing != Standing::Stays) {
+                task.unawaited |= commit.present;
+            }
             let present = if task.share == Share::Full { commit.present } else { 0 };
             if !matches!(task.stage, Stage::Opening | Stage::Greeted(_) | Stage::Fetched | Stage::Heard) {
                 task.commits.push_back(Copies { present, ..commit });
@@ -144,7 +150,7 @@ impl World {
             return true;
         }
         if self.running(host).0.streams()[&id].standing == Standing::Released {
-            self.release(host, replica, owner);
+            self.release(host, id, replica, owner);
             return self.end(host, id, End::Released);
         }
 
@@ -260,9 +266,10 @@ impl World {
         }
     }
 
-    fn release(&mut self, host: usize, replica: usize, owner: NodeId) {
+    fn release(&mut self, host: usize, id: StreamId, replica: usize, owner: NodeId) {
         let released = self.hosts[replica].disk.copies.remove(&owner).unwrap_or_default();
         self.tell(format!("host {host} releases host {replica} from {owner}"));
-        self.check_release(owner, released.backlog());
+        let unawaited = self.task(host, id).map_or(0, |task| task.unawaited);
+        self.check_release(owner, released.backlog() & !unawaited);
     }
 }

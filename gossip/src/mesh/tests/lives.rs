@@ -118,6 +118,23 @@ fn a_second_node_with_this_ones_id_is_noticed() {
 }
 
 #[test]
+fn what_a_node_holds_counts_again_once_its_clone_is_gone() {
+    let mut net = Net::of(3);
+    net.input(address(1), created("orders"));
+    let mut clone = setup(1, 2);
+    clone.peer.gossip = address(50);
+    let mesh = Mesh::new(clone, net.clock());
+    net.nodes.insert(address(50), Node { mesh, paused: Duration::ZERO });
+    net.join(50, 0);
+    net.run(ms(5_000));
+    net.nodes.remove(&address(50));
+    net.run(ms(60_000));
+    let now = net.clock();
+    net.node(0).shown = None;
+    assert_eq!(net.node(0).view(now).unwrap().producers("orders").len(), 1);
+}
+
+#[test]
 fn a_restarted_node_learns_who_is_down_and_forgets_it_when_the_others_do() {
     let mut net = Net::of(4);
     net.nodes.remove(&address(3));

@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn what_bruit_adds_comes_after_what_nsqd_says() {
         let text = serde_json::to_string(&Stats::of(&example::figures(), true)).unwrap();
-        let mesh = r#""mesh":{"node":"0000000000000001","enabled":false,"alive":0,"suspect":0,"down":0,"left":0,"health":0},"copies":{"wanted":0,"have":0,"at_risk":0,"history_at_risk":0,"extra_holders":[],"holders":[],"owners":[]}}"#;
+        let mesh = r#""mesh":{"node":"0000000000000001","enabled":false,"alive":0,"suspect":0,"down":0,"left":0,"health":0},"copies":{"wanted":0,"have":0,"at_risk":0,"history_at_risk":0,"lone_oks":0,"extra_holders":[],"holders":[],"owners":[]}}"#;
         assert!(text.ends_with(mesh), "{text}");
     }
 

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use bruit_journal::{Run, numbering::LEFT_OUT};
+use bruit_journal::{LEFT_OUT, Run};
 use bruit_wire::nsq;
 use bytes::Bytes;
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_journal::{
-    Op, Run, admission::Refused, checkpoint::TopicState, numbering::LEFT_OUT, ranges::RangeSet,
-    replicas::CHANGES_MAX, store::ReadBack,
+    LEFT_OUT, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet, replicas::CHANGES_MAX,
+    store::ReadBack,
 };
 use bruit_wire::ChannelName;
 

@@ -77,7 +77,8 @@ struct Open {
 #[derive(Default)]
 pub(crate) struct DiskAudit {
     open: BTreeMap<u64, Open>,
-    /// The channels that have delivered a message before its `OK`, and whether each has finished it.
+    /// The channels that have delivered a message before its `OK`, and whether each has finished it. A node that was
+    /// stalled may give that `OK` after another one has taken the publisher's retry.
     early: BTreeMap<u64, BTreeMap<String, bool>>,
     /// When each channel last delivered a message that had been waiting for long.
     catching_up: BTreeMap<String, u64>,
@@ -109,21 +110,21 @@ impl DiskAudit {
                 check_acknowledgement(schedule, disks, &topic, index, violations);
             }
             News::Delivered(queue, body) => {
-                let Some(message) = self.open.get_mut(&body) else {
+                let Some(message) = self.open.get_mut(&body).filter(|it| it.queues.contains_key(&queue))
+                else {
                     self.early.entry(body).or_default().entry(queue).or_insert(false);
                     return;
                 };
-                message.queues.entry(queue.clone()).and_modify(|is_delivered| *is_delivered = true);
+                message.queues.insert(queue.clone(), true);
                 if now > message.due + NOTICE_MS {
                     self.catching_up.insert(queue, now);
                 }
             }
             News::Finished(queue, body) => {
                 let queue = queue.strip_suffix(".dead").unwrap_or(&queue);
-                match self.open.get_mut(&body) {
-                    Some(message) => message.queues.remove(queue),
-                    None => self.early.entry(body).or_default().insert(queue.to_owned(), true),
-                };
+                if self.open.get_mut(&body).and_then(|message| message.queues.remove(queue)).is_none() {
+                    self.early.entry(body).or_default().insert(queue.to_owned(), true);
+                }
             }
         }
     }
@@ -252,7 +253,9 @@ impl Sighting<'_> {
             wanted_copies(self.schedule.plan, &self.message.topic) < 2
                 || self.schedule.any(&(self.message.sent..=self.now), is_reckless)
         };
-        (self.holders.is_empty() && !is_excused()).then(|| "is unfinished, and on no disk".to_owned())
+        let queue = self.message.queues.keys().next()?;
+        (self.holders.is_empty() && !is_excused())
+            .then(|| format!("is unfinished in {queue}, and on no disk"))
     }
 
     fn lacks_copies(&self) -> Option<(Check, String)> {

@@ -101,3 +101,13 @@ fn a_message_on_a_healthy_node_has_to_reach_a_consumer_that_is_there() {
     assert_eq!(audit(&plan("fail-disk n1"), Fixed(TWO, OPEN), 0, vec![]), [Check::Served]);
     assert_eq!(audit(&plan("kill billing"), Fixed(TWO, OPEN), 0, vec![]), []);
 }
+
+#[test]
+fn a_body_that_is_acknowledged_twice_has_to_be_finished_twice_in_any_order() {
+    let fins =
+        || ["orders/billing", "orders/mail"].map(|queue| News::Finished(queue.to_owned(), fingerprint(b"a")));
+    let first = || [News::Acknowledged("orders".to_owned(), 0)].into_iter().chain(fins());
+    let nowhere = || Fixed([Copy::Absent; 3], OPEN);
+    assert_eq!(audit(ROUGH, nowhere(), 0, first().chain(fins()).collect()), []);
+    assert_eq!(audit(ROUGH, nowhere(), 0, first().collect()), [Check::Stored]);
+}
