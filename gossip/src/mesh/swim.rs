@@ -287,10 +287,6 @@ impl Mesh {
                 self.last_death = now.elapsed;
                 self.timers.set_no_later(Due::Heal, now.elapsed + self.heal_interval(now));
                 self.outputs.push_back(Output::Event(Event::Down(peer)));
-                // A clone has come and gone. Others would keep its topics in place of this node's.
-                if peer.id == self.me.id && peer.generation >= self.me.generation && !self.left {
-                    self.outrank(now, &peer);
-                }
             }
             State::Down => {}
             State::Alive | State::Suspect => {
@@ -304,6 +300,11 @@ impl Mesh {
                     self.hear_suspicion(now, &peer, after.incarnation, None);
                 }
             }
+        }
+        // A clone has come and gone. Others would keep its topics in place of this node's.
+        let is_clone = peer.id == self.me.id && peer.generation > self.me.generation;
+        if is_clone && after.state == State::Down && !self.left {
+            self.outrank(now, &peer);
         }
         if was_active != after.is_active() {
             let config = self.pace.foca(self.roster.nodes());

@@ -20,7 +20,7 @@ use super::{
     Replication,
     check::check,
     frames::{Ended, Frames, Received, put_records},
-    send::Task,
+    task::Task,
 };
 
 /// How long the replica may take for each frame. Before the first one it waits for its consumers.

@@ -20,6 +20,7 @@ mod report;
 mod saved;
 mod send;
 mod steering;
+mod task;
 #[cfg(test)]
 mod tests;
 

@@ -5,16 +5,11 @@
 
 mod compare;
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    future::pending,
-    io,
-    sync::{Arc, atomic::AtomicU64},
-};
+use std::{collections::VecDeque, future::pending, io, sync::Arc};
 
 use bruit_broker::{Cargo, Parcel, Topic};
 use bruit_cluster::{BulkStream, SendHalf};
-use bruit_control::{Progress, Share, Stream, StreamId};
+use bruit_control::{Progress, Share};
 use bruit_gossip::{NodeId, Peer};
 use bruit_journal::record::Record;
 use bruit_wire::{TopicKey, peer::Purpose, replication::Frame};
@@ -29,68 +24,8 @@ use super::{
     Replication,
     frames::{Ended, Frames, Pieces, Received, STATE_PIECE, put, put_records},
     handshake::Greeting,
-    steering::generation,
+    task::{Orders, Task, generation},
 };
-
-/// What a stream's task shares with the steering.
-pub(super) struct Task {
-    pub(super) id: StreamId,
-    pub(super) route: Route,
-    pub(super) orders: Mutex<Orders>,
-    /// Asks for a comparison before the next one is due.
-    pub(super) compare: Notify,
-    /// Bytes left of what the last comparison found lacking.
-    pub(super) bytes_left: AtomicU64,
-}
-
-/// Where a stream goes, and what it carries.
-pub(super) struct Route {
-    pub(super) peer: Peer,
-    /// This node first, if it is among them.
-    pub(super) owners: Vec<NodeId>,
-    shares: BTreeMap<NodeId, Share>,
-}
-
-/// What the replica has to be told between two commits.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(super) struct Orders {
-    /// All full replicas of the stream's first owner.
-    pub(super) holders: Vec<NodeId>,
-    pub(super) is_released: bool,
-}
-
-impl Task {
-    pub(super) fn new(id: StreamId, route: Route) -> Self {
-        let (orders, compare, bytes_left) = Default::default();
-        Self { id, route, orders, compare, bytes_left }
-    }
-}
-
-impl Route {
-    pub(super) fn of(stream: &Stream, me: NodeId) -> Self {
-        let mut owners: Vec<NodeId> = stream.cargo.keys().copied().collect();
-        owners.sort_by_key(|owner| *owner != me);
-        Self { peer: stream.peer, owners, shares: stream.cargo.clone() }
-    }
-
-    /// Whose copies these are, for the log.
-    pub(super) fn whom(&self, me: NodeId) -> String {
-        self.owners
-            .first()
-            .filter(|owner| **owner != me)
-            .map_or_else(|| "this node".to_owned(), NodeId::to_string)
-    }
-
-    fn opening(&self, me: NodeId, generation: u64) -> Frame {
-        match self.owners[..] {
-            [owner] if owner != me => Frame::OpenFor { generation, owner: owner.bits() },
-            _ => {
-                let owners = self.owners.iter().map(|owner| owner.bits()).collect();
-                Frame::Open { generation, owners, is_current: true }
-            }
-        }
-    }
-}
 
 /// What the confirmation of a mark means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

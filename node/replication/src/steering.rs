@@ -12,7 +12,8 @@ use super::{
     Replication,
     clocks::DiskWatch,
     frames::Ended,
-    send::{self, Orders, Route, Task},
+    send,
+    task::{Orders, Route, Task, generation},
 };
 
 /// How often to step while something is about to become due, and to look for late replicas.
@@ -300,9 +301,4 @@ impl Replication {
         self.state.lock().control.review_all();
         self.woken.notify_one();
     }
-}
-
-/// This node's generation, as the mesh knows it. It may rise while the node runs.
-pub(super) fn generation(view: &View) -> u64 {
-    view.member(view.me()).map_or(0, |me| me.peer.generation)
 }

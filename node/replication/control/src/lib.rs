@@ -169,7 +169,7 @@ pub enum Action {
     Purge(NodeId),
 }
 
-/// Both sides of replication, as one state machine. See the [crate](crate).
+/// Both sides of replication, as one state machine. See the [crate].
 #[derive(Debug)]
 pub struct Control {
     wishes: Wishes,
