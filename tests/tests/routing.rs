@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Mesh, Node, texts, wait};
+use bruit_tests::{Mesh, Node, Options, texts, wait};
 
-use crate::history::said;
+use crate::{copies::copying, history::said};
 
 /// Set a policy at one node, and wait until the others know it.
 fn set(mesh: &Mesh, pattern: &str, policy: &str) {
@@ -91,6 +91,33 @@ fn messages_of_one_key_come_one_after_the_other_wherever_the_consumers_are() {
     assert_eq!(first.text(), "a|1");
     mesh[0].crash();
     assert_eq!(texts(&mesh[0].consumer("t", "c", 10).finish_messages(3)), ["a|1", "a|2", "a|3"]);
+}
+
+#[test]
+fn a_relayed_consumer_gets_each_message_whose_turn_came_while_it_had_no_room() {
+    let mesh = Mesh::start(2);
+    set(&mesh, "t/c", "order=by upto:|");
+    mesh[0].client().publish_all("t", &["a|1", "b|1", "c|1", "a|2", "b|2", "c|2"]);
+    let mut consumer = mesh[1].consumer("t", "c", 10);
+    let firsts = [consumer.message(), consumer.message(), consumer.message()];
+    consumer.ready(0);
+    wait::until("it has no credit", || mesh[0].relay_clients("t", "c")[0]["ready_count"] == 0);
+    firsts.iter().for_each(|message| consumer.finish(&message.id));
+    mesh[0].wait_for("t", "c", "in_flight_count", 0);
+    consumer.ready(1);
+    consumer.collect(["a|2", "b|2", "c|2"]);
+}
+
+#[test]
+fn repeats_are_recognised_over_the_gaps_that_starts_in_a_mesh_leave() {
+    let mut mesh = copying(2, &Options::new());
+    set(&mesh, "t", "dedupe=1h by upto:|");
+    mesh[0].client().publish("t", "a|1");
+    for body in ["b|1", "a|2", "b|2"] {
+        mesh[0].restart();
+        mesh[0].client().publish("t", body);
+    }
+    assert_eq!(mesh[0].topic_stats("t").expect("it exists")["depth"], 2);
 }
 
 #[test]

@@ -131,6 +131,13 @@ class Hosts(Plans):
         self.assertLess(run.when("n1 refuses publishes: Input/output error"), 4000)
         self.assertGreaterEqual(run.when("n1 is back"), 8000)
 
+    def test_a_node_whose_disk_stays_dead_hands_over_its_backlog_and_takes_it_back(self):
+        run = self.play("50s", "0s kill billing for 6s", "5s fail-disk n1 for 35s")
+        self.assertLess(run.when("takes over for n1"), 25_000)
+        self.assertEqual(run.outages, [])
+        self.assertGreater(run.when("n1 takes publishes again"), 40_000)
+        self.assertEqual(run.billing["finished"], run.billing["published"])
+
     def test_a_hanging_disk_holds_up_publishes_and_its_own_start_but_not_that_of_others(self):
         run = self.play("25s", "1s hang-disk n1 for 18s", "8s kill n1", "9s kill n2")
         self.assertGreaterEqual(run.report["slowest_publish_ms"], 5000)

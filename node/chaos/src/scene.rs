@@ -59,9 +59,13 @@ impl Scene {
 
     /// Return the message's id and fingerprint.
     pub(crate) fn deliver(&mut self, queue: &str, body: &str) -> (Id, u64) {
-        let message = MessageView { timestamp: 0, attempts: 1, id: &id(body), body: body.as_bytes() };
-        self.ledger.delivered(queue, &message, &self.party, self.now);
+        self.deliver_as(queue, body, &id(body));
         (id(body), fingerprint(body.as_bytes()))
+    }
+
+    pub(crate) fn deliver_as(&mut self, queue: &str, body: &str, id: &Id) {
+        let message = MessageView { timestamp: 0, attempts: 1, id, body: body.as_bytes() };
+        self.ledger.delivered(queue, &message, &self.party, self.now);
     }
 
     /// Have the first node carry out a request about a topic or a `topic/channel`.

@@ -3,13 +3,18 @@ use crate::scene::Scene;
 
 const BILLING: &str = "orders/billing";
 
+fn judged(scene: &Scene) -> Vec<Check> {
+    let mut found = Violations::default();
+    judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), &mut found);
+    found.checks()
+}
+
 /// The checks that fail after `play`, first in a run without faults, and then in one with `fault`.
 fn audit(fault: &str, play: impl Fn(&mut Scene)) -> [Vec<Check>; 2] {
     [String::new(), format!("faults = {fault:?}")].map(|plan| {
-        let (mut scene, mut found) = (Scene::audited(&plan), Violations::default());
+        let mut scene = Scene::audited(&plan);
         play(&mut scene);
-        judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), &mut found);
-        found.checks()
+        judged(&scene)
     })
 }
 
@@ -58,4 +63,48 @@ fn an_emptied_message_comes_back_only_from_a_node_that_could_not_hear_of_it() {
         scene.deliver(BILLING, "a");
     };
     assert_eq!(audit("5s partition n2 for 1m", come_back), [vec![Check::Removed], vec![]]);
+}
+
+#[test]
+fn a_node_goes_on_refusing_only_while_a_fault_lasts() {
+    let consumers = "consumers.a.channel = 'orders/billing'\nconsumers.b.channel = 'orders/mail'";
+    let checks = |lasts: &str| {
+        let mut scene = Scene::audited(&format!("faults = '1s fill-disk n1 for {lasts}'\n{consumers}"));
+        scene.ledger.refuse("n1", "E_PUB_FAILED", 200_000);
+        judged(&scene)
+    };
+    assert_eq!([checks("5s"), checks("9m")], [vec![Check::Accepting], vec![]]);
+}
+
+#[test]
+fn an_owner_with_nothing_left_is_served_for_minutes_at_most() {
+    let checks = |until| {
+        let mut scene = Scene::audited("");
+        scene.evidence().idle_owners.insert((0, "1".to_owned()), (0, until));
+        judged(&scene)
+    };
+    assert_eq!([checks(FORGET_MS), checks(FORGET_MS - 1)], [vec![Check::Forgotten], vec![]]);
+}
+
+#[test]
+fn a_calm_node_answers_each_publish_that_it_stores() {
+    let store_twice = |scene: &mut Scene| {
+        let (_, body) = scene.deliver(BILLING, "a");
+        scene.deliver_as(BILLING, "a", &[b'2'; 16]);
+        scene.evidence().unanswered.push(Unanswered {
+            node: "n1".to_owned(),
+            at: 10_000,
+            bodies: vec![body],
+        });
+    };
+    assert_eq!(audit("9s kill n1", store_twice), [vec![Check::CalmAnswers], vec![]]);
+}
+
+#[test]
+fn no_fault_excuses_two_messages_with_one_id() {
+    let reuse = |scene: &mut Scene| {
+        let (id, _) = scene.deliver(BILLING, "a");
+        scene.deliver_as(BILLING, "b", &id);
+    };
+    assert_eq!(audit("9s kill n1", reuse), [[Check::Ids], [Check::Ids]]);
 }
