@@ -109,13 +109,14 @@ class Simulate(Case):
         self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='lost']/skipped"))
 
     def test_an_audit_finds_on_the_disks_what_clients_do_not_see(self):
-        def audited(*faults):
-            text = plan("70s", "0s kill billing for 68s", *faults, more="audit = true")
-            return text.replace('"24/s"', '"5/s", size = 400')
+        def audited(size):
+            text = plan("60s", "0s kill billing for 58s", "18s damage b1", more="audit = true")
+            return text.replace('"24/s"', f'"6/s", size = {size}').replace(', c = ["c1"]', "")
 
-        self.assertEqual(self.report(audited())["failed"], [])
+        # Nodes read a small backlog back every few seconds, and a large one less often than the audit asks for.
+        self.assertEqual(self.report(audited(400))["failed"], [])
         # A plan with this name is not shrunk.
-        (self.dir / "plan.failed.toml").write_text(audited("20s damage b1"))
+        (self.dir / "plan.failed.toml").write_text(audited(400_000))
         self.call(BRUIT, "simulate", "plan.failed.toml", "--report=run.json", code=5)
         report = json.loads(self.read("run.json"))
         self.assertEqual((report["failed"], report["lost"]), (["damage"], 0))
