@@ -101,7 +101,7 @@ fn a_relayed_consumer_gets_each_message_whose_turn_came_while_it_had_no_room() {
     let mut consumer = mesh[1].consumer("t", "c", 10);
     let firsts = [consumer.message(), consumer.message(), consumer.message()];
     consumer.ready(0);
-    wait::until("it has no credit", || mesh[0].relay_clients("t", "c")[0]["ready_count"] == 0);
+    consumer.settle();
     firsts.iter().for_each(|message| consumer.finish(&message.id));
     mesh[0].wait_for("t", "c", "in_flight_count", 0);
     consumer.ready(1);
