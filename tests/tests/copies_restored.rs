@@ -87,6 +87,35 @@ fn a_node_is_let_in_although_the_mesh_has_seen_many_starts_since_its_backup() {
 }
 
 #[test]
+fn a_node_that_is_restored_twice_does_not_go_on_answering_for_a_retired_one() {
+    let mut mesh = copying(2, &Options::new().arg("--events=false"));
+    let backup = Backup::of(&mesh[0]);
+    backup.restore(&mut mesh[0]);
+    bring_back(&mut mesh);
+    mesh.wait_until_whole();
+
+    // Which of the two serves a sidecar depends on its id.
+    let mut waiting = 0;
+    while !mesh[0].log().contains("this node serves") {
+        let flags = Options::new().arg("--hold-copies=false").arg("--drain-on-stop").arg("--events=false");
+        let mut sidecar = flags.join(&mesh[1]).start();
+        wait::until("it knows both", || sidecar.alive().len() == 3);
+        waiting += fill(&sidecar, "t", 5).len();
+        assert!(sidecar.terminate().success());
+    }
+    let shown = |node: &Node| {
+        node.http().get("/mesh/queues?topic=t").json()["topics"][0]["channels"][0]["depth"].clone()
+    };
+    wait::until("the backlog is shown", || shown(&mesh[1]) == waiting);
+    mesh.iter().for_each(wait_until_safe);
+
+    backup.restore(&mut mesh[0]);
+    bring_back(&mut mesh);
+    mesh.wait_until_whole();
+    wait::until("the backlog is shown again", || shown(&mesh[1]) == waiting);
+}
+
+#[test]
 fn a_clone_of_a_running_node_is_refused_and_both_say_so() {
     let mesh = copying(2, &Options::new());
     let address = format!("self {}", mesh[0].gossip_address());

@@ -288,8 +288,12 @@ impl Replication {
         let announcement = (generation(view), state.control.announcement());
         let is_nothing =
             |(served, others): &(Vec<NodeId>, Vec<NodeId>)| served.is_empty() && others.is_empty();
-        if announcement != state.announced && !(is_nothing(&announcement.1) && is_nothing(&state.announced.1))
-        {
+        let is_news = match is_nothing(&announcement.1) && is_nothing(&state.announced.1) {
+            // A restored node can have the generation of an earlier life, whose announcement the mesh then takes for its own.
+            true => view.all_orphaned_replicas().any(|(_, node)| node == view.me()),
+            false => announcement != state.announced,
+        };
+        if is_news {
             state.announced = announcement.clone();
             let (_, (served, others)) = announcement;
             self.mesh.announce_failovers(served, others);
