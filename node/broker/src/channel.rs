@@ -56,7 +56,7 @@ pub struct Channel {
     moves: Arc<AtomicU64>,
     /// Whether the channel gets what is published, and not only redeliveries.
     follows: bool,
-    /// Where its cursor was when this process created or recovered it.
+    /// A channel whose name has arrived late is given the earlier messages, up to this number.
     began: u64,
     /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
     ranked: AtomicBool,
@@ -131,7 +131,7 @@ impl Channel {
         Arc::new(Self { number, topic, name, shared, tail, moves, follows, began, ranked, state })
     }
 
-    /// The number of the first message that a channel got which this process has created.
+    /// Where its cursor was when this process created or recovered it.
     pub(crate) const fn began(&self) -> u64 {
         self.began
     }

@@ -3,7 +3,8 @@
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
 //! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] tells a node what
 //! cannot wait for gossip; [`local`] connects the machine to the broker, minding [`lateness`]; [`saved`] keeps names and
-//! peers on disk; [`original`] refuses a clone; [`tls`] and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
+//! peers on disk; [`original`] refuses a clone; [`tls`] and [`keys`] hold the cluster's secrets;
+//! [`bulk`] carries messages, mostly over a [`trunk`].
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.

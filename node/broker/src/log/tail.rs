@@ -428,8 +428,7 @@ impl Tail {
         self.last_messages(bytes / self.mean())
     }
 
-    /// The lowest number of the newest messages on disk, of which there is `room` for so many. Numbers have gaps, so this
-    /// is no subtraction.
+    /// The number at which the last `room` messages on disk begin. Numbers have gaps, so the runs have to be counted.
     pub(crate) fn last_messages(&self, mut room: u64) -> u64 {
         for run in self.runs.iter().rev() {
             let count = u64::from(run.span.count);
