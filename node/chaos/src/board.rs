@@ -33,6 +33,8 @@ pub(crate) struct Conditions {
     pub(crate) faults: BTreeMap<usize, Fault>,
     /// The addresses of the nodes that are running. They change with each start.
     pub(crate) running: BTreeMap<usize, Addresses>,
+    /// Where each node that has ever run listened for gossip last.
+    pub(crate) last_gossip: BTreeMap<usize, SocketAddr>,
     /// The nodes that the plan has yet to add.
     pub(crate) absent: BTreeSet<usize>,
     /// When a failing disk last gave each node an error.

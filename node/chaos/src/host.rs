@@ -76,10 +76,19 @@ impl Node {
         Ok(Self::new(self.board.clone_of(self.position), config, host, Arc::clone(&self.board)))
     }
 
-    /// Start the node, and have it join those that are running. Return false if a failing disk has prevented that.
+    /// The nodes that are running, or else those that are down. Without any seed, the node would begin a mesh of its own.
+    fn seeds(&self) -> Vec<SocketAddr> {
+        let now = self.board.now.lock();
+        if !now.running.is_empty() {
+            return now.running.values().map(|other| other.gossip).collect();
+        }
+        now.last_gossip.iter().filter(|(other, _)| **other != self.position).map(|(_, at)| *at).collect()
+    }
+
+    /// Start the node, and have it join the others. Return false if a failing disk has prevented that.
     pub(crate) async fn start(&mut self) -> Result<bool> {
         let (mut config, board, position) = (self.config.clone(), Arc::clone(&self.board), self.position);
-        config.mesh.join = board.now.lock().running.values().map(|other| other.gossip.into()).collect();
+        config.mesh.join = self.seeds().into_iter().map(Into::into).collect();
         let (terminate, terminating) = exit::channel();
         let ((ready_tx, ready), (ended_tx, ended)) = (oneshot::channel(), oneshot::channel());
         self.host.start(Box::new(move |env| {
@@ -99,7 +108,10 @@ impl Node {
         // Nobody is told of a clone.
         if position < self.board.plan.nodes.len() {
             let addresses = Addresses { http, gossip, since: Instant::now() };
-            self.board.change(|now| now.running.insert(position, addresses));
+            self.board.change(|now| {
+                now.running.insert(position, addresses);
+                now.last_gossip.insert(position, gossip);
+            });
         }
         Ok(true)
     }
