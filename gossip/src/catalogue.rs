@@ -196,13 +196,17 @@ impl Catalogue {
     /// only while a node holds them.
     pub fn create(&mut self, now: Now, name: &Name) {
         self.tick(now);
-        if name.is_ephemeral() {
-            return;
+        for name in lasting_with_topic(name) {
+            if self.made_at(&name).is_none() {
+                self.make(now, &name);
+            }
         }
-        if name.channel.is_some() {
-            self.make(now, &Name::topic(name.topic.clone()));
-        }
-        self.make(now, name);
+    }
+
+    /// The same, and a name that exists gets a new stamp. Its instances keep theirs: an earlier deletion still takes them.
+    pub(crate) fn create_again(&mut self, now: Now, name: &Name) {
+        self.tick(now);
+        lasting_with_topic(name).for_each(|name| self.make(now, &name));
     }
 
     /// Delete a name in the whole mesh on behalf of a user; a topic goes with its channels. The name may be one of which this
@@ -408,4 +412,10 @@ impl Catalogue {
         self.changed += 1;
         self.changed_names += 1;
     }
+}
+
+/// The names that making `name` makes, the topic first.
+fn lasting_with_topic(name: &Name) -> impl Iterator<Item = Name> {
+    let topic = name.channel.is_some().then(|| Name::topic(name.topic.clone()));
+    topic.into_iter().chain([name.clone()]).filter(|_| !name.is_ephemeral())
 }

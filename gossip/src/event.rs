@@ -173,6 +173,8 @@ pub enum Input<'a> {
     Deregister(NodeId),
     /// A user wants a topic or channel to exist, even if no node holds it.
     Create(Name),
+    /// The same with a new stamp even if the name exists, so that it outlives a deletion which this node has not heard of.
+    CreateAgain(Name),
     /// A user deletes a topic with its channels, or a channel, in the whole mesh.
     Delete(Name),
     /// A user wants something of a topic or channel on every node that has it.

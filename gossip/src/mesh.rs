@@ -208,6 +208,7 @@ impl Mesh {
             Input::Registered { id, name, held } => self.catalogue.registered(now, id, &name, held),
             Input::Deregister(id) => self.catalogue.deregister(id),
             Input::Create(name) => self.catalogue.create(now, &name),
+            Input::CreateAgain(name) => self.catalogue.create_again(now, &name),
             Input::Delete(name) => self.catalogue.delete(now, &name),
             Input::Order(name, order) => self.order(now, &name, order),
             Input::Policy { pattern, key, value, by } => {
@@ -267,10 +268,10 @@ impl Mesh {
         self.catalogue.was_written_off(node)
     }
 
-    /// Return when a name was last made, in milliseconds since 1970; 0 if nobody remembers.
+    /// Return when a name was last made, in milliseconds since 1970; `None` if it does not exist.
     #[must_use]
-    pub fn made_ms(&self, name: &Name) -> u64 {
-        self.catalogue.made_at(name).ms()
+    pub fn made_ms(&self, name: &Name) -> Option<u64> {
+        self.catalogue.made_at(name).map(|made| made.ms())
     }
 
     /// Return when a name, or its topic, was last deleted; 0 if nobody remembers.

@@ -69,6 +69,39 @@ fn a_channel_gets_what_a_node_accepted_before_it_heard_of_the_channel() {
 }
 
 #[test]
+fn every_channel_gets_what_a_new_node_accepted_before_it_reached_its_mesh() {
+    let seed = Node::start();
+    ["first", "second", "elsewhere"].into_iter().for_each(|channel| make_channel(&seed, channel));
+    seed.signal("STOP");
+    let mut node = Options::new().join(&seed).arg("--segment-size=64KiB").start();
+    let mut first = node.consumer("t", "first", 100);
+    let bodies = Vec::from_iter((0..100).map(|number| format!("{number:5000}")));
+    bodies.iter().for_each(|body| node.client().publish("t", body));
+    first.finish_messages(bodies.len());
+    // Each start writes a checkpoint, after which finished messages would be reclaimed.
+    node.restart();
+    node.restart();
+
+    finish_all(&mut node.consumer("t", "second", 100), bodies.iter().cloned().collect());
+    seed.signal("CONT");
+    finish_all(&mut seed.consumer("t", "elsewhere", 100), bodies.into_iter().collect());
+}
+
+#[test]
+fn a_channel_that_is_created_outlives_a_deletion_that_its_node_has_not_heard_of() {
+    let (mut mesh, _) = one_has_left();
+    mesh[1].http().post_ok("/channel/delete?topic=t&channel=c", "");
+    mesh[1].signal("STOP");
+    mesh[0].start_again();
+    make_channel(&mesh[0], "c");
+    make_channel(&mesh[0], "other");
+    mesh[0].client().publish("t", "after");
+    mesh[1].signal("CONT");
+    mesh[0].wait_for("t", "c", "depth", 1);
+    assert_eq!(texts(&mesh[0].consumer("t", "c", 5).finish_messages(1)), ["after"]);
+}
+
+#[test]
 fn a_first_channel_that_was_made_during_a_failover_keeps_the_backlog() {
     let mut mesh = copying(2, &Options::new());
     let bodies: Vec<String> = (0..50).map(|number| number.to_string()).collect();

@@ -112,13 +112,12 @@ impl Catalogue {
         self.unhide_lost(self.me);
     }
 
+    /// Mark a name as made now, whether or not it exists.
     pub(super) fn make(&mut self, now: Now, name: &Name) {
         let Some(handle) = self.intern(name) else { return };
-        if !self.names.mark(handle).is_live() {
-            let made = self.clock.next(now);
-            self.mark(now, handle, name, Mark { made, gone: Stamp::NEVER });
-            self.announce(handle, name);
-        }
+        let made = self.clock.next(now);
+        self.mark(now, handle, name, Mark { made, gone: Stamp::NEVER });
+        self.announce(handle, name);
         self.names.release(handle);
     }
 
@@ -204,9 +203,10 @@ impl Catalogue {
         topic.max(self.names.mark_of(name.topic.as_str(), channel).gone)
     }
 
-    /// When the name was last made.
-    pub(crate) fn made_at(&self, name: &Name) -> Stamp {
-        self.names.mark_of(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str)).made
+    /// When the name was last made, if it exists.
+    pub(crate) fn made_at(&self, name: &Name) -> Option<Stamp> {
+        let mark = self.names.mark_of(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
+        mark.is_live().then_some(mark.made)
     }
 
     fn is_doomed(&self, name: &Name) -> bool {

@@ -105,6 +105,7 @@ impl Broker {
             have_policies: Notify::new(),
             secret,
             holds_back: AtomicBool::new(false),
+            awaits_channels: AtomicBool::new(false),
             resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),
         });

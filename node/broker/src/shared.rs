@@ -52,6 +52,8 @@ pub(crate) struct Shared {
     pub(super) secret: [u8; 16],
     /// Whether deliveries wait until other nodes have told what consumers finished while this one was away.
     pub(super) holds_back: AtomicBool,
+    /// Whether topics keep finished messages for channels that this node has yet to hear of.
+    pub(super) awaits_channels: AtomicBool,
     /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other
     /// topics should be copied than before.
     pub(super) resyncs: Mutex<BTreeSet<Option<u64>>>,

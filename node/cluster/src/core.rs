@@ -63,6 +63,8 @@ pub(super) struct Core {
     pub(super) left: AtomicBool,
     /// Whether the mesh's names have arrived since the start: the view shows them, and the broker has their channels.
     pub(super) has_names: AtomicBool,
+    /// Whether the node has found, since it started, that there is nobody to join.
+    pub(super) has_nobody: AtomicBool,
     /// Counters of the gossip socket. A report adds the other figures.
     pub(super) traffic: Mutex<MeshReport>,
     start: Instant,
@@ -152,6 +154,7 @@ impl Core {
             silent: Mutex::default(),
             left: AtomicBool::new(false),
             has_names: AtomicBool::new(false),
+            has_nobody: AtomicBool::new(false),
             traffic: Mutex::default(),
             start,
         }
@@ -180,6 +183,12 @@ impl Core {
         let outcome = act(&mut self.state.lock().mesh, now);
         self.woken.notify_one();
         outcome
+    }
+
+    /// Whether the node has got its mesh's names since it started, or has nobody to ask for them.
+    pub(super) fn has_settled(&self) -> bool {
+        let stays_out = self.pool.is_none() || self.left.load(Relaxed);
+        self.has_names.load(Relaxed) || self.has_nobody.load(Relaxed) || stays_out
     }
 
     pub(super) fn pool(&self) -> std::io::Result<&Pool> {

@@ -68,6 +68,7 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
         if has_names {
             local.lateness.got_names(now);
         }
+        local.await_channels(&core);
         if leaving {
             break;
         }
@@ -78,7 +79,9 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
             shown = Shown { at, waits: false };
             core.shown_changes.raise(told);
             // Only now: a new topic takes its channels from the view.
-            core.has_names.store(has_names, Relaxed);
+            if core.has_names.swap(has_names, Relaxed) != has_names {
+                core.saves.ask();
+            }
         }
     }
     // No more views are shown, so no reader may wait for one.

@@ -11,14 +11,21 @@ use bruit_gossip::Now;
 const CATCHING_UP: Duration = Duration::from_secs(15);
 /// How long a node may have been out of reach before it was marked down, ms.
 const UNNOTICED_MS: u64 = 30_000;
+/// For how long a new node keeps its messages for channels that it does not know, ms. After that its seeds are probably
+/// wrong, and it has to behave like any node on its own.
+const NEW_FOR_MS: u64 = 60 * 60 * 1000;
+/// How long a member may have been cut off before it was restarted, ms.
+const CUT_OFF_MS: u64 = 60 * 60 * 1000;
 /// A deletion that is younger than this has come in time, unless a member has come since, ms.
 const PROMPT_MS: u64 = 1000;
 
 /// Since when this node may have missed news.
 #[derive(Debug, Default)]
 pub(super) struct Lateness {
-    /// When the node started, in milliseconds since 1970, if it has a mesh whose names it has yet to get.
+    /// Since when the node may lack names, in milliseconds since 1970, if it has a mesh whose names it has yet to get.
     waiting_since: Option<u64>,
+    /// The same, if it has never had them.
+    new_since: Option<u64>,
     /// Until when what arrives may be old, and since when it may have been missed.
     catching_up: Option<(Duration, u64)>,
     /// When a member last came.
@@ -26,15 +33,23 @@ pub(super) struct Lateness {
 }
 
 impl Lateness {
-    /// For a node that has just started, and `has_mesh` to join.
-    pub(super) fn new(now: Now, has_mesh: bool) -> Self {
-        Self { waiting_since: has_mesh.then_some(now.wall_ms), ..Self::default() }
+    /// For a node that has been looking for its mesh `since` some time, and has never had its names.
+    pub(super) fn of_new_node(since: u64) -> Self {
+        Self { waiting_since: Some(since), new_since: Some(since), ..Self::default() }
     }
 
-    /// Note that the mesh's names have arrived. The stragglers among them are late too.
+    /// For a member of a mesh that has just started again.
+    pub(super) fn of_member(now: Now) -> Self {
+        Self { waiting_since: Some(now.wall_ms.saturating_sub(CUT_OFF_MS)), ..Self::default() }
+    }
+
+    /// Note that the node has the mesh's names. The stragglers among them are late too.
     pub(super) fn got_names(&mut self, now: Now) {
         if let Some(since) = self.waiting_since.take() {
             self.catch_up(now, since);
+        }
+        if self.missed_since(now).is_none() {
+            self.new_since = None;
         }
     }
 
@@ -56,11 +71,26 @@ impl Lateness {
             .or(self.catching_up.filter(|(until, _)| now.elapsed < *until).map(|(_, since)| since))
     }
 
+    /// Since when a new node has been accepting messages that the mesh's channels may still have to get.
+    pub(super) fn new_since(&self, now: Now) -> Option<u64> {
+        let is_behind = self.missed_since(now).is_some();
+        self.new_since.filter(|since| is_behind && now.wall_ms < since.saturating_add(NEW_FOR_MS))
+    }
+
     /// Whether a deletion that was made at `deleted_ms` arrives late.
     pub(super) fn is_late(&self, now: Now, deleted_ms: u64) -> bool {
         self.missed_since(now).is_some()
             && deleted_ms < now.wall_ms.saturating_sub(PROMPT_MS).max(self.met_ms)
     }
+}
+
+/// Whether a name that was `made_ms`, and that a user asks for again, needs a new stamp. `away` says since when each absent
+/// member has been so.
+///
+/// An absent member may have deleted the name. But if it has never heard of the name, it would take the new stamp for its
+/// beginning, and give a channel too few of its messages.
+pub(super) fn needs_new_stamp(made_ms: u64, has_names: bool, away: impl Iterator<Item = u64>) -> bool {
+    !has_names || away.max().is_some_and(|since| made_ms + UNNOTICED_MS < since)
 }
 
 #[cfg(test)]
@@ -73,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_node_that_waits_for_its_mesh_has_missed_everything_since_its_start() {
-        let mut lateness = Lateness::new(at(0), true);
+        let mut lateness = Lateness::of_new_node(at(0).wall_ms);
         lateness.met(at(900), None);
         lateness.got_names(at(901));
         assert_eq!(lateness.missed_since(at(902)), Some(at(0).wall_ms));
@@ -81,8 +111,29 @@ mod tests {
     }
 
     #[test]
+    fn a_node_is_new_until_it_has_caught_up_or_an_hour_has_passed() {
+        let mut lateness = Lateness::of_new_node(at(0).wall_ms);
+        assert_eq!([3599, 3600].map(|time| lateness.new_since(at(time))), [Some(at(0).wall_ms), None]);
+        lateness.got_names(at(900));
+        assert_eq!(lateness.new_since(at(901)), Some(at(0).wall_ms));
+        lateness.got_names(at(960));
+        lateness.met(at(961), None);
+        assert_eq!(lateness.new_since(at(962)), None);
+        assert_eq!(Lateness::of_member(at(0)).new_since(at(1)), None);
+    }
+
+    #[test]
+    fn a_name_gets_a_new_stamp_only_if_somebody_who_knows_it_is_away() {
+        let needs = |has_names, away: &[u64]| {
+            needs_new_stamp(at(100).wall_ms, has_names, away.iter().map(|time| at(*time).wall_ms))
+        };
+        assert!(needs(false, &[]) && needs(true, &[200]));
+        assert!(!needs(true, &[]) && !needs(true, &[50]) && !needs(true, &[110]));
+    }
+
+    #[test]
     fn another_mesh_has_missed_nothing_but_its_deletions_are_old() {
-        let mut lateness = Lateness::new(at(0), false);
+        let mut lateness = Lateness::default();
         assert!(!lateness.is_late(at(900), at(5).wall_ms), "in touch, an old stamp is a wrong clock");
         lateness.met(at(900), None);
         assert_eq!(lateness.missed_since(at(901)), Some(at(900).wall_ms));
@@ -92,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_partition_began_before_it_was_noticed() {
-        let mut lateness = Lateness::new(at(0), false);
+        let mut lateness = Lateness::default();
         lateness.met(at(900), Some(at(100).wall_ms));
         lateness.met(at(901), None);
         assert_eq!(lateness.missed_since(at(902)), Some(at(70).wall_ms));

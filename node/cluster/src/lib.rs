@@ -42,7 +42,8 @@ use bruit_broker::Broker;
 use bruit_config::{Config, Role, Sockets};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{
-    About, Identity, Input, Keyring, Mesh, Name, NodeId, Order, Peer, Removal, Sealer, Setup, Storage, View,
+    About, Identity, Input, Keyring, MemberState, Mesh, Name, NodeId, Order, Peer, Removal, Sealer, Setup,
+    Storage, View,
 };
 use bruit_layers::certificates::TlsError;
 use bruit_wire::{Endpoint, TopicName, peer::Purpose};
@@ -204,7 +205,8 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         gossip: bound.as_ref().map_or(nowhere, |bound| bound.gossip_address),
         mesh_port: bound.as_ref().map_or(0, |bound| bound.mesh_address.port()),
     };
-    let remembered = Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
+    let mut remembered =
+        Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
     if let Some((bound, address)) = bound.as_ref().zip(remembered.own.filter(|own| *own != peer.gossip)) {
         let (cluster, socket) = (config.mesh.cluster_name.clone(), Datagrams::new(Arc::clone(&bound.gossip)));
         let search =
@@ -212,6 +214,9 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         if env.background.run(search.finds_original(socket)).await.unwrap_or(false) {
             return Err(MeshError::Clone { node: me, address, dir: dir.clone() });
         }
+    }
+    if bound.is_some() && (config.mesh.has_seeds() || !remembered.awaited.is_empty()) {
+        remembered.begin_to_look(env, dir).await;
     }
     let about = about(&opening, peer);
     let broadcast_addresses = about.broadcast_addresses.clone();
@@ -274,7 +279,13 @@ fn spawn(
     let MeshHandle { core, seeds, .. } = handle;
     let has_mesh =
         core.config.has_seeds() || !(remembered.members.is_empty() && remembered.awaited.is_empty());
-    let mut local = Local::new(Lateness::new(core.now(), has_mesh));
+    let lateness = match remembered.new_since {
+        _ if !has_mesh => Lateness::default(),
+        Some(since) => Lateness::of_new_node(since),
+        None => Lateness::of_member(core.now()),
+    };
+    let mut local = Local::new(lateness);
+    local.await_channels(core);
     local.recovered(core);
     // A crash may have come between a topic and the channels with which it begins: they are created before anybody
     // publishes.
@@ -528,7 +539,20 @@ impl MeshHandle {
 
     /// Make a name known in the mesh, even if no node holds it.
     pub async fn create(&self, name: Name) {
-        self.change(Input::Create(name)).await;
+        self.change(Input::Create(name.clone())).await;
+        self.confirm(name).await;
+    }
+
+    /// Record that a user has asked for a name that may exist already. A node that is out of touch may have missed its
+    /// deletion, and the later request has to win.
+    pub async fn confirm(&self, name: Name) {
+        let Some(made_ms) = self.core.state.lock().mesh.made_ms(&name) else { return };
+        let view = self.view();
+        let away =
+            view.members().iter().filter(|it| it.state != MemberState::Alive && it.peer.id != self.core.id());
+        if lateness::needs_new_stamp(made_ms, self.has_settled(), away.map(|member| member.since_ms)) {
+            self.change(Input::CreateAgain(name)).await;
+        }
     }
 
     /// Hide a producer of a topic from lookups for a while. Return once the producer knows too, or cannot be told

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use bruit_broker::{Broker, ChangedNames, Topic};
@@ -16,7 +16,7 @@ pub(super) struct Local {
     told: BTreeMap<TopicName, Held>,
     pub(super) lateness: Lateness,
     /// Channels that the mesh wants created, each with when it was made there.
-    wanted: Vec<(u64, TopicName, ChannelName)>,
+    wanted: Vec<(Option<u64>, TopicName, ChannelName)>,
 }
 
 /// The numbers of a topic and of its channels.
@@ -81,6 +81,8 @@ impl Local {
     /// Report what has changed in these topics.
     pub(super) fn changed(&mut self, core: &Core, changed: ChangedNames) {
         for (name, channels) in changed {
+            // Before they are reported: the mesh would then know each of them.
+            channels.iter().for_each(|channel| self.backdate_if_new(core, &name, channel));
             match core.broker.topic(name.as_str()).zip(self.told.get_mut(&name)) {
                 Some((topic, told)) if (topic.number(), topic.renewals()) == (told.number, told.renewals) => {
                     channels.iter().for_each(|channel| told.compare_channel(core, &topic, channel));
@@ -118,21 +120,42 @@ impl Local {
     pub(super) fn create_channels(&mut self, core: &Core) {
         let mut wanted = std::mem::take(&mut self.wanted);
         wanted.sort();
-        for (made_ms, topic, name) in wanted {
+        for (_, topic, name) in wanted {
             // Gossip never creates a topic.
-            let topic = core.broker.topic(topic.as_str());
-            let Some(topic) = topic.filter(|topic| topic.channel(name.as_str()).is_none()) else { continue };
-            match (topic.channel_or_create(&name), self.lateness.missed_since(core.now())) {
-                (Err(refused), _) => {
-                    tracing::warn!("cannot make channel {name} of topic {}: {refused}", topic.name())
-                }
-                (Ok(channel), Some(since)) => {
-                    let backdate = async move { topic.backdate(&channel, since.max(made_ms)).await };
-                    core.env.background.spawn(Box::pin(backdate));
-                }
-                (Ok(_), None) => {}
+            let Some(topic) = core.broker.topic(topic.as_str()) else { continue };
+            if let Err(refused) = topic.channel_or_create(&name) {
+                tracing::warn!("cannot make channel {name} of topic {}: {refused}", topic.name());
             }
         }
+    }
+
+    /// If a channel has just come to this node, and existed elsewhere before, give it the messages that it has missed.
+    fn backdate_if_new(&self, core: &Core, topic: &TopicName, name: &ChannelName) {
+        let now = core.now();
+        let Some(missed_since) = self.lateness.missed_since(now).filter(|_| !name.is_ephemeral()) else {
+            return;
+        };
+        let Some(topic) = core.broker.topic(topic.as_str()) else { return };
+        let Some(channel) = topic.channel(name.as_str()) else { return };
+        let told = self.told.get(topic.name());
+        if told.is_some_and(|told| told.channels.contains(&(name.clone(), channel.number()))) {
+            return;
+        }
+
+        let made_ms = core.state.lock().mesh.made_ms(&Name::channel(topic.name().clone(), name.clone()));
+        let since = match made_ms {
+            Some(made_ms) => made_ms.max(missed_since),
+            // A consumer has made it here. A new node cannot tell whether the mesh has it too, so it assumes that.
+            None if !core.has_settled() && self.lateness.new_since(now).is_some() => missed_since,
+            None => return,
+        };
+        core.env.background.spawn(Box::pin(async move { topic.backdate(&channel, since).await }));
+    }
+
+    /// Have the broker keep finished messages for as long as this node is new to its mesh.
+    pub(super) fn await_channels(&self, core: &Core) {
+        let has_mesh = core.has_names.load(Relaxed) || !core.has_settled();
+        core.broker.await_channels(has_mesh && self.lateness.new_since(core.now()).is_some());
     }
 
     /// Delete a topic. If the news comes late, what was published since stays.

@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
+    path::Path,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use bruit_env::exit::Exiting;
+use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Identity, MemberState, saved_notes};
 use bruit_wire::Endpoint;
 use tokio::{
@@ -24,7 +25,8 @@ use super::{
 pub(super) const CATALOGUE: &str = "catalogue";
 /// Policies and orders once more: the first release leaves them out when it saves the names.
 pub(super) const NOTES: &str = "notes";
-/// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160` and `self 10.0.0.1:4160`.
+/// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`,
+/// `self 10.0.0.1:4160` and `new 1800000000000`.
 pub(super) const PEERS: &str = "peers";
 /// Maximum size of a saved catalogue, in bytes.
 pub(super) const CATALOGUE_MAX: usize = 256 * 1024 * 1024;
@@ -61,6 +63,8 @@ pub(super) struct Peers {
     pub(super) awaited: BTreeSet<Endpoint>,
     /// Where this node itself was.
     pub(super) own: Option<SocketAddr>,
+    /// When the node first looked for its mesh, in milliseconds since 1970, if it has never had the mesh's names.
+    pub(super) new_since: Option<u64>,
 }
 
 /// Save changes until `exit`, then once more. `peers` are on disk.
@@ -147,6 +151,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
         members: alive.map(|member| member.peer.gossip).take(REMEMBERED).collect(),
         awaited: seeds.awaited(),
         own: None,
+        new_since: saved.new_since.filter(|_| !core.has_names.load(Relaxed)),
     };
     if peers.members.is_empty() {
         // The remembered addresses may still be right.
@@ -165,10 +170,23 @@ async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
 }
 
 impl Peers {
+    /// Note that a node which knows no member looks for its mesh from now on. That has to be on disk before the first `OK`.
+    pub(super) async fn begin_to_look(&mut self, env: &Env, dir: &Path) {
+        if !self.members.is_empty() || self.new_since.is_some() {
+            return;
+        }
+        self.new_since = Some(env.wall_ms());
+        if let Err(error) = env.disk.replace_small(dir, PEERS, self.text().as_bytes()).await {
+            tracing::warn!("cannot note in {} that this node is new: {error}", dir.display());
+        }
+    }
+
     fn text(&self) -> String {
         let members = self.members.iter().map(|address| format!("{address}\n"));
         let own = self.own.iter().map(|address| format!("self {address}\n"));
-        members.chain(own).chain(self.awaited.iter().map(|name| format!("join {name}\n"))).collect()
+        let new = self.new_since.iter().map(|since| format!("new {since}\n"));
+        let awaited = self.awaited.iter().map(|name| format!("join {name}\n"));
+        members.chain(own).chain(new).chain(awaited).collect()
     }
 
     /// Read what an earlier start remembered. Skip what follows in a line, and lines that say something else: a newer version
@@ -182,6 +200,7 @@ impl Peers {
                     peers.awaited.extend(words.next().and_then(|name| Endpoint::parse(name, None).ok()));
                 }
                 Some("self") => peers.own = words.next().and_then(|address| address.parse().ok()),
+                Some("new") => peers.new_since = words.next().and_then(|since| since.parse().ok()),
                 address => {
                     peers.members.extend(address.and_then(|address| address.parse::<SocketAddr>().ok()))
                 }
@@ -198,9 +217,9 @@ mod tests {
     #[test]
     fn lines_are_read_as_far_as_they_are_known() {
         let text =
-            b"127.0.0.1:1\nnonsense\n\xff\n[::1]:2 zone=b\njoin\njoin :\njoin a.b:4 soon\njoin [::1]:3\n";
+            b"127.0.0.1:1\nnonsense\n\xff\n[::1]:2 zone=b\njoin\njoin :\njoin a.b:4 soon\njoin [::1]:3\nnew 7\n";
         let peers = Peers::parse(text);
-        assert_eq!(peers.text(), "127.0.0.1:1\n[::1]:2\njoin [::1]:3\njoin a.b:4\n");
+        assert_eq!(peers.text(), "127.0.0.1:1\n[::1]:2\nnew 7\njoin [::1]:3\njoin a.b:4\n");
         assert_eq!(Peers::parse(peers.text().as_bytes()), peers);
     }
 

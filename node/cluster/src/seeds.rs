@@ -3,10 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -49,8 +46,6 @@ pub(super) struct Seeds {
     /// What each source listed last, by its position. A source that has never been read is absent.
     listed: Mutex<BTreeMap<usize, Vec<Endpoint>>>,
     woken: Notify,
-    /// Whether the node has found, since it started, that there is nobody to join.
-    has_nobody: AtomicBool,
 }
 
 /// What came of the last attempt to join a node.
@@ -133,8 +128,7 @@ impl Seeds {
 impl MeshHandle {
     /// Whether the node has joined the mesh and got its names since it started, or has nobody to join.
     pub fn has_settled(&self) -> bool {
-        let stays_out = self.core.pool.is_none() || self.core.left.load(Relaxed);
-        self.core.has_names.load(Relaxed) || self.seeds.has_nobody.load(Relaxed) || stays_out
+        self.core.has_settled()
     }
 
     /// Whether no other node is known to be alive.
@@ -245,7 +239,9 @@ async fn join_missing(
     }
     let alone = is_alone(core);
     let hopes = has_missing || !silent.is_empty() || !remembered.is_empty();
-    seeds.has_nobody.fetch_or(alone && !hopes, Relaxed);
+    if alone && !hopes && !core.has_nobody.swap(true, Relaxed) {
+        core.woken.notify_one();
+    }
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
     if alone && !silent.is_empty() && !first && due {
         *named = Some(Instant::now());

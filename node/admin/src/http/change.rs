@@ -47,8 +47,10 @@ pub struct Affected {
 
 /// `POST /topic/create?topic=`
 pub(super) async fn create_topic(call: Call) -> Answer {
-    call.state.broker.topic_or_create(&topic_name(&call.query)?)?;
+    let topic = topic_name(&call.query)?;
+    call.state.broker.topic_or_create(&topic)?;
     call.state.commit().await?;
+    call.state.mesh.confirm(Name::topic(topic)).await;
     Ok(created(&call))
 }
 
@@ -57,9 +59,10 @@ pub(super) async fn create_topic(call: Call) -> Answer {
 pub(super) async fn create_channel(call: Call) -> Answer {
     let (state, (topic, channel)) = (&call.state, names::topic_and_channel(&call.query)?);
     match state.broker.topic(topic.as_str()) {
-        Some(topic) => {
-            topic.channel_or_create(&channel)?;
+        Some(held) => {
+            held.channel_or_create(&channel)?;
             state.commit().await?;
+            state.mesh.confirm(Name::channel(topic, channel)).await;
         }
         None if state.mesh.view().knows(topic.as_str()) => {
             state.mesh.create(Name::channel(topic, channel)).await

@@ -66,10 +66,13 @@ async fn next_pass(broker: &Arc<Broker>) {
 /// What a topic's channels need, and what its policy keeps.
 pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let mut retention = topic.retention();
-    if let Some(keep) = broker.shared().policies().keep(topic.name().as_str()) {
-        let from = topic.kept_from(keep).await;
-        retention.kept = Some((from, broker.history_from.load(Ordering::Relaxed)));
-    }
+    let is_awaited = broker.shared().awaits_channels.load(Ordering::Relaxed) && !topic.key().is_replica();
+    let from = match broker.shared().policies().keep(topic.name().as_str()) {
+        _ if is_awaited => Some(0),
+        Some(keep) => Some(topic.kept_from(keep).await),
+        None => None,
+    };
+    retention.kept = from.map(|from| (from, broker.history_from.load(Ordering::Relaxed)));
     retention
 }
 
@@ -128,6 +131,12 @@ async fn reclaim_replica(
 }
 
 impl Broker {
+    /// Keep finished messages for channels that this node has yet to hear of, or stop that. Like history, they give way
+    /// before the disk is full.
+    pub fn await_channels(&self, awaits: bool) {
+        self.shared().awaits_channels.store(awaits, Ordering::Relaxed);
+    }
+
     /// Bytes left for other nodes' history. They run out before this node declines replicas, gives up its own history or
     /// refuses publishes.
     pub async fn room_for_history(&self) -> u64 {

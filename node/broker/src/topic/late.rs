@@ -72,7 +72,8 @@ impl Topic {
     /// that.
     pub async fn backdate(&self, channel: &Arc<Channel>, since_ms: u64) {
         let began = channel.began();
-        if !channel.follows() || !self.is_journalled() {
+        let has_earlier = self.with_tail(|tail| tail.run_from(0).is_some_and(|run| run.span.first < began));
+        if !has_earlier || !channel.follows() || !self.is_journalled() {
             return;
         }
         let first = self.came_before(0, since_ms).await;
@@ -83,8 +84,16 @@ impl Topic {
             tail.redeliveries += 1;
             tail.runs().filter(|run| first < run.span.end() && run.span.first < began).copied().collect()
         });
+        // Messages that were fetched from a replica meanwhile have reached the channel already.
+        let mut missed = RangeSet::from_iter([(first, began)]);
+        channel
+            .cursor_and_held()
+            .1
+            .iter()
+            .for_each(|held| missed.remove(held.first, held.first + held.count));
         for run in runs {
-            for span in Span::over(run.span.first.max(first), run.span.end().min(began)) {
+            let parts = missed.within(run.span.first, run.span.end());
+            for span in parts.flat_map(|(first, end)| Span::over(first, end)) {
                 channel.restore(&Run { span, ..run }, Some(&RangeSet::default()), false);
             }
         }
