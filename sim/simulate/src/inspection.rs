@@ -103,6 +103,11 @@ impl Disks for Inspection {
         }
     }
 
+    fn numbers_of(&self, body: u64) -> String {
+        Vec::from_iter(self.numbers(body).iter().map(|it| format!("{:016x}/{}", it.owner, it.sequence)))
+            .join(", ")
+    }
+
     fn has_just_written(&mut self, node: usize, body: u64) -> bool {
         let node = &mut self.nodes[node];
         // The commit may have filled its segment.

@@ -38,6 +38,11 @@ pub trait Disks {
     /// What the node's disk says of a message in a channel, whether or not it has the message.
     fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> Standing;
 
+    /// The owners and sequence numbers under which a message was ever stored, for a trace.
+    fn numbers_of(&self, _body: u64) -> String {
+        String::new()
+    }
+
     /// Whether a message is among the latest that the node has written. This reads little, and reads it anew.
     fn has_just_written(&mut self, node: usize, body: u64) -> bool;
 }
@@ -77,9 +82,9 @@ struct Open {
 #[derive(Default)]
 pub(crate) struct DiskAudit {
     open: BTreeMap<u64, Open>,
-    /// The channels that have delivered a message before its `OK`, and whether each has finished it. A node that was
+    /// The channels that have delivered a message before its `OK`, and how often each has finished it. A node that was
     /// stalled may give that `OK` after another one has taken the publisher's retry.
-    early: BTreeMap<u64, BTreeMap<String, bool>>,
+    early: BTreeMap<u64, BTreeMap<String, u64>>,
     /// When each channel last delivered a message that had been waiting for long.
     catching_up: BTreeMap<String, u64>,
 }
@@ -110,9 +115,10 @@ impl DiskAudit {
                 check_acknowledgement(schedule, disks, &topic, index, violations);
             }
             News::Delivered(queue, body) => {
+                tracing::debug!("audit: {queue} delivers {body:x}");
                 let Some(message) = self.open.get_mut(&body).filter(|it| it.queues.contains_key(&queue))
                 else {
-                    self.early.entry(body).or_default().entry(queue).or_insert(false);
+                    self.early.entry(body).or_default().entry(queue).or_insert(0);
                     return;
                 };
                 message.queues.insert(queue.clone(), true);
@@ -121,9 +127,10 @@ impl DiskAudit {
                 }
             }
             News::Finished(queue, body) => {
+                tracing::debug!("audit: {queue} finishes {body:x}");
                 let queue = queue.strip_suffix(".dead").unwrap_or(&queue);
                 if self.open.get_mut(&body).and_then(|message| message.queues.remove(queue)).is_none() {
-                    self.early.entry(body).or_default().insert(queue.to_owned(), true);
+                    *self.early.entry(body).or_default().entry(queue.to_owned()).or_insert(0) += 1;
                 }
             }
         }
@@ -139,9 +146,24 @@ impl DiskAudit {
         };
         let audited = Vec::from_iter(plan.channels.iter().filter(is_audited));
         for &body in &publish.bodies {
-            let early = self.early.remove(&body).unwrap_or_default();
-            let queues = audited.iter().filter(|queue| early.get(**queue) != Some(&true));
-            let queues = queues.map(|queue| ((*queue).clone(), early.contains_key(*queue))).collect();
+            let mut early = self.early.remove(&body).unwrap_or_default();
+            let mut queues = BTreeMap::new();
+            for queue in &audited {
+                // Each FIN settles one `OK`.
+                match early.get_mut(*queue) {
+                    Some(fins) if *fins > 0 => *fins -= 1,
+                    delivered => drop(queues.insert((*queue).clone(), delivered.is_some())),
+                }
+            }
+            if early.values().any(|fins| *fins > 0) {
+                self.early.insert(body, early);
+            }
+
+            tracing::debug!(
+                "audit: {} acknowledges {body:x}, sent at {} ms",
+                publish.party.node,
+                publish.sent
+            );
             let message = Open {
                 topic: topic.to_owned(),
                 owner: publish.party.node.clone(),
@@ -177,6 +199,7 @@ impl DiskAudit {
             for (check, patience, text) in wrongs {
                 let since =
                     *wrong_since.entry(check).or_insert(*message.wrong_since.get(&check).unwrap_or(&now));
+                tracing::debug!("audit: {body:x} {text}; it is stored as {}", disks.numbers_of(body));
                 if now - since < patience {
                     continue;
                 }

@@ -110,4 +110,5 @@ fn a_body_that_is_acknowledged_twice_has_to_be_finished_twice_in_any_order() {
     let nowhere = || Fixed([Copy::Absent; 3], OPEN);
     assert_eq!(audit(ROUGH, nowhere(), 0, first().chain(fins()).collect()), []);
     assert_eq!(audit(ROUGH, nowhere(), 0, first().collect()), [Check::Stored]);
+    assert_eq!(audit(ROUGH, nowhere(), 0, fins().into_iter().chain(first()).collect()), []);
 }
