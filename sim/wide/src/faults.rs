@@ -38,7 +38,7 @@ const DISORDERLY: [Draw; 15] = [
     |it| it.destroy(),
     |it| it.restore(),
     |it| it.damage(),
-    |it| it.suffer("clone"),
+    |it| it.clone_node(),
     |it| it.partition(),
     |it| it.partition(),
     |it| it.suffer("stall"),
@@ -47,6 +47,16 @@ const DISORDERLY: [Draw; 15] = [
     |it| it.slow(),
     |it| it.clock(),
     |it| it.disturb_consumers(),
+];
+
+/// What a mesh survives while one of its nodes runs an older release.
+const MIXED: [Draw; 6] = [
+    |it| it.stop("restart"),
+    |it| it.stop("kill"),
+    |it| it.suffer("stall"),
+    |it| it.stop_consumers(),
+    |it| it.disturb_consumers(),
+    |it| it.operate("replay"),
 ];
 
 /// The faults so far. Times are in milliseconds.
@@ -69,9 +79,9 @@ impl Targets {
 }
 
 /// The lines of a plan that is `length` milliseconds long.
-pub(crate) fn draw(targets: &Targets, length: u64, mut dice: Dice) -> Vec<String> {
+pub(crate) fn draw(targets: &Targets, length: u64, is_mixed: bool, mut dice: Dice) -> Vec<String> {
     let is_calm = dice.chance(200);
-    let mut kinds: Vec<Draw> = Vec::new();
+    let mut kinds: Vec<Draw> = if is_mixed { MIXED.to_vec() } else { Vec::new() };
     while kinds.len() < 2 {
         kinds.extend(ORDERLY.into_iter().filter(|_| dice.chance(if is_calm { 500 } else { 300 })));
         kinds.extend(DISORDERLY.into_iter().filter(|_| !is_calm && dice.chance(250)));
@@ -175,6 +185,13 @@ impl Schedule<'_> {
     fn damage(&mut self) {
         let node = self.node();
         self.line(format!("damage {node} when safe"));
+    }
+
+    /// A copy that starts while its original cannot answer *is* the node, on another host. The end of the fault would then
+    /// destroy a member's disk without asking the mesh.
+    fn clone_node(&mut self) {
+        let (node, lasts) = (self.node(), self.duration());
+        self.line(format!("clone {node} for {lasts}ms when safe"));
     }
 
     fn suffer(&mut self, verb: &str) {

@@ -18,7 +18,7 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bruit_sweep::Seeds;
 use clap::Parser;
 
@@ -42,6 +42,9 @@ struct Cli {
     /// Print the seed's plan for these hosts, and do not run it.
     #[arg(long, value_name = "HOSTS", conflicts_with_all = ["seeds", "file", "out"])]
     print: Option<Hosts>,
+    /// With `--print real`: have one node run this binary of an older release.
+    #[arg(long, value_name = "BINARY", requires = "print")]
+    older: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -60,7 +63,9 @@ fn main() -> ExitCode {
 fn run(cli: &Cli) -> Result<bool> {
     let seed = cli.seeds.first();
     if let Some(hosts) = cli.print {
-        write!(io::stdout(), "{}", mesh::draw(seed.unwrap_or(1), hosts))?;
+        ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
+        let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
+        write!(io::stdout(), "{}", mesh::draw(seed.unwrap_or(1), hosts, older.as_deref()))?;
         return Ok(true);
     }
     if let Some(count) = cli.seeds.count() {

@@ -1,5 +1,7 @@
 //! Draws the nodes, settings, topics and clients of a plan.
 
+use std::path::Path;
+
 use anyhow::Result;
 use bruit_chaos::{Mode, Plan};
 use bruit_machine::dice::Dice;
@@ -15,10 +17,15 @@ pub(crate) enum Hosts {
     Real,
 }
 
+/// The node that runs an older release, in plans that have one.
+const OLDER: &str = "n1";
+
 /// The text of a plan while it is being drawn. Each line is a dotted key, so their order does not matter.
 struct Draft {
     dice: Dice,
     hosts: Hosts,
+    /// Whether one node runs an older release. The plan then leaves out what released versions are known to get wrong.
+    is_mixed: bool,
     lines: Vec<String>,
     targets: Targets,
 }
@@ -26,13 +33,17 @@ struct Draft {
 /// The plan of a seed, for the simulation.
 pub(crate) fn plan(seed: u64) -> Result<Plan> {
     let name = format!("wide-{seed}.toml");
-    Ok(Plan::parse(&draw(seed, Hosts::Simulated), name.as_ref(), Mode::Simulation)?)
+    Ok(Plan::parse(&draw(seed, Hosts::Simulated, None), name.as_ref(), Mode::Simulation)?)
 }
 
-/// The text of a seed's plan.
-pub(crate) fn draw(seed: u64, hosts: Hosts) -> String {
-    let dice = Dice::new(seed);
-    let mut draft = Draft { dice: dice.fork(1), hosts, lines: Vec::new(), targets: Targets::default() };
+/// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
+pub(crate) fn draw(seed: u64, hosts: Hosts, older: Option<&Path>) -> String {
+    let (dice, is_mixed) = (Dice::new(seed), older.is_some());
+    let mut draft =
+        Draft { dice: dice.fork(1), hosts, is_mixed, lines: Vec::new(), targets: Targets::default() };
+    if let Some(binary) = older {
+        draft.set(&format!("hosts.{OLDER}.binary"), binary);
+    }
     // Short runs are cheap, and long ones outlast the nodes' slowest timers.
     let length_s = if hosts == Hosts::Real { 150 } else { draft.one_of([150, 150, 150, 300, 300, 900]) };
     draft.nodes();
@@ -41,11 +52,12 @@ pub(crate) fn draw(seed: u64, hosts: Hosts) -> String {
         draft.topic(topic);
     }
 
-    let faults = faults::draw(&draft.targets, length_s * 1000, dice.fork(2));
+    let faults = faults::draw(&draft.targets, length_s * 1000, is_mixed, dice.fork(2));
     let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = draft.lines.join("\n");
+    let audit = !is_mixed;
     format!(
-        "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"3m\"\naudit = true\n{rest}\n"
+        "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"3m\"\naudit = {audit}\n{rest}\n"
     )
 }
 
@@ -119,7 +131,8 @@ impl Draft {
         }
 
         self.producer(topic, "web", ["1/s", "3/s", "8/s"]);
-        if self.dice.chance(500) {
+        // Released versions can lose deferred messages of a channel that has dead letters.
+        if self.dice.chance(500) && !self.is_mixed {
             let key = self.producer(topic, "later", ["20/m", "1/s"]);
             self.choose(&format!("{key}.defer"), ["2s", "20s", "90s"]);
         }
@@ -169,7 +182,17 @@ mod tests {
         for seed in 0..300 {
             assert_eq!(plan(seed).unwrap().disk_scale(), 1, "seed {seed}");
             let real = Mode::Real { nodes: 3, has_program: false };
-            Plan::parse(&draw(seed, Hosts::Real), "plan".as_ref(), real).unwrap();
+            Plan::parse(&draw(seed, Hosts::Real, None), "plan".as_ref(), real).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_plan_with_an_older_release_is_valid_and_takes_no_disk() {
+        let binary = std::env::current_exe().unwrap();
+        for seed in 0..100 {
+            let text = draw(seed, Hosts::Real, Some(&binary));
+            Plan::parse(&text, "plan".as_ref(), Mode::Real { nodes: 3, has_program: false }).unwrap();
+            assert!(text.contains("hosts.n1.binary") && !text.contains("when safe"), "{text}");
         }
     }
 
@@ -177,7 +200,8 @@ mod tests {
     fn features_meet_on_one_topic() {
         let features =
             ["orders-later.defer", "max-attempts", "orders.keep", "'.order", "hold_copies", "\"accept\""];
-        let has_all = |seed| features.iter().all(|feature| draw(seed, Hosts::Simulated).contains(feature));
+        let has_all =
+            |seed| features.iter().all(|feature| draw(seed, Hosts::Simulated, None).contains(feature));
         assert!((0..300).any(has_all));
     }
 }
