@@ -26,7 +26,7 @@ use crate::{
         tail::{DeferredRecord, Tail},
     },
     queue::{
-        Output, Queue, RequeueError,
+        Moment, Output, Queue, RequeueError,
         delivery::{Stop, Taken, Want},
         in_order,
         window::NotYours,
@@ -292,7 +292,7 @@ impl Channel {
         let in_failover =
             state.queue.since().at(sequence).is_some_and(|due| QueuedAt::decode(due).in_failover);
         let wall = QueuedAt::after(wall.saturating_add(delay), in_failover).encode().saturating_sub(delay);
-        state.queue.requeue((now, wall), sequence, client.id, delay, &self.tail.lock())?;
+        state.queue.requeue(Moment { node: now, wall }, sequence, client.id, delay, &self.tail.lock())?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
         self.dispatch_pending(&mut state);
@@ -326,7 +326,7 @@ impl Channel {
         how: GiveBack,
     ) -> Result<(), NotYours> {
         let mut state = self.change();
-        state.queue.take_back(sequence, client.id, how, &self.tail.lock())?;
+        state.queue.return_unanswered(sequence, client.id, how, &self.tail.lock())?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.dispatch_pending(&mut state);
         state.waiters.wake_next();

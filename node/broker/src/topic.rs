@@ -229,7 +229,7 @@ impl Topic {
     fn deferred(&self) -> usize {
         let core = self.core.lock();
         let most = core.channels.values().map(|channel| channel.set_aside()).max();
-        most.unwrap_or_default() + self.tail.lock().unseen().1 as usize
+        most.unwrap_or_default() + self.tail.lock().hidden().deferred as usize
     }
 
     /// The channel `name`, if it exists.
@@ -334,7 +334,7 @@ impl Topic {
     pub(super) fn empty_below(self: &Arc<Self>, end: u64) -> Ticket {
         let mut core = self.core.lock();
         let mut tail = self.tail.lock();
-        let (from, to) = tail.drop_backlog_below(end);
+        let Range { start: from, end: to } = tail.drop_hidden_below(end);
         drop(tail);
         self.change(&mut core, None, Op::TopicEmptied { from, to })
     }

@@ -1,6 +1,6 @@
 //! Sequence numbers stored as ranges: those a channel has finished, and those it holds.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +76,11 @@ impl<V: Copy + PartialEq> RangeMap<V> {
     /// The ranges in order, each as its first number and the number after its last.
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.ranges.iter().map(|(&first, &(end, _))| (first, end))
+    }
+
+    /// The ranges in order.
+    pub fn ranges(&self) -> impl Iterator<Item = Range<u64>> + '_ {
+        self.iter().map(|(first, end)| first..end)
     }
 
     /// The number after the highest one, or 0 if there is none.
@@ -160,6 +165,18 @@ impl RangeSet {
 
     pub fn contains(&self, number: u64) -> bool {
         self.at(number).is_some()
+    }
+}
+
+impl Extend<Range<u64>> for RangeSet {
+    fn extend<I: IntoIterator<Item = Range<u64>>>(&mut self, ranges: I) {
+        ranges.into_iter().for_each(|range| self.insert(range.start, range.end));
+    }
+}
+
+impl FromIterator<Range<u64>> for RangeSet {
+    fn from_iter<I: IntoIterator<Item = Range<u64>>>(ranges: I) -> Self {
+        ranges.into_iter().map(|range| (range.start, range.end)).collect()
     }
 }
 

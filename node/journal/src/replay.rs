@@ -1,32 +1,45 @@
-//! Rebuild the journal's state from a checkpoint and the records after it. Pure.
+//! Rebuilds the journal's state from a checkpoint and the records after it. Pure. (This is not the command `bruit replay`,
+//! whose messages are called *redeliveries* here.)
 //!
-//! Replay may meet a record twice, or one whose effect the checkpoint already contains, so every step is
-//! idempotent. Finished wins over held, and a change to a topic or channel is applied once, by its number. What was
-//! redelivered is unfinished again, until a later record finishes it: for each message the last record counts.
+//! A start does it once for the node's own topics. For the copies of other nodes' topics it never ends: their records are
+//! applied as they arrive, and the state is turned into a topic only at a failover.
+//!
+//! A record may come twice, or after a checkpoint that already contains its effect. So every step is idempotent:
+//!
+//! - **Messages** have their numbers, and a second record only says where they lie now.
+//! - **Changes** to a topic or channel are numbered, and each is applied once.
+//! - **Finished** wins over requeued, in any order. Only a redelivery makes a message unfinished again.
+//!
+//! This file routes records to their [`topic`] and [`channel`].
+
+mod channel;
+#[cfg(test)]
+mod tests;
+mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_wire::{TopicKey, nsq::MESSAGE_OVERHEAD};
-use serde::{Deserialize, Serialize};
 
+pub(crate) use self::{channel::ChannelReplay, topic::TopicReplay};
 use super::{
-    checkpoint::{ChannelState, Checkpoint, HeldRange, TopicState},
+    checkpoint::{Checkpoint, HeldRange, TopicState},
     index::{Run, RunList},
-    ranges::{RangeMap, RangeSet},
-    record::{IndexRun, Op, Record, Redelivery, Span},
+    ranges::RangeSet,
+    record::{IndexRun, Op, Record, Span},
 };
-
-/// Ranges of finished messages to remember beside those that a channel holds. Forgotten ones may be delivered again.
-const ENDED_MAX: usize = 4096;
 
 /// The state of topics and channels while records are applied.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
+    /// The highest number of a change.
     control: u64,
+    /// The number after the last message of any deleted topic of this node.
     sequence_floor: u64,
     pub(crate) topics: BTreeMap<String, TopicReplay>,
     /// The last deleted topic of each name, so that a copy of an old record does not bring it back.
     pub(crate) deleted: BTreeMap<String, Deleted>,
+    /// The segments that were dropped on purpose.
     dropped: BTreeSet<u64>,
 }
 
@@ -36,29 +49,6 @@ pub(crate) struct Deleted {
     number: u64,
     /// The sequence number after the topic's last.
     end: u64,
-}
-
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
-pub(crate) struct TopicReplay {
-    pub(crate) state: TopicState,
-    pub(crate) runs: RunList,
-    /// Boxed, since a map has room for eleven values, and most topics have few channels.
-    pub(crate) channels: BTreeMap<String, Box<ChannelReplay>>,
-}
-
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
-pub(crate) struct ChannelReplay {
-    pub(crate) paused: bool,
-    pub(crate) finished: RangeSet,
-    /// Finished messages that the cursor may not have reached: emptied, or delivered when due.
-    skipped: RangeSet,
-    /// What a channel has finished that gets only redeliveries: it seems to be done with all that it does not hold.
-    ended: RangeSet,
-    /// Due time and attempts of unfinished messages.
-    known: RangeMap<(u64, u16)>,
-    /// Messages that had reached the channel when the topic's mark was at `counted_to`.
-    message_count: u64,
-    counted_to: u64,
 }
 
 /// A recovered topic.
@@ -108,6 +98,8 @@ impl Replay {
                 here.push(Run { span, segment, offset, len, own: len, due });
             }
         }
+
+        // An index has an entry for each commit. Merged, they take far less memory.
         let TopicState { message_bytes, message_count, .. } = topic.state;
         let mean = (message_bytes / message_count.max(1)).saturating_add(MESSAGE_OVERHEAD as u64);
         here.merge_below(u64::MAX, mean);
@@ -125,52 +117,26 @@ impl Replay {
     pub(crate) fn record(&mut self, segment: u64, offset: u32, len: u32, record: &Record<'_>) {
         match *record {
             Record::Messages { topic, span, due, frames } => {
-                let gone = self.deleted.get(topic).is_some_and(|deleted| span.end() <= deleted.end);
-                if gone && !self.topics.contains_key(topic) {
-                    return;
-                }
-                let topic = self.topic(topic, span.first);
-                let fresh = span.first >= topic.state.next;
-                topic.state.next = topic.state.next.max(span.end());
-                topic.runs.push(Run { span, segment, offset, len, own: len, due });
-                if fresh {
-                    let overhead = MESSAGE_OVERHEAD * span.count as usize;
-                    let bytes = frames.len().saturating_sub(overhead) as u64;
-                    topic.state.message_count = topic.state.message_count.saturating_add(span.count.into());
-                    topic.state.message_bytes = topic.state.message_bytes.saturating_add(bytes);
+                // The cleaner may have copied them forward before their topic was deleted.
+                let is_deleted = self.deleted.get(topic).is_some_and(|deleted| span.end() <= deleted.end);
+                if !is_deleted || self.topics.contains_key(topic) {
+                    let run = Run { span, segment, offset, len, own: len, due };
+                    self.topic(topic, span.first).add(run, frames.len());
                 }
             }
             Record::Finished { topic, channel, spans } => {
                 self.pass_over(topic, spans.iter().map(|span| span.end()).max());
                 let Some(channel) = self.channel(topic, channel) else { return };
-                for span in spans.iter() {
-                    channel.finish(span.first, span.end());
-                    if !channel.follows() {
-                        channel.ended.insert(span.first, span.end());
-                    }
-                }
-                channel.ended.shrink(ENDED_MAX);
+                channel.finish_delivered(spans.iter().map(|span| span.first..span.end()));
             }
             Record::Requeued { topic, channel, held } => {
                 self.pass_over(topic, held.iter().map(|held| held.sequence.saturating_add(1)).max());
                 let Some(channel) = self.channel(topic, channel) else { return };
-                for held in held.iter().filter(|held| !channel.finished.contains(held.sequence)) {
-                    let end = held.sequence.saturating_add(1);
-                    channel.known.set(held.sequence, end, (held.due, held.attempts));
-                }
+                held.iter().for_each(|held| channel.requeue(held));
             }
             Record::Redelivered { topic, channel, redeliveries } => {
                 let Some(channel) = self.channel(topic, channel) else { return };
-                for Redelivery { span, due } in redeliveries.iter() {
-                    if !channel.follows() {
-                        let again = channel.finished.missing(span.first, span.end());
-                        let again: u64 = again.map(|(first, end)| end - first).sum();
-                        channel.message_count += u64::from(span.count).saturating_sub(again);
-                    }
-                    channel.finished.remove(span.first, span.end());
-                    channel.ended.remove(span.first, span.end());
-                    channel.known.set(span.first, span.end(), (due, 0));
-                }
+                redeliveries.iter().for_each(|redelivery| channel.redeliver(redelivery));
             }
             Record::Control { topic, channel, op, number } => {
                 self.control = self.control.max(number);
@@ -184,6 +150,7 @@ impl Replay {
         match op {
             Op::SegmentDropped { segment } => drop(self.dropped.insert(segment)),
             Op::TopicDeleted { end } => {
+                // Other owners' numbers say nothing about this node's.
                 if TopicKey::parse_replica(name).is_none() {
                     self.sequence_floor = self.sequence_floor.max(end);
                 }
@@ -268,193 +235,6 @@ impl Replay {
     }
 }
 
-impl ChannelReplay {
-    fn new(state: ChannelState, mark: u64) -> (String, Box<Self>) {
-        let mut finished = RangeSet::default();
-        finished.insert(0, state.next);
-        let mut known = RangeMap::default();
-        for HeldRange { first, count, due, attempts } in state.held {
-            let end = first.saturating_add(count);
-            finished.remove(first, end);
-            known.set(first, end, (due, attempts));
-        }
-        let (mut skipped, mut ended) = (RangeSet::default(), RangeSet::default());
-        for (first, end) in state.finished {
-            finished.insert(first, end);
-            let beside = if state.next < u64::MAX { &mut skipped } else { &mut ended };
-            beside.insert(first, end);
-        }
-        let message_count = state.message_count;
-        let counted_to = if state.next < u64::MAX { mark } else { u64::MAX };
-        (
-            state.name,
-            Box::new(Self {
-                paused: state.paused,
-                finished,
-                skipped,
-                ended,
-                known,
-                message_count,
-                counted_to,
-            }),
-        )
-    }
-
-    fn finish(&mut self, first: u64, end: u64) {
-        self.finished.insert(first, end);
-        self.known.remove(first, end);
-    }
-
-    /// Whether the channel receives what is published, and not only redeliveries.
-    pub(crate) fn follows(&self) -> bool {
-        self.finished.end() < u64::MAX
-    }
-
-    fn state(self, name: String, runs: &RunList, mark: u64) -> ChannelState {
-        // The cursor has passed every finished or requeued message: all of them were delivered.
-        let mut by_cursor = self.finished.clone();
-        self.known.iter().for_each(|(first, end)| by_cursor.insert(first, end));
-        // Deferred messages are delivered when due, not by the cursor, so they say nothing about its position.
-        for run in runs.iter().filter(|run| run.due > 0) {
-            by_cursor.remove(run.span.first, run.span.end());
-        }
-        // Neither do messages that were dropped before the cursor reached them.
-        self.skipped.iter().for_each(|(first, end)| by_cursor.remove(first, end));
-        let next = by_cursor.end();
-        let mut held = Vec::new();
-        for run in runs.iter().take_while(|run| run.span.first < mark) {
-            let end = if run.due > 0 { run.span.end().min(mark) } else { run.span.end().min(next) };
-            for (first, end) in self.finished.missing(run.span.first, end) {
-                // An unfinished message below the cursor was delivered at least once.
-                let fallback = if run.due > 0 { (run.due, 0) } else { (0, 1) };
-                for (first, end, known) in self.known.parts(first, end) {
-                    let (due, attempts) = known.unwrap_or(fallback);
-                    push_held(&mut held, HeldRange { first, count: end - first, due, attempts });
-                }
-            }
-        }
-        let message_count = self.message_count(runs, mark);
-        ChannelState { name, next, paused: self.paused, held, finished: Vec::new(), message_count }
-    }
-
-    /// Messages that have reached the channel when the topic's mark is at `mark`.
-    pub(crate) fn message_count(&self, runs: &RunList, mark: u64) -> u64 {
-        let since = mark.saturating_sub(self.counted_to).saturating_sub(runs.left_out(self.counted_to, mark));
-        self.message_count.saturating_add(since)
-    }
-
-    /// The redeliveries that the channel has finished, if it gets nothing else. The latest ones, if they are many.
-    pub(crate) const fn ended(&self) -> &RangeSet {
-        &self.ended
-    }
-
-    /// Due time and attempts of unfinished messages.
-    pub(crate) fn known(&self) -> impl Iterator<Item = HeldRange> + '_ {
-        let known = self.known.iter().flat_map(|(first, end)| self.known.parts(first, end));
-        known.filter_map(|(first, end, known)| {
-            known.map(|(due, attempts)| HeldRange { first, count: end - first, due, attempts })
-        })
-    }
-}
-
-impl TopicReplay {
-    /// Reapply a change that the state already contains. Replay has just requeued the redeliveries that it dropped.
-    fn finish_again(&mut self, channel: &str, op: Op) {
-        if let Op::ChannelCreated { first: end, .. } | Op::ChannelEmptied { end } = op
-            && let Some(channel) = self.channels.get_mut(channel)
-        {
-            channel.finish(0, end);
-        }
-    }
-
-    fn change(&mut self, name: &str, op: Op, number: u64) {
-        self.state.control = number;
-        match (op, self.channels.get_mut(name)) {
-            (Op::TopicPaused { mark, paused }, _) => (self.state.mark, self.state.paused) = (mark, paused),
-            (Op::TopicEmptied { from, to }, _) => {
-                self.state.mark = self.state.mark.max(to);
-                for channel in self.channels.values_mut() {
-                    channel.finish(from, to);
-                    channel.skipped.insert(from, to);
-                }
-            }
-            (Op::ChannelCreated { first, follows }, _) => {
-                // A channel that gets only redeliveries has its cursor past everything.
-                let start = if follows { first } else { u64::MAX };
-                let mut created = ChannelReplay { counted_to: start, ..ChannelReplay::default() };
-                created.finish(0, start);
-                self.channels.insert(name.to_owned(), Box::new(created));
-            }
-            (Op::ChannelDeleted { mark }, _) => {
-                self.channels.remove(name);
-                self.state.mark = mark;
-            }
-            (Op::ChannelPaused { paused } | Op::ChannelReplayed { paused }, Some(channel)) => {
-                channel.paused = paused
-            }
-            (Op::ChannelEmptied { end }, Some(channel)) => channel.finish(0, end),
-            _ => {}
-        }
-    }
-
-    /// Roughly how many runs and ranges the topic consists of.
-    pub(crate) fn entries(&self) -> usize {
-        let channels = self.channels.values();
-        self.runs.len()
-            + channels
-                .map(|one| one.finished.entries() + one.known.entries() + one.ended.entries())
-                .sum::<usize>()
-    }
-
-    fn finish(self) -> RecoveredTopic {
-        let Self { mut state, mut runs, channels } = self;
-        let (dead, lost) = (emptied(&channels), lost(&state, &runs, &channels));
-        if channels.values().any(|channel| channel.follows()) && !state.paused {
-            state.mark = state.next;
-        }
-        let channels = channels.into_iter();
-        state.channels = channels.map(|(name, channel)| channel.state(name, &runs, state.mark)).collect();
-        // Only now: the channels had to see which of these messages were deferred.
-        dead.iter().for_each(|(first, end)| runs.remove(first, end));
-        RecoveredTopic { state, runs, lost }
-    }
-
-    /// The topic as [`finish`](Self::finish) returns it, so that every unfinished message is delivered.
-    pub(crate) fn for_failover(&self) -> RecoveredTopic {
-        let mut topic = self.clone();
-        // Every finished number counts for the cursor then, and what lies below it unfinished is held.
-        topic.channels.values_mut().for_each(|channel| channel.skipped = RangeSet::default());
-        topic.finish()
-    }
-}
-
-/// Messages that some channel skips and no other channel needs. A cursor must not meet them again.
-fn emptied(channels: &BTreeMap<String, Box<ChannelReplay>>) -> RangeSet {
-    let mut dead = RangeSet::default();
-    for (first, end) in channels.values().flat_map(|channel| channel.skipped.iter()) {
-        dead.insert(first, end);
-    }
-    for channel in channels.values() {
-        let needed: Vec<(u64, u64)> =
-            dead.iter().flat_map(|(first, end)| channel.finished.missing(first, end)).collect();
-        needed.into_iter().for_each(|(first, end)| dead.remove(first, end));
-    }
-    dead
-}
-
-/// Numbers without a message that some channel has not finished, or that none has seen.
-fn lost(state: &TopicState, runs: &RunList, channels: &BTreeMap<String, Box<ChannelReplay>>) -> RangeSet {
-    let gaps = runs.missing(0, state.next);
-    let unfinished = |gap: &(u64, u64)| -> Vec<(u64, u64)> {
-        channels.values().flat_map(|channel| channel.finished.missing(gap.0, gap.1)).collect()
-    };
-    let mut lost: RangeSet = gaps.iter().flat_map(unfinished).collect();
-    if !channels.values().any(|channel| channel.follows()) {
-        lost.extend(runs.missing(state.mark, state.next));
-    }
-    lost
-}
-
 /// Append `entry`, or extend the last entry if `entry` continues it.
 pub fn push_held(list: &mut Vec<HeldRange>, entry: HeldRange) {
     if let Some(last) = list.last_mut() {
@@ -465,62 +245,4 @@ pub fn push_held(list: &mut Vec<HeldRange>, entry: HeldRange) {
         }
     }
     list.push(entry);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{record::Found, record::NewRecord, record::Walk};
-    use bruit_env::AlignedBuf;
-
-    const STAMP: u64 = 7;
-
-    fn replayed(records: &[NewRecord<'_>]) -> Recovered {
-        let mut bytes = AlignedBuf::default();
-        records.iter().for_each(|record| record.encode(STAMP, &mut bytes));
-        let mut replay = Replay::new(Checkpoint::default());
-        for found in Walk::new(bytes.as_slice(), STAMP, 0) {
-            let Found::Record { offset, len, record } = found else { panic!("damaged") };
-            replay.record(1, offset as u32, len as u32, &record);
-        }
-        replay.finish()
-    }
-
-    fn control(channel: &str, op: Op, number: u64) -> NewRecord<'_> {
-        NewRecord::Control { topic: "t", channel, op, number }
-    }
-
-    #[test]
-    fn numbers_of_finished_messages_are_not_used_again_although_their_record_is_lost() {
-        let recovered = replayed(&[
-            control("", Op::TopicCreated { first: 1 }, 1),
-            control("c", Op::ChannelCreated { first: 1, follows: true }, 2),
-            NewRecord::Finished { topic: "t", channel: "c", spans: &[Span { first: 1, count: 3 }] },
-        ]);
-        let topic = &recovered.topics[0].state;
-        assert_eq!(topic.next, 4);
-        assert!(topic.channels[0].next <= topic.next, "the cursor is beyond what will be published");
-    }
-
-    #[test]
-    fn the_cursor_had_passed_what_was_given_back() {
-        let mut runs = RunList::default();
-        let run = |first, count, due| Run {
-            span: Span { first, count },
-            segment: 1,
-            offset: 0,
-            len: 100,
-            own: 100,
-            due,
-        };
-        runs.push(run(1, 5, 0));
-        runs.push(run(6, 1, 99));
-        let mut channel = ChannelReplay::default();
-        channel.known.set(3, 4, (0, 2));
-        channel.known.set(6, 7, (99, 0));
-        let state = channel.state("c".to_owned(), &runs, 7);
-        assert_eq!(state.next, 4, "what follows it was not delivered");
-        let held = |first, count, due, attempts| HeldRange { first, count, due, attempts };
-        assert_eq!(state.held, [held(1, 2, 0, 1), held(3, 1, 0, 2), held(6, 1, 99, 0)]);
-    }
 }

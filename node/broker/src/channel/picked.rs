@@ -105,7 +105,7 @@ impl Channel {
         }
         let mut tail = self.tail.lock();
         let redeliveries = state.queue.redeliverable(ranges, &tail);
-        let messages = redeliveries.iter().map(|(first, end)| end - first).sum();
+        let messages = redeliveries.iter().map(|range| range.end - range.start).sum();
         if !dry {
             let (step, at_once) = steps(rate, messages);
             let pace = Pace { now: clock.now(), since: queued.encode(), step, at_once };
@@ -114,7 +114,7 @@ impl Channel {
             if queued.in_failover {
                 let ChannelCore { queue, resumed, .. } = &mut *state;
                 for (first, end, due) in
-                    redeliveries.iter().flat_map(|&(first, end)| queue.since().parts(first, end))
+                    redeliveries.iter().flat_map(|range| queue.since().parts(range.start, range.end))
                 {
                     resumed.set(first, end, due.unwrap_or_default());
                 }
@@ -153,7 +153,7 @@ impl Channel {
         let state = self.state.lock();
         let queue = &state.queue;
         let tail = self.tail.lock();
-        let waiting = tail.waiting(queue.cursor.next, tail.mark());
+        let waiting = tail.waiting(queue.cursor.next..tail.mark());
         drop(tail);
         let held = queue.held();
         let since = if self.follows { RangeMap::default() } else { queue.since().clone() };
@@ -184,7 +184,7 @@ impl Channel {
     /// handed over.
     pub(crate) fn end_failing(self: &Arc<Self>, failed: &DeadLetters, count: u64) {
         let mut state = self.change();
-        failed.values().for_each(|ranges| state.queue.try_again(ranges));
+        failed.values().for_each(|ranges| state.queue.retry_failed(ranges));
         state.queue.dead_count += count;
         state.failing = false;
         self.dispatch_pending(&mut state);

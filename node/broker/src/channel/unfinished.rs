@@ -1,6 +1,6 @@
 //! What a channel was not done with at one moment, and where each of these messages was. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use bruit_journal::{
     checkpoint::HeldRange,
@@ -37,7 +37,7 @@ pub enum MessageState {
 #[derive(Debug, Default)]
 pub(crate) struct Unfinished {
     /// Messages that wait for their first delivery, as ranges in order.
-    pub(crate) waiting: Vec<(u64, u64)>,
+    pub(crate) waiting: Vec<Range<u64>>,
     /// Messages in flight, requeued, deferred or awaiting redelivery, in order.
     pub(crate) held: Vec<HeldRange>,
     /// The address of each consumer that has messages, by number of the message.
@@ -58,8 +58,8 @@ impl Unfinished {
             };
             return (whereabouts, range.attempts);
         }
-        let at = self.waiting.partition_point(|(_, end)| *end <= sequence);
-        let waits = self.waiting.get(at).is_some_and(|(first, _)| *first <= sequence);
+        let at = self.waiting.partition_point(|range| range.end <= sequence);
+        let waits = self.waiting.get(at).is_some_and(|range| range.start <= sequence);
         (if waits { Whereabouts::Waiting } else { Whereabouts::Done }, 0)
     }
 
@@ -75,7 +75,7 @@ impl Unfinished {
         }
         let is = |one| state.is_none_or(|state| state == one);
         if is(MessageState::Waiting) {
-            self.waiting.iter().for_each(|&(first, end)| ranges.insert(first, end));
+            ranges.extend(self.waiting.iter().cloned());
         }
         let held = self
             .held
@@ -101,7 +101,7 @@ mod tests {
     fn each_message_is_found_where_it_is() {
         let held = |first, count, due, attempts| HeldRange { first, count, due, attempts };
         let holding = Unfinished {
-            waiting: vec![(10, 12), (13, 15)],
+            waiting: vec![10..12, 13..15],
             held: vec![held(2, 2, 0, 1), held(5, 1, 99, 3)],
             in_flight: BTreeMap::from([(3, "a:1".to_owned())]),
             ..Unfinished::default()

@@ -67,8 +67,8 @@ impl Queue {
                         }
                         held.insert(first, to);
                         // The age of deferred messages begins when they are due.
-                        let young = tail.due_from(self.lowest_stamp, first, to);
-                        young.for_each(|(first, end)| held.remove(first, end));
+                        let young = tail.due_from(self.lowest_stamp, first..to);
+                        young.for_each(|range| held.remove(range.start, range.end));
                     }
                 }
             }
@@ -107,8 +107,8 @@ impl Queue {
     /// Count what is too old, in all.
     pub(crate) fn count_too_old(&self, old: &Range<u64>, tail: &Tail) -> u64 {
         let held: u64 = self.too_old(old, tail).held.iter().map(|(first, end)| end - first).sum();
-        let waiting = tail.waiting(self.cursor.next.max(old.start), old.end.min(tail.mark())).into_iter();
-        held + waiting.map(|(first, end)| end - first).sum::<u64>()
+        let waiting = tail.waiting(self.cursor.next.max(old.start)..old.end.min(tail.mark())).into_iter();
+        held + waiting.map(|range| range.end - range.start).sum::<u64>()
     }
 
     /// Finish messages, or make dead letters of them. Return how many there were.
@@ -125,7 +125,7 @@ impl Queue {
         if self.cursor.next >= leaving.edge {
             return count;
         }
-        for (first, end) in tail.waiting(self.cursor.next, leaving.edge) {
+        for Range { start: first, end } in tail.waiting(self.cursor.next..leaving.edge) {
             self.cursor.passed += end - first;
             count += end - first;
             match cause {

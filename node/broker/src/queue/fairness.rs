@@ -157,7 +157,7 @@ impl World {
     }
 
     fn answer(&mut self, client: u64, numbers: &[u64], answer: Answer) {
-        let (now, tail) = ((self.now, self.now), &self.tail);
+        let (now, tail) = (super::Moment { node: self.now, wall: self.now }, &self.tail);
         match answer {
             Answer::Hang => {
                 self.now += u64::from(TIMEOUT) + 100;
@@ -172,7 +172,7 @@ impl World {
                         }
                         Answer::Unseen => self
                             .queue
-                            .take_back(number, client, GiveBack::Unseen, tail)
+                            .return_unanswered(number, client, GiveBack::Unseen, tail)
                             .expect("it is in flight"),
                         _ => self.queue.requeue(now, number, client, 0, tail).expect("it is in flight"),
                     }

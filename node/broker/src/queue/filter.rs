@@ -9,7 +9,7 @@ use bruit_wire::nsq::{self, MESSAGE_OVERHEAD};
 use bytes::Bytes;
 
 use super::{
-    Deferred, NO_TIME, Output, Queue,
+    Deferred, DeferredKey, Output, Queue,
     delivery::{Stop, Want},
     key_order::{KeyOrder, Turn},
     source::Current,
@@ -82,7 +82,9 @@ impl Queue {
             (None, None) => {}
             (key_order, _) => {
                 let is_ordered = key_order.is_some();
-                for ((_, sequence), deferred) in self.deferred.split_off(&(NO_TIME, 0)) {
+                for (DeferredKey { sequence, .. }, deferred) in
+                    self.deferred.split_off(&DeferredKey::without_time(0))
+                {
                     self.requeued.put(FRONT, sequence, 1, deferred.attempts);
                 }
                 if is_ordered {
@@ -99,7 +101,7 @@ impl Queue {
         early.iter().for_each(|held| self.requeued.put(FRONT, held.first, held.count, held.attempts));
         for (key, deferred) in std::mem::take(&mut self.deferred) {
             if deferred.attempts > 0 {
-                self.requeued.put(FRONT, key.1, 1, deferred.attempts);
+                self.requeued.put(FRONT, key.sequence, 1, deferred.attempts);
             } else {
                 self.deferred.insert(key, deferred);
             }
@@ -155,7 +157,7 @@ impl Queue {
             rules.room = TURN;
         }
         while let Some(sequence) = self.key_order_mut().and_then(KeyOrder::take_next) {
-            if let Some(deferred) = self.deferred.remove(&(NO_TIME, sequence)) {
+            if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
                 self.requeued.put(self.turns.behind(0, 0), sequence, 1, deferred.attempts);
             }
         }
@@ -231,7 +233,7 @@ impl Queue {
     fn put_away(&mut self, sequence: u64, frame: &Bytes, fate: Fate) {
         self.done_count += u64::from(fate == Fate::Finish);
         if fate == Fate::Wait {
-            self.deferred.insert((NO_TIME, sequence), Deferred { attempts: 0, due: 0 });
+            self.deferred.insert(DeferredKey::without_time(sequence), Deferred { attempts: 0, due: 0 });
             if let Some(kept) = &mut self.kept {
                 kept.defer(Span { first: sequence, count: 1 }, &Bytes::copy_from_slice(frame));
             }
@@ -264,7 +266,7 @@ impl Queue {
             Some(Fate::Wait) => {
                 self.requeued.pass(1);
                 let waiting = Deferred { attempts: next.attempts, due: 0 };
-                self.deferred.insert((NO_TIME, next.first), waiting);
+                self.deferred.insert(DeferredKey::without_time(next.first), waiting);
             }
             _ => return self.retry(now, tail, want, out, 1),
         }

@@ -241,7 +241,13 @@ impl World {
             Step::Requeue { nth, delay } => {
                 let Some((sequence, owner)) = self.in_flight(nth) else { return };
                 self.queue
-                    .requeue((self.now, self.now), sequence, owner, delay, &self.tail)
+                    .requeue(
+                        super::Moment { node: self.now, wall: self.now },
+                        sequence,
+                        owner,
+                        delay,
+                        &self.tail,
+                    )
                     .expect("it is in flight");
                 let later = Status::Deferred { due: self.now + delay };
                 self.places.insert(sequence, if delay > 0 { later } else { Status::Ready });
@@ -306,7 +312,7 @@ impl World {
             .filter(|sequence| *sequence < self.queue.cursor.next || self.delayed.contains(sequence));
         let redeliveries = reached.filter(|sequence| !self.places.contains_key(sequence)).collect::<Vec<_>>();
         let ranges = self.queue.redeliverable(&range, &self.tail);
-        let numbers: Vec<u64> = ranges.iter().flat_map(|&(first, end)| first..end).collect();
+        let numbers: Vec<u64> = ranges.iter().cloned().flatten().collect();
         assert_eq!(numbers, redeliveries, "all that the channel is done with, and nothing else");
         let at_once = per_second.unwrap_or(u64::MAX);
         let pace = Pace { now: self.now, since: self.now, at_once, step: 1000 };

@@ -1,6 +1,6 @@
 //! Finishing and giving whole ranges of messages in one channel, wherever in it they are. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use bruit_journal::{Run, Span, ranges::RangeSet};
 use bytes::Bytes;
@@ -44,10 +44,10 @@ impl Queue {
             }
         }
         self.remove_requeued(ranges, cause);
-        let deferred = self.deferred.keys().filter(|(_, sequence)| ranges.contains(*sequence));
+        let deferred = self.deferred.keys().filter(|key| ranges.contains(key.sequence));
         for key in deferred.copied().collect::<Vec<_>>() {
             let attempts = self.deferred.remove(&key).map_or(0, |deferred| deferred.attempts);
-            self.complete_range(key.1, key.1 + 1, attempts, cause);
+            self.complete_range(key.sequence, key.sequence + 1, attempts, cause);
         }
         for (first, end) in self.redeliveries.finish(ranges) {
             self.complete_range(first, end, 0, cause);
@@ -75,7 +75,7 @@ impl Queue {
         let Some(to) = parts.iter().rev().find(|part| part.2.is_some()).map(|part| part.1) else { return };
         let mut aside = Vec::new();
         for (first, end, finished) in parts.into_iter().filter(|part| part.0 < to) {
-            for (first, end) in tail.waiting(first, end) {
+            for Range { start: first, end } in tail.waiting(first..end) {
                 self.cursor.passed += end - first;
                 match finished {
                     Some(()) if cause.is_some() => self.complete_range(first, end, 0, cause),
@@ -129,21 +129,21 @@ impl Queue {
         let held = self.held().into_iter();
         let held = held.flat_map(|held| ranges.within(held.first, held.first + held.count));
         let waiting = ranges.within(self.cursor.next, tail.mark());
-        let waiting = waiting.flat_map(|(first, end)| tail.waiting(first, end));
-        held.chain(waiting).map(|(first, end)| end - first).sum()
+        let waiting = waiting.flat_map(|(first, end)| tail.waiting(first..end));
+        held.map(|(first, end)| first..end).chain(waiting).map(|range| range.end - range.start).sum()
     }
 
     /// The messages in `ranges` that the channel is done with, and that the topic still has.
-    pub(crate) fn redeliverable(&self, ranges: &RangeSet, tail: &Tail) -> Vec<(u64, u64)> {
+    pub(crate) fn redeliverable(&self, ranges: &RangeSet, tail: &Tail) -> Vec<Range<u64>> {
         let reached = self.cursor.next.min(tail.mark());
         let mut wanted: RangeSet = ranges.iter().map(|(first, end)| (first, end.min(reached))).collect();
         // Deferred and restored messages can be finished ahead of the cursor.
         wanted.extend(
-            tail.deferred_in(reached, tail.mark())
+            tail.deferred_in(reached..tail.mark())
                 .flat_map(|run| ranges.within(run.span.first, run.span.end())),
         );
         self.held().iter().for_each(|held| wanted.remove(held.first, held.first + held.count));
-        wanted.iter().flat_map(|(first, end)| tail.existing(first, end)).collect()
+        wanted.ranges().flat_map(|range| tail.existing(range)).collect()
     }
 
     /// Deliver the messages of `run`, which the journal had lost: now, or `at` node time if they were deferred. The channel
@@ -171,7 +171,7 @@ impl Queue {
         // The cursor passes over them from now on, even if it has read them before the damage.
         self.forget_records();
         if self.follows() {
-            self.cursor.passed = tail.seen().saturating_sub(tail.count(self.cursor.next, tail.mark()));
+            self.cursor.passed = tail.shown().saturating_sub(tail.count(self.cursor.next..tail.mark()));
         }
     }
 
@@ -205,10 +205,10 @@ impl Queue {
 
     /// Have messages delivered that the channel was done with, as if for the first time. `ranges` are what
     /// [`redeliverable`](Self::redeliverable) returned.
-    pub(crate) fn redeliver(&mut self, ranges: &[(u64, u64)], pace: Pace) {
+    pub(crate) fn redeliver(&mut self, ranges: &[Range<u64>], pace: Pace) {
         let mut parts = Vec::new();
         let (mut later, mut room) = (0, pace.at_once);
-        for &(mut first, end) in ranges {
+        for &Range { start: mut first, end } in ranges {
             while first < end {
                 let to = end.min(first.saturating_add(room));
                 parts.push((first, to, pace.since + later, (later > 0).then_some(pace.now + later)));

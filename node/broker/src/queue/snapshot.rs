@@ -52,6 +52,11 @@ impl Snapshot {
             })
         };
         let held = in_order(if since.is_empty() { held } else { held.into_iter().flat_map(begun).collect() });
+        debug_assert!(
+            held.is_sorted_by(|one, next| one.first + one.count <= next.first),
+            "a message of channel {name} is in two places: {held:?}"
+        );
+
         // Deferred messages above the cursor that are no longer held were finished or emptied. They must not come
         // back, although the segments still have them.
         for span in deferred {
@@ -75,15 +80,16 @@ impl Queue {
     /// Copy the channel's state for a checkpoint.
     pub(crate) fn snapshot(&self, tail: &Tail) -> Snapshot {
         let (next, mark) = (self.cursor.next, tail.mark());
+        debug_assert!(next <= tail.end() || !self.follows(), "the cursor {next} is beyond the topic's end");
         Snapshot {
             next,
             paused: self.paused,
             message_count: self.message_count(mark),
             held: self.held(),
             since: self.since().clone(),
-            gaps: tail.gaps(next, mark).into_iter().collect(),
+            gaps: tail.gaps(next..mark),
             unknown: if self.follows() { tail.lost.clone() } else { RangeSet::default() },
-            deferred: tail.deferred_in(next, mark).map(|run| run.span).collect(),
+            deferred: tail.deferred_in(next..mark).map(|run| run.span).collect(),
         }
     }
 }

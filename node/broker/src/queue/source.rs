@@ -18,7 +18,7 @@ pub(crate) struct Source {
     pub(crate) next: u64,
     /// Where a redelivered range ends. `None` for the cursor, which ends at the fan-out mark.
     pub(super) end: Option<u64>,
-    /// Messages that it has passed. For the cursor, the part of `Tail::seen` that is below it.
+    /// Messages that it has passed. For the cursor, the part of `Tail::shown` that is below it.
     pub(super) passed: u64,
     /// The undelivered rest of a record.
     current: Option<Current>,
@@ -53,6 +53,10 @@ impl Source {
         Self { next: first, end: Some(end), ..Self::default() }
     }
 
+    fn look_up(&self, sequence: u64, tail: &Tail) -> Lookup {
+        if self.end.is_some() { tail.at_redelivery(sequence) } else { tail.at_cursor(sequence) }
+    }
+
     /// Move to `to`, over messages without a gap.
     pub(super) fn pass(&mut self, to: u64) {
         self.passed += to - self.next;
@@ -75,7 +79,7 @@ impl Source {
             let current = from(self.next, first, end, &record.frames);
             return self.within(current, end);
         }
-        match tail.at(self.next, self.end.is_some()) {
+        match self.look_up(self.next, tail) {
             Lookup::Cached(span, frames) => {
                 self.within(from(self.next, span.first, span.end(), &frames), span.end())
             }
@@ -130,7 +134,7 @@ impl Source {
             None if first && self.current.is_none() => self.next,
             None => return None,
         };
-        match tail.at(next, self.end.is_some()) {
+        match self.look_up(next, tail) {
             Lookup::Cold(run) if self.end.is_none_or(|end| next < end) => Some(run),
             _ => None,
         }

@@ -57,7 +57,7 @@ impl CatchUp {
     pub fn bytes(&self) -> u64 {
         self.topic.with_tail(|tail| {
             // A run that was recovered from an index includes other topics' bytes, so the mean size is the better guess.
-            let mean = if tail.message_count > 0 { tail.mean() } else { u64::MAX };
+            let mean = if tail.message_count > 0 { tail.mean_size() } else { u64::MAX };
             let bytes = tail.runs().map(|run| {
                 let count =
                     self.wanted.within(run.span.first, run.span.end()).map(|(first, end)| end - first).sum();

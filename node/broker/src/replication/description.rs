@@ -146,7 +146,7 @@ impl Broker {
     /// A served topic's cursors pass over the messages that this node never received. Add those to what the channels
     /// hold, or other nodes would be told that they are finished.
     fn hold_what_is_lacking(&self, topic: &Topic, state: &mut TopicState) {
-        let absent: RangeSet = topic.with_tail(|tail| tail.gaps(0, state.next)).into_iter().collect();
+        let absent = topic.with_tail(|tail| tail.gaps(0..state.next));
         let known = self.replica_state(topic.key()).map(|replica| replica.channels).unwrap_or_default();
         let mut finished: BTreeMap<String, RangeSet> =
             known.into_iter().map(|channel| (channel.name, channel.finished.into_iter().collect())).collect();

@@ -153,8 +153,8 @@ fn resume_redeliveries(
             topic.with_tail(|tail| {
                 // The due time of a deferred publish can look like a redelivery's.
                 let existing =
-                    tail.existing(first, end).into_iter().filter(|(first, _)| tail.due(*first) != due);
-                existing.for_each(|(first, end)| here.set(first, end, marked));
+                    tail.existing(first..end).into_iter().filter(|range| tail.due(range.start) != due);
+                existing.for_each(|range| here.set(range.start, range.end, marked));
             });
         }
         if here.is_empty() || is_deleted(name) {

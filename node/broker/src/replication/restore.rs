@@ -66,7 +66,7 @@ impl Broker {
         let mut useful = theirs.redeliveries();
         useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
         let (gaps, mut missing) = topic.with_tail(|tail| {
-            let gaps: RangeSet = tail.gaps(0, tail.mark()).into_iter().collect();
+            let gaps = tail.gaps(0..tail.mark());
             let gaps = gaps.intersection(&useful).intersection(&theirs.present).difference(&tail.lost);
             tail.requested.extend(gaps.iter());
             (gaps, theirs.present.intersection(&tail.lost))

@@ -174,8 +174,8 @@ impl Topic {
                 *from = self.kept_from(keep).await.min(needed);
             }
         }
-        let ranges = self.with_tail(|tail| tail.existing(from[0], from[1].max(from[0])));
-        ranges.into_iter().map(|(first, end)| end - first).sum()
+        let ranges = self.with_tail(|tail| tail.existing(from[0]..from[1].max(from[0])));
+        ranges.into_iter().map(|range| range.end - range.start).sum()
     }
 
     /// What is too old in a channel by its policy.

@@ -113,7 +113,7 @@ async fn reclaim_replica(
             for run in tail.runs() {
                 live.entry(run.segment).or_default();
             }
-            listed.extend(tail.existing(0, u64::MAX));
+            listed.extend(tail.existing(0..u64::MAX));
         });
     }
     broker.replicas.lock().retain(key, |run, mut needed| {

@@ -91,8 +91,7 @@ impl Reader<'_> {
         for run in broker.replica_runs(key).into_iter().filter(is_needed) {
             // An error says nothing about the messages. A segment may have been cleaned, or the disk may come back.
             if let Ok(records) = broker.shared().store.read(key, &run).await {
-                for span in unread(&run, &records).into_iter().flat_map(|(first, end)| Span::over(first, end))
-                {
+                for span in unread(&run, &records).into_iter().flat_map(|it| Span::over(it.start, it.end)) {
                     if broker.replicas.lock().forget_damaged(key, run.segment, span) {
                         broker.shared().request_resync(key);
                     }

@@ -35,7 +35,8 @@ impl Topic {
     /// How many messages were published with the numbers `from..to`, whether or not they are still there. The gap that
     /// a start leaves counts for none.
     pub fn published_between(&self, from: u64, to: u64) -> u64 {
-        let gaps = self.with_tail(|tail| tail.gaps(from, to)).into_iter().map(|(first, end)| end - first);
+        let gaps = self.with_tail(|tail| tail.gaps(from..to));
+        let gaps = gaps.ranges().map(|gap| gap.end - gap.start);
         to.saturating_sub(from) - gaps.filter(|gap| *gap >= LEFT_OUT).sum::<u64>()
     }
 

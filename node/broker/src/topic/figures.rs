@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::Topic;
 use crate::channel::latency::Sketch;
+use crate::log::tail::Hidden;
 
 /// A topic's figures (PROTOCOL.md, "Figures").
 #[derive(Debug, Clone, Copy, Default)]
@@ -48,7 +49,7 @@ impl Topic {
         let repeat_count = self.stage.lock().dedupe.as_ref().map_or(0, |dedupe| dedupe.found);
         let core = self.core.lock();
         let tail = self.tail.lock();
-        let (waiting, deferred) = tail.unseen();
+        let Hidden { waiting, deferred } = tail.hidden();
         let backend_depth = tail.on_disk(waiting, tail.mark());
         TopicStats {
             depth: waiting + deferred,

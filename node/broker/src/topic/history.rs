@@ -108,8 +108,8 @@ impl Topic {
     pub async fn count(&self, wanted: &Selector) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
         let messages = self.with_tail(|tail| {
-            let existing = ranges.iter().flat_map(|(first, end)| tail.existing(first, end));
-            existing.map(|(first, end)| end - first).sum()
+            let existing = ranges.ranges().flat_map(|range| tail.existing(range));
+            existing.map(|range| range.end - range.start).sum()
         });
         Ok(Picked { messages, next_ms })
     }
@@ -171,7 +171,7 @@ impl Topic {
             Some(age) => self.sequence_at(self.shared().clock.stamp_before(age)).await,
             None => 0,
         };
-        young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.newest(bytes))))
+        young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.last_bytes(bytes))))
     }
 
     /// The messages on disk that the policy `keep` retains, finished or not.
@@ -180,7 +180,7 @@ impl Topic {
             return RangeSet::default();
         };
         let from = self.kept_from(keep).await;
-        self.with_tail(|tail| tail.existing(from, u64::MAX)).into_iter().collect()
+        self.with_tail(|tail| tail.existing(from..u64::MAX)).into_iter().collect()
     }
 
     /// The retained messages that every channel has finished.

@@ -23,7 +23,7 @@ impl Topic {
         // Numbers without a message may stand for later ones that a replica has.
         self.with_tail(|tail| {
             (
-                tail.existing(0, end).last().map_or(0, |(_, end)| *end),
+                tail.existing(0..end).last().map_or(0, |range| range.end),
                 has_grown || tail.run_from(end).is_some(),
             )
         })

@@ -12,7 +12,10 @@ use super::Topic;
 use crate::{
     channel::Channel,
     dead_letters::{DeadLetters, without},
-    log::{retention::Retention, tail::Tail},
+    log::{
+        retention::Retention,
+        tail::{Returned, Tail},
+    },
     queued_at::QueuedAt,
 };
 
@@ -136,7 +139,7 @@ impl Topic {
         let lasting = self.channels().into_iter().filter(|channel| !channel.name().is_ephemeral());
         let channels = lasting.map(|channel| channel.cursor_and_held()).collect();
         let unfinished = Retention { redeliveries, mark, channels, kept: None }.backlog();
-        self.with_tail(|tail| unfinished.iter().flat_map(|(first, end)| tail.existing(first, end)).collect())
+        self.with_tail(|tail| unfinished.ranges().flat_map(|range| tail.existing(range)).collect())
     }
 
     /// Take back messages that the journal had lost. Each channel gets those that it has not finished elsewhere.
@@ -144,7 +147,7 @@ impl Topic {
         // Reclaim asks the channels, one by one, what they need: it has to wait until each has been told.
         let core = self.core.lock();
         let was_damaged = self.tail.lock().is_damaged(run.span);
-        if self.tail.lock().restore(run) == Some(true) {
+        if self.tail.lock().restore(run) == Returned::Shown {
             for channel in core.channels.values() {
                 channel.restore(&run, finished.get(channel.name()), was_damaged);
             }

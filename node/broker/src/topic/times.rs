@@ -17,7 +17,7 @@ impl Topic {
     pub(crate) async fn stamped_before(&self, time_ms: u64) -> RangeSet {
         let mut found = RangeSet::default();
         let mut last: Option<(Run, bool)> = None;
-        for run in self.with_tail(|tail| tail.places(PLACES)) {
+        for run in self.with_tail(|tail| tail.even_samples(PLACES)) {
             let is_before = self.stamp(&run).await < time_ms;
             if let Some((earlier, was_before)) = last {
                 let mut change = run.span.first;
@@ -47,7 +47,7 @@ impl Topic {
     /// A stamp in the future is wrong: such a message came before the next one with another stamp.
     pub(crate) async fn came_before(&self, first: u64, time_ms: u64) -> u64 {
         let now = self.shared().clock.wall();
-        let places = self.with_tail(|tail| tail.places_from(first));
+        let places = self.with_tail(|tail| tail.samples_from(first));
         let (Some(&begin), Some(&last)) = (places.first(), places.last()) else { return first };
         let (mut low, mut high, mut latest) = (begin, last, 0);
         for run in places {

@@ -1,21 +1,34 @@
 //! Messages that the journal has lost, and their return from another node. Pure.
 
+use std::ops::Range;
+
 use bruit_journal::{Run, Span, store::ReadBack};
 
-use super::{DeferredRecord, Recent, Tail};
+use super::{Cached, DeferredRecord, Tail};
+
+/// Where messages that have come back lie.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Returned {
+    /// Below the mark: each channel has to redeliver them.
+    Shown,
+    /// Above it: the channels get them when it advances.
+    Hidden,
+    /// They were neither lost nor requested, and are ignored.
+    Unwanted,
+}
 
 /// The messages of `run` that are missing from `records`, which were read back from it.
-pub(crate) fn unread(run: &Run, records: &[ReadBack]) -> Vec<(u64, u64)> {
+pub(crate) fn unread(run: &Run, records: &[ReadBack]) -> Vec<Range<u64>> {
     let mut at = run.span.first;
     let mut missing = Vec::new();
     for record in records {
         if at < record.span.first {
-            missing.push((at, record.span.first));
+            missing.push(at..record.span.first);
         }
         at = at.max(record.span.end());
     }
     if at < run.span.end() {
-        missing.push((at, run.span.end()));
+        missing.push(at..run.span.end());
     }
     missing
 }
@@ -27,13 +40,14 @@ impl Tail {
         let mut missing = unread(run, records);
         let is_there =
             |now: &Run| now.segment == run.segment && now.offset < run.offset.saturating_add(run.len);
-        missing.retain(|(first, end)| {
-            self.runs.at_or_after(*first).is_some_and(|now| now.span.first < *end && is_there(now))
+        missing.retain(|range| {
+            self.runs.at_or_after(range.start).is_some_and(|now| now.span.first < range.end && is_there(now))
         });
-        for &(first, end) in &missing {
-            self.runs.remove(first, end);
-            self.lost.insert(first, end);
-            self.damaged.insert(first, end);
+
+        for &Range { start, end } in &missing {
+            self.runs.remove(start, end);
+            self.lost.insert(start, end);
+            self.damaged.insert(start, end);
         }
         !missing.is_empty()
     }
@@ -57,29 +71,29 @@ impl Tail {
     }
 
     /// Add messages that were lost, and that another node had. Cursors pass over them, as over others with a due time.
-    /// Return whether the mark has passed them, so that each channel has to redeliver them; `None` if they were not lost.
-    pub(crate) fn restore(&mut self, run: Run) -> Option<bool> {
+    pub(crate) fn restore(&mut self, run: Run) -> Returned {
         let Run { span, due, .. } = run;
         if !self.lost.contains(span.first) && !self.requested.contains(span.first) {
-            return None;
+            return Returned::Unwanted;
         }
         self.lost.remove(span.first, span.end());
         self.requested.remove(span.first, span.end());
         self.runs.push(run);
         self.redeliveries += 1;
-        let is_passed = span.first < self.mark;
+
+        let is_shown = span.first < self.mark;
         if self.is_damaged(span) {
             self.damaged.remove(span.first, span.end());
             // A cursor that found them in memory would deliver them a second time.
             let is_other =
-                |recent: &Recent| recent.span.end() <= span.first || span.end() <= recent.span.first;
-            self.recent.retain(is_other);
-            self.unseen.retain(is_other);
-            self.count_unseen();
-        } else if !is_passed {
+                |record: &Cached| record.span.end() <= span.first || span.end() <= record.span.first;
+            self.shown_records.retain(is_other);
+            self.hidden_records.retain(is_other);
+            self.recount_hidden();
+        } else if !is_shown {
             self.deferred.push(DeferredRecord { span, due, frames: None });
-            self.deferred_count += u64::from(span.count);
+            self.hidden.deferred += u64::from(span.count);
         }
-        Some(is_passed)
+        if is_shown { Returned::Shown } else { Returned::Hidden }
     }
 }

@@ -1,0 +1,70 @@
+//! Rebuilds a channel from what the journal has of it. Pure.
+//!
+//! The journal stores a held message with two numbers only. Together they say where it was:
+//!
+//! | `attempts` | `due` | it was | it becomes |
+//! |---|---|---|---|
+//! | above 0 | 0 or past | in flight, requeued or failed | requeued |
+//! | above 0 | to come | requeued with a delay | deferred |
+//! | 0 | 0 or past | a redelivery, or a deferred publish that is due | a redelivery |
+//! | 0 | to come | a deferred publish, or part of a paced replay | deferred; a whole range stays a redelivery |
+//!
+//! A `due` in the past also says since when the channel has had a redelivery, and why: see [`QueuedAt`].
+
+use bruit_journal::checkpoint::{ChannelState, HeldRange};
+
+use super::{Deferred, DeferredKey, Queue, storage::Storage, turns::FRONT};
+use crate::{log::tail::Tail, queued_at::QueuedAt};
+
+impl Queue {
+    /// Restore a channel from the journal. `monotonic` converts due times of the wall clock to node time, except those that
+    /// have passed.
+    pub(crate) fn recovered(
+        state: &ChannelState,
+        tail: &Tail,
+        storage: Storage,
+        monotonic: impl Fn(u64) -> Option<u64>,
+    ) -> Self {
+        let mut queue = Self::new(tail, storage);
+        queue.cursor.next = state.next;
+        queue.cursor.passed -= tail.count(state.next..tail.mark());
+        queue.paused = state.paused;
+
+        // One of these two counts applies, depending on whether the channel follows its topic.
+        queue.count_base = tail.mark().saturating_sub(state.message_count);
+        queue.redeliveries.total = state.message_count;
+
+        for held in &state.held {
+            let at = monotonic(held.due);
+            if begins_its_age(held, at, tail) {
+                queue.redeliveries.begin(held.first, held.first + held.count, held.due);
+            }
+            queue.hold(held, at);
+        }
+        queue
+    }
+
+    /// Put messages where the table above says. `at` is when they are due, unless that has passed.
+    fn hold(&mut self, &HeldRange { first, count, due, attempts }: &HeldRange, at: Option<u64>) {
+        let end = first + count;
+        match (at, attempts) {
+            (None, 0) => self.redeliveries.add(first, end),
+            (None, _) => self.requeued.put(FRONT, first, count, attempts),
+            // A replay may be millions of messages, which must not take an entry each.
+            (Some(at), 0) if count > 1 => self.redeliveries.add_later(first, end, at, due),
+            (Some(at), _) => {
+                let keys = (first..end).map(|sequence| DeferredKey { at, sequence });
+                self.deferred.extend(keys.map(|key| (key, Deferred { attempts, due })));
+            }
+        }
+    }
+}
+
+/// Whether `due` says when these messages were queued for redelivery. Their age, which `expire` looks at, begins then.
+fn begins_its_age(held: &HeldRange, at: Option<u64>, tail: &Tail) -> bool {
+    // The topic itself knows when a deferred publish was due.
+    let is_deferred_publish = tail.due(held.first) == held.due;
+    // A message that a consumer has requeued with a delay is as old as before. The mark of a failover must not be lost, though.
+    let is_delayed_retry = at.is_some() && held.attempts > 0 && !QueuedAt::decode(held.due).in_failover;
+    held.due > 0 && !is_deferred_publish && !is_delayed_retry
+}

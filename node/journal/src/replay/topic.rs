@@ -1,0 +1,139 @@
+//! One topic while records are applied. Pure.
+//!
+//! Each number below the topic's next one is in one of three states:
+//!
+//! | | has a message on this disk | some channel has not finished it |
+//! |---|---|---|
+//! | present | yes | yes or no |
+//! | finished | no | no |
+//! | unknown | no | yes: another node may have it |
+
+use std::collections::BTreeMap;
+
+use bruit_wire::nsq::MESSAGE_OVERHEAD;
+use serde::{Deserialize, Serialize};
+
+use super::{ChannelReplay, RecoveredTopic};
+use crate::{
+    checkpoint::TopicState,
+    index::{Run, RunList},
+    ranges::RangeSet,
+    record::Op,
+};
+
+/// Checkpoints store this for the copies of other nodes' topics, so the order and the types of its fields are fixed.
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+pub(crate) struct TopicReplay {
+    /// Its list of channels is empty until the end.
+    pub(crate) state: TopicState,
+    pub(crate) runs: RunList,
+    /// Boxed, since a map has room for eleven values, and most topics have few channels.
+    pub(crate) channels: BTreeMap<String, Box<ChannelReplay>>,
+}
+
+impl TopicReplay {
+    /// Add messages whose frames take `len` bytes.
+    pub(super) fn add(&mut self, run: Run, len: usize) {
+        // Others were moved by the cleaner or fetched from another node, and are counted already.
+        if run.span.first >= self.state.next {
+            let bytes = len.saturating_sub(MESSAGE_OVERHEAD * run.span.count as usize) as u64;
+            self.state.message_count = self.state.message_count.saturating_add(run.span.count.into());
+            self.state.message_bytes = self.state.message_bytes.saturating_add(bytes);
+        }
+        self.state.next = self.state.next.max(run.span.end());
+        self.runs.push(run);
+    }
+
+    /// Reapply a change that the state already contains. Replay has just requeued the redeliveries that it dropped.
+    pub(super) fn finish_again(&mut self, channel: &str, op: Op) {
+        if let Op::ChannelCreated { first: end, .. } | Op::ChannelEmptied { end } = op
+            && let Some(channel) = self.channels.get_mut(channel)
+        {
+            channel.finish(0..end);
+        }
+    }
+
+    /// Apply a new change to the topic, or to its channel `name`.
+    pub(super) fn change(&mut self, name: &str, op: Op, number: u64) {
+        debug_assert!(self.state.control < number, "change {number} is applied twice");
+        self.state.control = number;
+        match (op, self.channels.get_mut(name)) {
+            (Op::TopicPaused { mark, paused }, _) => {
+                self.state.mark = mark;
+                self.state.paused = paused;
+            }
+            (Op::TopicEmptied { from, to }, _) => {
+                self.state.mark = self.state.mark.max(to);
+                self.channels.values_mut().for_each(|channel| channel.skip(from..to));
+            }
+            (Op::ChannelCreated { first, follows }, _) => {
+                self.channels.insert(name.to_owned(), Box::new(ChannelReplay::created(first, follows)));
+            }
+            (Op::ChannelDeleted { mark }, _) => {
+                self.channels.remove(name);
+                // If that was the last channel, the mark stops here.
+                self.state.mark = mark;
+            }
+            (Op::ChannelPaused { paused } | Op::ChannelReplayed { paused }, Some(channel)) => {
+                channel.paused = paused;
+            }
+            (Op::ChannelEmptied { end }, Some(channel)) => channel.finish(0..end),
+            _ => {}
+        }
+    }
+
+    /// Roughly how many runs and ranges the topic consists of.
+    pub(crate) fn entries(&self) -> usize {
+        self.runs.len() + self.channels.values().map(|channel| channel.entries()).sum::<usize>()
+    }
+
+    /// The state from which a running topic goes on.
+    pub(super) fn finish(self) -> RecoveredTopic {
+        let emptied = self.emptied();
+        let lost = self.unknown();
+        let flows = self.has_followers() && !self.state.paused;
+        let Self { mut state, mut runs, channels } = self;
+
+        // The mark is journalled only when it stops.
+        if flows {
+            state.mark = state.next;
+        }
+        let channels = channels.into_iter();
+        state.channels = channels.map(|(name, channel)| channel.state(name, &runs, state.mark)).collect();
+
+        // Only now: the channels had to see which of these messages were deferred.
+        emptied.ranges().for_each(|numbers| runs.remove(numbers.start, numbers.end));
+        RecoveredTopic { state, runs, lost }
+    }
+
+    /// The topic as [`finish`](Self::finish) returns it, so that every unfinished message is delivered.
+    pub(crate) fn for_failover(&self) -> RecoveredTopic {
+        let mut topic = self.clone();
+        topic.channels.values_mut().for_each(|channel| channel.forget_skipped());
+        topic.finish()
+    }
+
+    fn has_followers(&self) -> bool {
+        self.channels.values().any(|channel| channel.follows())
+    }
+
+    /// Messages that some channel skips and no other channel needs. A cursor must not meet them again.
+    fn emptied(&self) -> RangeSet {
+        let skipped: RangeSet =
+            self.channels.values().flat_map(|channel| channel.skipped().ranges()).collect();
+        self.channels.values().fold(skipped, |emptied, channel| emptied.intersection(&channel.finished))
+    }
+
+    /// Numbers without a message that some channel has not finished, or that none has seen.
+    fn unknown(&self) -> RangeSet {
+        let absent: RangeSet = self.runs.missing(0, self.state.next).into_iter().collect();
+        let mut unknown = RangeSet::default();
+        for channel in self.channels.values() {
+            unknown.extend(absent.difference(&channel.finished).ranges());
+        }
+        if !self.has_followers() {
+            unknown.extend(absent.within(self.state.mark, self.state.next));
+        }
+        unknown
+    }
+}
