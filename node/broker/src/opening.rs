@@ -115,6 +115,7 @@ impl Broker {
             journalled: recovered.sequence_floor.max(1),
             this_start: numbering.first_after(recovered.sequence_floor.max(1)),
             ephemeral: (clock.wall() / 1000) << 16,
+            deleted: Default::default(),
         };
         let broker = Arc::new(Self::new(Arc::clone(&shared), floors, replay_from, kept));
         for topic in recovered.topics {

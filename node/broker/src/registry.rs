@@ -28,6 +28,9 @@ use crate::{
 /// Bytes of an unfinished command that a connection may always hold, whatever the others do.
 const UNFINISHED_FREE: usize = 64 * 1024;
 
+/// Most deleted topics whose end is remembered.
+const DELETED_MAX: usize = 16_384;
+
 /// Names the channels with which a new topic begins.
 pub trait Beginnings: Send + Sync {
     /// The channels that the mesh knows of the topic, without ephemeral ones.
@@ -87,6 +90,8 @@ pub(super) struct Floors {
     pub(super) this_start: u64,
     /// For ephemeral topics. Starts from the time at which the node started, because earlier numbers are not kept.
     pub(super) ephemeral: u64,
+    /// For some of the topics that were deleted since this start: the number behind their last message.
+    pub(super) deleted: BTreeMap<TopicName, u64>,
 }
 
 /// The journal's figures.
@@ -243,12 +248,23 @@ impl Broker {
         let (ticket, next) = topic.delete();
         let floor = if topic.name().is_ephemeral() { &mut floors.ephemeral } else { &mut floors.journalled };
         *floor = next.max(*floor);
+        if let Some(end) = topic.with_tail(|tail| tail.runs().last().map(|run| run.span.end())) {
+            if floors.deleted.len() >= DELETED_MAX {
+                floors.deleted.pop_first();
+            }
+            floors.deleted.insert(topic.name().clone(), end);
+        }
         drop(floors);
         for left in self.left_of(name) {
             self.served.remove(left.key().as_str(), left.number());
             left.delete();
         }
         Some(ticket)
+    }
+
+    /// The number behind the messages that were deleted here with a topic. A replica that still has them has missed that.
+    pub fn deleted_below(&self, name: &TopicName) -> u64 {
+        self.floors.lock().deleted.get(name).copied().unwrap_or(0)
     }
 
     /// The first sequence number for a new journalled topic.

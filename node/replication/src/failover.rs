@@ -47,30 +47,7 @@ impl Replication {
 
     /// Carry out the deletions and orders to empty that an owner has missed, and then serve what is left.
     pub(super) async fn take_over(self: Arc<Self>, owner: NodeId, silent_since: Time) {
-        let mut applied = Vec::new();
-        // More may come meanwhile, and only topics that are served get them from the mesh.
-        let view = loop {
-            let view = self.mesh.current_view().await;
-            let heard = self.mesh.recent_removals(self.clock.now().saturating_sub(silent_since) + UNNOTICED);
-            let news = self.broker.replicas_of(owner.bits()).filter_map(|key| {
-                let removals = self.removals_of(&key, &heard, &view).into_iter();
-                let removals: Vec<Removal> = removals.filter(|removal| !applied.contains(removal)).collect();
-                (!removals.is_empty()).then_some((key, removals))
-            });
-            let news: Vec<(TopicKey, Vec<Removal>)> = news.collect();
-            if news.is_empty() {
-                break view;
-            }
-            for (key, removals) in news {
-                let missed: Vec<Missed> = removals.iter().map(missed).collect();
-                self.broker
-                    .remove_from_replica(&key, &missed, &view.lasting_channels(key.name().as_str()))
-                    .await;
-                applied.extend(removals);
-            }
-            drop(self.broker.settled(self.broker.barrier()).await);
-        };
-
+        let view = self.apply_removals(owner, silent_since).await;
         let mut state = self.state.lock();
         if state.control.take_over(owner) {
             let topics = self.serve(owner, &view);
@@ -81,6 +58,38 @@ impl Replication {
         }
         drop(state);
         self.woken.notify_one();
+    }
+
+    /// Carry out the removals since an owner fell silent, in those of its copies that are not served. Return a view that knows
+    /// no others.
+    async fn apply_removals(&self, owner: NodeId, silent_since: Time) -> Arc<View> {
+        let mut applied = Vec::new();
+        // More may come meanwhile, and only topics that are served get them from the mesh.
+        loop {
+            let view = self.mesh.current_view().await;
+            let heard = self.mesh.recent_removals(self.clock.now().saturating_sub(silent_since) + UNNOTICED);
+            let unserved = self
+                .broker
+                .replicas_of(owner.bits())
+                .filter(|key| self.broker.topic_here(key.as_str()).is_none());
+            let news = unserved.filter_map(|key| {
+                let removals = self.removals_of(&key, &heard, &view).into_iter();
+                let removals: Vec<Removal> = removals.filter(|removal| !applied.contains(removal)).collect();
+                (!removals.is_empty()).then_some((key, removals))
+            });
+            let news: Vec<(TopicKey, Vec<Removal>)> = news.collect();
+            if news.is_empty() {
+                return view;
+            }
+
+            for (key, removals) in news {
+                let missed: Vec<Missed> = removals.iter().map(missed).collect();
+                let lasting = view.lasting_channels(key.name().as_str());
+                self.broker.remove_from_replica(&key, &missed, &lasting).await;
+                applied.extend(removals);
+            }
+            drop(self.broker.settled(self.broker.barrier()).await);
+        }
     }
 
     /// The removals that concern the copies of a topic: those `heard` lately, and the deletions of names that are still gone.
@@ -140,7 +149,9 @@ impl Replication {
         }
         // What was finished here, or learnt from others, has to reach the copies first.
         drop(self.broker.settled(self.broker.barrier()).await);
-        let view = self.mesh.current_view().await;
+        // The replica that had the messages may not have served them, and so not have carried out their removal.
+        let Some(silent_since) = self.state.lock().control.silent_since(owner) else { return };
+        let view = self.apply_removals(owner, silent_since).await;
         if self.state.lock().control.take_unloaded(owner) {
             // Messages in flight are delivered again.
             self.broker.step_down(owner.bits());

@@ -144,7 +144,8 @@ impl Replication {
     async fn lost(&self, name: &TopicName, theirs: &mut Description) -> RangeSet {
         let view = self.mesh.view();
         let topic = self.broker.topic(name.as_str()).or_else(|| {
-            let is_lost = !theirs.present.is_empty() && !view.was_deleted(name.as_str());
+            let has_later = theirs.present.within(self.broker.deleted_below(name), u64::MAX).next().is_some();
+            let is_lost = has_later && !view.was_deleted(name.as_str());
             is_lost.then(|| self.broker.topic_lost(name)).flatten()
         });
         let Some(topic) = topic else { return RangeSet::default() };

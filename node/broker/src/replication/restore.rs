@@ -98,7 +98,8 @@ impl Broker {
     pub fn topic_lost(&self, name: &TopicName) -> Option<Arc<Topic>> {
         let topic = self.topic_or_new(name, true).ok()?;
         let has_channels = !topic.channels().is_empty();
-        topic.with_tail(|tail| tail.lose_all(has_channels));
+        let first = self.deleted_below(name);
+        topic.with_tail(|tail| tail.lose_from(first, has_channels));
         Some(topic)
     }
 

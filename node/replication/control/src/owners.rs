@@ -269,6 +269,11 @@ impl Control {
         due.map(|(id, owner)| (*id, owner.silent_since.unwrap_or_default()))
     }
 
+    /// Since when no stream has carried an owner's messages to this node.
+    pub fn silent_since(&self, owner: NodeId) -> Option<Time> {
+        self.owners.get(&owner)?.silent_since
+    }
+
     /// Note that a takeover is prepared. Return whether it is still wanted; the caller then serves the owner at once.
     pub fn take_over(&mut self, id: NodeId) -> bool {
         let Some(owner) = self.owners.get_mut(&id).filter(|owner| owner.role == Role::TakingOver) else {

@@ -57,11 +57,12 @@ impl Tail {
         self.damaged.within(span.first, span.end()).next().is_some()
     }
 
-    /// Say that all numbers so far stand for messages that the journal has lost. Without channels, these wait for the first.
-    pub(crate) fn lose_all(&mut self, has_channels: bool) {
-        self.lost.insert(0, self.end);
+    /// Say that the numbers from `first` on stand for messages that the journal has lost. Without channels, these wait for the
+    /// first one.
+    pub(crate) fn lose_from(&mut self, first: u64, has_channels: bool) {
+        self.lost.insert(first, self.end);
         if !has_channels {
-            self.mark = 0;
+            self.mark = self.mark.min(first);
         }
     }
 
