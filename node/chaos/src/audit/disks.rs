@@ -199,7 +199,7 @@ impl DiskAudit {
             for (check, patience, text) in wrongs {
                 let since =
                     *wrong_since.entry(check).or_insert(*message.wrong_since.get(&check).unwrap_or(&now));
-                tracing::debug!("audit: {body:x} {text}; it is stored as {}", disks.numbers_of(body));
+                tracing::debug!("audit: {body:x} {text}; {}", sighting.details());
                 if now - since < patience {
                     continue;
                 }
@@ -257,6 +257,13 @@ impl Sighting<'_> {
 
     fn nodes(&self) -> std::ops::Range<usize> {
         0..self.schedule.plan.nodes.len()
+    }
+
+    /// Its numbers, and what each disk says of it.
+    fn details(&self) -> String {
+        let says = |queue| (queue, Vec::from_iter(self.standings(queue).map(|(_, standing)| standing)));
+        let standings = Vec::from_iter(self.message.queues.keys().map(|queue| says(queue.as_str())));
+        format!("stored as {}; {standings:?}", self.disks.numbers_of(self.body))
     }
 
     fn holder_names(&self) -> String {

@@ -202,6 +202,11 @@ impl Sender {
                 RangeSet::default()
             };
             difference.backlog += backlog.count();
+            tracing::debug!(
+                "{} lacks {backlog:?} of {key}, which needs {:?}",
+                self.task.route.peer.id,
+                topic.backlog()
+            );
             let retained = answer.history.0.get(key);
             let history = lacking(topic.retained().await, retained);
             // Events go to replicas that take them, but their absence raises no alarm and holds up no drain.
