@@ -37,14 +37,14 @@ pub(crate) struct Replay {
     /// The number after the last message of any deleted topic of this node.
     sequence_floor: u64,
     pub(crate) topics: BTreeMap<String, TopicReplay>,
-    /// The last deleted topic of each name, so that a copy of an old record does not bring it back.
-    pub(crate) deleted: BTreeMap<String, Deleted>,
+    /// This node's last deleted topic of each name, so that a copy of an old record does not bring it back.
+    deleted: BTreeMap<String, Deleted>,
     /// The segments that were dropped on purpose.
     dropped: BTreeSet<u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Deleted {
+struct Deleted {
     /// The number of the control record that deleted the topic.
     number: u64,
     /// The sequence number after the topic's last.
@@ -150,13 +150,16 @@ impl Replay {
         match op {
             Op::SegmentDropped { segment } => drop(self.dropped.insert(segment)),
             Op::TopicDeleted { end } => {
-                // Other owners' numbers say nothing about this node's.
+                let is_new = self.topics.get(name).is_none_or(|topic| topic.state.control < number);
+                if is_new {
+                    self.topics.remove(name);
+                }
+
+                // A copy is deleted by one node and made again by another, and their changes are numbered independently.
+                // Only the order of the records tells which came last.
                 if TopicKey::parse_replica(name).is_none() {
                     self.sequence_floor = self.sequence_floor.max(end);
-                }
-                if self.topics.get(name).is_none_or(|topic| topic.state.control < number) {
-                    self.topics.remove(name);
-                    self.deleted.insert(name.to_owned(), Deleted { number, end });
+                    self.deleted.extend(is_new.then(|| (name.to_owned(), Deleted { number, end })));
                 }
             }
             _ => match self.changed(name, op, number) {

@@ -57,8 +57,6 @@ impl Replicas {
             topic.runs.remove(from, to);
         }
         self.replay.record(segment, offset, len, record);
-        // Only a start meets older records of a deleted topic.
-        self.replay.deleted.clear();
     }
 
     fn pack(&mut self) {

@@ -32,6 +32,19 @@ fn numbers_of_finished_messages_are_not_used_again_although_their_record_is_lost
 }
 
 #[test]
+fn a_copy_that_comes_after_its_release_is_kept_whatever_its_changes_are_numbered() {
+    let left = |topic| {
+        let change = |op, number| NewRecord::Control { topic, channel: "", op, number };
+        let created = Op::TopicCreated { first: 1 };
+        replayed(&[change(created, 5), change(Op::TopicDeleted { end: 0 }, 900), change(created, 6)])
+            .topics
+            .len()
+    };
+    assert_eq!(left("00000000000000ab/t"), 1);
+    assert_eq!(left("t"), 0, "for a node's own topic, that is an old record");
+}
+
+#[test]
 fn the_cursor_had_passed_what_was_given_back() {
     let mut runs = RunList::default();
     let run = |first, count, due| Run {
