@@ -1,6 +1,12 @@
 //! Replicas come and go, and none gives up a copy that no other node has.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::FileExt, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use bruit_tests::{Node, Options, wait};
 
@@ -127,6 +133,33 @@ fn a_damaged_copy_is_replaced_before_it_is_needed() {
     wait_until_safe(&mesh[0]);
     destroy(&mut mesh[0]);
     finish_all(&mut mesh[1].consumer("t", "c", 5), bodies);
+}
+
+fn free_kib(path: &Path) -> u64 {
+    let listing = Command::new("df").arg("-Pk").arg(path).output().expect("df is installed").stdout;
+    let listing = String::from_utf8_lossy(&listing);
+    let available = listing.lines().nth(1).and_then(|line| line.split_whitespace().nth(3));
+    available.and_then(|kib| kib.parse().ok()).expect("df lists the free space")
+}
+
+#[test]
+fn a_replica_without_room_takes_no_messages_but_learns_what_is_finished() {
+    let mut mesh = copying(2, &Options::new());
+    let id = mesh[0].id();
+    let bodies = fill(&mesh[0], "t", 50);
+    wait_until_safe(&mesh[0]);
+    // Copies need twice this much room, and its own publishers need it once.
+    let floor = free_kib(mesh[1].data_path()) / 10 * 7;
+    mesh[1].terminate();
+    mesh[1].start_again_with(format!("--min-free-disk={floor}KiB"));
+    wait::until("the owner has a stream to it", || copies(&mesh[0])["holders"][0].is_object());
+    mesh[1].client().publish("own", "taken");
+
+    mesh[0].client().publish("t", "on one disk");
+    assert_eq!(kept(&mesh[1], &id), 50);
+    finish_all(&mut mesh[0].consumer("t", "c", 1), bodies);
+    wait::until("it has let go of its copies", || kept(&mesh[1], &id) == 0);
+    assert_eq!(copies(&mesh[0])["at_risk"], 1);
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Mesh, Node, Options, texts, wait};
+use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
 
 use crate::{
-    copies::{bring_back, copying, fill, finish_all, wait_until_safe},
+    copies::{bring_back, copies, copying, fill, finish_all, wait_until_safe},
     copies_kept::kept,
 };
 
@@ -34,10 +34,47 @@ fn what_is_removed_before_the_failover_is_not_served() {
         mesh[1].http().post_ok(&format!("/{removal}"), "");
         let mut consumer = mesh[1].consumer("t", "c", 0);
         wait::until("the copies are gone", || kept(&mesh[1], &id) == 0);
-        mesh[1].client().publish("t", "new");
-        consumer.ready(1);
-        assert_eq!(texts(&consumer.finish_messages(1)), ["new"], "{removal}");
+        expect_only_news(&mesh[1], &mut consumer);
     }
+}
+
+/// Publish a message, and check that it is the first one that the consumer gets.
+fn expect_only_news(node: &Node, consumer: &mut Client) {
+    node.client().publish("t", "new");
+    consumer.ready(1);
+    assert_eq!(texts(&consumer.finish_messages(1)), ["new"]);
+}
+
+#[test]
+fn a_replica_that_takes_over_does_not_fetch_deleted_messages_from_another_one() {
+    let mut mesh = copying(3, &Options::new().arg("--copies=3"));
+    let id = mesh[0].id();
+    fill(&mesh[0], "t", 50);
+    wait::until("both replicas have them", || [1, 2].iter().all(|node| kept(&mesh[*node], &id) == 50));
+    mesh[0].terminate();
+    mesh[1].http().post_ok("/topic/delete?topic=t", "");
+    let mut consumer = mesh[1].consumer("t", "c", 0);
+    wait::until("the copies are gone", || [1, 2].iter().all(|node| kept(&mesh[*node], &id) == 0));
+    expect_only_news(&mesh[1], &mut consumer);
+}
+
+#[test]
+fn an_owner_does_not_fetch_what_it_has_deleted_from_a_replica_that_was_away() {
+    let mut mesh = copying(2, &Options::new());
+    mesh.push(Options::new().arg("--hold-copies=false").join(&mesh[0]).start());
+    mesh[0].wait_for_state(&mesh[2].id(), "alive");
+    let id = mesh[0].id();
+    fill(&mesh[0], "t", 50);
+    wait_until_safe(&mesh[0]);
+    mesh[2].wait_for_channel_name("t", "c");
+    mesh[1].terminate();
+    mesh[0].http().post_ok("/topic/delete?topic=t", "");
+    make_channel(&mesh[2], "c");
+    mesh[0].wait_for_channel_name("t", "c");
+
+    mesh[1].start_again();
+    wait::until("the owner has its replica again", || copies(&mesh[0])["holders"][0]["complete"] == true);
+    assert_eq!((mesh[0].topic_stats("t"), kept(&mesh[1], &id)), (None, 0));
 }
 
 #[test]
