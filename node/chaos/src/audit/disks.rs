@@ -16,6 +16,7 @@ use crate::{
     evidence::News,
     fault::{Fault, Kind},
     loss::{self, removed_until},
+    operations::{Operation, Verb},
     plan::{Plan, topic_of},
     report::clock,
 };
@@ -143,6 +144,8 @@ impl DiskAudit {
             topic_of(queue) == topic
                 && loss::obstacle(plan, queue).is_none()
                 && !loss::drops_failures(plan, queue)
+                // A publish that a removal may have taken must not use up the FIN of its retry.
+                && removed_until(ledger, queue).is_none_or(|until| publish.sent > until)
         };
         let audited = Vec::from_iter(plan.channels.iter().filter(is_audited));
         for &body in &publish.bodies {
@@ -397,6 +400,15 @@ fn check_acknowledgement(
     if plan.config_of(owner).copies.others_synced() == 0 || !schedule.is_calm(publish.answered) {
         return;
     }
+    // A message that is deleted with its topic as it is stored has nothing to be copied for.
+    let deletes_it = |it: &Operation| {
+        let is_meanwhile = it.sent <= publish.answered && it.answered.is_none_or(|at| at >= publish.sent);
+        it.verb == Verb::Delete && it.topic == topic && it.channel.is_none() && is_meanwhile
+    };
+    if schedule.ledger.operations.iter().any(deletes_it) {
+        return;
+    }
+
     let mut others = (0..plan.nodes.len()).filter(|node| *node != owner);
     if others.any(|node| disks.has_just_written(node, body)) || wanted_copies(plan, topic) < 2 {
         return;

@@ -31,12 +31,17 @@ const ONE: [Copy; 3] = [Copy::Intact, Copy::Absent, Copy::Absent];
 const ROUGH: &str = "faults = '0s disconnect billing'";
 
 /// The checks that fail within two minutes of one publish, while each node reports `at_risk`.
-fn audit(plan: &str, mut disks: Fixed, at_risk: u64, news: Vec<News>) -> Vec<Check> {
-    let (mut scene, mut audit, mut found) =
-        (Scene::audited(plan), DiskAudit::default(), Violations::default());
+fn audit(plan: &str, disks: Fixed, at_risk: u64, news: Vec<News>) -> Vec<Check> {
+    audit_in(Scene::audited(plan), disks, at_risk, news)
+}
+
+/// The same after what has happened in a `scene` until the publish, which comes at ten seconds.
+fn audit_in(mut scene: Scene, mut disks: Fixed, at_risk: u64, news: Vec<News>) -> Vec<Check> {
+    let (mut audit, mut found) = (DiskAudit::default(), Violations::default());
     scene.now = 10_000;
     scene.publish("a");
-    for news in news.into_iter().chain([News::Acknowledged("orders".to_owned(), 0)]) {
+    let latest = scene.ledger.acknowledged["orders"].len() - 1;
+    for news in news.into_iter().chain([News::Acknowledged("orders".to_owned(), latest)]) {
         let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
         audit.hear(news, &schedule, &mut disks, scene.now, &mut found);
     }
@@ -111,4 +116,32 @@ fn a_body_that_is_acknowledged_twice_has_to_be_finished_twice_in_any_order() {
     assert_eq!(audit(ROUGH, nowhere(), 0, first().chain(fins()).collect()), []);
     assert_eq!(audit(ROUGH, nowhere(), 0, first().collect()), [Check::Stored]);
     assert_eq!(audit(ROUGH, nowhere(), 0, fins().into_iter().chain(first()).collect()), []);
+}
+
+#[test]
+fn only_the_deletion_of_its_topic_at_that_moment_excuses_an_ok_on_one_disk() {
+    let after = |verb, queue, at| {
+        let mut scene = Scene::audited("");
+        scene.now = at;
+        scene.operate(verb, queue);
+        audit_in(scene, Fixed(ONE, OPEN), 1, vec![])
+    };
+    assert_eq!(after(Verb::Delete, "orders", 10_000), []);
+    assert_eq!(after(Verb::Delete, "orders", 9_999), [Check::CalmCopies]);
+    assert_eq!(after(Verb::Delete, "orders/mail", 10_000), [Check::CalmCopies]);
+    assert_eq!(after(Verb::Empty, "orders", 10_000), [Check::CalmCopies]);
+}
+
+#[test]
+fn a_fin_settles_the_retry_of_a_publish_that_was_removed() {
+    let audit = |fins: &[&str]| {
+        let mut scene = Scene::audited(ROUGH);
+        scene.publish("a");
+        ["orders/billing", "orders/mail"].into_iter().for_each(|queue| scene.operate(Verb::Empty, queue));
+        let fins = fins.iter().map(|queue| News::Finished((*queue).to_owned(), fingerprint(b"a")));
+        let news = [News::Acknowledged("orders".to_owned(), 0)].into_iter().chain(fins);
+        audit_in(scene, Fixed([Copy::Absent; 3], OPEN), 0, news.collect())
+    };
+    assert_eq!(audit(&["orders/billing", "orders/mail"]), []);
+    assert_eq!(audit(&["orders/billing"]), [Check::Stored]);
 }
