@@ -163,6 +163,19 @@ fn a_replica_without_room_takes_no_messages_but_learns_what_is_finished() {
 }
 
 #[test]
+fn messages_are_at_risk_whichever_channel_waits_for_them() {
+    let node = Node::start();
+    let mut consumers = ["one", "other"].map(|channel| node.consumer("t", channel, 2));
+    node.client().publish_all("t", &["first", "second"]);
+    for (finished, consumer) in consumers.iter_mut().enumerate() {
+        let messages = [consumer.message(), consumer.message()];
+        consumer.finish(&messages[finished].id);
+    }
+    ["one", "other"].into_iter().for_each(|channel| node.wait_for("t", channel, "in_flight_count", 1));
+    assert_eq!(node.http().get("/mesh/copies?nodes=here").json()["at_risk"], 2);
+}
+
+#[test]
 fn copies_return_to_the_other_zone_after_its_restart() {
     let zone = |name: &str| Options::new().arg(format!("--topology-zone={name}"));
     let owner = zone("a").start();

@@ -68,9 +68,8 @@ impl Watch {
         let topics = TopicRow::merge(own.iter().cloned().chain(self.taken_over().filter_map(row)));
         let mut topics: Vec<TopicRow> = topics.into_values().collect();
         topics.iter_mut().for_each(|topic| topic.diagnose(&self.config.alarms));
-        let copies = self
-            .replication
-            .report_with(|| own.iter().filter(|row| row.copied).map(TopicRow::unfinished).sum());
+        let copied = own.iter().filter(|row| row.copied).filter_map(|row| self.broker.topic(&row.topic));
+        let copies = self.replication.report_with(|| copied.map(|topic| topic.backlog_count()).sum());
         let dead_letters = DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX);
         Arc::clone(last.insert(Arc::new(Active { made: Instant::now(), own, topics, dead_letters, copies })))
     }

@@ -184,7 +184,7 @@ impl Broker {
 
     /// Messages that some channel has not finished, in all topics that other nodes should keep. Looks at every topic.
     pub fn unfinished_replicated(&self) -> u64 {
-        self.topics().filter(|topic| topic.is_replicated()).map(|topic| topic.unfinished()).sum()
+        self.topics().filter(|topic| topic.is_replicated()).map(|topic| topic.backlog_count()).sum()
     }
 
     /// Whether this node replicates a topic of this name, or would.

@@ -22,6 +22,9 @@ use crate::{
 /// A higher number from another node is not believed: ids have 48 bits, and the topic needs room to go on.
 const NEXT_MAX: u64 = (1 << 47) + (1 << 46);
 
+/// Most deferred and requeued messages that are listed only to count them.
+const LISTED_MAX: usize = 10_000;
+
 /// Mark the replays and redrives that an absent owner began, so that a replica that missed them cannot cancel them.
 pub(super) fn inherit_redeliveries(state: &mut TopicState, tail: &Tail) {
     let following = state.channels.iter_mut().filter(|channel| channel.next < u64::MAX);
@@ -140,6 +143,14 @@ impl Topic {
         let channels = lasting.map(|channel| channel.cursor_and_held()).collect();
         let unfinished = Retention { redeliveries, mark, channels, kept: None }.backlog();
         self.with_tail(|tail| unfinished.ranges().flat_map(|range| tail.existing(range)).collect())
+    }
+
+    /// How many messages the [backlog](Self::backlog) has. Channels may be waiting for different ones.
+    pub fn backlog_count(&self) -> u64 {
+        let channels = self.unfinished_channels();
+        let set_aside: usize = channels.iter().map(|channel| channel.set_aside()).sum();
+        // Clients would wait while so many are listed. The deepest channel is then close to the truth.
+        if channels.len() < 2 || set_aside > LISTED_MAX { self.unfinished() } else { self.backlog().count() }
     }
 
     /// Take back messages that the journal had lost. Each channel gets those that it has not finished elsewhere.
