@@ -64,6 +64,8 @@ struct Schedule<'a> {
     targets: &'a Targets,
     dice: Dice,
     now: u64,
+    /// The factor by which faults and pauses are longer than usual.
+    slowness: u64,
     lines: Vec<String>,
     /// The node of the latest fault. Faults that follow each other often hit the same one.
     latest: String,
@@ -91,13 +93,16 @@ pub(crate) fn draw(targets: &Targets, length: u64, is_mixed: bool, mut dice: Dic
         kinds.push(|it| it.stop_consumers());
     }
 
+    // Some checks wait for a minute in which only one thing is wrong. At the usual pace, that hardly ever comes.
+    let slowness = if dice.fork(1).chance(200) { 4 } else { 1 };
+
     let (lines, down_until, backed_up) = Default::default();
     let latest = targets.servers[0].clone();
-    let mut schedule = Schedule { targets, dice, now: 1000, lines, latest, down_until, backed_up };
+    let mut schedule = Schedule { targets, dice, now: 1000, slowness, lines, latest, down_until, backed_up };
     schedule.add_late_nodes(length);
     while schedule.now < length {
         kinds[schedule.dice.index(kinds.len())](&mut schedule);
-        schedule.now += schedule.pause();
+        schedule.now += schedule.pause() * slowness;
     }
     schedule.lines
 }
@@ -123,12 +128,13 @@ impl Schedule<'_> {
 
     /// Around each of the nodes' timers: for a late replica, a suspect, a failover, and a ban.
     fn duration(&mut self) -> u64 {
-        match self.dice.below(10) {
+        let usual = match self.dice.below(10) {
             0..3 => self.dice.between(10, 2000),
             3..6 => self.dice.between(2000, 12_000),
             6..9 => self.dice.between(12_000, 45_000),
             _ => self.dice.between(45_000, 150_000),
-        }
+        };
+        usual * self.slowness
     }
 
     fn node(&mut self) -> String {
