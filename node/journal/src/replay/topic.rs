@@ -57,6 +57,12 @@ impl TopicReplay {
     pub(super) fn change(&mut self, name: &str, op: Op, number: u64) {
         debug_assert!(self.state.control < number, "change {number} is applied twice");
         self.state.control = number;
+
+        // The topic may have skipped to numbers that no message has reached. New ones must not begin below a cursor.
+        if let Op::ChannelCreated { first: cursor, .. } | Op::ChannelEmptied { end: cursor } = op {
+            self.state.next = self.state.next.max(cursor);
+        }
+
         match (op, self.channels.get_mut(name)) {
             (Op::TopicPaused { mark, paused }, _) => {
                 self.state.mark = mark;
