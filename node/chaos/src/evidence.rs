@@ -7,6 +7,11 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use crate::json::{list, number};
 
+/// How long a node may go on serving an absent owner that has nothing left.
+pub(crate) const FORGET_MS: u64 = 5 * 60_000;
+/// An owner that a node has not listed for this long was not being served.
+const UNLISTED_MS: u64 = 60_000;
+
 #[derive(Default)]
 pub(crate) struct Evidence {
     /// Tells the audit of the disks what clients see, as they see it.
@@ -67,10 +72,35 @@ impl Evidence {
         for owner in list(&copies["owners"]).iter().filter(|owner| owner["handed_out"] == true) {
             let key = (node, owner["node"].to_string());
             if owner["messages"] == 0 {
-                self.idle_owners.entry(key).or_insert((now, now)).1 = now;
+                // The node may have let go of it in between, and taken it over again.
+                let (since, until) = self.idle_owners.entry(key).or_insert((now, now));
+                if now > *until + UNLISTED_MS && *until - *since < FORGET_MS {
+                    *since = now;
+                }
+                *until = now;
             } else {
                 self.idle_owners.remove(&key);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_owner_is_idle_only_for_as_long_as_it_is_listed() {
+        let idle = json!({"owners": [{"node": "1", "handed_out": true, "messages": 0}]});
+        let idle_after = |seconds: &[u64]| {
+            let mut evidence = Evidence::default();
+            seconds.iter().for_each(|second| evidence.sample(second * 1000, 0, &idle));
+            evidence.idle_owners.into_values().next()
+        };
+        assert_eq!(idle_after(&[0, 60, 120]), Some((0, 120_000)));
+        assert_eq!(idle_after(&[0, 60, 400]), Some((400_000, 400_000)));
+        assert_eq!(idle_after(&[0, 60, 120, 180, 240, 300, 400]), Some((0, 400_000)));
     }
 }

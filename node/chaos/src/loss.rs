@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, fmt};
 use crate::{
     fault::Kind,
     ledger::{Held, Id, Ledger, Publish},
-    operations::Verb,
+    operations::{Operation, Verb},
     plan::Plan,
 };
 
@@ -182,16 +182,27 @@ fn owed<'a>(ledger: &'a Ledger, queue: &str) -> Vec<(&'a Publish, u64)> {
 /// channel did not exist. It is `u64::MAX` as long as a removal is not known to be over.
 pub(crate) fn removed_until(ledger: &Ledger, queue: &str) -> Option<u64> {
     let operations = || ledger.operations.iter().filter(|it| it.is_about(queue));
-    let made_again = |deleted: u64| {
+    let made_again = |deletion: &Operation| {
+        // Where both sides of a partition delete a channel and make it again, each does so in its own time.
+        let is_heard = |it: &Operation| it.fault == deletion.fault || !is_cut_off(ledger, it, deletion.node);
         let creations = operations().filter(|it| it.verb == Verb::Create && it.channel.is_some());
-        creations.filter(|it| it.sent >= deleted).find_map(|it| it.answered)
+        let deleted = deletion.answered?;
+        creations.filter(|it| it.sent >= deleted && is_heard(it)).find_map(|it| it.answered)
     };
     let ends = operations().filter_map(|it| match it.verb {
         Verb::Empty => Some(it.answered),
-        Verb::Delete => Some(it.answered.and_then(made_again)),
+        Verb::Delete => Some(made_again(it)),
         Verb::Create | Verb::Replay => None,
     });
     ends.map(|end| end.map_or(u64::MAX, |end| end + SPREAD_MS + clock_error_ms(ledger))).max()
+}
+
+/// Whether a partition lay between a node and the one that got a request.
+fn is_cut_off(ledger: &Ledger, request: &Operation, node: usize) -> bool {
+    ledger.faults.values().filter(|(fault, _)| fault.kind == Kind::Partition).any(|(fault, end)| {
+        let is_in_force = (fault.at.as_millis() as u64..=*end).contains(&request.sent);
+        is_in_force && (fault.separates(request.node, node) || fault.separates(node, request.node))
+    })
 }
 
 /// The most by which the clocks of two nodes have differed. Nodes compare times to decide what a removal takes.
@@ -277,6 +288,23 @@ mod tests {
         scene.now = 20_000;
         scene.publish("after");
         assert_eq!((lost(&scene, BILLING), lost(&scene, "orders/mail")), (Ok(1), Ok(3)));
+    }
+
+    #[test]
+    fn another_faults_creation_ends_a_deletion_unless_it_is_beyond_a_partition() {
+        let removed = |plan| {
+            let mut scene = Scene::new(plan);
+            scene.operate(Verb::Delete, BILLING);
+            for (now, node, fault) in [(10_000, 1, 7), (20_000, 0, 0)] {
+                scene.now = now;
+                scene.operate(Verb::Create, BILLING);
+                let creation = scene.ledger.operations.last_mut().unwrap();
+                (creation.node, creation.fault) = (node, fault);
+            }
+            removed_until(&scene.ledger, BILLING).unwrap() - SPREAD_MS
+        };
+        assert_eq!(removed("faults = '0s partition n3 for 1m'"), 10_000);
+        assert_eq!(removed("faults = '0s partition n2 for 1m'"), 20_000);
     }
 
     #[test]

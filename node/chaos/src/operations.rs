@@ -9,6 +9,8 @@ pub(crate) struct Operation {
     pub(crate) channel: Option<String>,
     /// The position of the node that was asked.
     pub(crate) node: usize,
+    /// The position of the fault that made the request.
+    pub(crate) fault: usize,
     pub(crate) sent: u64,
     /// `None` if no success was seen. The request may have taken effect all the same.
     pub(crate) answered: Option<u64>,

@@ -71,7 +71,15 @@ impl Scene {
     /// Have the first node carry out a request about a topic or a `topic/channel`.
     pub(crate) fn operate(&mut self, verb: Verb, queue: &str) {
         let (Queue { topic, channel }, sent) = (Queue::named(queue), self.now);
-        self.ledger.operations.push(Operation { verb, topic, channel, node: 0, sent, answered: Some(sent) });
+        self.ledger.operations.push(Operation {
+            verb,
+            topic,
+            channel,
+            node: 0,
+            fault: 0,
+            sent,
+            answered: Some(sent),
+        });
     }
 
     pub(crate) fn finish(&mut self, queue: &str, body: &str) {

@@ -108,10 +108,9 @@ impl Disks for Inspection {
             .join(", ")
     }
 
-    fn has_just_written(&mut self, node: usize, body: u64) -> bool {
+    fn has_just_written(&mut self, node: usize, body: u64, latest: usize) -> bool {
         let node = &mut self.nodes[node];
-        // The commit may have filled its segment.
-        node.segments.read(&node.disk, node.id(), 2, &mut self.numbers);
+        node.segments.read(&node.disk, node.id(), latest, &mut self.numbers);
         self.numbers.get(&body).into_iter().flatten().any(|number| node.segments.has(body, *number))
     }
 }

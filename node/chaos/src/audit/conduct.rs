@@ -9,9 +9,10 @@ use super::{
     schedule::{Schedule, before},
 };
 use crate::{
-    evidence::{Refusal, Takeover, Unanswered},
+    evidence::{FORGET_MS, Refusal, Takeover, Unanswered},
     fault::{Fault, Kind},
     ledger::Delivered,
+    ledger::Outage,
     loss::clock_error_ms,
     operations::{Operation, Verb},
     report::clock,
@@ -21,8 +22,6 @@ use crate::{
 const PROTECT_MS: u64 = 45_000;
 /// How long it may take to make room on a disk.
 const RECOVER_MS: u64 = 90_000;
-/// For how long an absent owner that has nothing left may still be served.
-const FORGET_MS: u64 = 300_000;
 /// How long a change takes to reach all nodes, and a node to start or stop.
 const MOMENT_MS: u64 = 3000;
 /// How long after a removal its messages may still be on their way to consumers.
@@ -96,13 +95,13 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
 fn takeovers(schedule: &Schedule<'_>, found: &mut Violations) {
     let mut last = BTreeMap::new();
     for Takeover { at, server, owner, host } in &schedule.evidence.takeovers {
-        let Some(previous) = last.insert((server, owner), *at) else { continue };
+        let Some((previous, earlier_host)) = last.insert((server, owner), (*at, host)) else { continue };
         let period = previous.saturating_sub(MOMENT_MS)..=*at;
         let keeps_copies = |node: &usize| schedule.plan.config_of(*node).copies.hold;
         let mut servers = (0..schedule.plan.nodes.len()).filter(keeps_copies);
-        // Under its name a retired owner is followed by other nodes, whose comings and goings are not its own.
-        let mut restarts =
-            schedule.ledger.outages.iter().filter(|it| it.kind == Kind::Restart && it.node == *host);
+        // A retired owner has no name any more, and the nodes that follow it under that name are others.
+        let is_its = |it: &Outage| it.node == *host || (it.node == *earlier_host && it.from_ms <= previous);
+        let mut restarts = schedule.ledger.outages.iter().filter(|it| it.kind == Kind::Restart && is_its(it));
         let has_cause = servers.any(|node| !schedule.is_well(node, &period))
             || restarts.any(|it| it.from_ms <= *at && it.until_ms.is_none_or(|end| end >= *period.start()));
         if schedule.is_calm(*at) && !has_cause {

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     evidence::News,
     fault::{Fault, Kind},
+    ledger::Outage,
     loss::{self, removed_until},
     operations::{Operation, Verb},
     plan::{Plan, topic_of},
@@ -44,8 +45,8 @@ pub trait Disks {
         String::new()
     }
 
-    /// Whether a message is among the latest that the node has written. This reads little, and reads it anew.
-    fn has_just_written(&mut self, node: usize, body: u64) -> bool;
+    /// Whether a message is in one of a node's `latest` segments, which are read anew.
+    fn has_just_written(&mut self, node: usize, body: u64, latest: usize) -> bool;
 }
 
 /// One disk's copy of a message.
@@ -78,6 +79,8 @@ struct Open {
     queues: BTreeMap<String, bool>,
     /// Since when each check has found it wrong, without a break.
     wrong_since: BTreeMap<Check, u64>,
+    /// The nodes that had it at the last reading.
+    holders: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -174,6 +177,7 @@ impl DiskAudit {
                 due: publish.sent + publish.defer,
                 queues,
                 wrong_since: BTreeMap::new(),
+                holders: Vec::new(),
             };
             self.open.insert(body, message);
         }
@@ -193,8 +197,13 @@ impl DiskAudit {
         let mut short: BTreeMap<(Check, Vec<usize>), (u64, String)> = BTreeMap::new();
         for (&body, message) in &mut self.open {
             let nodes = 0..schedule.plan.nodes.len();
-            let holders =
+            let holders: Vec<usize> =
                 nodes.filter(|node| disks.copy(*node, &message.topic, body) == Copy::Intact).collect();
+            // It was on two disks between the readings, and its new holder has had no time to notice that one is gone.
+            if !holders.iter().any(|node| message.holders.contains(node)) {
+                message.wrong_since.remove(&Check::Copies);
+            }
+            message.holders.clone_from(&holders);
             let sighting = Sighting { schedule, disks, now, body, message, holders };
             let wrongs = sighting.wrongs(&self.catching_up);
 
@@ -381,6 +390,15 @@ fn at_risk(schedule: &Schedule<'_>, node: usize, now: u64) -> Option<u64> {
         fault.nodes().contains(&node) && matches!(fault.kind, Kind::Stall | Kind::HangDisk | Kind::FailDisk)
     };
     let (said_at, count) = *schedule.evidence.at_risk.get(&node)?;
+    // It may have had a replica that has come and gone since the last reading.
+    let has_just_ended = |it: &Outage| it.until_ms.is_some_and(|back| back + INTERVAL_MS > now);
+    let has_gone_again = |it: &Outage| {
+        it.from_ms + INTERVAL_MS > now
+            && schedule.ledger.outages.iter().any(|one| one.node == it.node && has_just_ended(one))
+    };
+    if schedule.ledger.outages.iter().any(has_gone_again) {
+        return None;
+    }
     (said_at + INTERVAL_MS > now && schedule.is_up(node, &period) && !schedule.any(&period, is_deaf))
         .then_some(count)
 }
@@ -409,8 +427,10 @@ fn check_acknowledgement(
         return;
     }
 
-    let mut others = (0..plan.nodes.len()).filter(|node| *node != owner);
-    if others.any(|node| disks.has_just_written(node, body)) || wanted_copies(plan, topic) < 2 {
+    // A large commit fills several segments. Reading all of them for every message would take too long.
+    let others = || (0..plan.nodes.len()).filter(|node| *node != owner);
+    let mut is_in = |latest| others().any(|node| disks.has_just_written(node, body, latest));
+    if is_in(2) || is_in(usize::MAX) || wanted_copies(plan, topic) < 2 {
         return;
     }
     let candidate = schedule.candidates(owner, &(publish.sent..=publish.answered)).next();

@@ -56,7 +56,7 @@ impl Nemesis {
             _ => Verb::Delete,
         };
 
-        match self.request(verb, queue, node).await {
+        match self.request(verb, queue, node, strike).await {
             Ok(answer) => {
                 let missing = Vec::from_iter(list(&answer["missing"]).iter().map(|node| text(&node["host"])));
                 if !missing.is_empty() {
@@ -76,11 +76,12 @@ impl Nemesis {
     }
 
     /// Create a queue as the plan has it: a topic with its channels, and paused if it was.
-    async fn make_again(&self, Strike { stage, fault, .. }: &Strike<'_>, deleted: &Queue) {
+    async fn make_again(&self, strike: &Strike<'_>, deleted: &Queue) {
+        let Strike { stage, fault, .. } = strike;
         let channels = self.board.plan.channels.iter();
         let channels = channels.filter(|queue| deleted.channel.is_none() && topic_of(queue) == deleted.topic);
         for queue in [deleted.clone()].into_iter().chain(channels.map(|queue| Queue::named(queue))) {
-            while let Err(error) = self.create(fault, &queue).await {
+            while let Err(error) = self.create(strike, &queue).await {
                 if Instant::now() > stage.end + OVERTIME {
                     self.notes.lock().push(format!("{} could not be made again: {error}", fault.name));
                     return;
@@ -91,10 +92,11 @@ impl Nemesis {
         self.mention(stage, format_args!("{} is made again", fault.name));
     }
 
-    async fn create(&self, fault: &Fault, queue: &Queue) -> Result<()> {
+    async fn create(&self, strike: &Strike<'_>, queue: &Queue) -> Result<()> {
+        let fault = &strike.fault;
         let node = self.node_to_ask(fault).ok().or_else(|| self.any_running(fault));
         let node = node.context("no node is running")?;
-        self.request(Verb::Create, queue, node).await?;
+        self.request(Verb::Create, queue, node, strike).await?;
         let pause = target_of("pause", queue);
         if self.board.plan.setup.contains(&pause) {
             self.post_at(node, &pause).await?;
@@ -103,7 +105,7 @@ impl Nemesis {
     }
 
     /// Send a request, and keep the ledger's record of it.
-    async fn request(&self, verb: Verb, queue: &Queue, node: usize) -> Result<Value> {
+    async fn request(&self, verb: Verb, queue: &Queue, node: usize, strike: &Strike<'_>) -> Result<Value> {
         let target = match verb {
             Verb::Create => target_of("create", queue),
             Verb::Delete => target_of("delete", queue),
@@ -113,7 +115,15 @@ impl Nemesis {
         let (Queue { topic, channel }, sent) = (queue.clone(), self.board.clock());
         let index = {
             let operations = &mut self.board.ledger.lock().operations;
-            operations.push(Operation { verb, topic, channel, node, sent, answered: None });
+            operations.push(Operation {
+                verb,
+                topic,
+                channel,
+                node,
+                fault: strike.position,
+                sent,
+                answered: None,
+            });
             operations.len() - 1
         };
 

@@ -42,6 +42,23 @@ fn a_second_takeover_needs_a_cause() {
 }
 
 #[test]
+fn a_sidecar_may_be_taken_over_when_it_restarts_and_again_when_it_retires() {
+    let checks = |restart: &str| {
+        let mut scene = Scene::audited(&format!("settings.n3.hold_copies = false\nfaults = '{restart}'"));
+        let takeover = |(at, host): (u64, &str)| Takeover {
+            at,
+            server: 0,
+            owner: "1".to_owned(),
+            host: host.to_owned(),
+        };
+        scene.evidence().takeovers.extend([(10_000, "n3"), (30_000, "another node")].map(takeover));
+        judged(&scene)
+    };
+    assert_eq!(checks("4s restart n3 for 10s"), []);
+    assert_eq!(checks("20s restart n3 for 1s"), [Check::CalmTakeovers]);
+}
+
+#[test]
 fn a_finished_message_comes_again_only_if_its_fin_was_on_its_way() {
     let repeat = |scene: &mut Scene| {
         scene.now = 10_000;

@@ -19,7 +19,7 @@ impl Disks for Fixed {
         self.1[node]
     }
 
-    fn has_just_written(&mut self, node: usize, _: u64) -> bool {
+    fn has_just_written(&mut self, node: usize, _: u64, _: usize) -> bool {
         self.0[node] == Copy::Intact
     }
 }
@@ -144,4 +144,30 @@ fn a_fin_settles_the_retry_of_a_publish_that_was_removed() {
     };
     assert_eq!(audit(&["orders/billing", "orders/mail"]), []);
     assert_eq!(audit(&["orders/billing"]), [Check::Stored]);
+}
+
+/// The checks that fail if a message is on n1 alone and reported at risk, until at the last reading it is on `last` and
+/// nothing is reported.
+fn after_last_reading(faults: &str, last: [Copy; 3]) -> Vec<Check> {
+    let mut scene = Scene::audited(&format!("faults = ['0s disconnect billing', {faults}]"));
+    let (mut audit, mut found) = (DiskAudit::default(), Violations::default());
+    scene.publish("a");
+    for now in (0..=60_000).step_by(INTERVAL_MS as usize) {
+        let (mut disks, at_risk) = if now < 60_000 { (Fixed(ONE, OPEN), 1) } else { (Fixed(last, OPEN), 0) };
+        scene.evidence().at_risk.extend((0..3).map(|node| (node, (now, at_risk))));
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        if now == 0 {
+            audit.hear(News::Acknowledged("orders".to_owned(), 0), &schedule, &mut disks, now, &mut found);
+        }
+        audit.look(&schedule, &disks, now, &mut found);
+    }
+    found.checks()
+}
+
+#[test]
+fn a_copy_that_has_come_and_gone_between_two_readings_gives_the_mesh_time_to_notice() {
+    assert_eq!(after_last_reading("", ONE), [Check::Copies]);
+    assert_eq!(after_last_reading("", [Copy::Absent, Copy::Intact, Copy::Absent]), []);
+    assert_eq!(after_last_reading("'1s kill n2 for 57s', '59s kill n2 for 9s'", ONE), []);
+    assert_eq!(after_last_reading("'1s kill n2 for 9s', '20s kill n2 for 90s'", ONE), [Check::Copies]);
 }
