@@ -115,6 +115,8 @@ fn every_channel_gets_what_a_new_node_accepted_before_it_reached_its_mesh() {
     let bodies = Vec::from_iter((0..100).map(|number| format!("{number:5000}")));
     bodies.iter().for_each(|body| node.client().publish("t", body));
     first.finish_messages(bodies.len());
+    node.wait_for("t", "first", "in_flight_count", 0);
+    assert_eq!(node.http().get("/mesh/copies?nodes=here").json()["at_risk"], bodies.len());
     // Each start writes a checkpoint, after which finished messages would be reclaimed.
     node.restart();
     node.restart();

@@ -73,6 +73,10 @@ impl Replication {
 
         let mut at_risk = match own_risk {
             Some(0) => 0,
+            // Channels that this node has yet to hear of may wait for any of its messages.
+            None if !self.mesh.has_settled() && self.broker.awaits_channels() => {
+                self.broker.stored_replicated()
+            }
             lacking => unfinished_replicated().min(lacking.unwrap_or(u64::MAX)),
         };
         let mut shown = Vec::new();

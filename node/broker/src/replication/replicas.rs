@@ -187,6 +187,16 @@ impl Broker {
         self.topics().filter(|topic| topic.is_replicated()).map(|topic| topic.backlog_count()).sum()
     }
 
+    /// All messages on disk, finished or not, in the same topics. Looks at every topic.
+    pub fn stored_replicated(&self) -> u64 {
+        let topics = self.topics().filter(|topic| topic.is_replicated() && !topic.is_hidden());
+        topics
+            .map(|topic| {
+                topic.with_tail(|tail| tail.runs().map(|run| u64::from(run.span.count)).sum::<u64>())
+            })
+            .sum()
+    }
+
     /// Whether this node replicates a topic of this name, or would.
     pub fn replicates(&self, topic: &str) -> bool {
         TopicKey::parse(topic).is_some_and(|key| self.shared().replicates(&key, &self.policies()))

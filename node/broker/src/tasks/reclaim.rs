@@ -66,7 +66,7 @@ async fn next_pass(broker: &Arc<Broker>) {
 /// What a topic's channels need, and what its policy keeps.
 pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let mut retention = topic.retention();
-    let is_awaited = broker.shared().awaits_channels.load(Ordering::Relaxed) && !topic.key().is_replica();
+    let is_awaited = broker.awaits_channels() && !topic.key().is_replica();
     let from = match broker.shared().policies().keep(topic.name().as_str()) {
         _ if is_awaited => Some(0),
         Some(keep) => Some(topic.kept_from(keep).await),
@@ -135,6 +135,11 @@ impl Broker {
     /// before the disk is full.
     pub fn await_channels(&self, awaits: bool) {
         self.shared().awaits_channels.store(awaits, Ordering::Relaxed);
+    }
+
+    /// See [`Self::await_channels`].
+    pub fn awaits_channels(&self) -> bool {
+        self.shared().awaits_channels.load(Ordering::Relaxed)
     }
 
     /// Bytes left for other nodes' history. They run out before this node declines replicas, gives up its own history or
