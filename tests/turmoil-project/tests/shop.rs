@@ -162,10 +162,10 @@ fn a_node_that_is_cut_off_gives_no_ok_until_it_is_back() {
 }
 
 /// How many of 30 acknowledged orders a single node has after `fault`.
-fn orders_left(settings: &str, fault: fn(&mut Sim<'_>, &Nodes)) -> usize {
-    let mut sim = simulation(1);
+fn orders_left(seed: u64, settings: &str, fault: fn(&mut Sim<'_>, &Nodes)) -> usize {
+    let mut sim = simulation(seed);
     sim.set_max_message_latency(Duration::from_millis(1));
-    let nodes = Mesh::new(["n1"]).settings(settings).add_to(&mut sim).unwrap();
+    let nodes = Mesh::new(["n1"]).seed(seed).settings(settings).add_to(&mut sim).unwrap();
     let all = nodes.clone();
     client(&mut sim, "shop", async move {
         all.serving().await;
@@ -184,9 +184,10 @@ fn orders_left(settings: &str, fault: fn(&mut Sim<'_>, &Nodes)) -> usize {
 
 #[test]
 fn a_disk_keeps_what_was_synced_and_may_forget_the_rest() {
-    assert_eq!(orders_left("", |sim, _| sim.crash("n1")), 30);
-    assert!(orders_left(r#"durability = "os""#, |sim, _| sim.crash("n1")) < 30);
-    assert_eq!(orders_left("", |sim, nodes| nodes.destroy(sim, "n1")), 0);
+    assert_eq!(orders_left(1, "", |sim, _| sim.crash("n1")), 30);
+    // The seed decides which of the unsynced sectors had reached the disk.
+    assert!((1..=20).any(|seed| orders_left(seed, r#"durability = "os""#, |sim, _| sim.crash("n1")) < 30));
+    assert_eq!(orders_left(1, "", |sim, nodes| nodes.destroy(sim, "n1")), 0);
 }
 
 #[test]
