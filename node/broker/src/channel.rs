@@ -308,7 +308,9 @@ impl Channel {
         let now = self.shared.clock.now();
         let mut state = self.change();
         let tail = self.tail.lock();
-        let waiting = if state.queue.has_more(&tail) { state.queue.depth(&tail) } else { 0 };
+        // A relay would give its consumers' room to messages that do not come, and none to other nodes.
+        let is_held_back = self.shared.holds_back.load(Ordering::Relaxed);
+        let waiting = if state.queue.has_more(&tail) && !is_held_back { state.queue.depth(&tail) } else { 0 };
         drop(tail);
         let served = state.waiters.watch(client, waiting > 0, now);
         self.schedule(&mut state);

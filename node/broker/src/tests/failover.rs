@@ -249,6 +249,19 @@ async fn a_node_that_takes_over_while_it_holds_back_wakes_those_consumers_too() 
 }
 
 #[tokio::test]
+async fn a_node_that_holds_back_offers_no_messages_to_relays() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let link = node.consumer(&topic, "c");
+    node.publish(&topic, &["1"]).await;
+    node.broker.hold_back(true);
+    assert_eq!(link.channel.await_more(&link.client), (0, false));
+    node.broker.hold_back(false);
+    assert!(!link.client.wait_state().is_watching(), "it is told to look again");
+    assert_eq!(link.channel.await_more(&link.client), (1, false));
+}
+
+#[tokio::test]
 async fn filters_order_and_expiry_apply_during_a_failover() {
     let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
     let topic = owner.topic("t");
