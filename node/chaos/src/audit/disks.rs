@@ -15,7 +15,6 @@ use super::{
 use crate::{
     evidence::News,
     fault::{Fault, Kind},
-    ledger::Outage,
     loss::{self, removed_until},
     operations::{Operation, Verb},
     plan::{Plan, topic_of},
@@ -26,6 +25,8 @@ use crate::{
 pub(crate) const INTERVAL_MS: u64 = 5000;
 /// How long the mesh may take to notice that a copy is missing. A failover begins within half of that.
 const NOTICE_MS: u64 = 30_000;
+/// How long it may take to notice that a node is down.
+const DOWN_NOTICED_MS: u64 = 10_000;
 /// How long it may take to put copies where they belong, or to serve what an ailing node cannot.
 const REPAIR_MS: u64 = 60_000;
 
@@ -79,8 +80,6 @@ struct Open {
     queues: BTreeMap<String, bool>,
     /// Since when each check has found it wrong, without a break.
     wrong_since: BTreeMap<Check, u64>,
-    /// The nodes that had it at the last reading.
-    holders: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -177,7 +176,6 @@ impl DiskAudit {
                 due: publish.sent + publish.defer,
                 queues,
                 wrong_since: BTreeMap::new(),
-                holders: Vec::new(),
             };
             self.open.insert(body, message);
         }
@@ -199,11 +197,6 @@ impl DiskAudit {
             let nodes = 0..schedule.plan.nodes.len();
             let holders: Vec<usize> =
                 nodes.filter(|node| disks.copy(*node, &message.topic, body) == Copy::Intact).collect();
-            // It was on two disks between the readings, and its new holder has had no time to notice that one is gone.
-            if !holders.iter().any(|node| message.holders.contains(node)) {
-                message.wrong_since.remove(&Check::Copies);
-            }
-            message.holders.clone_from(&holders);
             let sighting = Sighting { schedule, disks, now, body, message, holders };
             let wrongs = sighting.wrongs(&self.catching_up);
 
@@ -390,13 +383,8 @@ fn at_risk(schedule: &Schedule<'_>, node: usize, now: u64) -> Option<u64> {
         fault.nodes().contains(&node) && matches!(fault.kind, Kind::Stall | Kind::HangDisk | Kind::FailDisk)
     };
     let (said_at, count) = *schedule.evidence.at_risk.get(&node)?;
-    // It may have had a replica that has come and gone since the last reading.
-    let has_just_ended = |it: &Outage| it.until_ms.is_some_and(|back| back + INTERVAL_MS > now);
-    let has_gone_again = |it: &Outage| {
-        it.from_ms + INTERVAL_MS > now
-            && schedule.ledger.outages.iter().any(|one| one.node == it.node && has_just_ended(one))
-    };
-    if schedule.ledger.outages.iter().any(has_gone_again) {
+    // The node that has just gone may have got its copies since the last reading.
+    if schedule.ledger.outages.iter().any(|it| before(now, DOWN_NOTICED_MS).contains(&it.from_ms)) {
         return None;
     }
     (said_at + INTERVAL_MS > now && schedule.is_up(node, &period) && !schedule.any(&period, is_deaf))

@@ -146,28 +146,31 @@ fn a_fin_settles_the_retry_of_a_publish_that_was_removed() {
     assert_eq!(audit(&["orders/billing"]), [Check::Stored]);
 }
 
-/// The checks that fail if a message is on n1 alone and reported at risk, until at the last reading it is on `last` and
-/// nothing is reported.
-fn after_last_reading(faults: &str, last: [Copy; 3]) -> Vec<Check> {
-    let mut scene = Scene::audited(&format!("faults = ['0s disconnect billing', {faults}]"));
-    let (mut audit, mut found) = (DiskAudit::default(), Violations::default());
-    scene.publish("a");
-    for now in (0..=60_000).step_by(INTERVAL_MS as usize) {
-        let (mut disks, at_risk) = if now < 60_000 { (Fixed(ONE, OPEN), 1) } else { (Fixed(last, OPEN), 0) };
-        scene.evidence().at_risk.extend((0..3).map(|node| (node, (now, at_risk))));
-        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
-        if now == 0 {
-            audit.hear(News::Acknowledged("orders".to_owned(), 0), &schedule, &mut disks, now, &mut found);
-        }
-        audit.look(&schedule, &disks, now, &mut found);
-    }
-    found.checks()
-}
-
 #[test]
-fn a_copy_that_has_come_and_gone_between_two_readings_gives_the_mesh_time_to_notice() {
-    assert_eq!(after_last_reading("", ONE), [Check::Copies]);
-    assert_eq!(after_last_reading("", [Copy::Absent, Copy::Intact, Copy::Absent]), []);
-    assert_eq!(after_last_reading("'1s kill n2 for 57s', '59s kill n2 for 9s'", ONE), []);
-    assert_eq!(after_last_reading("'1s kill n2 for 9s', '20s kill n2 for 90s'", ONE), [Check::Copies]);
+fn nodes_get_ten_seconds_to_notice_that_one_is_down() {
+    // The message is on one disk throughout, and reported at risk until the last reading.
+    let checks = |down_since: &str| {
+        let mut scene =
+            Scene::audited(&format!("faults = ['0s disconnect billing', '{down_since} kill n2 for 9m']"));
+        let (mut audit, mut found, mut disks) =
+            (DiskAudit::default(), Violations::default(), Fixed(ONE, OPEN));
+        scene.publish("a");
+        for now in (0..=60_000).step_by(INTERVAL_MS as usize) {
+            scene.evidence().at_risk.insert(0, (now, u64::from(now < 60_000)));
+            let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+            if now == 0 {
+                audit.hear(
+                    News::Acknowledged("orders".to_owned(), 0),
+                    &schedule,
+                    &mut disks,
+                    now,
+                    &mut found,
+                );
+            }
+            audit.look(&schedule, &disks, now, &mut found);
+        }
+        found.checks()
+    };
+    assert_eq!(checks("51s"), []);
+    assert_eq!(checks("49s"), [Check::Copies]);
 }
