@@ -2,9 +2,9 @@
 //!
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
 //! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] tells a node what
-//! cannot wait for gossip; [`local`] connects the machine to the broker, minding [`lateness`]; [`saved`] keeps names and
-//! peers on disk; [`original`] refuses a clone; [`tls`] and [`keys`] hold the cluster's secrets;
-//! [`bulk`] carries messages, mostly over a [`trunk`].
+//! cannot wait for gossip; [`local`] connects the machine to the broker, minding [`lateness`]; [`names`] passes on what
+//! users do to topics and channels; [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
+//! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
@@ -19,6 +19,7 @@ mod gossip;
 pub mod keys;
 mod lateness;
 mod local;
+mod names;
 mod original;
 pub mod policies;
 mod quic;
@@ -41,10 +42,7 @@ use std::{
 use bruit_broker::Broker;
 use bruit_config::{Config, Role, Sockets};
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{
-    About, Identity, Input, Keyring, MemberState, Mesh, Name, NodeId, Order, Peer, Removal, Sealer, Setup,
-    Storage, View,
-};
+use bruit_gossip::{About, Identity, Input, Keyring, Mesh, Name, NodeId, Peer, Sealer, Setup, Storage, View};
 use bruit_layers::certificates::TlsError;
 use bruit_wire::{Endpoint, TopicName, peer::Purpose};
 use parking_lot::Mutex;
@@ -508,51 +506,12 @@ impl MeshHandle {
         self.core.state.lock().mesh.was_written_off(node)
     }
 
-    /// The deletions and orders to empty that this node has heard of `within` the last stretch of time.
-    pub fn recent_removals(&self, within: std::time::Duration) -> Vec<Removal> {
-        let since = self.core.now().elapsed.saturating_sub(within);
-        self.core.state.lock().mesh.removals_since(since)
-    }
-
-    /// When a name, or its topic, was last deleted, in milliseconds since 1970; 0 if nobody remembers.
-    pub fn deleted_ms(&self, name: &Name) -> u64 {
-        self.core.state.lock().mesh.deleted_ms(name)
-    }
-
     pub fn node_id(&self) -> NodeId {
         self.core.id()
     }
 
     pub fn stats(&self) -> MeshReport {
         self.core.report(self.trunks.open.load(Relaxed))
-    }
-
-    /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk.
-    pub async fn delete(&self, name: Name) {
-        self.change(Input::Delete(name)).await;
-    }
-
-    /// Have every other node that holds the name, now or when it is back, do what a user wants.
-    pub async fn order(&self, name: Name, order: Order) {
-        self.change(Input::Order(name, order)).await;
-    }
-
-    /// Make a name known in the mesh, even if no node holds it.
-    pub async fn create(&self, name: Name) {
-        self.change(Input::Create(name.clone())).await;
-        self.confirm(name).await;
-    }
-
-    /// Record that a user has asked for a name that may exist already. A node that is out of touch may have missed its
-    /// deletion, and the later request has to win.
-    pub async fn confirm(&self, name: Name) {
-        let Some(made_ms) = self.core.state.lock().mesh.made_ms(&name) else { return };
-        let view = self.view();
-        let away =
-            view.members().iter().filter(|it| it.state != MemberState::Alive && it.peer.id != self.core.id());
-        if lateness::needs_new_stamp(made_ms, self.has_settled(), away.map(|member| member.since_ms)) {
-            self.change(Input::CreateAgain(name)).await;
-        }
     }
 
     /// Hide a producer of a topic from lookups for a while. Return once the producer knows too, or cannot be told
@@ -595,14 +554,5 @@ impl MeshHandle {
         self.core.left.store(true, Relaxed);
         self.core.input(Input::Leave);
         self.core.show();
-    }
-
-    /// Apply a change of names, show it, and wait until it is on disk.
-    async fn change(&self, input: Input<'_>) {
-        self.core.input(input);
-        self.core.show();
-        if !self.core.saves.settled().await {
-            tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
-        }
     }
 }

@@ -1,0 +1,55 @@
+//! What users do to the names of topics and channels in the whole mesh, and what the mesh remembers of removals.
+
+use bruit_gossip::{Input, MemberState, Name, Order, Removal};
+
+use super::{MeshHandle, lateness};
+
+impl MeshHandle {
+    /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk.
+    pub async fn delete(&self, name: Name) {
+        self.change(Input::Delete(name)).await;
+    }
+
+    /// Have every other node that holds the name, now or when it is back, do what a user wants.
+    pub async fn order(&self, name: Name, order: Order) {
+        self.change(Input::Order(name, order)).await;
+    }
+
+    /// Make a name known in the mesh, even if no node holds it.
+    pub async fn create(&self, name: Name) {
+        self.change(Input::Create(name.clone())).await;
+        self.confirm(name).await;
+    }
+
+    /// Record that a user has asked for a name that may exist already. A node that is out of touch may have missed its
+    /// deletion, and the later request has to win.
+    pub async fn confirm(&self, name: Name) {
+        let Some(made_ms) = self.core.state.lock().mesh.made_ms(&name) else { return };
+        let view = self.view();
+        let away =
+            view.members().iter().filter(|it| it.state != MemberState::Alive && it.peer.id != self.core.id());
+        if lateness::needs_new_stamp(made_ms, self.has_settled(), away.map(|member| member.since_ms)) {
+            self.change(Input::CreateAgain(name)).await;
+        }
+    }
+
+    /// The deletions and orders to empty that this node has heard of `within` the last stretch of time.
+    pub fn recent_removals(&self, within: std::time::Duration) -> Vec<Removal> {
+        let since = self.core.now().elapsed.saturating_sub(within);
+        self.core.state.lock().mesh.removals_since(since)
+    }
+
+    /// When a name, or its topic, was last deleted, in milliseconds since 1970; 0 if nobody remembers.
+    pub fn deleted_ms(&self, name: &Name) -> u64 {
+        self.core.state.lock().mesh.deleted_ms(name)
+    }
+
+    /// Apply a change of names, show it, and wait until it is on disk.
+    async fn change(&self, input: Input<'_>) {
+        self.core.input(input);
+        self.core.show();
+        if !self.core.saves.settled().await {
+            tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
+        }
+    }
+}
