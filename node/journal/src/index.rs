@@ -179,7 +179,7 @@ impl RunList {
 
     /// The sequence numbers of all runs.
     pub fn numbers(&self) -> RangeSet {
-        RangeSet::from_iter([(0, u64::MAX)]).difference(&self.missing(0, u64::MAX).into_iter().collect())
+        self.iter().map(|run| run.span.first..run.span.end()).collect()
     }
 
     /// How many of the numbers `from..to` starts have left out.

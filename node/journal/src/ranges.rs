@@ -188,9 +188,17 @@ impl Extend<(u64, u64)> for RangeSet {
 
 impl FromIterator<(u64, u64)> for RangeSet {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(ranges: I) -> Self {
-        let mut set = Self::default();
-        set.extend(ranges);
-        set
+        // Most lists are in order already. A tree is built from one many times faster than by inserting each range.
+        let mut ranges: Vec<(u64, u64)> = ranges.into_iter().filter(|(first, end)| first < end).collect();
+        ranges.sort_unstable();
+        ranges.dedup_by(|(first, end), (_, earlier_end)| {
+            let joins = first <= earlier_end;
+            if joins {
+                *earlier_end = (*end).max(*earlier_end);
+            }
+            joins
+        });
+        Self { ranges: ranges.into_iter().map(|(first, end)| (first, (end, ()))).collect() }
     }
 }
 
