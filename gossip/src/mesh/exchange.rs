@@ -191,6 +191,7 @@ impl Mesh {
         put_rows(&mut leg, &rows);
         put_part(&mut leg, &self.catalogue.digest());
         self.put_lacking(now, &mut leg, &digest, rest);
+        self.outrank_facts(now, &digest);
         self.spur(now);
         Ok(leg.into())
     }
@@ -217,6 +218,7 @@ impl Mesh {
         self.merge_members(now, from, theirs);
         self.merge_payload(now, from, &payload, rest);
         self.put_lacking(now, &mut leg, &digest, rest);
+        self.outrank_facts(now, &digest);
         self.follow_catalogue(now);
         self.spur(now);
         Ok(leg.into())

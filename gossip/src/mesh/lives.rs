@@ -13,6 +13,8 @@ use super::{
 };
 use crate::{
     NodeId, Now, Peer,
+    codec::GENERATION_MAX,
+    digest::Digest,
     packet::{self, Datagram, Look},
 };
 
@@ -43,6 +45,17 @@ impl Mesh {
             self.begin_generation(now, latest + 1);
         }
         self.hello_to(now, plain(from));
+    }
+
+    /// Outrank a life of this node whose facts a peer has, such as a clone that is gone. The mesh would go on passing those
+    /// round, and never take this life's.
+    pub(super) fn outrank_facts(&mut self, now: Now, theirs: &Digest) {
+        let Some((generation, _)) = theirs.knows(self.me.id) else { return };
+        let is_later = self.me.generation < generation && generation < GENERATION_MAX;
+        let has_clone = self.roster.of(self.me.id).any(|entry| entry.is_active() && entry.peer != self.me);
+        if is_later && !has_clone && self.renewals.take(now.elapsed) {
+            self.outrank(now, &Peer { generation, ..self.me });
+        }
     }
 
     /// Return the lowest generation whose seals the other nodes take: see [`Sealer::outlive`](crate::Sealer::outlive).

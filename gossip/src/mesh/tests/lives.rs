@@ -135,6 +135,30 @@ fn what_a_node_holds_counts_again_once_its_clone_is_gone() {
 }
 
 #[test]
+fn a_node_outranks_a_life_of_which_only_the_facts_are_left() {
+    let mut net = Net::of(8);
+    net.input(address(1), created("orders"));
+    let mut clone = setup(1, 2);
+    clone.peer.gossip = address(50);
+    let mesh = Mesh::new(clone, net.clock());
+    net.nodes.insert(address(50), Node { mesh, paused: Duration::ZERO });
+    // As if it had outranked the original once more, and the member's news had not got out.
+    net.node(50).catalogue.raise_generation(1 << 30);
+    net.join(50, 0);
+    net.run(ms(5_000));
+    net.nodes.remove(&address(50));
+    net.run(ms(60_000));
+    for _ in 0..20 {
+        net.run(ms(1_000));
+        for node in 0..8 {
+            let now = net.clock();
+            net.node(node).shown = None;
+            assert_eq!(net.node(node).view(now).unwrap().producers("orders").len(), 1, "node {node}");
+        }
+    }
+}
+
+#[test]
 fn a_restarted_node_learns_who_is_down_and_forgets_it_when_the_others_do() {
     let mut net = Net::of(4);
     net.nodes.remove(&address(3));
