@@ -11,8 +11,9 @@ use tokio::time::timeout;
 
 use super::socket::Datagrams;
 
-/// How often to ask, and how long to wait each time. A node that has only moved starts that much later.
-const TRIES: u32 = 3;
+/// How often to ask, and how long to wait each time. Together that is enough for a busy host on another continent. A node
+/// that has only moved starts that much later.
+const TRIES: u32 = 10;
 const WAIT: Duration = Duration::from_millis(100);
 
 /// Where to look for the original, and how to speak to it.
