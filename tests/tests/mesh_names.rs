@@ -269,3 +269,15 @@ fn what_a_node_missed_while_it_was_down_is_done_when_it_is_back() {
     mesh[2].client().publish("t", "later");
     mesh[2].wait_for("t", "emptied", "depth", 1);
 }
+
+#[test]
+fn a_node_that_has_started_while_its_peers_are_down_empties_their_channels_too() {
+    let mut mesh = Mesh::start(2);
+    publish_with_channel(&mesh[1], "t", "c");
+    mesh[1].kill();
+    mesh[0].crash();
+    publish_with_channel(&mesh[0], "t", "c");
+    assert_eq!(mesh[0].http().post("/channel/empty?topic=t&channel=c", "").outcome().0, 200);
+    mesh[1].start_again();
+    mesh[1].wait_for("t", "c", "depth", 0);
+}

@@ -218,9 +218,9 @@ async fn delete_everywhere(
 /// Apply the change on the other nodes that have the queue.
 async fn others(call: &Call, name: &Name, action: Action) -> Report {
     let (mesh, env) = (&call.state.mesh, &call.state.env);
-    // A node that has always been alone must not empty what later members bring.
-    let order =
-        action.order(env.wall_ms()).filter(|_| action != Action::Empty || mesh.view().members().len() > 1);
+    // A node that has always been alone must not empty what later members bring. One that still looks for its peers has some.
+    let has_mesh = mesh.view().members().len() > 1 || !mesh.has_settled();
+    let order = action.order(env.wall_ms()).filter(|_| action != Action::Empty || has_mesh);
     let who = Who::Queue(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
     let Answers::<Report> { nodes, missing } = call.ask(who, NORMAL, None).await;
     // Gossip reaches nodes that are away or not yet known to have the queue. It goes last, or the nodes above would have
