@@ -14,7 +14,7 @@ use crate::{log::tail::unread, registry::Broker, topic::Topic};
 
 /// Bytes per second during a pass.
 const RATE: f64 = 8e6;
-/// Bytes per second over passes and the rests between them.
+/// Bytes per second over the passes of one [`Part`] and the rests between them.
 const MEAN_RATE: f64 = 256e3;
 /// The least that a read counts for, bytes. Small ones cost as much.
 const READ_MIN: u32 = 8 * 1024;
@@ -26,25 +26,33 @@ const FIRST_REST: Duration = Duration::from_secs(2);
 const REST_MIN: Duration = Duration::from_secs(10);
 const REST_MAX: Duration = Duration::from_secs(86_400);
 
+/// What a pass reads. Each part has its own pace, so that days of history do not keep the backlog from being read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Backlog,
+    History,
+}
+
 /// Read everything that has another copy, again and again, until the node exits.
 pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
-    let passes = async {
+    let passes = async |part| {
         sleep(FIRST_REST).await;
         loop {
-            let bytes = pass(&broker).await;
+            let bytes = pass(&broker, part).await;
             sleep(Duration::from_secs_f64(bytes as f64 / MEAN_RATE).clamp(REST_MIN, REST_MAX)).await;
         }
     };
     tokio::select! {
         biased;
         () = exit.told() => {}
-        () = passes => {}
+        () = passes(Part::Backlog) => {}
+        () = passes(Part::History) => {}
     }
 }
 
-/// Read all backlogs and history once. Return how many bytes that counts for.
-pub(crate) async fn pass(broker: &Broker) -> u64 {
-    let mut reader = Reader { broker, bytes: 0, unpaid: 0 };
+/// Read one part of all topics once. Return how many bytes that counts for.
+pub(crate) async fn pass(broker: &Broker, part: Part) -> u64 {
+    let mut reader = Reader { broker, part, bytes: 0, unpaid: 0 };
     // Without a replica nothing could be mended.
     if broker.commits().outbox.is_on() {
         for topic in broker.topics().filter(|topic| topic.is_replicated()) {
@@ -59,6 +67,7 @@ pub(crate) async fn pass(broker: &Broker) -> u64 {
 
 struct Reader<'a> {
     broker: &'a Broker,
+    part: Part,
     bytes: u64,
     /// Bytes since the last pause.
     unpaid: u64,
@@ -66,8 +75,10 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     async fn own(&mut self, topic: &Topic) {
-        let mut needed = topic.backlog();
-        needed.extend(topic.retained().await.iter());
+        let needed = match self.part {
+            Part::Backlog => topic.backlog(),
+            Part::History => topic.retained().await,
+        };
         self.pay(0).await;
 
         let mut at = 0;
@@ -84,7 +95,14 @@ impl Reader<'_> {
     }
 
     async fn copy(&mut self, key: &TopicKey) {
-        let (broker, needed) = (self.broker, self.broker.worth_having(key));
+        let broker = self.broker;
+        let needed = match self.part {
+            Part::Backlog => broker.replicas.lock().unfinished(key, 0, u64::MAX),
+            Part::History if broker.policies().history(key.name().as_str()).is_some() => {
+                broker.worth_having(key)
+            }
+            Part::History => RangeSet::default(),
+        };
         let is_needed = |run: &Run| needed.within(run.span.first, run.span.end()).next().is_some();
         self.pay(0).await;
 

@@ -10,7 +10,10 @@ use super::{
     dead::follow,
     failover::{OWNER, replicate, wait_for_depth},
 };
-use crate::{CatchUp, Description, Limits, Topic};
+use crate::{
+    CatchUp, Description, Limits, Topic,
+    tasks::scrub::{self, Part},
+};
 
 const ALL: (u64, u64) = (0, u64::MAX);
 const BODIES: [&str; 3] = ["before", "rotten", "after"];
@@ -45,7 +48,7 @@ async fn read_back(topic: &Arc<Topic>) {
     CatchUp::new(Arc::clone(topic), RangeSet::from_iter([ALL])).read(1).await.unwrap();
 }
 
-fn greeting(replica: &Fixture, topic: &Topic) -> (TopicKey, Description) {
+pub(super) fn greeting(replica: &Fixture, topic: &Topic) -> (TopicKey, Description) {
     let key = TopicKey::replica(OWNER, topic.name()).unwrap();
     Description::parse(&replica.broker.describe_replica(&key).unwrap()).remove_entry(&key).unwrap()
 }
@@ -138,4 +141,24 @@ async fn a_replica_that_serves_a_damaged_copy_asks_another_replica_for_it() {
     CatchUp::new(Arc::clone(&served), served.backlog()).read(1).await.unwrap();
     let (key, theirs) = greeting(&intact, &topic);
     assert!(serving.broker.missing_from_replica(&key, &theirs).contains(2));
+}
+
+#[tokio::test]
+async fn a_pass_over_the_backlog_finds_its_damage_and_reads_no_history() {
+    let (owner, replica) = (start().await, start().await);
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    follow(&replica, &[("t", "keep", "7d")]);
+    for _ in 0..8 {
+        owner.publish(&topic, &[&"x".repeat(300_000)]).await;
+    }
+    consumer.consume(8).await;
+    fill(&owner, &topic).await;
+    replicate(&owner, &topic, &replica, (1, 9)).await;
+    replicate(&owner, &topic, &replica, (9, 12)).await;
+    rot(&replica).await;
+
+    assert!(scrub::pass(&replica.broker, Part::Backlog).await < 1_000_000);
+    assert_eq!(replica.broker.take_resync_requests(), [Some(OWNER)].into());
+    assert!(scrub::pass(&replica.broker, Part::History).await > 2_000_000);
 }
