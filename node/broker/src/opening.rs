@@ -23,7 +23,7 @@ use crate::{
     dead_letters::Worklist,
     full::Full,
     log::commits::Commits,
-    registry::{Broker, Floors},
+    registry::{Broker, Checkpoints, Floors},
     shared::Shared,
     tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim, scrub},
     timer::Timer,
@@ -80,8 +80,15 @@ impl Broker {
         let Opening { env, dir, node, limits, journal, latency, copies, numbering } = opening;
         let clock = Clock::start(Arc::clone(&env.wall));
         let opened = bruit_journal::open(&journal, dir, env.clone()).await?;
-        let bruit_journal::Opened { mut recovered, replicas: kept, report, store, writer, replay_from } =
-            opened;
+        let bruit_journal::Opened {
+            mut recovered,
+            replicas: kept,
+            report,
+            store,
+            writer,
+            replay_from,
+            fallback_from,
+        } = opened;
         recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
         let mut secret = [0; 16];
         env.entropy.fill(&mut secret);
@@ -117,7 +124,12 @@ impl Broker {
             ephemeral: (clock.wall() / 1000) << 16,
             deleted: Default::default(),
         };
-        let broker = Arc::new(Self::new(Arc::clone(&shared), floors, replay_from, kept));
+        let broker = Arc::new(Self::new(
+            Arc::clone(&shared),
+            floors,
+            Checkpoints { fallback: fallback_from, newest: replay_from },
+            kept,
+        ));
         for topic in recovered.topics {
             let Ok(name) = TopicName::new(&topic.state.name) else { continue };
             broker.topics.insert(Topic::recovered(name.into(), &shared, topic));

@@ -66,8 +66,7 @@ pub struct Broker {
     /// The same for history that this node only keeps for others.
     pub(super) replica_history_from: AtomicU64,
     last_error: Mutex<Option<Arc<str>>>,
-    /// The segments from which replay starts: with the checkpoint before the newest, and with the newest.
-    checkpoints: Mutex<(u64, u64)>,
+    checkpoints: Mutex<Checkpoints>,
     checkpointed: Notify,
     /// The segment that is being written.
     pub(super) segment_begun: Rising,
@@ -94,6 +93,14 @@ pub(super) struct Floors {
     pub(super) deleted: BTreeMap<TopicName, u64>,
 }
 
+/// The segments from which replay starts with each of the two checkpoints on disk.
+#[derive(Debug)]
+pub(super) struct Checkpoints {
+    pub(super) newest: u64,
+    /// The one before it, which counts if the newest is damaged.
+    pub(super) fallback: u64,
+}
+
 /// The journal's figures.
 #[derive(Debug, Clone, Default, serde::Serialize)]
 pub struct JournalStats {
@@ -114,7 +121,12 @@ pub struct JournalStats {
 }
 
 impl Broker {
-    pub(super) fn new(shared: Arc<Shared>, floors: Floors, replay_from: u64, replicas: Replicas) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        floors: Floors,
+        checkpoints: Checkpoints,
+        replicas: Replicas,
+    ) -> Self {
         Self {
             shared,
             topics: Directory::default(),
@@ -132,7 +144,7 @@ impl Broker {
             history_from: AtomicU64::new(0),
             replica_history_from: AtomicU64::new(0),
             last_error: Mutex::default(),
-            checkpoints: Mutex::new((0, replay_from)),
+            checkpoints: Mutex::new(checkpoints),
             checkpointed: Notify::new(),
             segment_begun: Rising::default(),
         }
@@ -411,8 +423,8 @@ impl Broker {
     /// Note that a checkpoint is on disk from which replay starts at segment `replay_from`.
     pub(super) fn checkpointed(&self, replay_from: u64) {
         let mut checkpoints = self.checkpoints.lock();
-        if checkpoints.1 < replay_from {
-            *checkpoints = (checkpoints.1, replay_from);
+        if checkpoints.newest < replay_from {
+            *checkpoints = Checkpoints { fallback: checkpoints.newest, newest: replay_from };
         }
         drop(checkpoints);
         self.checkpointed.notify_one();
@@ -420,7 +432,7 @@ impl Broker {
 
     /// Where replay would start if the newest checkpoint were damaged. Only segments before that may be dropped.
     pub(super) fn replay_from(&self) -> u64 {
-        self.checkpoints.lock().0
+        self.checkpoints.lock().fallback
     }
 
     /// Wait for the next checkpoint.

@@ -78,6 +78,8 @@ pub struct Opened {
     pub writer: Writer,
     /// The segment where replay started.
     pub replay_from: u64,
+    /// Where it would have started if that checkpoint had been damaged.
+    pub fallback_from: u64,
 }
 
 /// Open the journal in `dir`, which the caller must have locked.
@@ -120,7 +122,8 @@ pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Open
     report.segments = store.usage().0;
     report.topics = recovered.topics.len() as u64;
     let writer = Writer::new(Arc::clone(&store), files.next_number());
-    Ok(Opened { recovered, replicas, report, store, writer, replay_from })
+    let fallback_from = files.checkpoints.iter().copied().rfind(|number| *number < replay_from).unwrap_or(0);
+    Ok(Opened { recovered, replicas, report, store, writer, replay_from, fallback_from })
 }
 
 #[derive(Default)]

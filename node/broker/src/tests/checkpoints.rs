@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use super::*;
-use crate::Ticket;
+use crate::{Ticket, tasks::reclaim};
 
 const SEGMENT: u64 = 64 * 1024;
 
@@ -79,4 +79,21 @@ async fn messages_that_are_not_committed_are_in_no_figure_and_no_checkpoint() {
     assert_eq!((state.message_count, state.message_bytes), (2, 11));
     node.broker.settled(ticket).await.unwrap();
     assert_eq!(topic.stats().message_count, 3);
+}
+
+/// A node with a full disk takes no publishes, and so begins no further segment.
+#[tokio::test]
+async fn what_is_finished_after_a_clean_restart_frees_its_segments_without_another_publish() {
+    let env = real::env(Handle::current(), Handle::current());
+    let journal = JournalConfig { segment_size: SEGMENT, min_free_bytes: 0, ..JournalConfig::default() };
+    let node = Fixture::open(env, Limits::default(), journal).await;
+    let topic = node.topic("t");
+    for _ in 0..30 {
+        node.publish(&topic, &[&"x".repeat(16 * 1024)]).await;
+    }
+
+    let node = node.restarted().await;
+    node.broker.settled(node.topic("t").empty()).await.unwrap();
+    reclaim::pass(&node.broker).await;
+    assert!(node.broker.journal_stats().segments <= 4, "{:?}", node.broker.journal_stats());
 }

@@ -27,13 +27,14 @@ use bruit_wire::{ChannelName, MessageId, TopicName, nsq};
 use tokio::runtime::Handle;
 
 use crate::{
-    Broker, Channel, Client, LatencyConfig, Limits, Opening, Output, Refused, ReplicationConfig, Topic, Want,
-    shared::Shared,
+    Broker, Channel, Client, LatencyConfig, Limits, Opening, Output, Refused, ReplicationConfig, Tasks,
+    Topic, Want, shared::Shared,
 };
 
 struct Fixture {
     broker: Arc<Broker>,
-    _exit: Exit,
+    exit: Exit,
+    tasks: Tasks,
     dir: tempfile::TempDir,
 }
 
@@ -65,9 +66,20 @@ impl Fixture {
             numbering: Default::default(),
         };
         let (exit, exiting) = exit::channel();
-        let (broker, _, _) = Broker::open(opening, exiting).await.unwrap();
+        let (broker, tasks, _) = Broker::open(opening, exiting).await.unwrap();
         broker.set_policies(crate::Policies::default());
-        Self { broker, _exit: exit, dir }
+        Self { broker, exit, tasks, dir }
+    }
+
+    /// Stop the broker as SIGTERM does, and start another one in its directory.
+    async fn restarted(self) -> Self {
+        let Self { broker, exit, tasks, dir } = self;
+        drop(exit);
+        for task in [tasks.committed].into_iter().chain(tasks.helpers) {
+            task.await.unwrap();
+        }
+        let Shared { env, limits, journal, .. } = &**broker.shared();
+        Self::open_in(dir, env.clone(), limits.clone(), journal.clone()).await
     }
 
     /// Start another broker with what this one has on disk by now, as after kill -9.
