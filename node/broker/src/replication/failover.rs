@@ -105,15 +105,21 @@ impl Broker {
         self.topic(name).or_else(|| self.served.get(name))
     }
 
-    /// Add new channels to served topics if the policy `start` gives them history.
+    /// Add new channels to served topics: the first ones, which get the backlog, and those that the policy `start` gives
+    /// history.
     pub fn start_served_channels(&self) {
         let policies = self.policies();
         for topic in self.failover_topics() {
-            for channel in self.topic(topic.name().as_str()).iter().flat_map(|own| own.channels()) {
-                let name = channel.name();
-                if !name.is_ephemeral() && policies.start(topic.name().as_str(), name.as_str()).is_some() {
-                    drop(topic.channel_or_create(name));
-                }
+            let own = self.topic(topic.name().as_str()).map(|own| own.channels()).unwrap_or_default();
+            let lasting = own.iter().filter(|channel| channel.follows() && !channel.name().is_ephemeral());
+            let lasting: Vec<ChannelName> = lasting.map(|channel| channel.name().clone()).collect();
+            if !lasting.is_empty() && !topic.channels().iter().any(|channel| channel.follows()) {
+                topic.begin(&lasting);
+            }
+            for name in
+                lasting.iter().filter(|name| policies.start(topic.name().as_str(), name.as_str()).is_some())
+            {
+                drop(topic.channel_or_create(name));
             }
         }
     }

@@ -106,7 +106,7 @@ async fn what_is_delivered_again_is_not_finished_by_a_node_that_has_not_heard_of
     assert_eq!(consumer.channel.stats().depth, 0);
 }
 
-async fn store(node: &Fixture, chunk: Chunk) {
+pub(super) async fn store(node: &Fixture, chunk: Chunk) {
     let incoming = ReplicaRecords { owner: OWNER, chunk, left_out: Arc::default() };
     node.broker.settled(node.broker.keep(incoming, &Arc::default())).await.unwrap();
 }
@@ -390,4 +390,15 @@ async fn a_message_that_is_still_in_its_channel_at_the_replica_stays_in_it_here(
     owner.broker.merge(&topic, &theirs[&key], |_| false).await.unwrap();
     assert!(consumer.channel.failed().is_empty(), "it is on its way out of the channel");
     assert_eq!(consumer.consume(1).await, ["in both"]);
+}
+
+#[tokio::test]
+async fn a_served_topic_without_channels_gives_its_backlog_to_those_that_the_mesh_makes() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    owner.publish(&topic, &["1", "2"]).await;
+    let served = take_over(&owner, &topic, &replica).await;
+    let _consumers = ["c", "d", "live#ephemeral"].map(|name| replica.consumer(&replica.topic("t"), name));
+    replica.broker.start_served_channels();
+    assert_eq!(Vec::from_iter(served.channels().iter().map(|channel| channel.stats().depth)), [2, 2]);
 }
