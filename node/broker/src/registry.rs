@@ -49,6 +49,8 @@ pub struct Broker {
     pub(super) replicas: Mutex<Replicas>,
     /// Those of them that this node serves while their owner is away.
     pub(super) served: Directory,
+    /// Whoever moves messages into or out of the dead letters has this, from queueing them until finishing them.
+    pub(super) moving: tokio::sync::Mutex<()>,
     beginnings: OnceLock<Box<dyn Beginnings>>,
     /// Serialises the creation and deletion of topics. Holds the first sequence numbers for new ones.
     floors: Mutex<Floors>,
@@ -132,6 +134,7 @@ impl Broker {
             topics: Directory::default(),
             replicas: Mutex::new(replicas),
             served: Directory::default(),
+            moving: tokio::sync::Mutex::default(),
             beginnings: OnceLock::new(),
             floors: Mutex::new(floors),
             clients: Mutex::default(),

@@ -186,6 +186,8 @@ impl Queue {
         let mut redeliveries = Vec::new();
         for (first, end, is_finished) in finished.parts(first, end) {
             match at {
+                // A channel of dead letters never had these. Replicas would take a record for the end of a dead letter.
+                _ if is_finished.is_some() && !self.follows() => {}
                 _ if is_finished.is_some() => self.complete_range(first, end, 0, None),
                 None => {
                     self.redeliveries.add(first, end);

@@ -14,7 +14,7 @@ use bruit_wire::{ChannelName, TopicKey, TopicName};
 
 use super::inventory;
 use crate::{
-    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel},
+    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
     log::chunk::Chunk,
     queued_at::QueuedAt,
     registry::Broker,
@@ -82,6 +82,15 @@ impl Description {
     pub(crate) fn dead_letters(&self, topic: &TopicName, channel: &ChannelName) -> DeadLetters {
         let dead_channel = dead_letter_channel(topic, channel).and_then(|name| self.channels.get(&name));
         dead_channel.map(|channel| channel.dead.clone()).unwrap_or_default()
+    }
+
+    /// The messages that have left a dead-letter channel and are unfinished in its source: they were redriven. Each may have
+    /// become a dead letter again without the other node hearing of it.
+    pub(crate) fn redriven(&self, dead_channel: &ChannelName) -> RangeSet {
+        let source =
+            source_channel(dead_channel, self.channels.keys()).and_then(|name| self.channels.get(name));
+        let both = self.channels.get(dead_channel).zip(source);
+        both.map(|(dead, source)| dead.removed.difference(&source.finished)).unwrap_or_default()
     }
 
     /// The messages that any channel has to redeliver.

@@ -1,7 +1,8 @@
 //! Merges what a replica knows into the topics that this node serves.
 //!
-//! Finished messages are merged by union, with two exceptions. A dead letter is not finished until it is a dead letter here
-//! too. And a replay or redrive wins over a node that has not heard of it. When in doubt, a message is delivered again.
+//! Finished messages are merged by union, with three exceptions. A dead letter is not finished until it is a dead letter here
+//! too. A redrive takes a dead letter only while the message is in its channel here. And a replay or redrive wins over a node
+//! that has not heard of it. When in doubt, a message is delivered again.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use bruit_wire::{ChannelName, TopicKey};
 use super::description::Description;
 use crate::{
     channel::Channel,
-    dead_letters::{DeadLetters, is_dead_letter_channel, without},
+    dead_letters::{DeadLetters, dead_letter_channel, is_dead_letter_channel, without},
     log::chunk::Chunk,
     queued_at::QueuedAt,
     registry::Broker,
@@ -57,7 +58,15 @@ impl Broker {
         for (name, channel) in
             theirs.channels.iter().filter(|(_, channel)| is_current && !channel.removed.is_empty())
         {
-            topic.finish_elsewhere(name, &channel.removed, &DeadLetters::new(), u64::MAX);
+            let _moving = self.moving.lock().await;
+            // A redriven message that is not in its channel here is a dead letter again.
+            let dead_again = theirs.redriven(name).difference(&held_by_source(topic, name));
+            topic.finish_elsewhere(
+                name,
+                &channel.removed.difference(&dead_again),
+                &DeadLetters::new(),
+                u64::MAX,
+            );
         }
         Ok(())
     }
@@ -131,8 +140,18 @@ impl Broker {
         let Ok(name) = ChannelName::new(channel) else { return RangeSet::default() };
         let served = self.served.get(key.as_str()).and_then(|topic| topic.channel(channel));
         let replayed = served.map(|channel| channel.failover_redeliveries()).unwrap_or_default();
-        without(finished, &theirs.dead_letters(key.name(), &name)).difference(&replayed)
+        let finished = without(finished, &theirs.dead_letters(key.name(), &name));
+        finished.difference(&replayed).difference(&theirs.redriven(&name))
     }
+}
+
+/// The messages that the source of a dead-letter channel holds apart from its cursor, as it does with redriven ones.
+fn held_by_source(topic: &Topic, dead_channel: &ChannelName) -> RangeSet {
+    let is_source = |channel: &Arc<Channel>| {
+        dead_letter_channel(topic.name(), channel.name()).as_ref() == Some(dead_channel)
+    };
+    let held = topic.channels().into_iter().filter(is_source).flat_map(|source| source.cursor_and_held().1);
+    held.map(|held| held.first..held.first + held.count).collect()
 }
 
 /// Continue the other node's replays and redrives. Return one of the channels to which that was news.

@@ -5,7 +5,8 @@
 //! name gets nothing that is published, only what is handed over to it; in all else it is a channel like any other.
 //!
 //! A message is moved by queueing it in one channel, and finishing it in the other once that is on disk. A crash in between
-//! leaves it in both, never in neither.
+//! leaves it in both, never in neither. Only one move runs at a time: two in opposite directions would each take the
+//! message for safe in the other channel, and finish it in both.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,8 +38,10 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
         for (topic, name) in channels {
             let Some(topic) = broker.topic_here(topic.as_str()) else { continue };
             let Some(channel) = topic.channel(name.as_str()) else { continue };
+            let moving = broker.moving.lock().await;
             let failed = channel.failed();
             let dead_lettered = dead_letter(&broker, &topic, &channel, &failed).await;
+            drop(moving);
             if let Err(why) = &dead_lettered {
                 tracing::warn!(
                     "{topic_name}/{name} tries messages once more that should be dead letters: {why}",
@@ -120,6 +123,7 @@ impl Broker {
         dry: bool,
     ) -> std::io::Result<Picked> {
         let (ranges, next_ms) = topic.select(wanted).await?;
+        let _moving = self.moving.lock().await;
         let ranges = from.idle(&ranges);
         let messages = if dry {
             ranges.count()

@@ -1,9 +1,16 @@
 //! Messages that fail too often, and what a topic keeps.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use super::{Consumer, Fixture};
-use crate::{Limits, Policies, Policy, Selector};
+use bruit_env::AlignedBuf;
+use bruit_journal::{NewRecord, Span};
+
+use super::{
+    Consumer, Fixture,
+    damage::greeting,
+    failover::{replicate, store},
+};
+use crate::{Chunk, Limits, Policies, Policy, Selector, Topic};
 
 pub(super) fn follow(node: &Fixture, policies: &[(&str, &str, &str)]) {
     let policy = |&(pattern, key, value): &(&str, &str, &str)| Policy {
@@ -104,7 +111,7 @@ async fn a_topic_keeps_what_its_policy_says_and_others_do_not() {
     follow(&node, &[("kept", "keep", "1d")]);
     let body = "x".repeat(200_000);
     let consumers = [node.consumer(&kept, "c"), node.consumer(&other, "c")];
-    let left = async |consumer: &Consumer, topic: &std::sync::Arc<crate::Topic>| {
+    let left = async |consumer: &Consumer, topic: &Arc<Topic>| {
         topic.replay(&consumer.channel, &Selector::default(), 0, true).await.unwrap().messages
     };
     // Segments of 1 MiB are dropped once two checkpoints are behind them.
@@ -153,4 +160,96 @@ async fn a_deferred_publish_is_no_dead_letter() {
     let channels = ["c", "c.dead"].map(|name| node.consumer(&topic, name).channel);
     node.try_publish(&topic, &["later"], Some(Duration::from_secs(3600))).await.unwrap();
     assert_eq!(channels.map(|channel| channel.unfinished()), [1, 0]);
+}
+
+#[tokio::test]
+async fn a_redrive_and_a_death_at_the_same_time_leave_the_message_in_one_of_the_channels() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let (consumer, dead) = (node.consumer(&topic, "c"), node.consumer(&topic, "c.dead").channel);
+    follow(&node, &[("t/*", "max-attempts", "1")]);
+    node.publish(&topic, &["bad"]).await;
+    let all = Selector::default();
+    let redrive =
+        async || node.broker.redrive(&topic, (&dead, &consumer.channel), &all, 0, false).await.unwrap();
+
+    // It is a dead letter, and has yet to leave its channel.
+    fail(&consumer, 1).await;
+    while dead.unfinished() == 0 {
+        tokio::task::yield_now().await;
+    }
+    redrive().await;
+    assert_eq!((consumer.channel.stats().depth, dead.unfinished()), (1, 0));
+
+    // It is back in its channel, and fails again before it has left the dead letters.
+    fail(&consumer, 1).await;
+    wait_for(|| consumer.channel.unfinished() == 0).await;
+    let fail_at_once = async {
+        while consumer.channel.stats().depth == 0 {
+            tokio::task::yield_now().await;
+        }
+        fail(&consumer, 1).await;
+    };
+    tokio::join!(redrive(), fail_at_once);
+    wait_for(|| consumer.channel.unfinished() == 0).await;
+    assert_eq!(dead.unfinished(), 1);
+}
+
+/// Whether the owner keeps its dead letter when it hears what a replica that is behind knows.
+async fn stays_dead(owner: &Fixture, topic: &Arc<Topic>, behind: &Fixture) -> bool {
+    owner.broker.merge(topic, &greeting(behind, topic).1, |_| false).await.unwrap();
+    topic.channel("c.dead").unwrap().stats().depth == 1
+}
+
+#[tokio::test]
+async fn a_replica_that_has_seen_a_redrive_and_not_the_next_death_does_not_remove_the_dead_letter() {
+    let (owner, behind) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    follow(&owner, &[("t/*", "max-attempts", "1")]);
+    owner.publish(&topic, &["bad"]).await;
+    fail(&consumer, 1).await;
+    wait_for(|| consumer.channel.unfinished() == 0).await;
+    let (dead, all) = (topic.channel("c.dead").unwrap(), Selector::default());
+    owner.broker.redrive(&topic, (&dead, &consumer.channel), &all, 0, false).await.unwrap();
+    replicate(&owner, &topic, &behind, (1, 2)).await;
+    finish_at(&behind, "c.dead", 1).await;
+
+    fail(&consumer, 1).await;
+    wait_for(|| dead.stats().depth == 1 && consumer.channel.unfinished() == 0).await;
+    assert!(stays_dead(&owner, &topic, &behind).await);
+
+    finish_at(&behind, "c", 1).await;
+    assert!(!stays_dead(&owner, &topic, &behind).await, "it has left both channels there");
+}
+
+#[tokio::test]
+async fn a_replica_that_serves_keeps_a_dead_letter_that_another_one_has_only_seen_redriven() {
+    let start = || Fixture::start(Limits::default());
+    let (owner, behind, serving) = (start().await, start().await, start().await);
+    let topic = owner.topic("t");
+    let (consumer, _dead) = (owner.consumer(&topic, "c"), owner.consumer(&topic, "c.dead"));
+    follow(&owner, &[("t/*", "max-attempts", "1")]);
+    owner.publish(&topic, &["bad"]).await;
+    replicate(&owner, &topic, &behind, (1, 2)).await;
+    finish_at(&behind, "c.dead", 1).await;
+    fail(&consumer, 1).await;
+    wait_for(|| topic.channel("c.dead").unwrap().stats().depth == 1 && consumer.channel.unfinished() == 0)
+        .await;
+    replicate(&owner, &topic, &serving, (1, 2)).await;
+
+    let key = greeting(&behind, &topic).0;
+    let told = behind.broker.describe_replica(&key).unwrap();
+    if let Some(news) = serving.broker.replica_news(&told, |_, _, _| true) {
+        store(&serving, news).await;
+    }
+    assert_eq!(serving.broker.replica_unfinished(&key), 1);
+}
+
+/// Tell a replica that a channel has finished a message, as its owner's commit would.
+async fn finish_at(replica: &Fixture, channel: &str, number: u64) {
+    let mut records = AlignedBuf::default();
+    NewRecord::Finished { topic: "t", channel, spans: &[Span { first: number, count: 1 }] }
+        .encode(1, &mut records);
+    store(replica, Chunk { stamp: 1, records: records.freeze() }).await;
 }
