@@ -1,5 +1,8 @@
 //! What an operator has asked the mesh to do with its topics and channels. Pure.
 
+/// How long a node may take to answer. It waits for the others.
+pub(crate) const ANSWER_TIMEOUT_MS: u64 = 30_000;
+
 /// One request to a node, for the whole mesh. Times are milliseconds since the plan began.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Operation {
@@ -25,6 +28,11 @@ pub(crate) enum Verb {
 }
 
 impl Operation {
+    /// When it was answered, or given up.
+    pub(crate) fn ended(&self) -> u64 {
+        self.answered.unwrap_or(self.sent + ANSWER_TIMEOUT_MS)
+    }
+
     /// Whether it names a `topic/channel`, or its topic.
     pub(crate) fn is_about(&self, queue: &str) -> bool {
         let (topic, channel) = queue.split_once('/').unwrap_or_default();

@@ -57,7 +57,7 @@ pub(crate) fn draw(seed: u64, hosts: Hosts, older: Option<&Path>) -> String {
     let rest = draft.lines.join("\n");
     let audit = !is_mixed;
     format!(
-        "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"3m\"\naudit = {audit}\n{rest}\n"
+        "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"10m\"\naudit = {audit}\n{rest}\n"
     )
 }
 

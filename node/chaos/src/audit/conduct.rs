@@ -136,6 +136,7 @@ fn removals(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let margin = MOMENT_MS + clock_error_ms(schedule.ledger);
 
     for (removal, answered) in operations().filter(removes).filter_map(|it| Some((it, it.answered?))) {
+        let ignorance = schedule.ignorance_of(&(removal.sent..=answered + MOMENT_MS), REMOVE_MS);
         let is_back = |message: &&Delivered| {
             let keeps_news_away = |fault: &Fault| {
                 use Kind::{Clone, FailDisk, FillDisk, HangDisk, Partition, Restore, Stall};
@@ -145,6 +146,7 @@ fn removals(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
                 && message.first > answered + REMOVE_MS
                 && schedule.is_up(removal.node, &(removal.sent..=answered + MOMENT_MS))
                 && !schedule.any(&(removal.sent..=message.first), keeps_news_away)
+                && !ignorance.iter().any(|period| period.contains(&message.first))
                 && !operations().any(|it| it.verb == Verb::Replay && it.sent <= message.first)
         };
         if let Some(first) = schedule.ledger.messages(queue).filter(is_back).map(|it| it.first).min() {
@@ -181,7 +183,15 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
         let around = finished.saturating_sub(MOMENT_MS)..=finished + MOMENT_MS;
         let was_in_flight =
             schedule.has_turnover(&around) || schedule.any(&around, |fault| fault.hits_consumers_of(queue));
-        if again.at < first_replay && schedule.is_calm(again.at) && !was_in_flight {
+        // A node may have taken it for an absent owner, and be down when that one delivers again.
+        let nodes = || 0..schedule.plan.nodes.len();
+        let (then, lately) = (finished..=finished, before(again.at, MOMENT_MS));
+        let has_gone = |node| schedule.is_up(node, &then) && !schedule.is_up(node, &lately);
+        let has_returned =
+            |node| !schedule.is_up(node, &then) && schedule.is_up(node, &(again.at..=again.at));
+        let is_unheard_of = nodes().any(has_gone) && nodes().any(has_returned);
+
+        if again.at < first_replay && schedule.is_calm(again.at) && !was_in_flight && !is_unheard_of {
             let id = String::from_utf8_lossy(&message.id);
             let text = format!("{queue} delivers {id} again, which was finished at {}", clock(finished));
             found.add(Check::CalmRepeats, again.at, text);

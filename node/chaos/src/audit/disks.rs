@@ -25,6 +25,8 @@ use crate::{
 pub(crate) const INTERVAL_MS: u64 = 5000;
 /// How long the mesh may take to notice that a copy is missing. A failover begins within half of that.
 const NOTICE_MS: u64 = 30_000;
+/// How much longer it may take for each unfinished message if the copy is damaged. Nodes read 32 small records a second back.
+const READ_BACK_MS: u64 = 32;
 /// How long it may take to notice that a node is down.
 const DOWN_NOTICED_MS: u64 = 10_000;
 /// How long it may take to put copies where they belong, or to serve what an ailing node cannot.
@@ -76,6 +78,8 @@ struct Open {
     sent: u64,
     /// The earliest time at which it can be delivered.
     due: u64,
+    /// The time by which it is due for certain. A node defers from when it takes the message, which a stall delays.
+    due_by: u64,
     /// The channels that owe it, and whether each has delivered it.
     queues: BTreeMap<String, bool>,
     /// Since when each check has found it wrong, without a break.
@@ -101,6 +105,8 @@ struct Sighting<'a> {
     message: &'a Open,
     /// The nodes that have it intact.
     holders: Vec<usize>,
+    /// How many messages are unfinished in all.
+    backlog: u64,
 }
 
 impl DiskAudit {
@@ -157,7 +163,11 @@ impl DiskAudit {
                 // Each FIN settles one `OK`.
                 match early.get_mut(*queue) {
                     Some(fins) if *fins > 0 => *fins -= 1,
-                    delivered => drop(queues.insert((*queue).clone(), delivered.is_some())),
+                    delivered => {
+                        // Deliveries of a body that was acknowledged before may have been of either message.
+                        let earlier = self.open.get(&body).and_then(|earlier| earlier.queues.get(*queue));
+                        queues.insert((*queue).clone(), delivered.is_some() || earlier == Some(&true));
+                    }
                 }
             }
             if early.values().any(|fins| *fins > 0) {
@@ -174,6 +184,7 @@ impl DiskAudit {
                 owner: publish.party.node.clone(),
                 sent: publish.sent,
                 due: publish.sent + publish.defer,
+                due_by: if publish.defer > 0 { publish.answered + publish.defer } else { publish.sent },
                 queues,
                 wrong_since: BTreeMap::new(),
             };
@@ -193,11 +204,12 @@ impl DiskAudit {
 
         // How many messages lack a copy, by the check and the nodes that would have to say so.
         let mut short: BTreeMap<(Check, Vec<usize>), (u64, String)> = BTreeMap::new();
+        let backlog = self.open.len() as u64;
         for (&body, message) in &mut self.open {
             let nodes = 0..schedule.plan.nodes.len();
             let holders: Vec<usize> =
                 nodes.filter(|node| disks.copy(*node, &message.topic, body) == Copy::Intact).collect();
-            let sighting = Sighting { schedule, disks, now, body, message, holders };
+            let sighting = Sighting { schedule, disks, now, body, message, holders, backlog };
             let wrongs = sighting.wrongs(&self.catching_up);
 
             let mut wrong_since = BTreeMap::new();
@@ -252,12 +264,18 @@ impl Sighting<'_> {
     fn wrongs(&self, catching_up: &BTreeMap<String, u64>) -> Vec<(Check, u64, String)> {
         let wrongs = [
             self.is_gone().map(|text| (Check::Stored, INTERVAL_MS, text)),
-            self.lacks_copies().map(|(check, text)| (check, NOTICE_MS, text)),
+            self.lacks_copies().map(|(check, text)| (check, NOTICE_MS + self.read_back_ms(), text)),
             self.is_called_finished().map(|text| (Check::Finished, INTERVAL_MS, text)),
             self.is_in_one_zone().map(|text| (Check::Zones, INTERVAL_MS, text)),
             self.is_stranded(catching_up).map(|text| (Check::Served, INTERVAL_MS, text)),
         ];
         wrongs.into_iter().flatten().collect()
+    }
+
+    /// How long a node may take to come across the message's record, if that may have been damaged.
+    fn read_back_ms(&self) -> u64 {
+        let may_be_damaged = self.schedule.any(&(self.message.sent..=self.now), |it| it.kind == Kind::Damage);
+        if may_be_damaged { self.backlog * READ_BACK_MS } else { 0 }
     }
 
     fn nodes(&self) -> std::ops::Range<usize> {
@@ -344,7 +362,7 @@ impl Sighting<'_> {
 
     fn is_stranded(&self, catching_up: &BTreeMap<String, u64>) -> Option<String> {
         let (schedule, period) = (self.schedule, before(self.now, REPAIR_MS));
-        if self.now < self.message.due + REPAIR_MS || schedule.has_turnover(&period) {
+        if self.now < self.message.due_by + REPAIR_MS || schedule.has_turnover(&period) {
             return None;
         }
         let holder = self.holders.iter().find(|node| schedule.is_well(**node, &period))?;
@@ -408,7 +426,7 @@ fn check_acknowledgement(
     }
     // A message that is deleted with its topic as it is stored has nothing to be copied for.
     let deletes_it = |it: &Operation| {
-        let is_meanwhile = it.sent <= publish.answered && it.answered.is_none_or(|at| at >= publish.sent);
+        let is_meanwhile = it.sent <= publish.answered && it.ended() >= publish.sent;
         it.verb == Verb::Delete && it.topic == topic && it.channel.is_none() && is_meanwhile
     };
     if schedule.ledger.operations.iter().any(deletes_it) {

@@ -92,6 +92,40 @@ impl<'a> Schedule<'a> {
         })
     }
 
+    /// The periods in which a node runs that cannot have heard the news of `told`, which takes `spread_ms` to spread.
+    ///
+    /// Those know it that were up throughout `told`. Others learn it by being up beside one that knows, and a node forgets
+    /// it with its disk.
+    pub(super) fn ignorance_of(&self, told: &Period, spread_ms: u64) -> Vec<Period> {
+        const STEP_MS: u64 = 1000;
+        let nodes = || 0..self.plan.nodes.len();
+        let mut informed = BTreeSet::from_iter(nodes().filter(|node| self.is_up(*node, told)));
+        let changes = self.ledger.outages.iter().flat_map(|it| [Some(it.from_ms), it.until_ms]).flatten();
+        let last = changes.max().unwrap_or(0).max(*told.end()) + spread_ms + STEP_MS;
+
+        let mut periods = Vec::new();
+        for now in (*told.end()..=last).step_by(STEP_MS as usize) {
+            let (step, spread) = (before(now, STEP_MS), before(now, spread_ms));
+            let lost =
+                self.ledger.outages.iter().filter(|it| it.kind.harms_disk() && step.contains(&it.from_ms));
+            for node in lost.filter_map(|it| self.position(&it.node)) {
+                informed.remove(&node);
+            }
+
+            let is_spreading = informed.iter().any(|node| self.is_up(*node, &spread));
+            if is_spreading {
+                informed.extend(nodes().filter(|node| self.is_up(*node, &spread)));
+            }
+            let is_ignorant = |node| !informed.contains(&node) && self.is_up(node, &(now..=now));
+            if !is_spreading && nodes().any(is_ignorant) {
+                // After the last change, nothing can tell it any more.
+                let until = if now + STEP_MS > last { u64::MAX } else { now + STEP_MS };
+                periods.push(*step.start()..=until);
+            }
+        }
+        periods
+    }
+
     /// Whether a node went down or came back during `period`.
     pub(super) fn has_turnover(&self, period: &Period) -> bool {
         let changes = self.ledger.outages.iter().flat_map(|it| [Some(it.from_ms), it.until_ms]);

@@ -16,12 +16,10 @@ use super::{
 use crate::{
     fault::{Fault, Kind, Queue},
     json::{list, text},
-    operations::{Operation, Verb},
+    operations::{ANSWER_TIMEOUT_MS, Operation, Verb},
     plan::topic_of,
 };
 
-/// How long a node may take to answer. It waits for the others.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a queue that could not be made again is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long after the end of the plan that goes on.
@@ -135,7 +133,7 @@ impl Nemesis {
 
     async fn post_at(&self, node: usize, target: &str) -> Result<Value> {
         let process = self.process_of(node).context("it is not running")?;
-        self.ask(Method::POST, process, target, ANSWER_TIMEOUT).await
+        self.ask(Method::POST, process, target, Duration::from_millis(ANSWER_TIMEOUT_MS)).await
     }
 }
 

@@ -72,6 +72,39 @@ fn a_finished_message_comes_again_only_if_its_fin_was_on_its_way() {
 }
 
 #[test]
+fn a_returning_node_repeats_what_was_finished_only_while_a_node_that_knows_is_down() {
+    let checks = |faults: &str| {
+        let mut scene = Scene::audited(&format!("faults = {faults}"));
+        scene.now = 10_000;
+        scene.deliver(BILLING, "a");
+        scene.finish(BILLING, "a");
+        scene.now = 20_000;
+        scene.deliver(BILLING, "a");
+        judged(&scene)
+    };
+    assert_eq!(checks("['1s restart n2 for 17s', '16s restart n1 for 1m']"), []);
+    assert_eq!(checks("['1s restart n2 for 17s', '14s restart n1 for 1s']"), [Check::CalmRepeats]);
+    assert_eq!(checks("['1s restart n2 for 1m', '16s restart n1 for 1m']"), [Check::CalmRepeats]);
+}
+
+#[test]
+fn a_node_that_was_down_delivers_emptied_messages_only_until_it_has_met_one_that_knows() {
+    let checks = |others: &str| {
+        let faults = format!("faults = ['1s kill n3 for 29s', '20s destroy n2 for 1s', '{others}']");
+        let mut scene = Scene::audited(&faults);
+        scene.now = 10_000;
+        scene.operate(Verb::Empty, BILLING);
+        scene.now = 60_000;
+        scene.deliver(BILLING, "a");
+        judged(&scene)
+    };
+    assert_eq!(checks("25s kill n1 for 9m"), []);
+    assert_eq!(checks("25s destroy n1 for 1s"), []);
+    assert_eq!(checks("25s kill n1 for 20s"), [Check::Removed]);
+    assert_eq!(checks("45s kill n1 for 9m"), [Check::Removed]);
+}
+
+#[test]
 fn an_emptied_message_comes_back_only_from_a_node_that_could_not_hear_of_it() {
     let come_back = |scene: &mut Scene| {
         scene.now = 10_000;

@@ -174,3 +174,59 @@ fn nodes_get_ten_seconds_to_notice_that_one_is_down() {
     assert_eq!(checks("51s"), []);
     assert_eq!(checks("49s"), [Check::Copies]);
 }
+
+#[test]
+fn a_deletion_that_is_never_answered_excuses_an_ok_only_until_its_request_has_timed_out() {
+    let checks = |sent| {
+        let mut scene = Scene::audited("");
+        scene.operate(Verb::Delete, "orders");
+        scene.ledger.operations[0].answered = None;
+        scene.now = sent;
+        scene.publish("a");
+        let (schedule, mut found) =
+            (Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), Violations::default());
+        check_acknowledgement(&schedule, &mut Fixed(ONE, OPEN), "orders", 0, &mut found);
+        found.checks()
+    };
+    assert_eq!([checks(30_000), checks(30_001)], [vec![], vec![Check::CalmCopies]]);
+}
+
+#[test]
+fn damage_in_a_large_backlog_is_given_the_time_to_be_read_back() {
+    let checks = |fault: &str, backlog: usize| {
+        let mut scene = Scene::audited(&format!("faults = ['0s disconnect billing', '11s {fault}']"));
+        (0..backlog).for_each(|number| scene.publish(&number.to_string()));
+        let news = (0..backlog).map(|index| News::Acknowledged("orders".to_owned(), index)).collect();
+        audit_in(scene, Fixed(ONE, OPEN), 0, news)
+    };
+    assert_eq!(checks("damage n2", 3000), []);
+    assert_eq!(checks("damage n2", 2000), [Check::Copies]);
+    assert_eq!(checks("backup n2", 3000), [Check::Copies]);
+}
+
+const WITH_CONSUMER: &str = "consumers.billing.channel = 'orders/billing'\nfaults = '0s disconnect mail'";
+
+#[test]
+fn a_deferred_message_is_overdue_by_the_time_of_its_ok() {
+    let checks = |answered| {
+        let mut scene = Scene::audited(WITH_CONSUMER);
+        scene.publish("deferred");
+        let publish = &mut scene.ledger.acknowledged.get_mut("orders").unwrap()[0];
+        (publish.defer, publish.answered) = (20_000, answered);
+        let delivered = News::Delivered("orders/billing".to_owned(), fingerprint(b"a"));
+        audit_in(scene, Fixed(TWO, OPEN), 0, vec![News::Acknowledged("orders".to_owned(), 0), delivered])
+    };
+    assert_eq!([checks(50_000), checks(30_000)], [vec![], vec![Check::Served]]);
+}
+
+#[test]
+fn a_delivery_between_two_oks_of_one_body_counts_unless_it_was_finished() {
+    let [delivered, finished] = [News::Delivered, News::Finished]
+        .map(|news| move || news("orders/billing".to_owned(), fingerprint(b"a")));
+    let checks = |between: Vec<News>| {
+        let news = [News::Acknowledged("orders".to_owned(), 0)].into_iter().chain(between);
+        audit(WITH_CONSUMER, Fixed(TWO, OPEN), 0, news.collect())
+    };
+    assert_eq!(checks(vec![delivered()]), []);
+    assert_eq!(checks(vec![delivered(), finished()]), [Check::Served]);
+}
