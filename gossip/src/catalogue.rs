@@ -120,6 +120,8 @@ pub struct Catalogue {
     removals: VecDeque<(Duration, Removal)>,
     outbox: Outbox,
     commands: VecDeque<Command>,
+    /// Orders that no user has given, and that have yet to be written.
+    own_orders: VecDeque<(Name, crate::Order)>,
     changed: u64,
     changed_names: u64,
     left_out: u64,
@@ -152,6 +154,7 @@ impl Catalogue {
             removals: VecDeque::new(),
             outbox: Outbox::default(),
             commands: VecDeque::new(),
+            own_orders: VecDeque::new(),
             changed: 1,
             changed_names: 1,
             left_out: 0,

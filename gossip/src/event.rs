@@ -282,6 +282,11 @@ pub enum Order {
         /// The wall clock of the node that was asked, in milliseconds since 1970.
         until_ms: u64,
     },
+    /// Give a channel the messages published since then. It was created twice, and its name has only the later time.
+    Backdate {
+        /// The earlier time, in milliseconds since 1970.
+        since_ms: u64,
+    },
 }
 
 impl std::fmt::Display for Order {
@@ -290,6 +295,7 @@ impl std::fmt::Display for Order {
             Self::Pause => "pause it",
             Self::Resume => "resume it",
             Self::Empty { .. } => "empty it",
+            Self::Backdate { .. } => "backdate it",
         })
     }
 }

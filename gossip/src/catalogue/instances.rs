@@ -179,6 +179,8 @@ impl Catalogue {
             self.names.apply(handle, Mark { made: instance.since, gone: Stamp::NEVER });
             self.names_changed();
             self.announce(handle, name);
+        } else {
+            self.note_second_creation(name, instance.since, mark.made);
         }
     }
 

@@ -160,6 +160,10 @@ impl Notes {
         self.hashes.values().fold(0, |all, hash| all ^ hash)
     }
 
+    pub(super) fn is_half_empty(&self) -> bool {
+        self.notes.len() < NOTES_MAX / 2
+    }
+
     /// An estimate of the bytes used.
     pub(super) fn bytes(&self) -> usize {
         self.notes.values().map(|note| 200 + note.len() * 2).sum()

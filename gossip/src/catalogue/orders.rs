@@ -4,8 +4,9 @@
 //! that it obeys once. An order ends when its name is deleted.
 //!
 //! ```text
-//! key   2 | kind: 1 pause, 2 empty | topic | 0xff | channel, nothing for the topic itself
-//! value 0 resume, 1 pause; to empty, the wall clock of the node that was asked, in milliseconds (u64 LE)
+//! key   2 | kind: 1 pause, 2 empty, 3 backdate | topic | 0xff | channel, nothing for the topic itself
+//! value 0 resume, 1 pause; to empty, the wall clock of the node that was asked, in milliseconds (u64 LE);
+//!       to backdate, when the channel was first made, in the same form
 //! ```
 //!
 //! The stamp of a note does not say until when messages are dropped: stamps run ahead with the fastest clock.
@@ -21,7 +22,10 @@ const NAME: u8 = 2;
 const GONE: u8 = 4;
 const PAUSE: u8 = 1;
 const EMPTY: u8 = 2;
-const KINDS: [u8; 2] = [PAUSE, EMPTY];
+const BACKDATE: u8 = 3;
+const KINDS: [u8; 3] = [PAUSE, EMPTY, BACKDATE];
+/// Two creations that are closer than this, in milliseconds, are within the time that gossip takes anyway.
+const AT_ONCE_MS: u64 = 250;
 
 impl Catalogue {
     /// Write an order. Return the note to broadcast. Ephemeral names are left out: they exist only while a node holds
@@ -35,6 +39,7 @@ impl Catalogue {
             Order::Pause => (PAUSE, vec![1]),
             Order::Resume => (PAUSE, vec![0]),
             Order::Empty { until_ms } => (EMPTY, until_ms.to_le_bytes().to_vec()),
+            Order::Backdate { since_ms } => (BACKDATE, since_ms.to_le_bytes().to_vec()),
         };
         let key = key(kind, name);
         let bytes = Note { stamp: self.clock.next(now), key: &key, value: &value }.to_bytes();
@@ -86,14 +91,33 @@ impl Catalogue {
         parse(note).is_some_and(|(name, _)| note.stamp <= self.deleted_at(&name))
     }
 
-    /// Pause a name that has just come to this node if users have paused it in the mesh.
+    /// Have a name that has just come to this node paused or backdated, if the mesh has ordered that.
     pub(super) fn follow_orders(&mut self, name: &Name) {
-        let key = key(PAUSE, name);
-        let note = self.notes.get(&key);
-        let order = note.and_then(|bytes| parse(&Note::parse(&bytes)?));
-        if let Some((name, Order::Pause)) = order {
-            self.commands.push_back(Command::Obey { name, order: Order::Pause });
+        let orders = [PAUSE, BACKDATE].map(|kind| self.order_of(kind, name));
+        for order in orders.into_iter().flatten().filter(|order| *order != Order::Resume) {
+            self.commands.push_back(Command::Obey { name: name.clone(), order });
         }
+    }
+
+    fn order_of(&self, kind: u8, name: &Name) -> Option<Order> {
+        let (_, order) = parse(&Note::parse(&self.notes.get(&key(kind, name))?)?)?;
+        Some(order)
+    }
+
+    /// If a channel that has been here `since` some time was `made` again elsewhere, have the other nodes told of its age.
+    pub(super) fn note_second_creation(&mut self, name: &Name, since: Stamp, made: Stamp) {
+        let since_ms = since.ms();
+        let is_older = since > Stamp::LOWEST && since_ms + AT_ONCE_MS < made.ms();
+        let is_told = matches!(self.order_of(BACKDATE, name), Some(Order::Backdate { since_ms: told }) if told <= since_ms);
+        // No user has asked for these notes, so they must not crowd out those of users.
+        if name.channel.is_some() && is_older && !is_told && self.notes.is_half_empty() {
+            self.own_orders.push_back((name.clone(), Order::Backdate { since_ms }));
+        }
+    }
+
+    /// Take the next order that this node has to [write](Self::order) of its own accord.
+    pub(crate) fn take_own_order(&mut self) -> Option<(Name, Order)> {
+        self.own_orders.pop_front()
     }
 
     /// Forget the orders for a name that was deleted.
@@ -127,6 +151,7 @@ fn parse(note: &Note<'_>) -> Option<(Name, Order)> {
         (PAUSE, [0]) => Order::Resume,
         (PAUSE, [1]) => Order::Pause,
         (EMPTY, value) => Order::Empty { until_ms: u64::from_le_bytes(value.try_into().ok()?) },
+        (BACKDATE, value) => Order::Backdate { since_ms: u64::from_le_bytes(value.try_into().ok()?) },
         _ => return None,
     };
     let end = names.iter().position(|byte| *byte == 0xff)?;
@@ -143,7 +168,7 @@ fn parse(note: &Note<'_>) -> Option<(Name, Order)> {
 mod tests {
     use std::time::Duration;
 
-    use super::super::tests::{Node, exchange, name};
+    use super::super::tests::{Node, exchange, name, now};
     use super::*;
 
     const LIMIT: usize = 1 << 20;
@@ -179,6 +204,30 @@ mod tests {
         again.catalogue.restore(&b.catalogue.saved());
         again.make(NOW, &name("t"));
         assert_eq!(pass(&mut a, &mut again), []);
+    }
+
+    #[test]
+    fn a_channel_that_was_made_on_two_sides_is_backdated_to_the_first_time_everywhere() {
+        let (mut first, mut second, mut third) = (Node::new(1), Node::new(2), Node::new(3));
+        let channel = name("t/c");
+        first.make(now(0), &channel);
+        second.make(now(5000), &channel);
+        exchange(now(6000), &mut first, &mut second, LIMIT);
+        assert_eq!(second.catalogue.take_own_order(), None);
+        let (ordered, order) = first.catalogue.take_own_order().unwrap();
+        assert_eq!((&ordered, order), (&channel, Order::Backdate { since_ms: now(0).wall_ms }));
+        first.catalogue.order(now(6000), &channel, order).unwrap();
+
+        let obeyed = || Command::Obey { name: channel.clone(), order };
+        assert_eq!(pass(&mut first, &mut second), [obeyed()]);
+        assert_eq!(pass(&mut first, &mut third), []);
+        third.make(now(7000), &name("t"));
+        let change = crate::LocalChange { name: channel.clone(), number: 7, what: crate::LocalWhat::Created };
+        third.catalogue.local(now(7000), &change);
+        assert_eq!(third.catalogue.take_command(), Some(obeyed()), "the channel has come after the order");
+
+        exchange(now(8000), &mut first, &mut third, LIMIT);
+        assert_eq!(first.catalogue.take_own_order(), None, "it is told once");
     }
 
     #[test]

@@ -98,6 +98,9 @@ impl Summaries {
 impl Mesh {
     /// Pass on the catalogue's commands to the broker, and check whether the catalogue has changed.
     pub(super) fn follow_catalogue(&mut self, now: Now) {
+        while let Some((name, order)) = self.catalogue.take_own_order() {
+            self.order(now, &name, order);
+        }
         while let Some(command) = self.catalogue.take_command() {
             self.outputs.push_back(Output::Broker(command));
         }

@@ -56,8 +56,8 @@ pub struct Channel {
     moves: Arc<AtomicU64>,
     /// Whether the channel gets what is published, and not only redeliveries.
     follows: bool,
-    /// A channel whose name has arrived late is given the earlier messages, up to this number.
-    began: u64,
+    /// A channel that turns out to be older is given the earlier messages, up to this number.
+    began: AtomicU64,
     /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
     ranked: AtomicBool,
     state: Mutex<ChannelCore>,
@@ -127,13 +127,18 @@ impl Channel {
             latencies,
         };
         let (follows, ranked) = (state.queue.follows(), AtomicBool::new(false));
-        let (began, state) = (state.queue.cursor.next, Mutex::new(state));
+        let (began, state) = (AtomicU64::new(state.queue.cursor.next), Mutex::new(state));
         Arc::new(Self { number, topic, name, shared, tail, moves, follows, began, ranked, state })
     }
 
-    /// Where its cursor was when this process created or recovered it.
-    pub(crate) const fn began(&self) -> u64 {
-        self.began
+    /// The number of the first message that it has had. 0 if it is to get no earlier ones in any case.
+    pub(crate) fn began(&self) -> u64 {
+        self.began.load(Ordering::Relaxed)
+    }
+
+    /// Have it begin with the message `first`, unless it began earlier. Return where it began.
+    pub(crate) fn begin_at(&self, first: u64) -> u64 {
+        self.began.fetch_min(first, Ordering::Relaxed)
     }
 
     /// The channel's number, unique over the node's life.

@@ -14,6 +14,7 @@ mod clock;
 mod config;
 mod dead_letters;
 mod ephemeral;
+mod floors;
 mod full;
 mod log;
 mod opening;

@@ -21,9 +21,10 @@ use crate::{
     clock::Clock,
     config::{LatencyConfig, Limits, ReplicationConfig},
     dead_letters::Worklist,
+    floors::Floors,
     full::Full,
     log::commits::Commits,
-    registry::{Broker, Checkpoints, Floors},
+    registry::{Broker, Checkpoints},
     shared::Shared,
     tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim, scrub},
     timer::Timer,
@@ -116,14 +117,7 @@ impl Broker {
             resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),
         });
-        // Seconds since the epoch, followed by 16 bits. Earlier starts have used only lower numbers, at fewer than
-        // 65,536 messages a second.
-        let floors = Floors {
-            journalled: recovered.sequence_floor.max(1),
-            this_start: numbering.first_after(recovered.sequence_floor.max(1)),
-            ephemeral: (clock.wall() / 1000) << 16,
-            deleted: Default::default(),
-        };
+        let floors = Floors::new(recovered.sequence_floor, numbering, clock.wall());
         let broker = Arc::new(Self::new(
             Arc::clone(&shared),
             floors,

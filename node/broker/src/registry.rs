@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use crate::{
     changes::Changes,
     clock::Clock,
+    floors::Floors,
     log::commits::{Commits, Ticket},
     shared::Shared,
     topic::{Topic, directory::Directory},
@@ -27,9 +28,6 @@ use crate::{
 
 /// Bytes of an unfinished command that a connection may always hold, whatever the others do.
 const UNFINISHED_FREE: usize = 64 * 1024;
-
-/// Most deleted topics whose end is remembered.
-const DELETED_MAX: usize = 16_384;
 
 /// Names the channels with which a new topic begins.
 pub trait Beginnings: Send + Sync {
@@ -78,21 +76,6 @@ impl std::fmt::Debug for Broker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Broker").field("topics", &self.topics.len()).finish_non_exhaustive()
     }
-}
-
-/// The first sequence numbers for new topics. They are above those of all deleted topics, so that no number is
-/// used twice under the same name.
-#[derive(Debug)]
-pub(super) struct Floors {
-    /// For journalled topics. The journal keeps this number.
-    pub(super) journalled: u64,
-    /// No journalled message gets a lower number since this start. A replica may have messages with those in between, of
-    /// a topic that the disk has lost.
-    pub(super) this_start: u64,
-    /// For ephemeral topics. Starts from the time at which the node started, because earlier numbers are not kept.
-    pub(super) ephemeral: u64,
-    /// For some of the topics that were deleted since this start: the number behind their last message.
-    pub(super) deleted: BTreeMap<TopicName, u64>,
 }
 
 /// The segments from which replay starts with each of the two checkpoints on disk.
@@ -230,10 +213,7 @@ impl Broker {
         if self.topic_count() >= self.shared.limits.max_topics && !self.is_reserved(name.as_str()) {
             return Err(Refused::TooMany("topics"));
         }
-        let unknown = match name.is_ephemeral() {
-            true => floors.ephemeral..floors.ephemeral,
-            false => floors.journalled..floors.this_start.max(floors.journalled),
-        };
+        let unknown = floors.unknown(name);
         let topic = Topic::new(name.clone(), Arc::clone(&self.shared), unknown.clone(), is_restored);
         topic.created(unknown.start);
         // Hold back messages before the topic can be found. Otherwise a message could miss a channel that is still
@@ -261,14 +241,9 @@ impl Broker {
         let topic = self.topics.remove(name, number)?;
         self.shared.changes.note(topic.name(), None);
         let (ticket, next) = topic.delete();
-        let floor = if topic.name().is_ephemeral() { &mut floors.ephemeral } else { &mut floors.journalled };
-        *floor = next.max(*floor);
-        if let Some(end) = topic.with_tail(|tail| tail.runs().last().map(|run| run.span.end())) {
-            if floors.deleted.len() >= DELETED_MAX {
-                floors.deleted.pop_first();
-            }
-            floors.deleted.insert(topic.name().clone(), end);
-        }
+        // A gap at the end may stand for messages of a later topic of this name, which the disk has lost.
+        let gap = topic.with_tail(|tail| tail.lost.ranges().last()).filter(|gap| gap.end == next);
+        floors.note_deleted(topic.name(), gap.unwrap_or(next..next));
         drop(floors);
         for left in self.left_of(name) {
             self.served.remove(left.key().as_str(), left.number());
@@ -279,12 +254,12 @@ impl Broker {
 
     /// The number behind the messages that were deleted here with a topic. A replica that still has them has missed that.
     pub fn deleted_below(&self, name: &TopicName) -> u64 {
-        self.floors.lock().deleted.get(name).copied().unwrap_or(0)
+        self.floors.lock().deleted_below(name)
     }
 
     /// The first sequence number for a new journalled topic.
     pub(super) fn sequence_floor(&self) -> u64 {
-        self.floors.lock().journalled
+        self.floors.lock().journalled()
     }
 
     /// The policies in force.

@@ -147,6 +147,8 @@ impl Topic {
             let queue = Queue::recovered(channel, &topic.tail.lock(), topic.storage(&name), monotonic);
             let channel = topic.make_channel(name.clone(), queue);
             channel.follow_policies(&shared.policies());
+            // The journal does not say which messages it has had.
+            channel.begin_at(0);
             channel.start();
             core.channels.insert(name, channel);
         }
@@ -356,6 +358,9 @@ impl Topic {
         let mut core = self.core.lock();
         let end = self.tail.lock().mark().min(end);
         channel.empty_below(end);
+        if end >= channel.began() {
+            channel.begin_at(0);
+        }
         self.change(&mut core, Some(channel.name()), Op::ChannelEmptied { end })
     }
 

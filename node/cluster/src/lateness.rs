@@ -16,7 +16,7 @@ const UNNOTICED_MS: u64 = 30_000;
 const NEW_FOR_MS: u64 = 60 * 60 * 1000;
 /// How long a member may have been cut off before it was restarted, ms.
 const CUT_OFF_MS: u64 = 60 * 60 * 1000;
-/// A deletion that is younger than this has come in time, unless a member has come since, ms.
+/// News that is younger than this has come in time, unless a member has come since, ms.
 const PROMPT_MS: u64 = 1000;
 
 /// Since when this node may have missed news.
@@ -60,6 +60,11 @@ impl Lateness {
         self.catch_up(now, down_since.map_or(now.wall_ms, |since| since.saturating_sub(UNNOTICED_MS)));
     }
 
+    /// Note that a member does not answer. News from its side may come late even if it is never marked down.
+    pub(super) fn suspect(&mut self, now: Now) {
+        self.catch_up(now, now.wall_ms.saturating_sub(UNNOTICED_MS));
+    }
+
     fn catch_up(&mut self, now: Now, since: u64) {
         self.catching_up =
             Some((now.elapsed + CATCHING_UP, self.missed_since(now).unwrap_or(since).min(since)));
@@ -69,6 +74,15 @@ impl Lateness {
     pub(super) fn missed_since(&self, now: Now) -> Option<u64> {
         self.waiting_since
             .or(self.catching_up.filter(|(until, _)| now.elapsed < *until).map(|(_, since)| since))
+    }
+
+    /// If a channel that was `made_ms` arrives late: since when it should have got this node's messages.
+    pub(super) fn owed_since(&self, now: Now, made_ms: u64) -> Option<u64> {
+        // Gossip may have lost the news without any sign of trouble. If a clock is wrong instead, the channel only gets more.
+        let is_old = made_ms < now.wall_ms.saturating_sub(PROMPT_MS);
+        let missed_since =
+            self.missed_since(now).or(is_old.then(|| now.wall_ms.saturating_sub(UNNOTICED_MS)))?;
+        Some(made_ms.max(missed_since))
     }
 
     /// Since when a new node has been accepting messages that the mesh's channels may still have to get.
@@ -147,5 +161,20 @@ mod tests {
         lateness.met(at(900), Some(at(100).wall_ms));
         lateness.met(at(901), None);
         assert_eq!(lateness.missed_since(at(902)), Some(at(70).wall_ms));
+    }
+
+    #[test]
+    fn a_channel_is_owed_the_messages_since_it_was_made_unless_it_comes_at_once() {
+        let owed = |made| Lateness::default().owed_since(at(100), at(made).wall_ms);
+        assert_eq!([owed(99), owed(96), owed(10)], [None, Some(at(96).wall_ms), Some(at(70).wall_ms)]);
+    }
+
+    #[test]
+    fn a_deletion_may_be_late_after_a_partition_that_marked_nobody_down() {
+        let mut lateness = Lateness::default();
+        assert!(!lateness.is_late(at(104), at(100).wall_ms));
+        lateness.suspect(at(101));
+        assert!(lateness.is_late(at(104), at(100).wall_ms));
+        assert!(!lateness.is_late(at(104), at(104).wall_ms));
     }
 }

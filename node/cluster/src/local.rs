@@ -59,13 +59,14 @@ impl Local {
         Self { told: BTreeMap::new(), lateness, wanted: Vec::new() }
     }
 
-    /// Note when this node gets in touch with others again.
+    /// Note when this node loses touch with others, and gets in touch again.
     pub(super) fn hear(&mut self, core: &Core, event: &Event) {
         let down_since = match event {
             Event::Up(peer) => {
                 core.view().member(peer.id).filter(|was| !was.is_live()).map(|was| was.since_ms)
             }
             Event::Revived(_) => Some(core.env.wall_ms()),
+            Event::Suspected(_) => return self.lateness.suspect(core.now()),
             _ => return,
         };
         self.lateness.met(core.now(), down_since);
@@ -103,6 +104,9 @@ impl Local {
                 let made_ms = core.state.lock().mesh.made_ms(&Name::channel(topic.clone(), channel.clone()));
                 self.wanted.push((made_ms, topic, channel));
             }
+            Command::Obey { name, order: Order::Backdate { since_ms } } => {
+                self.backdate(core, &name, since_ms)
+            }
             Command::Obey { name, order } => obey(core, &name, order),
             Command::Delete { name: name @ Name { channel: None, .. }, number } => {
                 self.delete_topic(core, &name, number)
@@ -132,10 +136,7 @@ impl Local {
     /// If a channel has just come to this node, and existed elsewhere before, give it the messages that it has missed.
     fn backdate_if_new(&self, core: &Core, topic: &TopicName, name: &ChannelName) {
         let now = core.now();
-        let Some(missed_since) = self.lateness.missed_since(now).filter(|_| !name.is_ephemeral()) else {
-            return;
-        };
-        let Some(topic) = core.broker.topic(topic.as_str()) else { return };
+        let Some(topic) = core.broker.topic(topic.as_str()).filter(|_| !name.is_ephemeral()) else { return };
         let Some(channel) = topic.channel(name.as_str()) else { return };
         let told = self.told.get(topic.name());
         if told.is_some_and(|told| told.channels.contains(&(name.clone(), channel.number()))) {
@@ -144,10 +145,24 @@ impl Local {
 
         let made_ms = core.state.lock().mesh.made_ms(&Name::channel(topic.name().clone(), name.clone()));
         let since = match made_ms {
-            Some(made_ms) => made_ms.max(missed_since),
+            Some(made_ms) => self.lateness.owed_since(now, made_ms),
             // A consumer has made it here. A new node cannot tell whether the mesh has it too, so it assumes that.
-            None if !core.has_settled() && self.lateness.new_since(now).is_some() => missed_since,
-            None => return,
+            None if !core.has_settled() && self.lateness.new_since(now).is_some() => {
+                self.lateness.missed_since(now)
+            }
+            None => None,
+        };
+        let Some(since) = since else { return };
+        core.env.background.spawn(Box::pin(async move { topic.backdate(&channel, since).await }));
+    }
+
+    /// Give a channel the messages that it has missed, now that it turns out to have been made at `made_ms`.
+    fn backdate(&self, core: &Core, name: &Name, made_ms: u64) {
+        let deleted_ms = core.state.lock().mesh.deleted_ms(name);
+        let Some(since) = self.lateness.owed_since(core.now(), made_ms.max(deleted_ms)) else { return };
+        let Some(topic) = core.broker.topic(name.topic.as_str()) else { return };
+        let Some(channel) = name.channel.as_ref().and_then(|name| topic.channel(name.as_str())) else {
+            return;
         };
         core.env.background.spawn(Box::pin(async move { topic.backdate(&channel, since).await }));
     }
@@ -225,6 +240,7 @@ fn obey_in(core: &Core, topic: &Arc<Topic>, name: &Name, order: Order) {
     match (order, channel) {
         (Order::Pause | Order::Resume, None) => drop(topic.set_paused(paused)),
         (Order::Pause | Order::Resume, Some(channel)) => drop(topic.set_channel_paused(&channel, paused)),
+        (Order::Backdate { .. }, _) => {}
         (Order::Empty { until_ms }, channel) => {
             let topic = Arc::clone(topic);
             core.env.background.spawn(Box::pin(async move {

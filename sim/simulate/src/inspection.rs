@@ -92,14 +92,21 @@ impl Disks for Inspection {
     }
 
     fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> Standing {
-        // Of several attempts at a publish, one that was never acknowledged may rightly be given up.
-        let &[number] = self.numbers(body) else { return Standing::Open };
-        let Some(share) = self.share(node, topic, number) else { return Standing::Open };
-        let has_finished = |channel: &str| Some(share.finished.get(channel)?.contains(number.sequence));
-        match (has_finished(&format!("{channel}.dead")), has_finished(channel)) {
-            (Some(false), _) => Standing::DeadLetter,
-            (_, Some(true)) => Standing::Finished,
-            _ => Standing::Open,
+        let standing = |number: &Number| {
+            let Some(share) = self.share(node, topic, *number) else { return Standing::Open };
+            let has_finished = |channel: &str| Some(share.finished.get(channel)?.contains(number.sequence));
+            match (has_finished(&format!("{channel}.dead")), has_finished(channel)) {
+                (Some(false), _) => Standing::DeadLetter,
+                (_, Some(true)) => Standing::Finished,
+                _ => Standing::Open,
+            }
+        };
+        match self.numbers(body) {
+            [number] => standing(number),
+            // Of several attempts at a publish, one that was never acknowledged may rightly be given up.
+            several => {
+                several.iter().map(standing).find(|it| *it == Standing::DeadLetter).unwrap_or(Standing::Open)
+            }
         }
     }
 

@@ -110,7 +110,9 @@ impl Draft {
             self.choose("hosts.sync", ["1ms", "1ms", "5ms", "20ms"]);
             self.choose("hosts.distance", ["1ms", "1ms", "10ms"]);
             if self.dice.chance(120) {
-                self.set("hosts.n2.disk", "2MiB");
+                self.set("hosts.n2.disk", "4MiB");
+                // A producer's batch has up to 1 MiB, and has to fit into what stays free.
+                self.set("settings.n2.min_free_disk", "1280KiB");
             }
         }
     }

@@ -214,6 +214,10 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     broker.live_bytes.store(live.values().sum(), Ordering::Relaxed);
     let (dead, used): (Vec<_>, Vec<_>) =
         sealed.into_iter().partition(|sealed| !live.contains_key(&sealed.number));
+    tracing::debug!(
+        "reclaim: {} segments are dead, and of the others these bytes are needed: {live:?}",
+        dead.len()
+    );
     for segment in dead {
         drop_segment(broker, segment.number).await;
     }

@@ -8,6 +8,7 @@ mod dead;
 mod ephemeral;
 mod failover;
 mod history;
+mod late;
 mod limits;
 mod ranges;
 mod replicas;
@@ -27,8 +28,8 @@ use bruit_wire::{ChannelName, MessageId, TopicName, nsq};
 use tokio::runtime::Handle;
 
 use crate::{
-    Broker, Channel, Client, LatencyConfig, Limits, Opening, Output, Refused, ReplicationConfig, Tasks,
-    Topic, Want, shared::Shared,
+    Broker, Channel, Client, LatencyConfig, Limits, Numbering, Opening, Output, Refused, ReplicationConfig,
+    Tasks, Topic, Want, shared::Shared,
 };
 
 struct Fixture {
@@ -51,10 +52,16 @@ impl Fixture {
     }
 
     async fn open(env: Env, limits: Limits, journal: JournalConfig) -> Self {
-        Self::open_in(tempfile::tempdir().unwrap(), env, limits, journal).await
+        Self::open_in(tempfile::tempdir().unwrap(), env, limits, journal, Numbering::default()).await
     }
 
-    async fn open_in(dir: tempfile::TempDir, env: Env, limits: Limits, journal: JournalConfig) -> Self {
+    async fn open_in(
+        dir: tempfile::TempDir,
+        env: Env,
+        limits: Limits,
+        journal: JournalConfig,
+        numbering: Numbering,
+    ) -> Self {
         let opening = Opening {
             env,
             dir: dir.path().to_owned(),
@@ -63,7 +70,7 @@ impl Fixture {
             journal,
             latency: LatencyConfig::default(),
             copies: ReplicationConfig::default(),
-            numbering: Default::default(),
+            numbering,
         };
         let (exit, exiting) = exit::channel();
         let (broker, tasks, _) = Broker::open(opening, exiting).await.unwrap();
@@ -79,11 +86,16 @@ impl Fixture {
             task.await.unwrap();
         }
         let Shared { env, limits, journal, .. } = &**broker.shared();
-        Self::open_in(dir, env.clone(), limits.clone(), journal.clone()).await
+        Self::open_in(dir, env.clone(), limits.clone(), journal.clone(), Numbering::default()).await
     }
 
     /// Start another broker with what this one has on disk by now, as after kill -9.
     async fn killed(&self) -> Self {
+        self.copied(Numbering::default()).await
+    }
+
+    /// The same with a gap in its numbers, as a node in a mesh leaves.
+    async fn copied(&self, numbering: Numbering) -> Self {
         self.broker.settled(self.broker.barrier()).await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let disk = &self.broker.shared().env.disk;
@@ -99,7 +111,7 @@ impl Fixture {
             to.write_at(0, bytes, false).await.1.unwrap();
         }
         let Shared { env, limits, journal, .. } = &**self.broker.shared();
-        Self::open_in(dir, env.clone(), limits.clone(), journal.clone()).await
+        Self::open_in(dir, env.clone(), limits.clone(), journal.clone(), numbering).await
     }
 
     fn topic(&self, name: &str) -> Arc<Topic> {

@@ -68,7 +68,7 @@ impl Topic {
         self.core.lock().renewals
     }
 
-    /// Give a channel that was just created the messages that it has missed since `since_ms`. A crash at this moment may lose
+    /// Give a channel that was created lately the messages that it has missed since `since_ms`. A crash at this moment may lose
     /// that.
     pub async fn backdate(&self, channel: &Arc<Channel>, since_ms: u64) {
         let began = channel.began();
@@ -80,6 +80,7 @@ impl Topic {
 
         // Reclaim asks the channels what they need, and must not act on an answer from before this.
         let _core = self.core.lock();
+        let began = channel.begin_at(first);
         let runs: Vec<Run> = self.with_tail(|tail| {
             tail.redeliveries += 1;
             tail.runs().filter(|run| first < run.span.end() && run.span.first < began).copied().collect()

@@ -1,0 +1,85 @@
+//! Where the numbers of a new topic begin. Pure.
+//!
+//! No number is used twice under one name, so a new topic begins above all deleted ones. And the disk may have lost a topic
+//! of that name, so the numbers that an earlier life may have given it stay unknown:
+//!
+//! ```text
+//!   deleted before this start     unknown: a replica may have these     new messages
+//! |---------------------------|.....................................|###############>
+//!                             ^ at_start                            ^ this_start, or journalled if that is higher
+//! ```
+
+use std::{collections::BTreeMap, ops::Range};
+
+use bruit_journal::{LEFT_OUT, numbering::Numbering};
+use bruit_wire::TopicName;
+
+/// Most deleted topics whose end is remembered.
+const DELETED_MAX: usize = 16_384;
+
+/// The first sequence numbers for new topics.
+#[derive(Debug)]
+pub(crate) struct Floors {
+    /// Above the numbers of all deleted topics that were journalled. The journal keeps this number.
+    journalled: u64,
+    /// The same for those that were deleted before this start, or that `deleted` has no room for.
+    at_start: u64,
+    /// No journalled message gets a lower number since this start.
+    this_start: u64,
+    /// For ephemeral topics. Starts from the time at which the node started, because earlier numbers are not kept.
+    ephemeral: u64,
+    /// For the topics that were deleted since this start: the number behind their last message.
+    deleted: BTreeMap<TopicName, u64>,
+}
+
+impl Floors {
+    /// For a node that starts at `wall_ms`, and whose journal has the floor `recovered`.
+    pub(crate) fn new(recovered: u64, numbering: Numbering, wall_ms: u64) -> Self {
+        let journalled = recovered.max(1);
+        Self {
+            journalled,
+            at_start: journalled,
+            this_start: numbering.first_after(journalled),
+            // Seconds since the epoch, followed by 16 bits. Earlier starts have used only lower numbers, at fewer than
+            // 65,536 messages a second.
+            ephemeral: (wall_ms / 1000) << 16,
+            deleted: BTreeMap::new(),
+        }
+    }
+
+    /// The unknown numbers of a new topic. Its first message gets the one behind them.
+    pub(crate) fn unknown(&self, name: &TopicName) -> Range<u64> {
+        if name.is_ephemeral() {
+            return self.ephemeral..self.ephemeral;
+        }
+        let (from, first) =
+            (self.at_start.max(self.deleted_below(name)), self.this_start.max(self.journalled));
+        // Only a start leaves a gap, and that is a wide one.
+        if from.saturating_add(LEFT_OUT) <= self.this_start { from..first } else { first..first }
+    }
+
+    /// Note that a topic was deleted. `unused` are the numbers between its last message and its next one.
+    pub(crate) fn note_deleted(&mut self, name: &TopicName, unused: Range<u64>) {
+        if name.is_ephemeral() {
+            self.ephemeral = self.ephemeral.max(unused.end);
+            return;
+        }
+        self.journalled = self.journalled.max(unused.end);
+        self.deleted.insert(name.clone(), unused.start);
+        if self.deleted.len() > DELETED_MAX
+            && let Some((_, forgotten)) = self.deleted.pop_first()
+        {
+            self.at_start = self.at_start.max(forgotten);
+        }
+    }
+
+    /// The number behind the messages that were deleted with a topic since this start.
+    pub(crate) fn deleted_below(&self, name: &TopicName) -> u64 {
+        self.deleted.get(name).copied().unwrap_or(0)
+    }
+
+    /// The floor that the journal has to keep.
+    pub(crate) const fn journalled(&self) -> u64 {
+        self.journalled
+    }
+}

@@ -1,0 +1,68 @@
+//! Deletions and channels of which a node hears late.
+
+use super::{
+    Fixture,
+    damage::greeting,
+    failover::{replicate, store},
+};
+use crate::{Limits, Numbering};
+
+#[tokio::test]
+async fn a_restored_node_that_follows_a_deletion_does_not_finish_what_it_has_lost() {
+    // The lost messages are in the topic that was deleted and made again, or in a newer one.
+    for name in ["deleted", "newer"] {
+        let (owner, replica) =
+            (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+        let delete =
+            |node: &Fixture| node.broker.delete_topic("deleted", node.topic("deleted").number()).unwrap();
+        owner.publish(&owner.topic("deleted"), &["before the backup"]).await;
+        let restored = owner.copied(Numbering::new(1, 0, 1_800_000_000_000, 0)).await;
+        delete(&owner);
+        let lost = owner.topic(name);
+        owner.consumer(&lost, "c");
+        owner.publish(&lost, &["lost"]).await;
+        replicate(&owner, &lost, &replica, (0, u64::MAX)).await;
+
+        delete(&restored);
+        let topic = restored.topic(name);
+        let consumer = restored.consumer(&topic, "c");
+        restored.publish(&topic, &["new"]).await;
+        let (key, mut theirs) = greeting(&replica, &topic);
+        restored.broker.pass_change(theirs.last_change);
+        store(&replica, restored.broker.describe(&topic, restored.broker.reserve_changes(), 1).unwrap())
+            .await;
+        assert_eq!(replica.broker.replica_unfinished(&key), 1, "{name}");
+
+        let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
+        let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+        restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs)).await.unwrap();
+        assert_eq!(consumer.channel.stats().depth, 2, "{name}");
+        let again = restored.killed().await;
+        assert_eq!(
+            again.topic(name).channel("c").unwrap().stats().depth,
+            2,
+            "{name}: a deleted message is back"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_channel_gets_each_earlier_message_once_and_none_after_it_was_emptied_or_recovered() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    node.consumer(&topic, "first");
+    node.publish(&topic, &["1", "2"]).await;
+    let [late, emptied] = ["late", "emptied"].map(|name| node.consumer(&topic, name));
+    topic.empty_channel(&emptied.channel);
+
+    topic.backdate(&late.channel, 0).await;
+    assert_eq!(late.consume(2).await, ["1", "2"]);
+    let again = node.killed().await;
+    let recovered = again.consumer(&again.topic("t"), "late");
+    for (topic, channel) in
+        [(&topic, &late.channel), (&topic, &emptied.channel), (&again.topic("t"), &recovered.channel)]
+    {
+        topic.backdate(channel, 0).await;
+        assert_eq!(channel.stats().depth, 0, "{}", channel.name());
+    }
+}
