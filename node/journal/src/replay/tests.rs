@@ -41,6 +41,15 @@ fn new_messages_do_not_begin_below_a_channel_that_was_created_after_a_gap() {
 }
 
 #[test]
+fn new_messages_do_not_begin_below_a_mark_that_has_stopped_after_a_gap() {
+    let recovered = replayed(&[
+        control("", Op::TopicCreated { first: 1 }, 1),
+        control("c", Op::ChannelDeleted { mark: 900 }, 2),
+    ]);
+    assert_eq!(recovered.topics[0].state.next, 900);
+}
+
+#[test]
 fn a_copy_that_comes_after_its_release_is_kept_whatever_its_changes_are_numbered() {
     let left = |topic| {
         let change = |op, number| NewRecord::Control { topic, channel: "", op, number };

@@ -94,7 +94,10 @@ impl TopicReplay {
     }
 
     /// The state from which a running topic goes on.
-    pub(super) fn finish(self) -> RecoveredTopic {
+    pub(super) fn finish(mut self) -> RecoveredTopic {
+        // The mark may have stopped at numbers that no message has reached. The first channel will begin there.
+        self.state.next = self.state.next.max(self.state.mark);
+
         let emptied = self.emptied();
         let lost = self.unknown();
         let flows = self.has_followers() && !self.state.paused;
