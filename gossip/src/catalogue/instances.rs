@@ -212,7 +212,10 @@ impl Catalogue {
     }
 
     fn is_doomed(&self, name: &Name) -> bool {
-        self.doomed.contains_key(name) || self.doomed.contains_key(&Name::topic(name.topic.clone()))
+        let topic = Name::topic(name.topic.clone());
+        // If only its topic was deleted, and the topic here is a later one, then so is the channel.
+        let is_later = self.holds_topic(&name.topic) && self.deleted_at(name) == self.deleted_at(&topic);
+        self.doomed.contains_key(&topic) || (self.doomed.contains_key(name) && !is_later)
     }
 
     fn doom(&mut self, name: &Name, until: Duration) {

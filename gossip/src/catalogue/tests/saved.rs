@@ -77,3 +77,21 @@ fn what_a_newer_version_adds_to_a_file_is_skipped() {
     assert_eq!(names(&node), KNOWN);
     assert!(!node.holds("orders/gone") && !node.holds("gone"));
 }
+
+#[test]
+fn a_channel_of_a_topic_that_was_made_again_outlives_a_crash_before_its_name_is_saved() {
+    let (mut node, channel) = (Node::new(1), name("t/c.dead"));
+    node.make(now(0), &channel);
+    node.delete(now(1000), &name("t"));
+    node.make(now(2000), &name("t"));
+    node.save();
+    node.make(now(3000), &channel);
+    node.restart(now(0));
+    assert!(node.holds("t/c.dead"));
+
+    node.delete(now(5000), &channel);
+    node.save();
+    node.held.insert(channel, 9);
+    node.restart(now(0));
+    assert!(!node.holds("t/c.dead"), "its own deletion had not reached the journal");
+}
