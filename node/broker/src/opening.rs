@@ -113,7 +113,7 @@ impl Broker {
             have_policies: Notify::new(),
             secret,
             holds_back: AtomicBool::new(false),
-            awaits_channels: AtomicBool::new(false),
+            kept_for_channels: Mutex::default(),
             resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),
         });

@@ -10,7 +10,7 @@ use std::{
 
 use bruit_env::Env;
 use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
-use bruit_policy::Policies;
+use bruit_policy::{Keep, Policies};
 use bruit_wire::{TopicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -52,8 +52,8 @@ pub(crate) struct Shared {
     pub(super) secret: [u8; 16],
     /// Whether deliveries wait until other nodes have told what consumers finished while this one was away.
     pub(super) holds_back: AtomicBool,
-    /// Whether topics keep finished messages for channels that this node has yet to hear of.
-    pub(super) awaits_channels: AtomicBool,
+    /// The finished messages that topics keep for channels that this node has yet to hear of.
+    pub(super) kept_for_channels: Mutex<Option<Keep>>,
     /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other
     /// topics should be copied than before.
     pub(super) resyncs: Mutex<BTreeSet<Option<u64>>>,

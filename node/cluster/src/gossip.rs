@@ -62,9 +62,11 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
         if state.mesh.next_timeout().is_some_and(|due| due <= now.elapsed) {
             state.mesh.handle(now, Input::Timeout);
         }
-        let has_names = core.has_names.load(Relaxed) || state.mesh.has_names();
+        let has_heard = state.mesh.has_names();
         drop(state);
         act(&core, socket.as_ref(), &mut local, &mut sealed);
+        // Deliveries wait for this after a start, and must not find what was deleted meanwhile.
+        let has_names = core.has_names.load(Relaxed) || (has_heard && !local.is_removing());
         if has_names {
             local.lateness.got_names(now);
         }

@@ -30,6 +30,8 @@ pub(super) struct Lateness {
     catching_up: Option<(Duration, u64)>,
     /// When a member last came.
     met_ms: u64,
+    /// Until when news may be held up by a member that has not answered.
+    doubted_until: Duration,
 }
 
 impl Lateness {
@@ -57,12 +59,21 @@ impl Lateness {
     /// this mesh before.
     pub(super) fn met(&mut self, now: Now, down_since: Option<u64>) {
         self.met_ms = now.wall_ms;
+        if down_since.is_some() {
+            self.doubted_until = now.elapsed + CATCHING_UP;
+        }
         self.catch_up(now, down_since.map_or(now.wall_ms, |since| since.saturating_sub(UNNOTICED_MS)));
     }
 
     /// Note that a member does not answer. News from its side may come late even if it is never marked down.
     pub(super) fn suspect(&mut self, now: Now) {
+        self.doubted_until = now.elapsed + CATCHING_UP;
         self.catch_up(now, now.wall_ms.saturating_sub(UNNOTICED_MS));
+    }
+
+    /// While a member has lately not answered: how old a channel may be that this node has yet to hear of.
+    pub(super) fn doubted_ms(&self, now: Now) -> Option<u64> {
+        (now.elapsed < self.doubted_until).then_some(UNNOTICED_MS)
     }
 
     fn catch_up(&mut self, now: Now, since: u64) {
@@ -176,5 +187,6 @@ mod tests {
         lateness.suspect(at(101));
         assert!(lateness.is_late(at(104), at(100).wall_ms));
         assert!(!lateness.is_late(at(104), at(104).wall_ms));
+        assert_eq!([115, 116].map(|time| lateness.doubted_ms(at(time))), [Some(30_000), None]);
     }
 }

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use bruit_broker::{Broker, ChangedNames, Topic};
+use bruit_broker::{Broker, ChangedNames, Keep, Topic};
 use bruit_gossip::{Command, Event, Input, LocalChange, LocalWhat, Name, Order};
 use bruit_wire::{ChannelName, TopicName};
 
@@ -17,6 +17,8 @@ pub(super) struct Local {
     pub(super) lateness: Lateness,
     /// Channels that the mesh wants created, each with when it was made there.
     wanted: Vec<(Option<u64>, TopicName, ChannelName)>,
+    /// Each removal that is being carried out in the background has a clone of this.
+    removals: Arc<()>,
 }
 
 /// The numbers of a topic and of its channels.
@@ -55,8 +57,23 @@ impl Held {
 }
 
 impl Local {
-    pub(super) const fn new(lateness: Lateness) -> Self {
-        Self { told: BTreeMap::new(), lateness, wanted: Vec::new() }
+    pub(super) fn new(lateness: Lateness) -> Self {
+        Self { told: BTreeMap::new(), lateness, wanted: Vec::new(), removals: Arc::default() }
+    }
+
+    /// Whether messages are still there that the mesh has told this node to remove.
+    pub(super) fn is_removing(&self) -> bool {
+        Arc::strong_count(&self.removals) > 1
+    }
+
+    /// Carry out a removal in the background, and wake the gossip loop afterwards.
+    fn remove(&self, core: &Arc<Core>, removal: impl Future<Output = ()> + Send + 'static) {
+        let (running, woken) = (Arc::clone(&self.removals), Arc::clone(core));
+        core.env.background.spawn(Box::pin(async move {
+            removal.await;
+            drop(running);
+            woken.woken.notify_one();
+        }));
     }
 
     /// Note when this node loses touch with others, and gets in touch again.
@@ -107,7 +124,11 @@ impl Local {
             Command::Obey { name, order: Order::Backdate { since_ms } } => {
                 self.backdate(core, &name, since_ms)
             }
-            Command::Obey { name, order } => obey(core, &name, order),
+            Command::Obey { name, order } => {
+                for topic in core.broker.topics_named(name.topic.as_str()) {
+                    self.obey_in(core, topic, &name, order);
+                }
+            }
             Command::Delete { name: name @ Name { channel: None, .. }, number } => {
                 self.delete_topic(core, &name, number)
             }
@@ -167,10 +188,14 @@ impl Local {
         core.env.background.spawn(Box::pin(async move { topic.backdate(&channel, since).await }));
     }
 
-    /// Have the broker keep finished messages for as long as this node is new to its mesh.
+    /// Have the broker keep finished messages: all while this node is new to its mesh, and the latest ones while news may be
+    /// held up.
     pub(super) fn await_channels(&self, core: &Core) {
         let has_mesh = core.has_names.load(Relaxed) || !core.has_settled();
-        core.broker.await_channels(has_mesh && self.lateness.new_since(core.now()).is_some());
+        let now = core.now();
+        let all = self.lateness.new_since(now).filter(|_| has_mesh).map(|_| Keep::default());
+        let latest = self.lateness.doubted_ms(now).map(|age| Keep { age: Some(age), bytes: None });
+        core.broker.await_channels(all.or(latest));
     }
 
     /// Delete a topic. If the news comes late, what was published since stays.
@@ -185,8 +210,8 @@ impl Local {
             return tracing::info!("topic {} was deleted in the mesh", name.topic);
         }
 
-        let (core, name) = (Arc::clone(core), name.topic.clone());
-        Arc::clone(&core.env.background).spawn(Box::pin(async move {
+        let (shared, core, name) = (core, Arc::clone(core), name.topic.clone());
+        self.remove(shared, async move {
             let lasting = || {
                 core.show();
                 core.view().lasting_channels(name.as_str())
@@ -197,7 +222,36 @@ impl Local {
                 ),
                 false => tracing::info!("topic {name} was deleted in the mesh"),
             }
-        }));
+        });
+    }
+
+    /// Do what a user wanted while this node did not hear of it, in its own topic or in what an absent owner has left.
+    fn obey_in(&self, core: &Arc<Core>, topic: Arc<Topic>, name: &Name, order: Order) {
+        let channel = match &name.channel {
+            None => None,
+            Some(channel) => match topic.channel(channel.as_str()) {
+                None => return,
+                found => found,
+            },
+        };
+        let paused = order == Order::Pause;
+        let is_so = channel.as_ref().map_or(topic.stats().paused, |channel| channel.stats().paused) == paused;
+        if is_so && !matches!(order, Order::Empty { .. }) {
+            return;
+        }
+        let channel_name = name.channel.as_ref().map_or("", |channel| channel.as_str());
+        tracing::info!(topic = %name.topic, channel = channel_name, "a user told the mesh to {order}");
+        match (order, channel) {
+            (Order::Pause | Order::Resume, None) => drop(topic.set_paused(paused)),
+            (Order::Pause | Order::Resume, Some(channel)) => drop(topic.set_channel_paused(&channel, paused)),
+            (Order::Backdate { .. }, _) => {}
+            (Order::Empty { until_ms }, channel) => self.remove(core, async move {
+                match channel {
+                    None => topic.empty_until(until_ms).await,
+                    Some(channel) => topic.empty_channel_until(&channel, until_ms).await,
+                }
+            }),
+        }
     }
 
     /// Report how a topic differs from its last report.
@@ -211,45 +265,6 @@ impl Local {
             Some(held) => self.told.insert(topic.clone(), held),
             None => self.told.remove(topic),
         };
-    }
-}
-
-/// Do what a user wanted while this node did not hear of it.
-fn obey(core: &Core, name: &Name, order: Order) {
-    for topic in core.broker.topics_named(name.topic.as_str()) {
-        obey_in(core, &topic, name, order);
-    }
-}
-
-/// The same in one topic: this node's own, or what an absent owner has left.
-fn obey_in(core: &Core, topic: &Arc<Topic>, name: &Name, order: Order) {
-    let channel = match &name.channel {
-        None => None,
-        Some(channel) => match topic.channel(channel.as_str()) {
-            None => return,
-            found => found,
-        },
-    };
-    let paused = order == Order::Pause;
-    let is_so = channel.as_ref().map_or(topic.stats().paused, |channel| channel.stats().paused) == paused;
-    if is_so && !matches!(order, Order::Empty { .. }) {
-        return;
-    }
-    let channel_name = name.channel.as_ref().map_or("", |channel| channel.as_str());
-    tracing::info!(topic = %name.topic, channel = channel_name, "a user told the mesh to {order}");
-    match (order, channel) {
-        (Order::Pause | Order::Resume, None) => drop(topic.set_paused(paused)),
-        (Order::Pause | Order::Resume, Some(channel)) => drop(topic.set_channel_paused(&channel, paused)),
-        (Order::Backdate { .. }, _) => {}
-        (Order::Empty { until_ms }, channel) => {
-            let topic = Arc::clone(topic);
-            core.env.background.spawn(Box::pin(async move {
-                match channel {
-                    None => topic.empty_until(until_ms).await,
-                    Some(channel) => topic.empty_channel_until(&channel, until_ms).await,
-                }
-            }))
-        }
     }
 }
 

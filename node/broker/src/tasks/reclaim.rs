@@ -66,12 +66,11 @@ async fn next_pass(broker: &Arc<Broker>) {
 /// What a topic's channels need, and what its policy keeps.
 pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let mut retention = topic.retention();
-    let is_awaited = broker.awaits_channels() && !topic.key().is_replica();
-    let from = match broker.shared().policies().keep(topic.name().as_str()) {
-        _ if is_awaited => Some(0),
-        Some(keep) => Some(topic.kept_from(keep).await),
-        None => None,
-    };
+    let awaited = broker.shared().kept_for_channels.lock().filter(|_| !topic.key().is_replica());
+    let mut from = None;
+    for keep in awaited.into_iter().chain(broker.shared().policies().keep(topic.name().as_str())) {
+        from = Some(topic.kept_from(keep).await.min(from.unwrap_or(u64::MAX)));
+    }
     retention.kept = from.map(|from| (from, broker.history_from.load(Ordering::Relaxed)));
     retention
 }
@@ -131,15 +130,15 @@ async fn reclaim_replica(
 }
 
 impl Broker {
-    /// Keep finished messages for channels that this node has yet to hear of, or stop that. Like history, they give way
+    /// Keep these finished messages for channels that this node has yet to hear of, or none. Like history, they give way
     /// before the disk is full.
-    pub fn await_channels(&self, awaits: bool) {
-        self.shared().awaits_channels.store(awaits, Ordering::Relaxed);
+    pub fn await_channels(&self, keep: Option<Keep>) {
+        *self.shared().kept_for_channels.lock() = keep;
     }
 
-    /// See [`Self::await_channels`].
+    /// Whether all messages are [kept for channels](Self::await_channels).
     pub fn awaits_channels(&self) -> bool {
-        self.shared().awaits_channels.load(Ordering::Relaxed)
+        *self.shared().kept_for_channels.lock() == Some(Keep::default())
     }
 
     /// Bytes left for other nodes' history. They run out before this node declines replicas, gives up its own history or
@@ -181,10 +180,17 @@ async fn make_room(broker: &Broker, sealed: &[SealedSegment]) {
     let shared = broker.shared();
     let free = shared.env.disk.free_bytes(shared.store.dir()).await.unwrap_or(u64::MAX);
     let wanted = shared.journal.min_free_bytes + ROOM * shared.store.segment_size;
-    let Some(oldest) = sealed.get(ROOM as usize).or(sealed.last()).filter(|_| free < wanted) else { return };
-    if broker.history_from.fetch_max(oldest.number, Ordering::Relaxed) < oldest.number {
-        tracing::warn!("the disk is nearly full: what topics keep in segments before {} goes", oldest.number);
+    let from = broker.history_from.load(Ordering::Relaxed);
+    if let Some(oldest) = history_after_eviction(sealed, from).filter(|_| free < wanted) {
+        broker.history_from.store(oldest, Ordering::Relaxed);
+        tracing::warn!("the disk is nearly full: what topics keep in segments before {oldest} goes");
     }
+}
+
+/// The segment in which history begins once a few more have given up theirs. Those before `from` have done so already,
+/// and may stay for their unfinished messages.
+fn history_after_eviction(sealed: &[SealedSegment], from: u64) -> Option<u64> {
+    sealed.iter().map(|segment| segment.number).filter(|number| *number > from).take(ROOM as usize).last()
 }
 
 pub(crate) async fn pass(broker: &Arc<Broker>) {
@@ -381,5 +387,13 @@ mod tests {
         assert_eq!(worst(&segments, &live(&[900, 100, 50, 900, 900]), 1000), None);
         assert_eq!(worst(&segments, &live(&[100, 100, 50, 100, 100]), 1000), Some(3));
         assert_eq!(worst(&segments[..1], &live(&[1]), 1000), None);
+    }
+
+    #[test]
+    fn history_goes_on_giving_way_behind_segments_that_unfinished_messages_keep() {
+        let sealed =
+            Vec::from_iter((1..=12).map(|number| SealedSegment { number, stamp: 1, end: 1000, index: 0 }));
+        let steps = [0, 4, 8, 12].map(|from| history_after_eviction(&sealed, from));
+        assert_eq!(steps, [Some(4), Some(8), Some(12), None]);
     }
 }

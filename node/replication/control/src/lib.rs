@@ -55,7 +55,7 @@ use self::{
 pub type Time = Duration;
 
 /// How long a node that has started, or whose disk works again, holds back deliveries. Its replicas have to say first what
-/// consumers have finished meanwhile.
+/// consumers have finished meanwhile, and the mesh what users have deleted.
 const RETURNING: Duration = Duration::from_secs(2);
 
 /// What the settings ask for.
@@ -258,7 +258,8 @@ impl Control {
         } else {
             let is_unheard =
                 |node: &NodeId| self.stream_to(me, *node).is_none_or(|(_, it)| it.heard.is_none());
-            let is_waiting = self.lane(me).holders.iter().any(is_unheard);
+            let holders = &self.lane(me).holders;
+            let is_waiting = holders.iter().any(|node| is_unheard(node) || !self.facts.has_settled);
             self.returning_since =
                 self.returning_since.filter(|since| is_waiting && now < *since + RETURNING);
         }
