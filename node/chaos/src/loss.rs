@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use crate::{
-    fault::Kind,
+    fault::{Fault, Kind},
     ledger::{Held, Id, Ledger, Publish},
     operations::{Operation, Verb},
     plan::Plan,
@@ -17,6 +17,8 @@ use crate::{
 
 /// How long a change takes to reach the nodes that can be reached.
 const SPREAD_MS: u64 = 2000;
+/// For how long nodes keep finished messages for channels that may have been created beyond a partition.
+const SHORT_PARTITION_MS: u64 = 15_000;
 
 /// What one channel owes, and what has become of it. `P` says where a message came from.
 #[derive(Debug)]
@@ -121,13 +123,13 @@ pub(crate) fn judge<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Loss<&'
     found.dedup();
 
     let found = found.into_iter().map(|(_, body)| body).collect();
-    let loss = Account { owed: owed(ledger, queue), found, unlisted }.loss();
+    let loss = Account { owed: owed(plan, ledger, queue), found, unlisted }.loss();
     if ledger.is_partial && loss.count() != Some(0) { Loss::NotCounted(Reason::NoAnswer) } else { loss }
 }
 
 /// The publishes of the messages that still wait for their first delivery.
-pub(crate) fn waiting<'a>(ledger: &'a Ledger, queue: &str) -> Vec<&'a Publish> {
-    let mut undelivered = unmatched(owed(ledger, queue), ledger.messages(queue).map(|it| it.body));
+pub(crate) fn waiting<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Vec<&'a Publish> {
+    let mut undelivered = unmatched(owed(plan, ledger, queue), ledger.messages(queue).map(|it| it.body));
     if let Some(backlogs) = &ledger.backlogs {
         // Queues deliver roughly in order, so those that are left are the latest.
         let left = backlogs.get(queue).map_or(0, |backlog| backlog.left as usize);
@@ -168,11 +170,12 @@ fn settled<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> impl Iterator<It
 }
 
 /// Each message that was acknowledged during the plan, and that no fault has removed from the channel on purpose.
-fn owed<'a>(ledger: &'a Ledger, queue: &str) -> Vec<(&'a Publish, u64)> {
+fn owed<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Vec<(&'a Publish, u64)> {
     let removed_until = removed_until(ledger, queue);
     let publishes = ledger.publishes(queue).iter();
     publishes
         .filter(|it| removed_until.is_none_or(|until| it.sent > until))
+        .filter(|it| !was_beyond_partition(plan, ledger, queue, it))
         .filter(|it| ledger.ended.is_none_or(|end| it.answered <= end))
         .flat_map(|it| it.bodies.iter().map(move |body| (it, *body)))
         .collect()
@@ -195,6 +198,33 @@ pub(crate) fn removed_until(ledger: &Ledger, queue: &str) -> Option<u64> {
         Verb::Create | Verb::Replay => None,
     });
     ends.map(|end| end.map_or(u64::MAX, |end| end + SPREAD_MS + clock_error_ms(ledger))).max()
+}
+
+/// Whether a publish went to a node that a long partition kept from hearing that its `topic/channel` was made again. Nodes
+/// keep finished messages for such a channel only through short ones.
+pub(crate) fn was_beyond_partition(plan: &Plan, ledger: &Ledger, queue: &str, publish: &Publish) -> bool {
+    let Some(node) = plan.nodes.iter().position(|(name, _)| *name == publish.party.node) else {
+        return false;
+    };
+    let creations = ledger.operations.iter().filter(|it| it.verb == Verb::Create && it.channel.is_some());
+    creations.filter(|it| it.is_about(queue) && it.sent <= publish.sent).any(|creation| {
+        let parts =
+            |fault: &Fault| fault.separates(creation.node, node) || fault.separates(node, creation.node);
+        let partitions =
+            ledger.faults.values().filter(|(fault, _)| fault.kind == Kind::Partition && parts(fault));
+        let mut partitions =
+            Vec::from_iter(partitions.map(|(fault, end)| (fault.at.as_millis() as u64, *end)));
+        partitions.sort_unstable();
+
+        // One partition may follow another before the news has got through.
+        let (mut from, mut until) = (creation.sent, creation.sent);
+        for (begin, end) in partitions {
+            if begin <= until + SPREAD_MS && end >= until {
+                (from, until) = (from.min(begin), end);
+            }
+        }
+        until - from > SHORT_PARTITION_MS && publish.sent <= until
+    })
 }
 
 /// Whether a partition lay between a node and the one that got a request.
@@ -305,6 +335,30 @@ mod tests {
         };
         assert_eq!(removed("faults = '0s partition n3 for 1m'"), 10_000);
         assert_eq!(removed("faults = '0s partition n2 for 1m'"), 20_000);
+    }
+
+    #[test]
+    fn a_channel_that_is_made_again_is_owed_what_is_published_beyond_a_short_partition_only() {
+        let lost_with = |partitions: &str| {
+            let mut scene = Scene::new(&format!("faults = {partitions}"));
+            scene.now = 10_000;
+            [Verb::Delete, Verb::Create].into_iter().for_each(|verb| scene.operate(verb, BILLING));
+            scene.ledger.operations.iter_mut().for_each(|it| it.node = 1);
+            scene.now = 20_000;
+            scene.publish("a");
+            settle(&mut scene, 0, 0);
+            lost(&scene, BILLING).unwrap()
+        };
+        assert_eq!(lost_with("'9s partition n1 for 16s'"), 0);
+        assert_eq!(lost_with("['9s partition n1 for 8s', '17s partition n2 for 8s']"), 0);
+        for other in [
+            "9s partition n1 for 15s",
+            "9s partition n3 for 1m",
+            "18s partition n1 for 1m",
+            "0s partition n1 for 19s",
+        ] {
+            assert_eq!(lost_with(&format!("'{other}'")), 1, "{other}");
+        }
     }
 
     #[test]

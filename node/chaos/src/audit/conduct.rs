@@ -100,7 +100,9 @@ fn takeovers(schedule: &Schedule<'_>, found: &mut Violations) {
         let keeps_copies = |node: &usize| schedule.plan.config_of(*node).copies.hold;
         let mut servers = (0..schedule.plan.nodes.len()).filter(keeps_copies);
         // A retired owner has no name any more, and the nodes that follow it under that name are others.
-        let is_its = |it: &Outage| it.node == *host || (it.node == *earlier_host && it.from_ms <= previous);
+        // Nor has one that has just left for a restart.
+        let was_its = |it: &Outage| it.node == *earlier_host || schedule.position(earlier_host).is_none();
+        let is_its = |it: &Outage| it.node == *host || (was_its(it) && it.from_ms <= previous);
         let mut restarts = schedule.ledger.outages.iter().filter(|it| it.kind == Kind::Restart && is_its(it));
         let has_cause = servers.any(|node| !schedule.is_well(node, &period))
             || restarts.any(|it| it.from_ms <= *at && it.until_ms.is_none_or(|end| end >= *period.start()));

@@ -154,6 +154,7 @@ impl DiskAudit {
                 && !loss::drops_failures(plan, queue)
                 // A publish that a removal may have taken must not use up the FIN of its retry.
                 && removed_until(ledger, queue).is_none_or(|until| publish.sent > until)
+                && !loss::was_beyond_partition(plan, ledger, queue, publish)
         };
         let audited = Vec::from_iter(plan.channels.iter().filter(is_audited));
         for &body in &publish.bodies {

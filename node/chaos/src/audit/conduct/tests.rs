@@ -43,7 +43,7 @@ fn a_second_takeover_needs_a_cause() {
 
 #[test]
 fn a_sidecar_may_be_taken_over_when_it_restarts_and_again_when_it_retires() {
-    let checks = |restart: &str| {
+    let checks = |restart: &str, known_as| {
         let mut scene = Scene::audited(&format!("settings.n3.hold_copies = false\nfaults = '{restart}'"));
         let takeover = |(at, host): (u64, &str)| Takeover {
             at,
@@ -51,11 +51,13 @@ fn a_sidecar_may_be_taken_over_when_it_restarts_and_again_when_it_retires() {
             owner: "1".to_owned(),
             host: host.to_owned(),
         };
-        scene.evidence().takeovers.extend([(10_000, "n3"), (30_000, "another node")].map(takeover));
+        scene.evidence().takeovers.extend([(10_000, known_as), (30_000, "another node")].map(takeover));
         judged(&scene)
     };
-    assert_eq!(checks("4s restart n3 for 10s"), []);
-    assert_eq!(checks("20s restart n3 for 1s"), [Check::CalmTakeovers]);
+    for known_as in ["n3", "another node"] {
+        assert_eq!(checks("4s restart n3 for 10s", known_as), []);
+        assert_eq!(checks("20s restart n3 for 1s", known_as), [Check::CalmTakeovers]);
+    }
 }
 
 #[test]
