@@ -1,7 +1,9 @@
 //! One node's decisions, with the test in the place of the shell and of all other nodes.
 
+mod clients;
 mod lanes;
 mod owners;
+mod safety;
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,12 +34,54 @@ fn rivals(are_first: bool) -> impl Iterator<Item = NodeId> {
 
 impl Scene {
     fn new(others: &[NodeId]) -> Self {
-        let wishes = Wishes { others: 1, others_synced: 1, refuses_alone: true };
-        let (control, facts) = (Control::new(ME, wishes, [].into(), []), Facts::alone(ME));
-        let mut scene = Self { control, facts: Facts { has_settled: true, ..facts } };
-        [ME].iter().chain(others).for_each(|node| scene.join(*node, ""));
+        Self::wanting(1, others)
+    }
+
+    /// A node that wants this many `replicas`.
+    fn wanting(replicas: usize, others: &[NodeId]) -> Self {
+        let mut scene = Self::starting(replicas, others, &[], &[]);
+        scene.facts.has_settled = true;
         scene.wait(0);
         scene
+    }
+
+    /// A node before its first step, whose disk remembers `holders` and has copies of `owners`.
+    fn starting(replicas: usize, others: &[NodeId], holders: &[NodeId], owners: &[NodeId]) -> Self {
+        let wishes = Wishes { others: replicas, others_synced: replicas.min(1), refuses_alone: true };
+        let control = Control::new(ME, wishes, holders.iter().copied().collect(), owners.iter().copied());
+        let mut scene = Self { control, facts: Facts::alone(ME) };
+        [ME].iter().chain(others).for_each(|node| scene.join(*node, ""));
+        scene
+    }
+
+    fn drain(&mut self, id: NodeId) {
+        Arc::make_mut(self.node(id).about.as_mut().unwrap()).draining = true;
+        self.wait(0);
+    }
+
+    fn set_state(&mut self, id: NodeId, state: MemberState) {
+        self.node(id).state = state;
+        self.wait(0);
+    }
+
+    /// After how many milliseconds, in steps of 50, `holds` is first true.
+    fn time_until(&mut self, holds: impl Fn(&Self) -> bool) -> u64 {
+        let mut waited = 0;
+        while !holds(self) {
+            assert!(waited < 100_000, "it never comes");
+            self.wait(50);
+            waited += 50;
+        }
+        waited
+    }
+
+    fn is_taking_over(&self) -> bool {
+        self.control.taking_over().any(|(owner, _)| owner == OWNER)
+    }
+
+    /// The nodes that get all of this node's messages, whether or not they have answered.
+    fn full(&self) -> usize {
+        self.control.streams_of(ME).filter(|(_, stream)| stream.cargo[&ME] == Share::Full).count()
     }
 
     fn join(&mut self, id: NodeId, zone: &str) {

@@ -167,3 +167,252 @@ fn what_is_fetched_from_one_replica_makes_the_others_begin_again() {
         (Standing::Stays, None)
     );
 }
+
+#[test]
+fn copies_go_to_another_host_then_to_the_same_region_then_to_another_zone() {
+    let nodes @ [same_host, far, same_zone, apart] = ranked(ME);
+    let mut scene = Scene::new(&[]);
+    for (node, zone) in nodes.into_iter().zip(["b", "b", "", "b"]) {
+        scene.join(node, zone);
+    }
+    scene.node(same_host).peer.gossip = scene.facts.nodes[&ME].peer.gossip;
+    Arc::make_mut(scene.node(far).about.as_mut().unwrap()).topology_region = "far".to_owned();
+    for best in [apart, same_zone, far, same_host] {
+        scene.wait(0);
+        assert_eq!((scene.share(ME, best), scene.full()), (Some(Share::Full), 1));
+        scene.node(best).state = MemberState::Down;
+    }
+}
+
+#[test]
+fn no_copies_go_to_a_node_that_is_drained_has_no_broker_or_a_failed_disk() {
+    let [drained, lookup_only, failed] = ranked(ME);
+    let mut scene = Scene::starting(1, &[drained, lookup_only, failed], &[], &[]);
+    Arc::make_mut(scene.node(lookup_only).about.as_mut().unwrap()).tcp_port = 0;
+    scene.node(failed).storage = Some(Storage { has_failed: true, ..WORKS });
+    scene.drain(drained);
+    assert!(scene.control.streams().is_empty());
+}
+
+#[test]
+fn a_node_counts_as_established_from_its_return_and_not_from_when_it_was_down() {
+    let [best, second] = ranked(ME);
+    let mut scene = Scene::new(&[second]);
+    scene.complete(ME, second);
+    scene.join(best, "");
+    scene.set_state(best, MemberState::Down);
+    scene.wait(60_000);
+    scene.set_state(best, MemberState::Alive);
+    assert_eq!(scene.time_until(|it| it.share(ME, best).is_some()), 60_000);
+}
+
+#[test]
+fn a_silent_node_gets_company_and_a_late_one_is_passed_over_for_half_a_minute() {
+    let [first, second] = ranked(ME);
+    let mut scene = Scene::new(&[first, second]);
+    assert_eq!(scene.time_until(|it| it.share(ME, second).is_some()), 400);
+
+    scene.end(ME, first, End::Late);
+    scene.shake_hands(ME, second);
+    assert_eq!(
+        scene.time_until(|it| it.share(ME, first) == Some(Share::Progress)),
+        2250,
+        "it may have copies"
+    );
+    scene.shake_hands(ME, first);
+    assert_eq!(scene.time_until(|it| it.share(ME, first) == Some(Share::Full)), 27_750);
+}
+
+#[test]
+fn a_stand_in_stops_catching_up_once_the_planned_replica_is_back() {
+    let [planned, stand_in] = ranked(ME);
+    let mut scene = Scene::new(&[planned, stand_in]);
+    scene.complete(ME, planned);
+    assert!(scene.control.note_slow(&scene.control.counting()));
+    scene.wait(0);
+    scene.shake_hands(ME, stand_in);
+    scene.compare(ME, stand_in, 5, 0);
+    assert_eq!(scene.full(), 2);
+
+    assert!(scene.control.note_slow(&[]) && !scene.control.note_slow(&[]));
+    scene.wait(0);
+    assert_eq!(
+        [planned, stand_in].map(|node| scene.share(ME, node)),
+        [Some(Share::Full), Some(Share::Progress)]
+    );
+}
+
+#[test]
+fn a_replica_goes_on_catching_up_until_the_one_that_replaces_it_takes_commits() {
+    let [old, new] = ranked(ME);
+    let mut scene = Scene::new(&[old]);
+    scene.shake_hands(ME, old);
+    scene.compare(ME, old, 5, 0);
+    scene.join(new, "b");
+    scene.wait(0);
+    scene.report(ME, new, Progress::Answered { is_full: false });
+    assert_eq!((scene.full(), scene.control.full_replicas(ME)), (2, vec![old]));
+    scene.shake_hands(ME, new);
+    assert_eq!((scene.share(ME, old), scene.control.full_replicas(ME)), (Some(Share::Progress), vec![new]));
+    scene.shake_hands(ME, old);
+    assert_eq!(scene.control.full_replicas(ME), [new]);
+}
+
+#[test]
+fn a_full_replica_becomes_an_extra_one_only_when_those_in_front_of_it_have_everything() {
+    let [first, second, third] = ranked(ME);
+    let mut scene = Scene::new(&[third]);
+    scene.facts.extra_copies = 2;
+    scene.complete(ME, third);
+    scene.join(first, "b");
+    scene.join(second, "c");
+    scene.wait(0);
+    scene.complete(ME, first);
+    assert_eq!(scene.share(ME, third), Some(Share::Full), "the first extra one may lack messages");
+    scene.complete(ME, second);
+    assert_eq!([second, third].map(|node| scene.share(ME, node)), [1, 2].map(|it| Some(Share::Extra(it))));
+}
+
+#[test]
+fn a_release_waits_for_the_full_replicas_and_not_for_extra_ones() {
+    let [first, second, stale] = ranked(ME);
+    let mut scene = Scene::starting(1, &[first, second, stale], &[first, second, stale], &[]);
+    scene.facts.extra_copies = 1;
+    scene.wait(0);
+    scene.shake_hands(ME, second);
+    scene.complete(ME, stale);
+    assert_eq!(scene.standing(ME, stale), Standing::Stays);
+    scene.complete(ME, first);
+    scene.compare(ME, first, 0, 0);
+    assert_eq!(scene.standing(ME, stale), Standing::Released);
+}
+
+#[test]
+fn extra_copies_are_made_of_this_nodes_own_messages_only_and_follow_the_policies() {
+    let nodes @ [first, second, _] = ranked(ME);
+    let mut scene = Scene::new(&nodes);
+    scene.facts.extra_copies = 1;
+    scene.retire_owner(&[]);
+    scene.takes_over(Left::Backlog);
+    assert_eq!(scene.control.streams_of(OWNER).count(), 1);
+
+    scene.complete(ME, first);
+    assert!(!scene.control.wants_comparison(scene.stream(ME, first).unwrap().1));
+    scene.control.follow_policies();
+    assert!(scene.stream(ME, second).is_none(), "it may have to carry other topics");
+    assert!(scene.control.wants_comparison(scene.stream(ME, first).unwrap().1));
+    let (_, is_wanted) = scene.control.begin_comparison(scene.stream(ME, first).unwrap().0);
+    assert!(is_wanted && !scene.control.wants_comparison(scene.stream(ME, first).unwrap().1));
+
+    let mut alone = Scene::wanting(0, &nodes);
+    alone.facts.extra_copies = 1;
+    alone.drain(ME);
+    assert!(alone.control.streams().is_empty());
+}
+
+#[test]
+fn a_drain_wants_one_replica_more_and_tries_three_others_for_its_history() {
+    let nodes: [NodeId; 7] = ranked(ME);
+    let mut scene = Scene::new(&nodes);
+    scene.shake_hands(ME, nodes[0]);
+    scene.compare(ME, nodes[0], 0, 5);
+    assert_eq!(scene.full(), 1);
+    scene.drain(ME);
+    assert_eq!(scene.full(), 2);
+    for (node, tried) in nodes[1..].iter().zip([3, 4, 5, 5]) {
+        scene.shake_hands(ME, *node);
+        scene.compare(ME, *node, 0, 5);
+        assert_eq!(scene.full(), tried);
+    }
+
+    let mut scene = Scene::new(&nodes);
+    scene.drain(ME);
+    nodes[..2].iter().for_each(|node| scene.complete(ME, *node));
+    assert_eq!(scene.full(), 2, "they have all history");
+}
+
+#[test]
+fn a_replica_that_is_drained_does_not_push_out_one_that_lacks_history() {
+    let [planned, other, drained] = ranked(ME);
+    let mut scene = Scene::new(&[drained]);
+    scene.complete(ME, drained);
+    [planned, other].into_iter().for_each(|node| scene.join(node, ""));
+    scene.drain(drained);
+    scene.shake_hands(ME, planned);
+    (0..2).for_each(|_| scene.compare(ME, planned, 0, 5));
+    scene.compare(ME, drained, 0, 0);
+    scene.wait(0);
+    assert_eq!((scene.standing(ME, drained), scene.share(ME, other)), (Standing::StandsDown, None));
+}
+
+#[test]
+fn an_earlier_release_that_would_serve_an_owner_itself_gets_none_of_its_copies() {
+    let (before, after) = (rivals(true).next().unwrap(), rivals(false).next().unwrap());
+    let cases = [
+        (before, None, true, false),
+        (after, None, true, true),
+        (before, None, false, true),
+        (before, Some(WORKS), true, true),
+    ];
+    for (node, storage, has_copies, gets_them) in cases {
+        let mut scene = Scene::new(&[node]);
+        scene.node(node).storage = storage;
+        scene.retire_owner(&[]);
+        scene.facts.announced.insert(OWNER, [if has_copies { node } else { NodeId::new(77) }].into());
+        assert!(scene.takes_over(Left::Backlog));
+        assert_eq!(scene.share(OWNER, node).is_some(), gets_them);
+        assert_eq!(scene.share(ME, node), Some(Share::Full));
+    }
+}
+
+#[test]
+fn served_topics_are_made_anew_once_after_a_fetch_has_ended() {
+    let [keeper, supplier] = ranked(OWNER);
+    let mut scene = Scene::new(&[keeper, supplier]);
+    scene.retire_owner(&[keeper, supplier]);
+    scene.time_until(Scene::is_taking_over);
+    scene.takes_over(Left::Backlog);
+    scene.complete(OWNER, keeper);
+    assert!(!scene.control.is_unloaded(OWNER) && !scene.control.take_unloaded(OWNER));
+
+    scene.report(OWNER, supplier, Progress::Fetching(OWNER));
+    assert_eq!(scene.wait(0), []);
+    assert!(scene.stream(OWNER, keeper).unwrap().1.is_described, "it would have to begin again twice");
+    scene.end(OWNER, supplier, End::Lost);
+    assert_eq!(scene.wait(0), [Action::Reload(OWNER)]);
+    assert!(scene.control.take_unloaded(OWNER));
+    assert_eq!(scene.wait(0), []);
+}
+
+#[test]
+fn the_replica_from_which_messages_were_fetched_keeps_its_stream() {
+    let [supplier] = ranked(OWNER);
+    let mut scene = Scene::new(&[supplier]);
+    scene.retire_owner(&[]);
+    scene.takes_over(Left::Backlog);
+    scene.report(OWNER, supplier, Progress::Fetching(OWNER));
+    scene.control.take_unloaded(OWNER);
+    scene.complete(OWNER, supplier);
+    assert_eq!(scene.control.at_risk(OWNER), Some(0));
+}
+
+#[test]
+fn a_resync_ends_the_streams_of_one_owner_in_both_directions() {
+    let [replica] = ranked(ME);
+    let mut scene = Scene::new(&[replica]);
+    let (followed, other) = (scene.offer(OWNER, OWNER).unwrap(), scene.offer(replica, replica).unwrap());
+    scene.control.resync(OWNER);
+    assert_eq!(Vec::from_iter(scene.control.inbound()), [other]);
+    assert!(!scene.control.follows(followed) && scene.stream(ME, replica).is_some());
+    scene.control.resync(ME);
+    assert!(scene.control.follows(other) && scene.stream(ME, replica).is_none());
+}
+
+#[test]
+fn a_holder_is_forgotten_only_if_it_is_written_off_and_no_member() {
+    let [member, unknown, gone] = ranked(ME);
+    let mut scene = Scene::starting(1, &[member], &[member, unknown, gone], &[]);
+    scene.wait(0);
+    scene.control.write_off_holders(|node| node != unknown);
+    assert_eq!(scene.control.own_holders(), &[member, unknown].into());
+}

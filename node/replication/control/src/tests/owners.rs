@@ -88,3 +88,235 @@ fn a_server_too_many_finds_room_once_another_has_gone() {
     scene.control.inbound_ended(streams[0]);
     assert!(scene.offer(NodeId::new(2000), NodeId::new(2000)).is_ok());
 }
+
+/// A node whose stream from [`OWNER`], a member, has just ended.
+fn with_silent_owner() -> Scene {
+    let mut scene = Scene::new(&[OWNER]);
+    scene.retire_owner(&[]);
+    scene
+}
+
+#[test]
+fn an_owner_that_has_left_is_taken_over_at_once_only_if_it_was_drained() {
+    let cases =
+        [(MemberState::Left, true, 0), (MemberState::Left, false, 5000), (MemberState::Down, true, 5000)];
+    for (state, is_drained, delay) in cases {
+        let mut scene = with_silent_owner();
+        if is_drained {
+            scene.drain(OWNER);
+        }
+        scene.wait(700);
+        scene.set_state(OWNER, state);
+        assert_eq!(scene.time_until(Scene::is_taking_over), delay);
+        let silent_since = Time::ZERO;
+        assert_eq!(Vec::from_iter(scene.control.taking_over()), [(OWNER, silent_since)]);
+    }
+}
+
+#[test]
+fn an_owner_is_silent_from_the_end_of_its_stream() {
+    let mut scene = Scene::new(&[OWNER]);
+    let stream = scene.offer(OWNER, OWNER).unwrap();
+    scene.wait(700);
+    assert_eq!(scene.control.silent_since(OWNER), None);
+    scene.control.inbound_ended(stream);
+    [0, 300].into_iter().for_each(|ms| drop(scene.wait(ms)));
+    assert_eq!(scene.control.silent_since(OWNER), Some(Duration::from_millis(700)));
+}
+
+#[test]
+fn a_gap_in_the_streams_of_a_server_is_waited_out_unless_the_server_has_restarted() {
+    let server = rivals(true).next().unwrap();
+    for (has_restarted, is_announced, delay) in [(false, false, 5000), (true, false, 0), (true, true, 5000)] {
+        let mut scene = Scene::new(&[server]);
+        let stream = scene.offer(server, OWNER).unwrap();
+        scene.control.inbound_ended(stream);
+        scene.control.survey(Time::ZERO, |_| (Left::Backlog, true));
+        if has_restarted {
+            scene.join(server, "");
+        }
+        scene.facts.announced.extend(is_announced.then(|| (OWNER, [server].into())));
+        scene.wait(0);
+        assert_eq!(scene.time_until(Scene::is_taking_over), delay);
+    }
+}
+
+#[test]
+fn a_starting_node_takes_over_only_once_it_has_heard_the_mesh_or_waited_a_second() {
+    for (has_settled, delay) in [(true, 0), (false, 1000)] {
+        let mut scene = Scene::starting(1, &[], &[], &[OWNER]);
+        scene.facts.has_settled = has_settled;
+        scene.control.survey(Time::ZERO, |_| (Left::Backlog, true));
+        scene.wait(0);
+        assert_eq!(scene.time_until(Scene::is_taking_over), delay);
+    }
+}
+
+#[test]
+fn a_node_whose_disk_has_failed_steps_down_and_neither_takes_over_nor_says_that_it_has_copies() {
+    let mut scene = Scene::new(&[]);
+    scene.retire_owner(&[]);
+    scene.takes_over(Left::Backlog);
+    assert_eq!(scene.control.served(), [OWNER]);
+    scene.facts.has_failed = true;
+    assert_eq!(scene.wait(0), [Action::StepDown(OWNER)]);
+    scene.wait(60_000);
+    assert!(!scene.is_taking_over() && scene.control.served().is_empty());
+    assert_eq!(scene.control.announcement(), (vec![], vec![]));
+}
+
+#[test]
+fn the_stream_of_a_server_ends_with_its_life_even_if_gossip_has_yet_to_hear_of_that_life() {
+    let mut scene = Scene::new(&[OWNER]);
+    let offer = |generation| Offer { server: OWNER, generation, owners: vec![OWNER] };
+    scene.set_state(OWNER, MemberState::Down);
+    for (generation, goes_on) in [(2, true), (1, false), (0, false)] {
+        let (stream, _) = scene.control.accept(offer(generation)).unwrap();
+        scene.wait(0);
+        assert_eq!(scene.control.follows(stream), goes_on, "generation {generation}");
+    }
+
+    scene.set_state(OWNER, MemberState::Alive);
+    let stream = scene.offer(OWNER, OWNER).unwrap();
+    assert!(scene.control.follows(stream));
+    scene.join(OWNER, "");
+    scene.wait(0);
+    assert!(!scene.control.follows(stream));
+}
+
+#[test]
+fn an_earlier_release_has_to_offer_an_owner_again_once_it_would_be_taken() {
+    let old = NodeId::new(10);
+    let mut scene = Scene::new(&[old, OWNER]);
+    let owners_own = scene.offer(OWNER, OWNER).unwrap();
+    let (stream, taken) =
+        scene.control.accept(Offer { server: old, generation: 1, owners: vec![old, OWNER] }).unwrap();
+    scene.wait(0);
+    assert!(taken == [old] && scene.control.follows(stream));
+    scene.control.inbound_ended(owners_own);
+    scene.wait(0);
+    assert!(!scene.control.follows(stream));
+}
+
+#[test]
+fn a_server_may_open_its_stream_again_but_none_speaks_for_this_node() {
+    let server = rivals(false).next().unwrap();
+    let mut scene = Scene::new(&[server]);
+    let (first, second) = (scene.offer(server, OWNER).unwrap(), scene.offer(server, OWNER).unwrap());
+    assert!(!scene.control.follows(first) && scene.control.follows(second));
+    assert_eq!(scene.offer(server, ME), Err(Refusal::Outranked));
+}
+
+#[test]
+fn a_member_with_nothing_left_keeps_its_replica_for_a_minute_or_until_it_is_dropped() {
+    let [replica] = ranked(OWNER);
+    let served = || {
+        let mut scene = Scene::new(&[OWNER, replica]);
+        scene.retire_owner(&[]);
+        scene.set_state(OWNER, MemberState::Down);
+        scene.wait(5000);
+        assert!(scene.takes_over(Left::Events));
+        scene.complete(OWNER, replica);
+        scene
+    };
+    let is_idle = |it: &Scene| it.control.notable_owners().is_empty() && it.control.wanted(OWNER) == 0;
+    assert_eq!(served().time_until(is_idle), 55_000);
+
+    let mut retired = served();
+    retired.node(OWNER).state = MemberState::Left;
+    retired.drain(OWNER);
+    assert!(is_idle(&retired));
+}
+
+#[test]
+fn copies_of_a_stranger_without_messages_are_idle_at_once() {
+    let mut scene = Scene::starting(1, &[], &[], &[OWNER]);
+    scene.wait(0);
+    assert_eq!(scene.control.notable_owners(), [OWNER]);
+    scene.control.survey(Time::ZERO, |_| (Left::Events, false));
+    assert_eq!(scene.control.notable_owners(), []);
+}
+
+#[test]
+fn a_drain_hands_on_an_idle_owner_only_if_somebody_may_ask_for_it() {
+    for (left, is_member, wanted) in
+        [(Left::Events, false, 2), (Left::Nothing, true, 2), (Left::Nothing, false, 0)]
+    {
+        let mut scene = Scene::new(&[]);
+        if is_member {
+            scene.join(OWNER, "");
+            scene.node(OWNER).state = MemberState::Down;
+        }
+        scene.retire_owner(&[]);
+        scene.wait(60_000);
+        scene.takes_over(left);
+        assert_eq!(scene.control.wanted(OWNER), 0);
+        scene.drain(ME);
+        assert_eq!(scene.control.wanted(OWNER), wanted);
+    }
+}
+
+#[test]
+fn a_tombstone_stays_for_a_day_while_a_member_is_down_and_for_ten_minutes_otherwise() {
+    let [other] = ranked(OWNER);
+    for (state, stays_ms) in [(MemberState::Alive, 600_000), (MemberState::Down, 86_400_000)] {
+        let mut scene = Scene::new(&[other]);
+        scene.node(other).state = state;
+        scene.retire_owner(&[]);
+        scene.takes_over(Left::Nothing);
+        assert_eq!([stays_ms - 1, 1].map(|ms| scene.wait(ms)), [vec![], vec![Action::Purge(OWNER)]]);
+    }
+}
+
+#[test]
+fn a_silent_owner_is_looked_at_each_time_while_it_has_messages_and_once_a_minute_after_that() {
+    let mut scene = Scene::new(&[OWNER]);
+    let is_looked_at = |scene: &mut Scene, after_ms, left| {
+        let mut has_looked = false;
+        scene.wait(after_ms);
+        scene.control.survey(scene.facts.now, |_| {
+            has_looked = true;
+            (left, false)
+        });
+        has_looked
+    };
+    let stream = scene.offer(OWNER, OWNER).unwrap();
+    assert!(!is_looked_at(&mut scene, 0, Left::Backlog), "it has a stream");
+    scene.control.inbound_ended(stream);
+    assert!(is_looked_at(&mut scene, 0, Left::Nothing) && is_looked_at(&mut scene, 0, Left::History));
+    assert!(is_looked_at(&mut scene, 10_000, Left::Events));
+    assert!(!is_looked_at(&mut scene, 59_999, Left::Events) && is_looked_at(&mut scene, 1, Left::Events));
+    scene.control.resync(OWNER);
+    assert!(is_looked_at(&mut scene, 0, Left::NoCopies));
+    scene.wait(0);
+    assert_eq!(scene.control.silent_since(OWNER), None, "it is forgotten");
+}
+
+#[test]
+fn the_mesh_hears_of_silent_copies_after_five_seconds_or_once_another_node_has_some() {
+    let is_told = |it: &Scene| it.control.announcement() == (vec![], vec![OWNER]);
+    assert_eq!(with_silent_owner().time_until(is_told), 5000);
+
+    let mut scene = with_silent_owner();
+    scene.facts.announced.insert(OWNER, [NodeId::new(77)].into());
+    scene.wait(0);
+    assert!(is_told(&scene));
+
+    let mut scene = Scene::new(&[]);
+    scene.retire_owner(&[]);
+    scene.takes_over(Left::History);
+    assert!(is_told(&scene), "history needs no links");
+}
+
+#[test]
+fn a_replica_is_irreplaceable_once_its_server_has_everything_and_no_other_node_is_left() {
+    let [other] = ranked(OWNER);
+    let mut scene = Scene::new(&[OWNER]);
+    let stream = scene.offer(OWNER, OWNER).unwrap();
+    assert!(!scene.control.is_irreplaceable(OWNER));
+    scene.control.merged(stream);
+    assert!(scene.control.is_irreplaceable(OWNER));
+    scene.join(other, "");
+    scene.wait(0);
+    assert!(!scene.control.is_irreplaceable(OWNER));
+}

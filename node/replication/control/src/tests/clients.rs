@@ -1,0 +1,105 @@
+//! When publishers and consumers wait, and when the next step is due.
+
+use super::*;
+
+#[test]
+fn deliveries_wait_after_a_start_for_the_replicas_and_the_names_but_two_seconds_at_most() {
+    let [holder] = ranked(ME);
+    for (is_heard, has_settled, waits) in [(true, true, 0), (false, true, 2000), (true, false, 2000)] {
+        let mut scene = Scene::starting(1, &[holder], &[holder], &[]);
+        scene.facts.has_settled = has_settled;
+        scene.wait(0);
+        assert!(scene.control.holds_back());
+        if is_heard {
+            scene.shake_hands(ME, holder);
+        }
+        assert_eq!(scene.time_until(|it| !it.control.holds_back()), waits);
+    }
+
+    let mut new = Scene::starting(1, &[], &[], &[]);
+    new.wait(0);
+    assert!(!new.control.holds_back(), "nobody can know more of its messages");
+}
+
+#[test]
+fn a_node_with_a_failed_disk_has_no_streams_and_delivers_only_while_nobody_else_can() {
+    let [holder] = ranked(ME);
+    let mut scene = Scene::new(&[holder]);
+    scene.complete(ME, holder);
+    scene.facts.has_failed = true;
+    scene.wait(0);
+    assert!(scene.control.streams().is_empty() && !scene.control.holds_back());
+    scene.facts.announced.insert(ME, [holder].into());
+    scene.wait(60_000);
+    assert!(scene.control.holds_back());
+}
+
+#[test]
+fn publishers_wait_a_second_for_the_mesh_of_a_starting_node() {
+    let mut scene = Scene::starting(1, &[], &[], &[]);
+    scene.wait(0);
+    assert_eq!(scene.time_until(|it| !it.control.expects_replica()), 1000);
+
+    let mut left = Scene::starting(1, &[], &[], &[]);
+    left.facts.has_left = true;
+    left.wait(0);
+    assert!(!left.control.expects_replica());
+}
+
+#[test]
+fn publishers_wait_two_seconds_for_the_handshake_of_a_node_that_has_answered() {
+    let [replica] = ranked(ME);
+    let mut scene = Scene::new(&[replica]);
+    scene.wait(500);
+    scene.report(ME, replica, Progress::Answered { is_full: false });
+    assert_eq!(scene.time_until(|it| !it.control.expects_replica()), 2000);
+    scene.complete(ME, replica);
+    assert!(scene.control.expects_replica(), "for the moment at which this one fails");
+    assert!(!Scene::wanting(0, &[replica]).control.expects_replica());
+}
+
+#[test]
+fn publishers_wait_for_a_broken_stream_only_if_it_had_worked_for_a_while() {
+    let [only] = ranked(ME);
+    for (is_described, lasted, is_awaited) in [(true, 1000, true), (true, 999, false), (false, 1000, false)] {
+        let mut scene = Scene::new(&[only]);
+        if is_described {
+            scene.shake_hands(ME, only);
+        }
+        scene.wait(lasted);
+        scene.end(ME, only, End::Lost);
+        assert_eq!(scene.time_until(|it| it.full() == 1), if is_awaited { 0 } else { 250 });
+        assert_eq!(scene.control.expects_replica(), is_awaited);
+    }
+}
+
+#[test]
+fn steps_come_soon_only_while_something_is_about_to_be_due() {
+    let [replica] = ranked(ME);
+    let mut scene = Scene::new(&[replica]);
+    scene.wait(5000);
+    assert!(scene.control.is_busy(), "a stream has no answer");
+    scene.report(ME, replica, Progress::Answered { is_full: false });
+    assert!(scene.control.is_busy(), "publishers wait for the handshake");
+    scene.complete(ME, replica);
+    assert!(!scene.control.is_busy());
+
+    scene.end(ME, replica, End::Refused);
+    assert_eq!(scene.time_until(|it| it.control.is_busy()), 14_000, "a second before it is asked again");
+    scene.wait(1000);
+    scene.complete(ME, replica);
+    assert!(!scene.control.is_busy());
+
+    let mut starting = Scene::starting(0, &[], &[replica], &[]);
+    starting.wait(0);
+    assert_eq!(starting.time_until(|it| !it.control.is_busy()), 2000, "while deliveries wait");
+}
+
+#[test]
+fn steps_come_soon_while_a_takeover_may_be_near() {
+    let mut scene = Scene::wanting(0, &[OWNER]);
+    scene.retire_owner(&[]);
+    assert_eq!(scene.time_until(|it| !it.control.is_busy()), 7000, "it has fallen silent");
+    scene.set_state(OWNER, MemberState::Down);
+    assert_eq!(scene.time_until(|it| !it.control.is_busy()), 5000, "it is away");
+}
