@@ -220,7 +220,9 @@ fn a_silent_node_gets_company_and_a_late_one_is_passed_over_for_half_a_minute() 
         "it may have copies"
     );
     scene.shake_hands(ME, first);
+    scene.compare(ME, second, 5, 0);
     assert_eq!(scene.time_until(|it| it.share(ME, first) == Some(Share::Full)), 27_750);
+    assert_eq!(scene.share(ME, second), Some(Share::Full), "until the first one takes commits");
 }
 
 #[test]
@@ -263,7 +265,7 @@ fn a_full_replica_becomes_an_extra_one_only_when_those_in_front_of_it_have_every
     let [first, second, third] = ranked(ME);
     let mut scene = Scene::new(&[third]);
     scene.facts.extra_copies = 2;
-    scene.complete(ME, third);
+    scene.shake_hands(ME, third);
     scene.join(first, "b");
     scene.join(second, "c");
     scene.wait(0);
