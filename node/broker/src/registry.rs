@@ -413,6 +413,16 @@ impl Broker {
         self.checkpoints.lock().fallback
     }
 
+    /// The segment that should end early, so that another checkpoint is written.
+    ///
+    /// A burst can put many segments between the two checkpoints, and none of them may be dropped. If they fill the disk,
+    /// no publish comes that would end the segment.
+    pub(super) fn segment_to_end(&self) -> Option<u64> {
+        let Checkpoints { newest, fallback } = *self.checkpoints.lock();
+        let is_full = || matches!(self.shared.admission.refusal(), Some(Refused::DiskFull(_)));
+        (newest > fallback + 1 && is_full()).then_some(newest)
+    }
+
     /// Wait for the next checkpoint.
     pub(super) async fn checkpoint_written(&self) {
         self.checkpointed.notified().await;

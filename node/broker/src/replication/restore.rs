@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use bruit_journal::{
@@ -64,7 +64,10 @@ impl Broker {
         });
 
         let mut useful = theirs.redeliveries();
-        useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
+        // History that has given way for lack of space would only fill the disk again.
+        if self.history_from.load(Ordering::Relaxed) == 0 && self.room_for_history().await > 0 {
+            useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
+        }
         let (gaps, mut missing) = topic.with_tail(|tail| {
             let gaps = tail.gaps(0..tail.mark());
             let gaps = gaps.intersection(&useful).intersection(&theirs.present).difference(&tail.lost);

@@ -160,7 +160,9 @@ impl Committer {
             if urgent {
                 return true;
             }
-            if !self.writer.is_open() {
+            let is_in_the_way =
+                self.retry.is_none() && self.broker.segment_to_end() == Some(self.writer.segment());
+            if !self.writer.is_open() || is_in_the_way {
                 self.reopen().await;
                 continue;
             }

@@ -195,6 +195,9 @@ fn history_after_eviction(sealed: &[SealedSegment], from: u64) -> Option<u64> {
 
 pub(crate) async fn pass(broker: &Arc<Broker>) {
     let shared = broker.shared();
+    if broker.segment_to_end().is_some() {
+        shared.commits.changed.notify_one();
+    }
     let sealed = shared.store.sealed_below(broker.replay_from());
     if sealed.is_empty() {
         return;

@@ -97,3 +97,26 @@ async fn what_is_finished_after_a_clean_restart_frees_its_segments_without_anoth
     reclaim::pass(&node.broker).await;
     assert!(node.broker.journal_stats().segments <= 4, "{:?}", node.broker.journal_stats());
 }
+
+#[tokio::test]
+async fn a_burst_that_has_filled_the_disk_is_freed_without_another_publish() {
+    let env = real::env(Handle::current(), Handle::current());
+    let journal = JournalConfig { segment_size: SEGMENT, min_free_bytes: 0, ..JournalConfig::default() };
+    let node = Fixture::open(env, Limits::default(), journal).await;
+    let (topic, body) = (node.topic("t"), [0; 16 * 1024]);
+    let tickets =
+        Vec::from_iter((0..30).map(|_| topic.publish(std::iter::once(body.as_slice()), None).unwrap()));
+    node.broker.settled(tickets[29]).await.unwrap();
+    node.broker.settled(topic.empty()).await.unwrap();
+    assert!(node.broker.journal_stats().segments > 4);
+
+    for _ in 0..3000 {
+        node.broker.shared().admission.set_disk_full(Some("disk full".into()));
+        reclaim::pass(&node.broker).await;
+        if node.broker.journal_stats().segments <= 4 {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("{:?}", node.broker.journal_stats());
+}
