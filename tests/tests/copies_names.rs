@@ -94,6 +94,26 @@ fn a_deletion_in_another_mesh_takes_only_what_came_before_it() {
 }
 
 #[test]
+fn a_channel_that_was_deleted_after_its_topic_loses_what_came_in_between() {
+    let (mine, other) = (Node::start(), Node::start());
+    make_channel(&mine, "c");
+    for (target, body) in
+        [("/topic/delete?topic=t", "between"), ("/channel/delete?topic=t&channel=c", "after")]
+    {
+        make_channel(&other, "c");
+        // Deletions are timed to the millisecond.
+        wait::pause(Duration::from_millis(5));
+        other.http().post_ok(target, "");
+        make_channel(&other, "c");
+        wait::pause(Duration::from_millis(5));
+        mine.client().publish("t", body);
+    }
+    mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
+    mine.wait_for("t", "c", "depth", 1);
+    assert_eq!(texts(&mine.consumer("t", "c", 5).finish_messages(1)), ["after"]);
+}
+
+#[test]
 fn a_channel_gets_what_a_node_accepted_before_it_heard_of_the_channel() {
     let (mut mesh, _) = one_has_left();
     make_channel(&mesh[1], "new");

@@ -216,11 +216,22 @@ impl Local {
                 core.show();
                 core.view().lasting_channels(name.as_str())
             };
-            match core.broker.delete_topic_as_of(&topic, deleted_ms, lasting).await {
-                true => tracing::warn!(
-                    "topic {name} was deleted in the mesh; it stays with the messages published since"
-                ),
-                false => tracing::info!("topic {name} was deleted in the mesh"),
+            if !core.broker.delete_topic_as_of(&topic, deleted_ms, lasting).await {
+                return tracing::info!("topic {name} was deleted in the mesh");
+            }
+            tracing::warn!(
+                "topic {name} was deleted in the mesh; it stays with the messages published since"
+            );
+
+            // A channel may have been deleted and made again after that. The mesh takes it to have gone with its topic.
+            for topic in core.broker.topics_named(name.as_str()) {
+                for channel in topic.channels() {
+                    let its_name = Name::channel(name.clone(), channel.name().clone());
+                    let until_ms = core.state.lock().mesh.deleted_ms(&its_name);
+                    if until_ms > deleted_ms {
+                        topic.empty_channel_until(&channel, until_ms).await;
+                    }
+                }
             }
         });
     }
