@@ -114,6 +114,11 @@ impl Nemesis {
         if !self.safety.is_calm() {
             return Err(format!("a disk was lost, drained, restored or damaged less than {seconds} s ago"));
         }
+        // A clone takes the place of an original that does not answer it.
+        let is_cut_off = |node: &&usize| self.board.now.lock().on_node(**node, Kind::Partition).is_some();
+        if let Some(node) = fault.nodes().iter().find(is_cut_off).filter(|_| fault.kind == Kind::Clone) {
+            return Err(format!("{} is behind a partition", self.name_of(*node)));
+        }
         let is_new = |node: &&usize| self.process_of(**node).is_none_or(|it| it.since.elapsed() < CALM);
         match fault.nodes().iter().find(is_new).filter(|_| fault.kind != Kind::Add) {
             Some(node) => Err(format!("{} has not been running for {seconds} s", self.name_of(*node))),
