@@ -224,8 +224,13 @@ impl Queue {
     ) -> Result<u64, Stop> {
         let Some((place, range)) = self.requeued.front() else { return Err(Stop::Empty) };
         let Some(mut record) = self.record_of(range.first, tail)? else {
-            // The message is damaged and cannot be delivered.
-            self.forget_requeued();
+            if tail.lost.contains(range.first) {
+                // The message is damaged. It is not finished: a replica may give it back.
+                self.release_keys(range.first, range.first + 1);
+                self.requeued.pass(1);
+            } else {
+                self.forget_requeued();
+            }
             return Ok(0);
         };
         let attempts = range.attempts.saturating_add(1);

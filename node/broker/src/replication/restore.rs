@@ -68,6 +68,7 @@ impl Broker {
         if self.history_from.load(Ordering::Relaxed) == 0 && self.room_for_history().await > 0 {
             useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
         }
+        useful.remove(0, self.deleted_below(topic.name()));
         let (gaps, mut missing) = topic.with_tail(|tail| {
             let gaps = tail.gaps(0..tail.mark());
             let gaps = gaps.intersection(&useful).intersection(&theirs.present).difference(&tail.lost);

@@ -104,11 +104,13 @@ async fn a_burst_that_has_filled_the_disk_is_freed_without_another_publish() {
     let journal = JournalConfig { segment_size: SEGMENT, min_free_bytes: 0, ..JournalConfig::default() };
     let node = Fixture::open(env, Limits::default(), journal).await;
     let (topic, body) = (node.topic("t"), [0; 16 * 1024]);
-    let tickets =
-        Vec::from_iter((0..30).map(|_| topic.publish(std::iter::once(body.as_slice()), None).unwrap()));
+    // Each has another due time, and so a record of its own.
+    let publish =
+        |hours| topic.publish(std::iter::once(body.as_slice()), Some(Duration::from_secs(hours * 3600)));
+    let tickets = Vec::from_iter((1..=30).map(|hours| publish(hours).unwrap()));
     node.broker.settled(tickets[29]).await.unwrap();
     node.broker.settled(topic.empty()).await.unwrap();
-    assert!(node.broker.journal_stats().segments > 4);
+    assert!(node.broker.journal_stats().segments > 4, "{:?}", node.broker.journal_stats());
 
     for _ in 0..3000 {
         node.broker.shared().admission.set_disk_full(Some("disk full".into()));

@@ -162,3 +162,21 @@ async fn a_pass_over_the_backlog_finds_its_damage_and_reads_no_history() {
     assert_eq!(replica.broker.take_resync_requests(), [Some(OWNER)].into());
     assert!(scrub::pass(&replica.broker, Part::History).await > 2_000_000);
 }
+
+#[tokio::test]
+async fn a_requeued_message_that_cannot_be_read_is_not_finished() {
+    let owner = start().await;
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    fill(&owner, &topic).await;
+    for (number, _) in consumer.hold(3).await {
+        consumer.channel.requeue(&consumer.client, number, 0).unwrap();
+    }
+    rot(&owner).await;
+    read_back(&topic).await;
+    assert_eq!(consumer.consume(2).await, ["before", "after"]);
+    assert!(
+        owner.killed().await.topic("t").with_tail(|tail| tail.lost.contains(2)),
+        "no replica would be asked"
+    );
+}

@@ -3,9 +3,10 @@
 use super::{
     Fixture,
     damage::greeting,
-    failover::{replicate, store},
+    dead::follow,
+    failover::{OWNER, replicate, store},
 };
-use crate::{Limits, Numbering};
+use crate::{Limits, Numbering, Selector};
 
 #[tokio::test]
 async fn a_restored_node_that_follows_a_deletion_does_not_finish_what_it_has_lost() {
@@ -65,4 +66,24 @@ async fn a_channel_gets_each_earlier_message_once_and_none_after_it_was_emptied_
         topic.backdate(channel, 0).await;
         assert_eq!(channel.stats().depth, 0, "{}", channel.name());
     }
+}
+
+#[tokio::test]
+async fn a_replay_at_a_replica_that_has_missed_a_deletion_does_not_bring_its_messages_back() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    owner.publish(&topic, &["deleted"]).await;
+    consumer.consume(1).await;
+    follow(&replica, &[("t", "keep", "7d")]);
+    replicate(&owner, &topic, &replica, (1, 2)).await;
+    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
+    let served = replica.broker.served_for(OWNER).next().unwrap();
+    served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
+    replica.broker.settled(replica.broker.barrier()).await.unwrap();
+
+    owner.broker.delete_topic("t", topic.number()).unwrap();
+    let topic = owner.topic("t");
+    let missing = owner.broker.missing_from_topic(&topic, &mut greeting(&replica, &topic).1).await;
+    assert!(missing.is_empty(), "{missing:?}");
 }
