@@ -119,6 +119,10 @@ impl Nemesis {
         if let Some(node) = fault.nodes().iter().find(is_cut_off).filter(|_| fault.kind == Kind::Clone) {
             return Err(format!("{} is behind a partition", self.name_of(*node)));
         }
+        let is_cloned = |node: &&usize| self.board.now.lock().on_node(**node, Kind::Clone).is_some();
+        if let Some(node) = fault.nodes().iter().find(is_cloned).filter(|_| fault.kind.harms_disk()) {
+            return Err(format!("{} has a clone", self.name_of(*node)));
+        }
         let is_new = |node: &&usize| self.process_of(**node).is_none_or(|it| it.since.elapsed() < CALM);
         match fault.nodes().iter().find(is_new).filter(|_| fault.kind != Kind::Add) {
             Some(node) => Err(format!("{} has not been running for {seconds} s", self.name_of(*node))),
