@@ -106,7 +106,7 @@ async fn a_burst_that_has_filled_the_disk_is_freed_without_another_publish() {
     let (topic, body) = (node.topic("t"), [0; 16 * 1024]);
     // Each has another due time, and so a record of its own.
     let publish =
-        |hours| topic.publish(std::iter::once(body.as_slice()), Some(Duration::from_secs(hours * 3600)));
+        |hours: u64| topic.publish(std::iter::once(body.as_slice()), Some(Duration::from_secs(hours * 3600)));
     let tickets = Vec::from_iter((1..=30).map(|hours| publish(hours).unwrap()));
     node.broker.settled(tickets[29]).await.unwrap();
     node.broker.settled(topic.empty()).await.unwrap();
