@@ -79,7 +79,7 @@ const TESTS: &[(&str, &str)] = &[
     ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),
     (
         "nodes whose messages a node keeps copies of",
-        "node/replication/control/src/tests.rs::a_server_too_many",
+        "node/replication/control/src/tests/owners.rs::a_server_too_many",
     ),
     ("absent nodes that one node serves", "gossip/src/catalogue/failovers.rs::owners_beyond_one_note"),
     (

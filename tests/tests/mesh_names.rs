@@ -279,5 +279,7 @@ fn a_node_that_has_started_while_its_peers_are_down_empties_their_channels_too()
     publish_with_channel(&mesh[0], "t", "c");
     assert_eq!(mesh[0].http().post("/channel/empty?topic=t&channel=c", "").outcome().0, 200);
     mesh[1].start_again();
+    // Both have new ports.
+    mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
     mesh[1].wait_for("t", "c", "depth", 0);
 }
