@@ -87,3 +87,17 @@ async fn a_replay_at_a_replica_that_has_missed_a_deletion_does_not_bring_its_mes
     let missing = owner.broker.missing_from_topic(&topic, &mut greeting(&replica, &topic).1).await;
     assert!(missing.is_empty(), "{missing:?}");
 }
+
+#[tokio::test]
+async fn a_replica_that_knows_a_channel_from_before_it_was_backdated_does_not_finish_its_earlier_messages() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    owner.consumer(&topic, "first");
+    owner.publish(&topic, &["earlier"]).await;
+    let late = owner.consumer(&topic, "late");
+    replicate(&owner, &topic, &replica, (1, 2)).await;
+
+    topic.backdate(&late.channel, 0).await;
+    owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
+    assert_eq!(late.channel.stats().depth, 1);
+}

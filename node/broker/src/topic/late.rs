@@ -77,6 +77,11 @@ impl Topic {
             return;
         }
         let first = self.came_before(0, since_ms).await;
+        if first >= channel.began() {
+            return;
+        }
+        // A replica that knows only where the channel began would call these messages finished.
+        self.note_redeliveries(channel);
 
         // Reclaim asks the channels what they need, and must not act on an answer from before this.
         let _core = self.core.lock();
