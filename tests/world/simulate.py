@@ -110,7 +110,7 @@ class Simulate(Case):
 
     def test_an_audit_finds_on_the_disks_what_clients_do_not_see(self):
         def audited(size):
-            text = plan("60s", "0s kill billing for 58s", "18s damage b1", more="audit = true")
+            text = plan("150s", "0s kill billing for 148s", "45s damage b1", more="audit = true")
             return text.replace('"24/s"', f'"6/s", size = {size}').replace(', c = ["c1"]', "")
 
         # Nodes read a small backlog back every few seconds, and a large one less often than the audit asks for.
