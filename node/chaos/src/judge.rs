@@ -116,7 +116,7 @@ impl Report {
             left: backlog.left * bundle,
             ..ChannelReport::default()
         };
-        let left = loss::waiting(run.plan, ledger, queue);
+        let left = loss::waiting(ledger, queue);
         if backlog.is_behind || (backlog.is_paused && backlog.left > 0) {
             self.judge_backlog(run, queue, backlog);
         }

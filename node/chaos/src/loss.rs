@@ -123,13 +123,13 @@ pub(crate) fn judge<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Loss<&'
     found.dedup();
 
     let found = found.into_iter().map(|(_, body)| body).collect();
-    let loss = Account { owed: owed(plan, ledger, queue), found, unlisted }.loss();
+    let loss = Account { owed: owed(ledger, queue), found, unlisted }.loss();
     if ledger.is_partial && loss.count() != Some(0) { Loss::NotCounted(Reason::NoAnswer) } else { loss }
 }
 
 /// The publishes of the messages that still wait for their first delivery.
-pub(crate) fn waiting<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Vec<&'a Publish> {
-    let mut undelivered = unmatched(owed(plan, ledger, queue), ledger.messages(queue).map(|it| it.body));
+pub(crate) fn waiting<'a>(ledger: &'a Ledger, queue: &str) -> Vec<&'a Publish> {
+    let mut undelivered = unmatched(owed(ledger, queue), ledger.messages(queue).map(|it| it.body));
     if let Some(backlogs) = &ledger.backlogs {
         // Queues deliver roughly in order, so those that are left are the latest.
         let left = backlogs.get(queue).map_or(0, |backlog| backlog.left as usize);
@@ -170,12 +170,11 @@ fn settled<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> impl Iterator<It
 }
 
 /// Each message that was acknowledged during the plan, and that no fault has removed from the channel on purpose.
-fn owed<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str) -> Vec<(&'a Publish, u64)> {
+fn owed<'a>(ledger: &'a Ledger, queue: &str) -> Vec<(&'a Publish, u64)> {
     let removed_until = removed_until(ledger, queue);
     let publishes = ledger.publishes(queue).iter();
     publishes
         .filter(|it| removed_until.is_none_or(|until| it.sent > until))
-        .filter(|it| !was_beyond_partition(plan, ledger, queue, it))
         .filter(|it| ledger.ended.is_none_or(|end| it.answered <= end))
         .flat_map(|it| it.bodies.iter().map(move |body| (it, *body)))
         .collect()
@@ -201,7 +200,7 @@ pub(crate) fn removed_until(ledger: &Ledger, queue: &str) -> Option<u64> {
 }
 
 /// Whether a publish went to a node that a long partition kept from hearing that its `topic/channel` was made again. Nodes
-/// keep finished messages for such a channel only through short ones.
+/// keep finished messages for such a channel only through short ones. The audit does not follow it, but it counts if it is lost.
 pub(crate) fn was_beyond_partition(plan: &Plan, ledger: &Ledger, queue: &str, publish: &Publish) -> bool {
     let Some(node) = plan.nodes.iter().position(|(name, _)| *name == publish.party.node) else {
         return false;
@@ -338,8 +337,8 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_that_is_made_again_is_owed_what_is_published_beyond_a_short_partition_only() {
-        let lost_with = |partitions: &str| {
+    fn only_a_long_partition_hides_a_new_channel_from_a_node_and_the_loss_counts_all_the_same() {
+        let is_beyond = |partitions: &str| {
             let mut scene = Scene::new(&format!("faults = {partitions}"));
             scene.now = 10_000;
             [Verb::Delete, Verb::Create].into_iter().for_each(|verb| scene.operate(verb, BILLING));
@@ -347,17 +346,18 @@ mod tests {
             scene.now = 20_000;
             scene.publish("a");
             settle(&mut scene, 0, 0);
-            lost(&scene, BILLING).unwrap()
+            assert_eq!(lost(&scene, BILLING), Ok(1));
+            was_beyond_partition(&scene.plan, &scene.ledger, BILLING, &scene.ledger.publishes(BILLING)[0])
         };
-        assert_eq!(lost_with("'9s partition n1 for 16s'"), 0);
-        assert_eq!(lost_with("['9s partition n1 for 8s', '17s partition n2 for 8s']"), 0);
+        assert!(is_beyond("'9s partition n1 for 16s'"));
+        assert!(is_beyond("['9s partition n1 for 8s', '17s partition n2 for 8s']"));
         for other in [
             "9s partition n1 for 15s",
             "9s partition n3 for 1m",
             "18s partition n1 for 1m",
             "0s partition n1 for 19s",
         ] {
-            assert_eq!(lost_with(&format!("'{other}'")), 1, "{other}");
+            assert!(!is_beyond(&format!("'{other}'")), "{other}");
         }
     }
 
