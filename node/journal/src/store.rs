@@ -11,7 +11,7 @@ use std::{
 };
 
 use bruit_env::{AlignedBuf, Disk, DiskFile, Env, Open};
-use bruit_wire::TopicKey;
+use bruit_wire::{TopicKey, nsq};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -84,6 +84,21 @@ pub struct ReadBack {
     pub due: u64,
     /// The wire frames.
     pub frames: Bytes,
+}
+
+impl ReadBack {
+    /// Those of these messages that have the numbers `first..end`. `None` if there are none, or the frames are malformed.
+    pub fn part(&self, first: u64, end: u64) -> Option<Self> {
+        let (first, end) = (first.max(self.span.first), end.min(self.span.end()));
+        let span =
+            Span { first, count: u32::try_from(end.checked_sub(first)?).ok().filter(|count| *count > 0)? };
+        if span == self.span {
+            return Some(self.clone());
+        }
+        let start = nsq::messages_len(&self.frames, first - self.span.first)?;
+        let len = nsq::messages_len(&self.frames[start..], span.count.into())?;
+        Some(Self { span, due: self.due, frames: self.frames.slice(start..start + len) })
+    }
 }
 
 impl Store {
@@ -167,6 +182,8 @@ impl Store {
 
     /// Read the messages of `topic` that lie in `run`. Damaged records are counted and skipped.
     ///
+    /// A record may hold more than the run: the rest was removed, or has a newer record. It is cut off.
+    ///
     /// # Errors
     /// Disk errors, and [`io::ErrorKind::NotFound`] if the segment is no longer there.
     pub async fn read(&self, topic: &TopicKey, run: &Run) -> io::Result<Vec<ReadBack>> {
@@ -215,7 +232,7 @@ impl Store {
                     if name == topic.as_str() && wanted {
                         let frames =
                             if replicas { Bytes::copy_from_slice(frames) } else { bytes.slice_ref(frames) };
-                        found.push(ReadBack { span, due, frames });
+                        found.extend(ReadBack { span, due, frames }.part(run.span.first, run.span.end()));
                     }
                 }
                 Found::Record { .. } => {}

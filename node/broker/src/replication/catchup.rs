@@ -5,9 +5,9 @@ use std::{io, sync::Arc};
 use bruit_env::AlignedBuf;
 use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
 use bruit_wire::TopicKey;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
-use crate::{log::chunk::Chunk, registry::Broker, tasks::reclaim::part, topic::Topic};
+use crate::{log::chunk::Chunk, registry::Broker, topic::Topic};
 
 /// Bytes of messages in one piece, and the size from which a record takes no more.
 const PIECE: usize = 256 * 1024;
@@ -119,14 +119,11 @@ impl CatchUp {
 
 /// Add the messages `first..end` of a record, and return their size.
 fn add(parts: &mut Vec<Part>, record: &ReadBack, first: u64, end: u64) -> usize {
-    let Ok(count) = u32::try_from(end - first) else { return 0 };
-    let span = Span { first, count };
-    let frames: Option<Bytes> = part(record, span);
     // What is malformed cannot be delivered either.
-    let Some(frames) = frames else { return 0 };
+    let Some(ReadBack { span, frames, .. }) = record.part(first, end) else { return 0 };
     match parts.last_mut() {
         Some(last) if last.span.end() == first && last.due == record.due && last.frames.len() < PIECE => {
-            last.span.count += count;
+            last.span.count += span.count;
             last.frames.extend_from_slice(&frames);
         }
         _ => parts.push(Part { span, due: record.due, frames: BytesMut::from(&frames[..]) }),

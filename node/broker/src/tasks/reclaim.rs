@@ -13,7 +13,7 @@ use std::{
 use bruit_env::exit::Exiting;
 use bruit_journal::{Op, Run, Span, checkpoint::SealedSegment, ranges::RangeSet, store::ReadBack};
 use bruit_policy::Keep;
-use bruit_wire::{TopicKey, nsq};
+use bruit_wire::TopicKey;
 
 use crate::{
     log::{
@@ -302,8 +302,7 @@ async fn clean(broker: &Arc<Broker>, number: u64) {
         let retention = replica_retention(broker, &name).await;
         let replica = Arc::new(Replica { broker: Arc::clone(broker), name });
         let needed = |run: &Run, record: &ReadBack| {
-            let first = run.span.first.max(record.span.first);
-            let end = run.span.end().min(record.span.end());
+            let (first, end) = (record.span.first, record.span.end());
             let mut needed = broker.replicas.lock().unfinished(&replica.name, first, end);
             needed.extend(retention.within(run).within(first, end));
             needed.spans().collect()
@@ -366,9 +365,9 @@ struct Moves<'a> {
 impl Moves<'_> {
     /// Add part of a record. Return false if a commit failed.
     async fn add(&mut self, from: u64, record: &ReadBack, span: Span) -> bool {
-        let Some(frames) = part(record, span) else { return true };
+        let Some(ReadBack { span, due, frames }) = record.part(span.first, span.end()) else { return true };
         self.bytes += frames.len();
-        self.moves.push(Move { topic: Arc::clone(&self.topic), from, span, due: record.due, frames });
+        self.moves.push(Move { topic: Arc::clone(&self.topic), from, span, due, frames });
         self.bytes < MOVE_MAX || self.flush().await
     }
 
@@ -380,13 +379,6 @@ impl Moves<'_> {
         let ticket = self.broker.shared().commits.relocate(std::mem::take(&mut self.moves));
         self.broker.settled(ticket).await.is_ok()
     }
-}
-
-/// The frames of `span` in a record, or `None` if the frames are malformed.
-pub(crate) fn part(record: &ReadBack, span: Span) -> Option<bytes::Bytes> {
-    let start = nsq::messages_len(&record.frames, span.first.checked_sub(record.span.first)?)?;
-    let len = nsq::messages_len(&record.frames[start..], u64::from(span.count))?;
-    Some(record.frames.slice(start..start + len))
 }
 
 #[cfg(test)]

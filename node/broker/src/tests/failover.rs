@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bruit_consumer::wait_queue::WaitState;
-use bruit_journal::{JournalConfig, ranges::RangeSet};
+use bruit_env::AlignedBuf;
+use bruit_journal::{JournalConfig, NewRecord, ranges::RangeSet, record::Record};
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::{Fixture, damage::greeting, dead::follow};
@@ -118,6 +119,32 @@ pub(super) async fn replicate(owner: &Fixture, topic: &Arc<Topic>, replica: &Fix
     while let Some(chunk) = messages.read(1).await.unwrap() {
         store(replica, chunk).await;
     }
+}
+
+#[tokio::test]
+async fn messages_that_were_sent_again_are_read_only_from_their_new_record() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let _consumer = owner.consumer(&topic, "c");
+    owner.publish(&topic, &["1", "2", "3", "4", "5"]).await;
+    let (first, end) = topic.backlog().iter().next().unwrap();
+    replicate(&owner, &topic, &replica, (first, end)).await;
+
+    // An owner that has lost the last three and got them back sends them with a due time, so that cursors pass over them.
+    let again = CatchUp::new(topic, RangeSet::from_iter([(first + 2, end)])).read(1).await.unwrap().unwrap();
+    let Some(Record::Messages { topic, span, frames, .. }) = again.walk().next() else {
+        panic!("no messages")
+    };
+    let mut records = AlignedBuf::default();
+    NewRecord::Messages { topic, span, due: 1, frames }.encode(1, &mut records);
+    store(&replica, Chunk { stamp: 1, records: records.freeze() }).await;
+
+    replica.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
+    let consumer = replica.consumer(&replica.broker.served_for(OWNER).next().unwrap(), "c");
+    let mut held = consumer.hold(5).await;
+    held.sort();
+    assert_eq!(Vec::from_iter(held.iter().map(|(_, body)| body.as_str())), ["1", "2", "3", "4", "5"]);
+    assert_eq!((consumer.take(5).len(), consumer.channel.stats().depth), (0, 0));
 }
 
 #[tokio::test]
