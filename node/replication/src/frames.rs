@@ -2,7 +2,7 @@
 
 use std::io;
 
-use bruit_broker::{Chunk, Scattered};
+use bruit_broker::{Chunk, Refused, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_control::End;
 use bruit_wire::{replication::Frame, trunk::DATA_MAX};
@@ -121,6 +121,18 @@ pub(super) enum Ended {
     /// The stream broke off.
     #[error(transparent)]
     Lost(#[from] io::Error),
+    /// This node's own journal has refused what the other one had for it.
+    #[error("this node cannot store what it has: {0}")]
+    Unstored(Refused),
+}
+
+impl From<Refused> for Ended {
+    fn from(refused: Refused) -> Self {
+        match refused {
+            Refused::DiskFull(_) | Refused::Failed(_) => Self::Unstored(refused),
+            _ => Self::Lost(io::Error::other(refused)),
+        }
+    }
 }
 
 /// Why a replica cuts a stream. Earlier releases send this as a refusal.
@@ -133,6 +145,7 @@ impl Ended {
             Self::Declined => End::Declined,
             Self::Failed(_) => End::Failed,
             Self::Lost(_) => End::Lost,
+            Self::Unstored(_) => End::Unstored,
         }
     }
 

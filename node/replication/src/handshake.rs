@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Chunk, Description, Inventory, ReplicaRecords, Ticket};
+use bruit_broker::{Chunk, Description, Inventory, Refused, ReplicaRecords, Ticket};
 use bruit_cluster::SendHalf;
 use bruit_control::Progress;
 use bruit_gossip::{Name, NodeId};
@@ -111,13 +111,13 @@ impl Replication {
         Ok(greeting)
     }
 
-    async fn merge(&self, greeting: &Greeting) -> io::Result<()> {
+    async fn merge(&self, greeting: &Greeting) -> Result<(), Refused> {
         let view = self.mesh.view();
         for (key, theirs) in &greeting.topics {
             let Some(topic) = self.broker.topic_here(key.as_str()) else { continue };
             let is_deleted =
                 |channel: &ChannelName| view.channel_was_deleted(key.name().as_str(), channel.as_str());
-            self.broker.merge(&topic, theirs, is_deleted).await.map_err(io::Error::other)?;
+            self.broker.merge(&topic, theirs, is_deleted).await?;
         }
         Ok(())
     }
@@ -199,9 +199,9 @@ impl Replication {
         self.broker.keep(ReplicaRecords { owner: 0, chunk, left_out: Arc::default() }, &Arc::default())
     }
 
-    async fn settled(&self, tickets: BTreeSet<Ticket>) -> io::Result<()> {
+    async fn settled(&self, tickets: BTreeSet<Ticket>) -> Result<(), Refused> {
         for ticket in tickets {
-            self.broker.settled(ticket).await.map_err(io::Error::other)?;
+            self.broker.settled(ticket).await?;
         }
         Ok(())
     }

@@ -56,6 +56,8 @@ pub enum End {
     Late,
     /// The stream broke off.
     Lost,
+    /// This node could not store what the replica had for it.
+    Unstored,
 }
 
 /// A node whose last stream has ended. This holds until the node restarts, for it may then run another version.
@@ -73,7 +75,8 @@ pub(crate) struct PassedOver {
 }
 
 impl PassedOver {
-    fn after(end: End, stream: &Stream, now: Time) -> Self {
+    /// `is_own` says whether this node owns the messages.
+    fn after(end: End, stream: &Stream, is_own: bool, now: Time) -> Self {
         let has_worked = stream.is_described && now >= stream.opened + ANSWER;
         let (last_resort_ms, until_ms, is_doubted) = match end {
             // Gossip goes on saying for a moment that it has copies.
@@ -84,7 +87,9 @@ impl PassedOver {
             End::Late => (250, 30_000, true),
             // Its process may have died, so another node is the better guess.
             End::Lost if has_worked => (0, 1000, false),
-            End::Lost => (250, 1000, true),
+            // Each attempt makes the replica step down. It needs time to serve the messages that this node cannot take.
+            End::Unstored if !is_own => (30_000, 30_000, false),
+            End::Lost | End::Unstored => (250, 1000, true),
         };
         let [last_resort, until] = [last_resort_ms, until_ms].map(|ms| now + Duration::from_millis(ms));
         Self {
@@ -490,7 +495,8 @@ impl Control {
         let Some(stream) = self.streams.remove(&id) else { return false };
         for owner in stream.cargo.keys() {
             let Some(lane) = self.lanes.get_mut(owner) else { continue };
-            lane.passed_over.insert(stream.peer.id, PassedOver::after(end, &stream, now));
+            let passed_over = PassedOver::after(end, &stream, *owner == self.facts.me, now);
+            lane.passed_over.insert(stream.peer.id, passed_over);
             if matches!(end, End::Released | End::Declined | End::Refused) {
                 lane.holders.remove(&stream.peer.id);
             }

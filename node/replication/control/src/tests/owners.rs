@@ -94,6 +94,20 @@ fn a_retired_owner_with_nothing_left_shrinks_to_a_tombstone_that_a_stale_replica
 }
 
 #[test]
+fn a_server_that_cannot_store_what_another_replica_has_leaves_that_one_time_to_serve_it() {
+    let after = rivals(false).next().unwrap();
+    for (owner, end, pause) in
+        [(OWNER, End::Lost, 250), (OWNER, End::Unstored, 30_000), (ME, End::Unstored, 250)]
+    {
+        let mut scene = Scene::new(&[after]);
+        scene.retire_owner(&[]);
+        scene.takes_over(Left::Backlog);
+        scene.end(owner, after, end);
+        assert_eq!(scene.time_until(|scene| scene.stream(owner, after).is_some()), pause, "{owner} {end:?}");
+    }
+}
+
+#[test]
 fn a_server_too_many_finds_room_once_another_has_gone() {
     let mut scene = Scene::new(&[]);
     let mut offer = |server| scene.offer(NodeId::new(server), NodeId::new(server));
