@@ -111,7 +111,7 @@ fn no_crate_outgrows_its_readers() {
         // A limit that counted tests would be a reason to write fewer.
         let shipped =
             sources.iter().filter(|(path, _)| !path.contains("/tests/") && !path.ends_with("/tests.rs"));
-        let lines: usize = shipped.map(|(_, text)| tree::code(text).len()).sum();
+        let lines: usize = shipped.map(|(_, text)| code(text).len()).sum();
         assert!(lines <= 15_000, "{folder} has {lines} lines: split it");
     }
 }
