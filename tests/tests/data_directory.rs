@@ -248,6 +248,24 @@ fn damage_costs_only_what_it_hit() {
 }
 
 #[test]
+fn a_channel_whose_own_record_is_damaged_keeps_its_backlog() {
+    let position = |path: &Path| fs::read(path).ok()?.windows(7).position(|bytes| bytes == b"billing");
+    let mut node = Node::start();
+    let mut audit = node.consumer("t", "audit", 10);
+    node.http().post_ok("/channel/create?topic=t&channel=billing", "");
+    node.client().publish_all("t", &["1", "2", "3"]);
+    audit.finish_messages(3);
+    wait::until("the catalogue has the channel", || position(&node.data_path().join("catalogue")).is_some());
+    node.kill();
+
+    let segment = &segments(&node)[0];
+    flip(segment, position(segment).expect("the record that creates the channel") as u64);
+    node.start_again();
+    assert!(node.log().contains("journal damaged"), "{}", node.log());
+    node.consumer("t", "billing", 10).collect(1..=3);
+}
+
+#[test]
 fn no_flipped_bit_anywhere_keeps_a_node_from_starting_or_makes_it_panic() {
     let mut node = Options::new().arg("--segment-size=64KiB").start();
     node.consumer("t", "c", 0).settle();

@@ -38,6 +38,8 @@ pub(super) struct Lateness {
     has_inherited_wait: bool,
     /// Until when the names of an awaited seed may still be getting around.
     provisional_until: Duration,
+    /// Until when channels may come back whose record in the journal is damaged.
+    mending_until: Duration,
 }
 
 /// Whom a new node has met.
@@ -66,6 +68,17 @@ impl Lateness {
     /// For a member of a mesh that has just started again.
     pub(super) fn of_member(now: Now) -> Self {
         Self { waiting_since: Some(now.wall_ms.saturating_sub(CUT_OFF_MS)), ..Self::default() }
+    }
+
+    /// Note that the start has found the journal damaged. A channel whose record is gone comes back from the catalogue like
+    /// late news, and has missed every message since it was made.
+    pub(super) fn found_damage(&mut self, now: Now) {
+        self.mending_until = now.elapsed + CATCHING_UP;
+    }
+
+    /// Whether channels may still come back after [damage](Self::found_damage).
+    pub(super) fn is_mending(&self, now: Now) -> bool {
+        now.elapsed < self.mending_until
     }
 
     /// Note that the node has the mesh's names. The stragglers among them are late too.
@@ -160,6 +173,9 @@ impl Lateness {
 
     /// If a channel that was `made_ms` arrives late: since when it should have got this node's messages.
     pub(super) fn owed_since(&self, now: Now, made_ms: u64) -> Option<u64> {
+        if self.is_mending(now) {
+            return Some(made_ms);
+        }
         // Gossip may have lost the news without any sign of trouble. If a clock is wrong instead, the channel only gets more.
         let is_old = made_ms < now.wall_ms.saturating_sub(PROMPT_MS);
         let missed_since =
@@ -274,6 +290,14 @@ mod tests {
         lateness.met(at(900), Some(at(100).wall_ms));
         lateness.met(at(901), None);
         assert_eq!(lateness.missed_since(at(902)), Some(at(70).wall_ms));
+    }
+
+    #[test]
+    fn after_damage_a_channel_of_any_age_is_owed_all_its_messages() {
+        let mut lateness = Lateness::default();
+        lateness.found_damage(at(100));
+        let owed = |now| lateness.owed_since(at(now), at(10).wall_ms);
+        assert_eq!([owed(100), owed(200)], [Some(at(10).wall_ms), Some(at(170).wall_ms)]);
     }
 
     #[test]

@@ -277,12 +277,15 @@ fn spawn(
     let MeshHandle { core, seeds, .. } = handle;
     let has_mesh =
         core.config.has_seeds() || !(remembered.members.is_empty() && remembered.awaited.is_empty());
-    let lateness = match remembered.new_since {
+    let mut lateness = match remembered.new_since {
         _ if !has_mesh => Lateness::default(),
         Some(since) if remembered.members.is_empty() => Lateness::of_new_node(since),
         Some(since) => Lateness::of_waiting_node(since),
         None => Lateness::of_member(core.now()),
     };
+    if core.broker.journal_stats().damaged_records > 0 {
+        lateness.found_damage(core.now());
+    }
     let mut local = Local::new(lateness);
     local.await_channels(core);
     local.recovered(core);

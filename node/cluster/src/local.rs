@@ -189,12 +189,13 @@ impl Local {
         core.env.background.spawn(Box::pin(async move { topic.backdate(&channel, since).await }));
     }
 
-    /// Have the broker keep finished messages: all while this node is new to its mesh, and the latest ones while news may be
-    /// held up.
+    /// Have the broker keep finished messages: all while this node is new to its mesh or has just found damage, and the latest
+    /// ones while news may be held up.
     pub(super) fn await_channels(&self, core: &Core) {
         let has_mesh = core.has_names.load(Relaxed) || !core.has_settled();
         let now = core.now();
-        let all = self.lateness.new_since(now).filter(|_| has_mesh).map(|_| Keep::default());
+        let is_new = has_mesh && self.lateness.new_since(now).is_some();
+        let all = (is_new || self.lateness.is_mending(now)).then(Keep::default);
         let latest = self.lateness.doubted_ms(now).map(|age| Keep { age: Some(age), bytes: None });
         core.broker.await_channels(all.or(latest));
 
