@@ -10,7 +10,8 @@ import sys
 import urllib.request
 from pathlib import Path
 
-from shell import SCRATCH, SHIP, child, sh, spawn, until
+from harness import Process, child, sh
+from release import SCRATCH, SHIP, until
 
 IPV6 = sys.argv[3] == "6"
 ADDRESSES = (f"fd00:9::{number}" if IPV6 else f"10.9.0.{number}" for number in itertools.count(1))
@@ -34,13 +35,13 @@ class Cluster:
                umoci unpack --image layout:$(umoci list --layout layout) image""")
         config = json.loads(Path("layout/manifest.json").read_text())[0]["Config"]
         self.image = json.loads(Path("layout", config).read_text())["config"]
-        self.dns = spawn("dns", f"""dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/
-            --addn-hosts={SCRATCH}/hosts --srv-host=_gossip._udp.bruit-mesh.{DOMAIN},bruit-mesh.{DOMAIN},4160""".split())
-        spawn("etcd", ["etcd"])
-        spawn("api", f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --advertise-address={GATEWAY}
+        self.dns = Process(f"""dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/
+            --addn-hosts={SCRATCH}/hosts --srv-host=_gossip._udp.bruit-mesh.{DOMAIN},bruit-mesh.{DOMAIN},4160""".split(), name="dns")
+        Process(["etcd"], name="etcd")
+        Process(f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --advertise-address={GATEWAY}
             --service-cluster-ip-range={"fd00:8::/112" if IPV6 else "10.8.0.0/24"} --authorization-mode=RBAC
             --token-auth-file=tokens --service-account-issuer=test --service-account-key-file=accounts.key
-            --service-account-signing-key-file=accounts.key""".split())
+            --service-account-signing-key-file=accounts.key""".split(), name="api")
         ready = f"curl -g --cacert apiserver.crt -H 'Authorization: Bearer admin' {self.url}/readyz"
         until("the API server is ready", lambda: sh(ready, check=False) == "ok")
 
@@ -102,7 +103,7 @@ class Pod:
                      exec /usr/sbin/chroot --userspec={self.user}:{self.user} {self.root} "$@" """
         isolate = f"nsenter --net=/run/netns/{self.root} unshare --mount --uts --pid --fork".split()
         command = [*isolate, "sh", "-ec", script, "sh", *self.cluster.image["Entrypoint"], *arguments]
-        self.process = spawn(self.name, command, env=self.env)
+        self.process = Process(command, env=self.env, name=self.name, inherited={})
         self.pid = child(self.process, "bruit")
 
     def exec(self, command, check=True):

@@ -3,7 +3,8 @@
 import sys
 import time
 
-from shell import MANUAL, SHIP, child, sh, spawn, until
+from harness import Process, child, sh
+from release import MANUAL, SHIP, until
 
 
 def host(script, check=True):
@@ -100,7 +101,7 @@ def tarball():
 
 
 sh(f"cp -a {sys.argv[3]} root; cp {SHIP}/*.deb {SHIP}/*.tar.gz root/root")
-machine = spawn("machine", "systemd-nspawn -D root --boot --private-network --register=no --keep-unit --link-journal=no".split())
+machine = Process("systemd-nspawn -D root --boot --private-network --register=no --keep-unit --link-journal=no".split(), name="machine")
 init = child(machine, "systemd")
 until("it has booted", lambda: host("systemctl is-system-running", check=False) in ("running", "degraded"))
 try:

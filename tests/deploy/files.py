@@ -5,7 +5,8 @@ import os
 import sys
 from pathlib import Path
 
-from shell import SHIP, sh, spawn, until
+from harness import Process, sh
+from release import SHIP, until
 
 print(sh(f"cd {SHIP}; sha256sum -c SHA256SUMS"))
 for pattern, limit in [("*.deb", 7e6), ("*.oci.tar", 20e6)]:
@@ -25,7 +26,7 @@ for arch in ["x86_64", *os.environ.get("RELEASE_ARCHS", "aarch64").split()]:
     gcc = next(Path(sys.argv[3]).glob(f"build/lib/gcc/{arch}-*/*"))
     emulator = "" if arch == "x86_64" else f"qemu-{arch}-static"
     bruit = f"{emulator} {old}/ld-2.17.so --library-path {old}:{gcc} {name}/bin/bruit"
-    node = spawn(name, f"{bruit} --data-path {name}/data".split())
+    node = Process(f"{bruit} --data-path {name}/data".split(), name=name)
     until("the node is ready", lambda: sh(f"{bruit} health", check=False) == "ok")
     assert sh(f"{bruit} pub t hello >&2; {bruit} tail t --channel c -n 1") == "hello"
     node.terminate()

@@ -4,8 +4,9 @@ import signal
 import time
 
 from cluster import Cluster, Pod
-from load import Connection, Load
-from shell import sh, until
+from harness import sh
+from load import Load, connect, publish
+from release import until
 
 cluster = Cluster()
 pods = cluster.pods
@@ -27,9 +28,7 @@ def wait_until_whole():
 
 def expect(pod, topic, count):
     received = set()
-    connection = Connection(pod.address)
-    connection.socket.sendall(f"SUB {topic} c\nRDY 2500\n".encode())
-    connection.frame()
+    connection = connect(pod.address).subscribe(topic, "c", 2500)
     while received != set(range(count)):
         received.add(int(connection.frame()[26:]))
 
@@ -54,7 +53,7 @@ def rolling_upgrade():
 
 
 def all_addresses_change():
-    Connection(pods["bruit-1"].address).publish("crash", range(100))
+    publish(connect(pods["bruit-1"].address), "crash", range(100))
     for pod in list(pods.values()):
         pod.delete(signal.SIGKILL)
     first, *_ = map(replica, range(3))
@@ -79,7 +78,7 @@ def sidecar():
     cluster.helm(mode="sidecar", replicas=2, app={"podSpec": {"containers": [{"name": "app", "image": "app"}]}})
     pod = Pod(cluster, "deployments/bruit-app", "app").ready()
     assert pod.container["restartPolicy"] == "Always"
-    Connection(pod.address).publish("sidecar", range(500))
+    publish(connect(pod.address), "sidecar", range(500))
     pod.delete()
     expect(pods["bruit-0"], "sidecar", 500)
     print("a sidecar's 500 messages outlived its pod")
@@ -92,7 +91,7 @@ def daemon_set():
         assert "keeps its messages" in said, said
     staying, going = (Pod(cluster, "daemonsets/bruit", name) for name in ["host-a", "host-b"])
     wait_until_whole()
-    Connection(going.address).publish("host", range(500))
+    publish(connect(going.address), "host", range(500))
     going.stop(signal.SIGUSR2)
     going.start()
     until("it runs again", lambda: going.probe("startup") and going.probe("liveness"))

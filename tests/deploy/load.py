@@ -2,37 +2,21 @@
 
 import itertools
 import random
-import socket
-import struct
 import threading
 import time
 
-from shell import until
+from harness import Connection
+from release import until
 
 RATE = 2000
 
 
-class Connection:
-    def __init__(self, address):
-        self.socket = socket.create_connection((address, 4150), timeout=45)
-        self.input = self.socket.makefile("rb")
-        self.socket.sendall(b"  V2")
+def connect(host: str) -> Connection:
+    return Connection(f"[{host}]:4150", timeout=45)
 
-    def frame(self):
-        head = self.input.read(8)
-        size, kind = struct.unpack(">II", head) if len(head) == 8 else (4, 1)
-        data = self.input.read(size - 4)
-        if kind == 1 or len(data) < size - 4:
-            raise ConnectionError(data)
-        if data != b"_heartbeat_":
-            return data
-        self.socket.sendall(b"NOP\n")
-        return self.frame()
 
-    def publish(self, topic, numbers):
-        body = struct.pack(">I", len(numbers)) + b"".join(struct.pack(">I", 200) + b"%200d" % number for number in numbers)
-        self.socket.sendall(f"MPUB {topic}\n".encode() + struct.pack(">I", len(body)) + body)
-        assert self.frame() == b"OK"
+def publish(connection: Connection, topic: str, numbers: range) -> None:
+    connection.publish_batch(topic, [b"%200d" % number for number in numbers])
 
 
 class Load:
@@ -45,20 +29,20 @@ class Load:
         self.publisher = threading.Thread(target=self.publish, daemon=True)
 
     def connect(self):
-        return Connection(random.choice(self.cluster.endpoints()))
+        return connect(random.choice(self.cluster.endpoints()))
 
     def publish(self):
-        connections = [Connection(address) for address in self.cluster.endpoints()]
+        connections = [connect(address) for address in self.cluster.endpoints()]
         for turn in itertools.takewhile(lambda _: self.running, itertools.cycle(range(len(connections)))):
             time.sleep(0.01)
             numbers = range(self.sent, min(int((time.monotonic() - self.began) * RATE), self.sent + RATE))
             try:
-                connections[turn].publish(self.topic, numbers)
+                publish(connections[turn], self.topic, numbers)
             except OSError:
                 self.retried += 1
                 try:
                     connections[turn] = self.connect()
-                    connections[turn].publish(self.topic, numbers)
+                    publish(connections[turn], self.topic, numbers)
                 except OSError as error:
                     self.refused.append(error)
             self.sent = numbers.stop
@@ -66,20 +50,14 @@ class Load:
     def consume(self, channel):
         while self.cluster.endpoints():
             try:
-                connection = self.connect()
-                connection.socket.sendall(f"SUB {self.topic} {channel}\nRDY 2500\n".encode())
-                connection.frame()
-                while message := connection.frame():
-                    self.received[channel].append(int(message[26:]))
-                    connection.socket.sendall(b"FIN " + message[10:26] + b"\n")
+                for body in self.connect().subscribe(self.topic, channel, 2500).messages():
+                    self.received[channel].append(int(body))
             except OSError:
                 time.sleep(0.1)
 
     def __enter__(self):
         for pod, channel in itertools.product(self.cluster.pods.values(), self.received):
-            connection = Connection(pod.address)
-            connection.socket.sendall(f"SUB {self.topic} {channel}\n".encode())
-            connection.frame()
+            connect(pod.address).command(f"SUB {self.topic} {channel}")
         self.began = time.monotonic()
         self.publisher.start()
         threading.Thread(target=self.consume, args=["live"], daemon=True).start()

@@ -1,0 +1,17 @@
+"""What the tests, the benchmarks and the demonstration share: start processes and nodes, wait, and ask.
+
+Each folder whose scripts import this package has a symbolic link to it, so nothing has to be installed.
+"""
+
+from .cases import Case, main_in_namespaces
+from .clients import Connection, request
+from .environment import BRUIT, ENV, LIBRARIES, ROOT, TARGET
+from .nodes import Mesh, Node, bench
+from .processes import Process, child, die_with_parent, free_ports, sh
+from .waiting import TIMEOUT, WORK_TIMEOUT, Failed, quantiles, until
+
+__all__ = [
+    "BRUIT", "ENV", "LIBRARIES", "ROOT", "TARGET", "TIMEOUT", "WORK_TIMEOUT",
+    "Case", "Connection", "Failed", "Mesh", "Node", "Process",
+    "bench", "child", "die_with_parent", "free_ports", "main_in_namespaces", "quantiles", "request", "sh", "until",
+]
