@@ -1,6 +1,6 @@
 """A switch between network namespaces that delays and loses what it carries.
 
-`cable.py plain INTERFACE` makes an interface compute its own checksums and segments, as a cable needs it.
+`cable.py plain INTERFACE...` makes interfaces compute their own checksums and segments, as a cable needs it.
 `cable.py INTERFACE... --delay-ms 5 --loss 0.01 --seed 1` carries Ethernet frames between the interfaces.
 Lines on standard input say what happens to the cable: `cut INTERFACE` and `heal INTERFACE`; each is answered
 with a line on standard output. The end of standard input ends it.
@@ -120,7 +120,8 @@ class Cable:
 
 if __name__ == "__main__":
     if sys.argv[1] == "plain":
-        plain(sys.argv[2])
+        for name in sys.argv[2:]:
+            plain(name)
         sys.exit(0)
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("interfaces", nargs="+")

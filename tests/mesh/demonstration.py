@@ -1,104 +1,204 @@
-"""Tells the story of three hosts: found, cut off, healed, killed, given another key; nothing acknowledged is lost.
+"""Nodes are cut off, killed, destroyed and given another key, and nothing that was acknowledged is missing.
 
-Runs in the network namespace of the clients. For the arguments, see stage.py.
+`demonstrate` runs this. Arguments: a scratch directory, and the seconds of random trouble.
 """
 
 import json
-import signal
+import os
+import random
+import shutil
 import subprocess
+import sys
 import time
+from collections.abc import Iterable
+from pathlib import Path
 
 import stage
-from nodes import Failed, Publisher, spread, wait_until
-from stage import LIBRARIES, TOPIC, binary, say
+from harness import BRUIT, ENV, Failed, Node, Process, until
+from stage import HOSTS, TOPIC, bodies
 
-RATE = 100
-
-
-def wait_for_producers(asked, expected, patience=60.0):
-    """Waits until every node in `asked` finds exactly `expected`; returns the seconds."""
-    hosts = {(node.host, 4150) for node in expected}
-    started = time.monotonic()
-    for node in asked:
-        wait_until(f"{node.name} finds {sorted(hosts)}", lambda: node.found(TOPIC) == hosts, patience=patience)
-    return time.monotonic() - started
+# The consumers know only this host's node.
+ENTRY = 1
+# Two nodes have each message. So the next trouble has to wait until what was on a lost disk has two copies again,
+# history included, which a node checks about this often.
+RECOVERY_SECONDS = 20
+BEGAN = time.monotonic()
 
 
-def first_publish(nodes, count):
-    """From the first PUB of a new topic on the last node until lookups on the first name it."""
-    first, last = nodes[0], nodes[-1]
-    publisher, times = Publisher(last.host, last.tcp), []
-    for number in range(count):
-        topic, started = f"new{number}", time.monotonic()
-        publisher.publish(topic, b"x")
-        wait_until(f"{topic} is found", lambda: (last.host, 4150) in (first.found(topic) or ()), every=0.001)
-        times.append(time.monotonic() - started)
-    return times
+def say(text: str) -> None:
+    print(f"[{time.monotonic() - BEGAN:6.1f} s] {text}", flush=True)
 
 
-def key(secret, *words, stdin=None):
-    command = [binary, "key", *words, "--http-address=10.77.0.1:4151", f"--cluster-secret-file={secret}"]
-    ended = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=60)
-    if ended.returncode != 0:
-        raise Failed(f"bruit key {words[0]} ended with {ended.returncode}: {ended.stdout}{ended.stderr}")
-    return ended.stdout
+class Demonstration:
+    def __init__(self) -> None:
+        self.cable = stage.Cable()
+        self.secret = stage.new_secret("secret")
+        self.nodes: dict[int, Node] = {}
+        self.publishers: dict[int, Process] = {}
+        self.consumers: dict[str, Process] = {}
+
+    def operate(self, *words: str, stdin: str = "", show: bool = True) -> str:
+        """Run an operator's command, and return what it prints."""
+        command = [BRUIT, *words, f"--node={self.nodes[ENTRY].http}"]
+        ended = subprocess.run(command, input=stdin, env=ENV, capture_output=True, text=True, check=False)
+        if show or ended.returncode != 0:
+            say(f"bruit {' '.join(words)}\n{(ended.stdout + ended.stderr).rstrip()}")
+        if ended.returncode != 0:
+            raise Failed(f"the command ended with {ended.returncode}")
+        return ended.stdout
+
+    def wait_for_lookups(self, hosts: Iterable[int]) -> None:
+        """Wait until a lookup on each of these hosts names exactly them."""
+        nodes = [self.nodes[host] for host in hosts]
+        expected = {node.tcp for node in nodes}
+        for node in nodes:
+            until(f"{node.data} finds {sorted(expected)}", lambda: node.producers(TOPIC) == expected)
+
+    def wait_for_news(self) -> None:
+        """Wait until every consumer has a message of every host that was acknowledged after this call."""
+        old = self.acknowledged()
+        for channel, consumer in self.consumers.items():
+            for host, publisher in self.publishers.items():
+                until(f"{channel} gets news of node {host}", lambda: set(bodies(publisher)).intersection(bodies(consumer)) - old, 0.3)
+
+    def acknowledged(self) -> set[str]:
+        return {body for publisher in self.publishers.values() for body in bodies(publisher)}
+
+    def start(self) -> None:
+        for host in HOSTS:
+            self.nodes[host] = stage.start_node(host, self.secret)
+        for node in self.nodes.values():
+            until(f"{node.data} sees all nodes", lambda: node.alive() == len(HOSTS))
+        say(f"{len(HOSTS)} nodes see each other")
+
+        entry = self.nodes[ENTRY]
+        self.operate("policy", "set", TOPIC, "keep=7d")
+        self.consumers = stage.start_consumers(entry)
+        # A channel gets only what is published after it is made, and a consumer may be slow to subscribe.
+        for channel in self.consumers:
+            entry.create(TOPIC, channel)
+        for node in self.nodes.values():
+            until(f"{node.data} knows the channels", lambda: node.channels(TOPIC) == set(self.consumers))
+
+        self.publishers = {host: stage.start_publisher(host, node) for host, node in self.nodes.items()}
+        self.wait_for_lookups(HOSTS)
+        self.wait_for_news()
+        say(f"pynsq and nsqjs know node {ENTRY} only, and get what is published on all ({stage.RATE} a second each)")
+
+    def cut_off(self, host: int, seconds: float) -> None:
+        say(f"node {host} is cut off, and its publisher goes on")
+        self.cable.tell(f"cut w{host}")
+        self.absence(host, seconds)
+        self.cable.tell(f"heal w{host}")
+
+    def kill(self, host: int, seconds: float) -> None:
+        say(f"node {host} is killed with -9")
+        self.nodes[host].crash()
+        self.absence(host, seconds)
+        self.nodes[host] = self.nodes[host].again().serving()
+
+    def destroy(self, host: int, seconds: float) -> None:
+        # What a node has acknowledged while it was alone is on one disk until a replica has caught up.
+        for node in self.nodes.values():
+            node.wait_for_copies()
+
+        say(f"node {host} is destroyed with its disk, and an empty one takes its place")
+        self.nodes[host].crash()
+        shutil.rmtree(self.nodes[host].data)
+        self.absence(host, seconds)
+        self.nodes[host] = self.nodes[host].again().serving()
+        time.sleep(RECOVERY_SECONDS)
+
+    def absence(self, host: int, seconds: float) -> None:
+        """Let the host stay away for `seconds`, or with 0 until the others have noticed."""
+        if seconds:
+            time.sleep(seconds)
+        else:
+            self.wait_for_lookups(other for other in HOSTS if other != host)
+            say("  it is gone from the lookups of the others")
+
+    def each_trouble_once(self) -> None:
+        for trouble, host in [(self.cut_off, 3), (self.kill, 2), (self.destroy, 4), (self.kill, ENTRY)]:
+            trouble(host, 0)
+            self.wait_for_lookups(HOSTS)
+            self.wait_for_news()
+            say("  it is in every lookup again, and messages come from everywhere")
+
+    def random_trouble(self, seconds: int, chance: random.Random) -> None:
+        others = [host for host in HOSTS if host != ENTRY]
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            trouble = chance.choices([self.cut_off, self.kill, self.destroy], weights=[3, 3, 1])[0]
+            # The consumers' node is mostly spared, so that the others' trouble is seen from a node that has links.
+            spared = trouble == self.destroy or chance.random() < 0.9
+            trouble(chance.choice(others) if spared else ENTRY, chance.uniform(0.1, 10))
+            time.sleep(chance.uniform(0, 3))
+        self.wait_for_lookups(HOSTS)
+
+    def rotate_key(self) -> None:
+        old, new = self.secret, stage.new_secret("next")
+        text = Path(new).read_text()
+
+        def key(secret: str, *words: str, show: bool = True) -> str:
+            return self.operate("key", *words, f"--cluster-secret-file={secret}", stdin=text, show=show)
+
+        stale = json.loads(key(old, "list", show=False))["nodes"][0]["keys"][0]["fingerprint"]
+        fresh = json.loads(key(old, "install", "-", show=False))["fingerprint"]
+        key(old, "use", fresh, "-o", "table")
+        key(new, "remove", stale, "-o", "table")
+
+        self.wait_for_lookups(HOSTS)
+        self.wait_for_news()
+        say("the mesh has another key, and messages come from everywhere")
+
+    def count(self) -> None:
+        """Stop publishing, and compare what was acknowledged with what each consumer has received."""
+        for publisher in self.publishers.values():
+            publisher.stop()
+        acknowledged = self.acknowledged()
+
+        for channel, consumer in self.consumers.items():
+            try:
+                until(f"{channel} has every message", lambda: acknowledged <= set(bodies(consumer)), every=0.5, timeout=180)
+            finally:
+                received = bodies(consumer)
+                missing = sorted(acknowledged - set(received))
+                repeated = len(received) - len(set(received))
+                say(f"{channel}: {len(acknowledged)} acknowledged, {len(missing)} missing, {repeated} repeated {' '.join(missing[:20])}")
+
+    def replay(self) -> None:
+        """Replay the whole history, including that of destroyed nodes."""
+        self.operate("usage", TOPIC, "-o", "table")
+        self.operate("peek", TOPIC, "-n", "3", "-o", "table")
+
+        acknowledged = self.acknowledged()
+        consumer = self.consumers["pynsq_direct"]
+        before = len(bodies(consumer))
+        self.operate("replay", f"{TOPIC}/pynsq_direct", "--from", "-7d")
+        until("the replay is complete", lambda: acknowledged <= set(bodies(consumer)[before:]), every=0.5)
+        say(f"the replay brought all {len(acknowledged)} messages")
+        self.operate("channels", "-o", "table")
 
 
-def rotate(old, new):
-    with open(new) as file:
-        text = file.read()
-    stale = json.loads(key(old, "list"))["nodes"][0]["keys"][0]["fingerprint"]
-    fresh = json.loads(key(old, "install", "-", stdin=text))["fingerprint"]
-    for secret, words in [(old, ["install", "-"]), (old, ["use", fresh]), (new, ["remove", stale])]:
-        say(f"bruit key {words[0]}: " + key(secret, *words, "-o", "table", stdin=text).strip())
+def main(scratch: str, seconds: int) -> None:
+    os.chdir(scratch)
+    show = Demonstration()
+    try:
+        show.start()
+        show.each_trouble_once()
+        show.random_trouble(seconds, random.Random(int(os.environ.get("SEED", "1"))))
+        show.rotate_key()
+        show.count()
+        show.replay()
+    except (Failed, OSError) as error:
+        for host, node in show.nodes.items():
+            print(f"--- node {host}", *node.log().splitlines()[-15:], sep="\n", file=sys.stderr)
+        sys.exit(f"failed: {error}")
+
+    carried, lost = show.cable.tell("end")
+    say(f"the cable ({stage.DELAY_MS} ms, {stage.LOSS:.1%} loss) carried {carried} frames and lost {lost}")
+    print("nothing that was acknowledged is missing")
 
 
-def story(cable):
-    secrets = [stage.new_secret(name) for name in ("secret", "next")]
-    started = time.monotonic()
-    one, two, three = nodes = [stage.Host(number, secrets[0], [1]).start() for number in (1, 2, 3)]
-    stage.wait_until_all_meet()
-    say(f"three nodes see each other, {time.monotonic() - started:.2f} s after the first was started")
-
-    one.post(f"/topic/create?topic={TOPIC}")
-    for library in LIBRARIES:
-        one.post(f"/channel/create?topic={TOPIC}&channel={library}")
-    for node in nodes:
-        wait_until(f"{node.name} knows both channels", lambda: node.channels(TOPIC) == set(LIBRARIES))
-    say("a topic with two channels was made on node 1; the others have it with the first message there")
-
-    stage.start_consumers(9, "clients/{}_lookup", "10.77.0.1:4151", "0")
-    stage.start_publishers(RATE)
-    wait_for_producers(nodes, nodes)
-    stage.news_from(1, 2, 3)
-    say(f"pynsq and nsqjs, told of node 1 only, get what is published on all three ({RATE}/s each)")
-    say(f"new topic on node 3 until lookup on node 1: {spread(first_publish(nodes, 50))}")
-
-    cable.tell("cut w3")
-    gone = wait_for_producers([one, two], [one, two])
-    say(f"node 3 is cut off: gone from the lookups of the others after {gone:.2f} s")
-    time.sleep(5)
-    cable.tell("heal w3")
-    back = wait_for_producers(nodes, nodes)
-    say(f"healed: all three are in every lookup again after {back:.2f} s")
-    stage.news_from(3)
-    say("what was published on node 3 meanwhile is coming in")
-
-    two.kill(signal.SIGKILL)
-    gone = wait_for_producers([one, three], [one, three])
-    say(f"node 2 was killed with -9: gone from the lookups of the others after {gone:.2f} s")
-    two.start()
-    back = wait_for_producers(nodes, nodes)
-    stage.news_from(2)
-    say(f"started again: in every lookup {back:.2f} s after it served, and its messages come")
-
-    rotate(*secrets)
-    stage.wait_until_all_meet()
-    stage.news_from(1, 2, 3)
-    say("the key is another one; all nodes are there and messages flow")
-
-    stage.deliver_the_rest()
-    stage.count()
-
-
-stage.tell(story, (1, 2, 3, 9), delay_ms=5, loss=0.01)
+if __name__ == "__main__":
+    main(sys.argv[1], int(sys.argv[2]))

@@ -1,25 +1,23 @@
-"""Publishes to one node for as long as it runs, and writes down what was acknowledged.
+"""Publishes to one node for as long as it runs, and prints each body once its OK has come.
 
-Arguments: host, port, topic, name, messages a second, file. Bodies are NAME-0, NAME-1, ...; each is written to the
-file as a line once its OK has come. A node that is gone is tried again; what was not acknowledged is not
-published again under the same body.
+Arguments: address, topic, name, messages a second. Bodies are NAME-0, NAME-1, and so on. A node that is gone is tried
+again; what was not acknowledged is not published again under the same body.
 """
 
+import itertools
 import sys
 import time
 
-from nodes import Publisher
+from harness import Connection
 
-host, port, topic, name, rate, path = sys.argv[1:7]
-pause, number, connection = 1 / float(rate), 0, None
-with open(path, "a", buffering=1) as acknowledged:
-    while True:
-        body = f"{name}-{number}"
-        number += 1
-        try:
-            connection = connection or Publisher(host, int(port))
-            connection.publish(topic, body.encode())
-            acknowledged.write(body + "\n")
-        except OSError:
-            connection = None
-        time.sleep(pause)
+address, topic, name, rate = sys.argv[1:5]
+connection = None
+for number in itertools.count():
+    body = f"{name}-{number}"
+    try:
+        connection = connection or Connection(address, timeout=5)
+        connection.publish(topic, body.encode())
+        print(body, flush=True)
+    except OSError:
+        connection = None
+    time.sleep(1 / float(rate))

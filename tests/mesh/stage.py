@@ -1,125 +1,87 @@
-"""What the demonstrations share: producers, consumers of two libraries, and the count of what went in and came out.
+"""What the demonstration plays on: hosts in network namespaces, a cable between them, and clients.
 
-The first arguments are the prefix of the namespaces, the binary, the directory with the client libraries, and a scratch
-directory. Node N has the address 10.77.0.N in namespace PREFIX-N.
+Host N has the address 10.77.0.N in the namespace `hostN`. This script and the consumers are on one more host, which is
+never cut off. All of it lies within the namespaces that `demonstrate` has made, and ends with them.
 """
 
-import os
+import re
 import subprocess
 import sys
-import time
+from pathlib import Path
 
-from nodes import Cable, Failed, Node, lines, wait_until
+from harness import BRUIT, LIBRARIES, ROOT, Node, Process, sh
 
-prefix, binary, clients, directory = sys.argv[1:5]
-HERE = os.path.dirname(os.path.abspath(__file__))
-TOPIC, LIBRARIES = "orders", ("pynsq", "nsqjs")
-began = time.monotonic()
-hosts, publishers, consumers = [], [], []
-
-
-def say(text):
-    print(f"[{time.monotonic() - began:6.1f} s] {text}", flush=True)
+HERE = Path(__file__).resolve().parent
+TOPIC = "orders"
+HOSTS = (1, 2, 3, 4, 5)
+CLIENTS_HOST = 9
+RATE = 20
+DELAY_MS, LOSS = 2, 0.005
 
 
-def inside(number):
-    return ["ip", "netns", "exec", f"{prefix}-{number}"]
+def inside(host: int) -> list[str]:
+    return ["ip", "netns", "exec", f"host{host}"]
 
 
-def new_secret(name):
-    with open(f"{directory}/{name}", "w") as file:
-        subprocess.run([binary, "key", "generate"], stdout=file, check=True)
-    return file.name
+class Cable:
+    """Makes the hosts, and runs the switch between them (`cable.py`), where host N is at the interface wN."""
+
+    def __init__(self) -> None:
+        switch = ["ip", "netns", "exec", "wire", sys.executable, str(HERE / "cable.py")]
+        ends = [*HOSTS, CLIENTS_HOST]
+        # `ip netns` keeps its names in /run.
+        sh(f"mount -t tmpfs tmpfs /run; ip netns add wire; ip netns attach host{CLIENTS_HOST} $$")
+        for host in HOSTS:
+            sh(f"ip netns add host{host}")
+        for end in ends:
+            sh(f"ip -n wire link add w{end} type veth peer name eth0")
+            subprocess.run([*switch, "plain", f"w{end}", "eth0"], check=True)
+            sh(f"ip -n wire link set eth0 netns host{end}; ip -n wire link set w{end} up")
+            sh(f"ip link set lo up; ip address add 10.77.0.{end}/24 dev eth0; ip link set eth0 up", inside(end))
+
+        command = [*switch, *(f"w{end}" for end in ends), f"--delay-ms={DELAY_MS}", f"--loss={LOSS}"]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        assert self.process.stdin and self.process.stdout
+        self.orders, self.answers = self.process.stdin, self.process.stdout
+        assert self.answers.readline() == "ready\n", "the cable has not started"
+
+    def tell(self, order: str) -> tuple[int, int]:
+        """Give an order; return how many frames were carried so far, and how many were lost."""
+        print(order, file=self.orders, flush=True)
+        carried, lost = map(int, self.answers.readline().split())
+        return carried, lost
 
 
-class Host(Node):
-    def __init__(self, number, secret, seeds):
-        self.number, host = number, f"10.77.0.{number}"
-        args = [f"--tcp-address={host}:4150", f"--http-address={host}:4151", f"--gossip-address={host}:4160",
-                f"--cluster-secret-file={secret}", f"--topology-zone=zone{number}"]
-        args += [f"--join=10.77.0.{other}:4160" for other in seeds if other != number]
-        super().__init__(binary, directory, f"node{number}", args, f"{prefix}-{number}", host)
-        hosts.append(self)
+def new_secret(name: str) -> str:
+    subprocess.run(["sh", "-ec", f'umask 077; "$0" key generate > {name}', BRUIT], check=True)
+    return name
 
 
-def wait_until_all_meet(every=0.01):
-    for node in hosts:
-        wait_until(f"{node.name} sees {len(hosts)} nodes", lambda: len(node.alive()) == len(hosts), every)
+def start_node(host: int, secret: str) -> Node:
+    ports = {"tcp": 4150, "http": 4151, "gossip": 4160}
+    addresses = [f"--{kind}-address=10.77.0.{host}:{port}" for kind, port in ports.items()]
+    seeds = [f"--join=10.77.0.{seed}" for seed in HOSTS[:2] if seed != host]
+    flags = [*addresses, *seeds, f"--cluster-secret-file={secret}", f"--topology-zone=zone{host}"]
+    return Node(".", *flags, data=f"node{host}", inside=inside(host)).serving()
 
 
-def start_publishers(rate):
-    for node in hosts:
-        command = [*inside(node.number), sys.executable, f"{HERE}/publisher.py", node.host, "4150", TOPIC]
-        publishers.append(subprocess.Popen([*command, f"p{node.number}", str(rate), f"{directory}/acknowledged{node.number}"]))
+def start_publisher(host: int, node: Node) -> Process:
+    """On the node's own host, so that it goes on publishing while that is cut off."""
+    return Process([*inside(host), sys.executable, "-B", HERE / "publisher.py", node.tcp, TOPIC, f"p{host}", str(RATE)])
 
 
-def start_consumers(number, script, address, *more):
-    """Starts a consumer of each library on a host. In `script`, {} stands for the library."""
-    environment = {**os.environ, "NODE_PATH": f"{clients}/js/node_modules"}
-    for library, program, ending in zip(LIBRARIES, (f"{clients}/py/bin/python", "node"), ("py", "js")):
-        command = [*inside(number), program, f"{HERE}/../{script.format(library)}.{ending}", address, TOPIC, library, *more]
-        out, err = open(f"{directory}/{library}.received", "wb"), open(f"{directory}/{library}.log", "wb")
-        consumers.append(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=err, env=environment))
+def start_consumers(node: Node) -> dict[str, Process]:
+    """Consumers that know only `node`, by their channels: each library connects to it, and looks producers up there."""
+    consumers = {}
+    for library, program, ending in [("pynsq", str(LIBRARIES / "py/bin/python"), "py"), ("nsqjs", "node", "js")]:
+        # A count of 0 keeps the one that looks up running.
+        for way, address, more in [("direct", node.tcp, []), ("lookup", node.http, ["0"])]:
+            channel = f"{library}_{way}"
+            words = [program, f"{ROOT}/tests/clients/{channel}.{ending}", address, TOPIC, channel, *more]
+            consumers[channel] = Process(words, env={"NODE_PATH": LIBRARIES / "js/node_modules"})
+    return consumers
 
 
-def news_from(*numbers):
-    """Waits until messages that are newer than now have come from these producers to every consumer."""
-    for number in numbers:
-        have = len(lines(f"{directory}/acknowledged{number}"))
-        for library in LIBRARIES:
-            last = lambda: max((int(body.split("-")[1]) for body in lines(f"{directory}/{library}.received")
-                                if body.startswith(f"p{number}-")), default=-1)
-            wait_until(f"{library} gets news of node {number}", lambda: last() >= have, every=0.2)
-
-
-def deliver_the_rest():
-    for publisher in publishers:
-        publisher.terminate()
-        publisher.wait()
-    for node in hosts:
-        wait_until(f"{node.name} has delivered everything",
-                   lambda: [*node.backlog(TOPIC).values()] == [0] * len(LIBRARIES), every=0.5, patience=180)
-
-
-def all_acknowledged():
-    return {body for node in hosts for body in lines(f"{directory}/acknowledged{node.number}")}
-
-
-def count():
-    """Compares what was acknowledged with what came out.
-
-    A consumer writes down a message before it finishes it, so all of them are in the files by now.
-    """
-    acknowledged = all_acknowledged()
-    lost = not acknowledged
-    for library in LIBRARIES:
-        received = lines(f"{directory}/{library}.received")
-        missing = acknowledged - set(received)
-        again = len(received) - len(set(received))
-        say(f"channel {library}: {len(acknowledged)} acknowledged, {len(acknowledged & set(received))} of them "
-            f"received, {len(missing)} missing, {again} deliveries were repeated ones")
-        if missing:
-            print(f"missing: {sorted(missing)[:20]}", file=sys.stderr)
-        lost = lost or bool(missing)
-    if lost:
-        raise Failed("an acknowledged message is missing")
-
-
-def tell(story, ends, delay_ms, loss):
-    """Runs `story` with a cable between the namespaces `ends`, and stops all that it has started."""
-    cable = Cable(prefix, ends, delay_ms, loss)
-    try:
-        story(cable)
-        carried, lost = cable.tell("end")
-        say(f"the cable ({delay_ms} ms, {loss:.1%} loss) carried {carried} frames and lost {lost}")
-        print("shown")
-    except Failed as failed:
-        for node in hosts:
-            print(f"--- {node.name}", *lines(node.log_path)[-15:], sep="\n", file=sys.stderr)
-        sys.exit(f"failed: {failed}")
-    finally:
-        for client in publishers + consumers:
-            client.kill()
-        for node in hosts:
-            node.stop()
-        cable.stop()
+def bodies(client: Process) -> list[str]:
+    """What a publisher has had acknowledged, or a consumer has received. Its other lines are errors."""
+    return re.findall(r"(?m)^(p\d+-\d+)\n", client.log())
