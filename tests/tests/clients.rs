@@ -3,22 +3,7 @@
 
 use std::{path::Path, process::Command};
 
-use bruit_tests::{Mesh, Node, command::run, libraries, tree};
-
-/// Run a script of `tests/clients` against a new node; it exits with 0 on success.
-fn round_trip(interpreter: &Path, script: &str, topic: &str) {
-    let node = Node::start();
-    let mut command = Command::new(interpreter);
-    command.arg(tree::root().join("tests/clients").join(script)).arg(node.tcp_address().to_string());
-    command.env("NODE_PATH", libraries().join("js/node_modules"));
-    let ended = run(command, b"");
-    assert_eq!(ended.code, Some(0), "{script}: {}\n{}", ended.stdout, ended.stderr);
-    println!("{}", ended.stdout.trim());
-    let stats = node.channel_stats(topic, "test").expect("the channel exists");
-    assert_eq!(stats["message_count"], 401, "{stats}");
-    node.wait_for(topic, "test", "depth", 0);
-    node.wait_for(topic, "test", "in_flight_count", 0);
-}
+use bruit_tests::{Mesh, command::run, libraries, tree};
 
 /// Check that a consumer that knows only one node's HTTP address gets the messages of every node.
 fn found_by_lookup(interpreter: &Path, script: &str) {
@@ -49,14 +34,4 @@ fn pynsq_finds_every_producer_through_one_node() {
 #[test]
 fn nsqjs_finds_every_producer_through_one_node() {
     found_by_lookup(Path::new("node"), "nsqjs_lookup.js");
-}
-
-#[test]
-fn pynsq_publishes_consumes_and_requeues() {
-    round_trip(&libraries().join("py/bin/python"), "pynsq_round_trip.py", "pynsq");
-}
-
-#[test]
-fn nsqjs_publishes_consumes_and_requeues() {
-    round_trip(Path::new("node"), "nsqjs_round_trip.js", "nsqjs");
 }

@@ -30,7 +30,8 @@ setTimeout(() => end(1, `${finished.size} of 100 after 40 s`), 40000)
 const writer = new Writer(host, Number(port), options)
 writer.on('error', (error) => end(1, `the writer failed: ${error}`))
 writer.on('ready', () => {
-  for (let i = 0; i < 50; i++) writer.publish(topic, `single ${i}`, answered)
+  for (let i = 0; i < 49; i++) writer.publish(topic, `single ${i}`, answered)
+  writer.deferPublish(topic, ['single 49'], 300, answered)
   writer.publish(topic, Array.from({ length: 50 }, (_, i) => `batch ${i}`), answered)
 })
 const where = layers.has('lookup') ? { lookupdHTTPAddresses: [http], lookupdPollInterval: 1 } : { nsqdTCPAddresses: [tcp] }
@@ -39,6 +40,10 @@ reader.on('error', (error) => end(1, `the reader failed: ${error}`))
 reader.on('message', (message) => {
   const body = message.body.toString()
   attempts.set(body, (attempts.get(body) || 0) + 1)
+  if (!wanted.has(body) || message.attempts !== attempts.get(body)) {
+    end(1, `${body} came with attempts ${message.attempts} on delivery ${attempts.get(body)}`)
+  }
+  message.touch()
   if (body.endsWith('0') && attempts.get(body) === 1) {
     message.requeue(0, false)
     return

@@ -34,15 +34,19 @@ def publish():
     if not any(conn.connected() for conn in writer.conns.values()):
         loop.call_later(0.05, publish)
         return
-    for i in range(50):
+    for i in range(49):
         writer.pub(topic, b"single %d" % i, callback=answered)
+    writer.dpub(topic, 300, b"single 49", callback=answered)
     writer.mpub(topic, [b"batch %d" % i for i in range(50)], callback=answered)
 
 
 def handle(message):
     body = message.body
     attempts[body] = attempts.get(body, 0) + 1
+    if body not in wanted or message.attempts != attempts[body]:
+        end(1, "%r came with attempts %d on delivery %d" % (body, message.attempts, attempts[body]))
     message.enable_async()
+    message.touch()
     if body.endswith(b"0") and attempts[body] == 1:
         message.requeue(delay=0, backoff=False)
         return
