@@ -32,7 +32,9 @@ class Node(Process):
         env: dict[str, str] | None = None,
     ) -> None:
         self.data = Path(folder, data)
-        self.again = lambda: Node(folder, *flags, data=data, binary=binary, inside=inside, env=env)
+        # Starts another process like this one, once this one has ended.
+        self.again: Callable[[], Node] = lambda: Node(folder, *flags, data=data, binary=binary, inside=inside, env=env)
+
         named = {flag.split("=")[0] for flag in flags}
         addresses = [f"{flag}=127.0.0.1:0" for flag in ("--tcp-address", "--http-address", "--gossip-address") if flag not in named]
         super().__init__([*inside, binary, *addresses, f"--data-path={data}", *flags], folder, env)
