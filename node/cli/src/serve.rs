@@ -83,7 +83,7 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     let client_threads = client_threads(settings.config.client_threads)?;
     env.client_threads = client_threads.as_ref().map(|threads| real::spawn(threads.handle().clone()));
     if settings.config.role == Role::Lookup {
-        env.disk = Arc::new(MemoryDisk::default());
+        env.disk = Arc::new(MemoryDisk::over(env.disk));
     }
     let (data, journal) = (DataPath::new(&settings.config.data_path), settings.config.journal.clone());
     let (copies, sockets) = (settings.config.copies.copies, settings.config.sockets.clone());

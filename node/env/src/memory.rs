@@ -16,6 +16,16 @@ use super::{AlignedBuf, BoxFut, DirEntry, DirLock, Disk, DiskFile, Open};
 #[derive(Default)]
 pub struct MemoryDisk {
     files: Mutex<BTreeMap<PathBuf, Arc<MemoryFile>>>,
+    /// Has the files that others have written, such as tokens and certificates.
+    given: Option<Arc<dyn Disk>>,
+}
+
+impl MemoryDisk {
+    /// A disk that reads from `given` what it does not have itself. It never lists or changes anything there.
+    #[must_use]
+    pub fn over(given: Arc<dyn Disk>) -> Self {
+        Self { files: Mutex::default(), given: Some(given) }
+    }
 }
 
 #[derive(Default)]
@@ -40,7 +50,10 @@ impl Disk for MemoryDisk {
             files.entry(path.to_owned()).or_default();
         }
         let file = files.get(path).map(|file| -> Arc<dyn DiskFile> { Arc::<MemoryFile>::clone(file) });
-        ready(file.ok_or_else(missing))
+        match (file, &self.given) {
+            (None, Some(given)) => given.open(path, how),
+            (file, _) => ready(file.ok_or_else(missing)),
+        }
     }
 
     fn list<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<Vec<DirEntry>>> {
