@@ -1,5 +1,6 @@
 """NSQ's tools among proxies, crashes and the command lines written for the originals."""
 
+import sys
 import unittest
 
 from harness import BRUIT, Case, until
@@ -42,6 +43,22 @@ class Redirects(Case):
         shown = self.sh(f"curl -s {node.address()}/mesh/settings {node.address()}/config/auth_http_addresses")
         self.assertIn(server, shown)
         self.assertNotIn("sesame", shown + node.log() + self.call(BRUIT, "config", "show", flag))
+
+
+class Terminal(Case):
+    def test_a_terminal_gets_no_escape_sequences_and_a_pipe_every_byte(self):
+        node, body = self.node(), "\x1b]0;title\x07\x9b31m\tü".encode()
+        node.post("/mpub?topic=t", body + b"\n" + body)
+        on_terminal = [sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])"]
+        at = ["--node", node.address()]
+        for words in (
+            ["journal", "dump", "data", "--bodies"],
+            ["tail", "t", "-n1", *at],
+            ["tail", "t", "-n1", "--channel=c", "--yes", *at],
+        ):
+            self.assertIn(body.decode(), self.call(BRUIT, *words))
+            self.assertIn("]0;title31m\tü", self.call(*on_terminal, BRUIT, *words))
+        self.assertNotIn("\x9b", self.call(*on_terminal, BRUIT, "peek", "t", "-o", "json", *at))
 
 
 class Files(Case):

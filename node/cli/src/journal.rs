@@ -68,7 +68,7 @@ pub(super) fn run(args: &JournalArgs) -> anyhow::Result<ExitCode> {
         eprintln!("bruit: there is no journal in {}", dir.display());
         return Ok(ExitCode::from(NOT_FOUND));
     };
-    let mut output = BufWriter::new(io::stdout());
+    let mut output = crate::terminal::guarded(BufWriter::new(io::stdout()));
     let outcome = match &args.command {
         JournalCommand::Verify { .. } => verify(&files, &mut output),
         JournalCommand::Dump { bodies, topic, .. } => dump(&files, *bodies, topic.as_ref(), &mut output),

@@ -48,6 +48,7 @@ mod system;
 mod systemd;
 mod table;
 mod tail;
+mod terminal;
 mod to_file;
 mod to_http;
 mod to_mesh;
@@ -304,7 +305,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Dev(args) => dev::run(&args),
         Command::Simulate(args) => simulate::run(&args),
         Command::Pub(args) => block_on(publish::run(&args)),
-        Command::Tail(args) => block_on_with_worker(tail::tail(&args, &mut io::stdout())),
+        Command::Tail(args) => block_on_with_worker(tail::tail(&args, &mut terminal::guarded(io::stdout()))),
         Command::ToFile(args) => block_on_with_worker(to_file::run(&args)),
         Command::ToHttp(args) => block_on_with_worker(to_http::run(&args)),
         Command::ToMesh(args) => block_on_with_worker(to_mesh::run(&args)),

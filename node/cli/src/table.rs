@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::Value;
 
-use super::node::NodeArgs;
+use super::{node::NodeArgs, terminal};
 
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -47,10 +47,13 @@ impl ShowArgs {
         document: &Value,
         render: impl FnOnce(bool) -> String,
     ) -> anyhow::Result<ExitCode> {
-        print(&match Output::or_suitable(self.output) {
+        let text = match Output::or_suitable(self.output) {
+            // JSON escapes only the control characters of ASCII.
             Output::Json => format!("{document:#}\n"),
             output => render(output == Output::Wide),
-        })
+        };
+        write(&mut terminal::guarded(io::stdout()), text)?;
+        Ok(ExitCode::SUCCESS)
     }
 }
 
