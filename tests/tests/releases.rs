@@ -5,7 +5,8 @@
 //! From the third release on, the lists hold only what is new.
 //!
 //! `commands.txt` has the commands of a release's manual that need only a node, each with what that release made of it: the exit
-//! code, the queues and policies afterwards, and the keys of its JSON.
+//! code, the queues and policies afterwards, and the keys of its JSON. No binary of `3795c73` was kept, so the outcomes of its
+//! commands are those of the next release.
 
 use std::{
     collections::BTreeSet,
@@ -207,7 +208,7 @@ fn commands_of_released_manuals_do_what_they_did() {
     binary::linked("bruit", directory);
     fs::write(directory.join("lines.txt"), "a\nb\n").unwrap();
     let mut unchanged = None;
-    for line in ["b85ef82", "5d12dc6"].into_iter().flat_map(|release| lines(release, "commands.txt")) {
+    for line in RELEASES.into_iter().flat_map(|release| lines(release, "commands.txt")) {
         let (script, outcome) = line.split_once(" => ").unwrap();
         let [code, after, keys] = outcome.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             panic!("{line}")
@@ -229,6 +230,8 @@ fn commands_of_released_manuals_do_what_they_did() {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", script]).current_dir(directory).env_clear().env("PATH", directory);
         shell.env("BRUIT_NODE", node.http_address().to_string());
+        // The first release knows no variable, so its commands name the node.
+        shell.env("TCP", node.tcp_address().to_string()).env("DATA", node.data_path());
         let ended = run(shell, b"");
         assert_eq!(ended.code, code.parse().ok(), "{line}: {ended:?}");
         let document: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
