@@ -43,7 +43,7 @@ use tokio::{
 
 use self::data::DataDirectory;
 pub use self::data::DataError;
-pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard};
+pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard, Optional};
 pub use bruit_admin::listen::ListenError;
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
@@ -214,7 +214,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
-    warn_of_open_http(&config, http_address, mesh_ready.as_ref());
+    warn_of_open_http(&config, http_address.or(lookup_http_address), mesh_ready.as_ref());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
     let replication = Replication::start(&config, &env, &broker, &mesh, mesh_exiting).await;

@@ -307,6 +307,12 @@ impl Node {
         self.start_again();
     }
 
+    /// The same with several arguments.
+    pub fn start_again_with_all(&mut self, args: &[&str]) {
+        self.options = args.iter().fold(self.options.clone(), |options, arg| options.arg(*arg));
+        self.start_again();
+    }
+
     /// Start the dead node again; it may refuse.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_tests::{Answer, AuthServer, Http, Node, Options, Reply, command, wait};
+use bruit_tests::{Answer, AuthServer, Http, Node, Options, Reply, command, command::bruit_with, wait};
 use serde_json::{Value, json};
 
 const TOKENS: &str = r#"
@@ -19,6 +19,13 @@ topic = "^orders$"
 permissions = ["subscribe"]
 
 [[tokens]]
+token = "europe"
+[[tokens.authorizations]]
+topic = "^orders$"
+channels = ["^europe$"]
+permissions = ["subscribe"]
+
+[[tokens]]
 token = "reader"
 scopes = ["read"]
 
@@ -29,7 +36,7 @@ scopes = ["admin"]
 
 struct Guarded {
     node: Node,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Guarded {
@@ -42,7 +49,19 @@ impl Guarded {
         let path = dir.path().join("tokens.toml");
         std::fs::write(&path, TOKENS).expect("a temporary file can be written");
         let options = options.arg(format!("--auth-tokens-file={}", path.display()));
-        Self { node: options.arg(format!("--http-auth={what}")).start(), _dir: dir }
+        Self { node: options.arg(format!("--http-auth={what}")).start(), dir }
+    }
+
+    /// Give `orders` the channels `billing` and `europe`, and the message `x`.
+    fn fill(&self) {
+        assert_eq!(self.ask("admin", "POST", "/topic/create?topic=orders"), 200);
+        for channel in ["billing", "europe"] {
+            assert_eq!(
+                self.ask("admin", "POST", &format!("/channel/create?topic=orders&channel={channel}")),
+                200
+            );
+        }
+        assert_eq!(self.ask("producer", "POST", "/pub?topic=orders"), 200);
     }
 
     /// The status of the answer.
@@ -219,4 +238,129 @@ fn an_administrator_hides_a_producer_through_another_node() {
             assert_eq!(stats["topics"].as_array().map(Vec::len), Some(left), "{stats}");
         }
     }
+}
+
+#[test]
+fn naming_a_channel_takes_the_right_to_it_and_a_refusal_names_the_right() {
+    let guarded = Guarded::start("all");
+    guarded.fill();
+    for (query, expected) in [
+        ("", 200),
+        ("&channel=europe", 200),
+        ("&channel=billing", 403),
+        ("&channel=europe.dead", 403),
+        ("&channel=billing&channel=europe", 403),
+        ("&%63hannel=billing&_=1", 403),
+        ("&channel=billing&x=;", 403),
+    ] {
+        assert_eq!(
+            guarded.ask("europe", "GET", &format!("/messages?topic=orders{query}")),
+            expected,
+            "{query}"
+        );
+    }
+    // What is ignored must not hide the topic from the guard.
+    assert_eq!(guarded.ask("reader", "GET", "/messages?topic=orders&x=;"), 403);
+    assert_eq!(guarded.ask("reader", "GET", "/mesh/messages?topic=orders&last=1&x=;"), 403);
+    for (method, target, hint) in [
+        ("GET", "/messages?topic=orders&channel=billing", "the permission subscribe for orders/billing"),
+        ("POST", "/pub?topic=orders", "the permission publish for orders"),
+        ("GET", "/stats", "the scope read"),
+        ("POST", "/topic/delete?topic=orders", "the scope admin"),
+    ] {
+        let refused = ask(guarded.node.http(), "europe", method, target);
+        assert_eq!(refused.header("x-bruit-hint"), Some(format!("the token lacks {hint}").as_str()));
+    }
+    let node = format!("--node={}", guarded.node.http_address());
+    let peeked = bruit_with(&["peek", "orders/billing", &node], &[("BRUIT_TOKEN", "europe")], b"");
+    assert!(peeked.stderr.contains("subscribe for orders/billing"), "{peeked:?}");
+}
+
+#[test]
+fn guesses_about_bodies_are_confirmed_only_to_those_who_may_read_them() {
+    let holder = Guarded::start("changes");
+    let other = Guarded::start_with("changes", Options::new().join(&holder.node));
+    holder.fill();
+    other.node.wait_for_channel_name("orders", "europe");
+    for guarded in [&holder, &other] {
+        let losses = |token, query: &str| {
+            ask(guarded.node.http(), token, "GET", &format!("/policies/losses?{query}")).json()
+        };
+        let only = |pattern| format!("pattern={pattern}&key=only&value=json:/a%3Db");
+        let dedupe = "pattern=orders&key=dedupe&value=5m+by+json:/a";
+        for (token, query) in [
+            ("", only("orders/*")),
+            ("", only("orders/*") + "&nodes=here"),
+            ("reader", only("orders/*")),
+            ("europe", only("*/*")),
+            ("producer", dedupe.to_owned()),
+        ] {
+            let told = losses(token, &query);
+            assert!(
+                ["only", "keyed", "filtered"].iter().all(|key| told.get(key).is_none()),
+                "{token}: {told}"
+            );
+            let notes = told["notes"].to_string();
+            assert!(notes.contains("was not tried") && !notes.contains("finds its key"), "{told}");
+        }
+        for (token, pattern, channels) in
+            [("admin", "*/*", 2), ("consumer", "orders/*", 2), ("europe", "orders/*", 1)]
+        {
+            let told = losses(token, &only(pattern));
+            assert_eq!(
+                (told["filtered"].as_array().unwrap().len(), &told["only"]["fit"]),
+                (channels, &json!(0))
+            );
+        }
+        assert_eq!(losses("consumer", dedupe)["keyed"]["messages"], 1);
+    }
+    let node = format!("--node={}", holder.node.http_address());
+    let skip = ["skip", "orders/billing", "--contains=x", "--yes", &node];
+    assert_eq!(bruit_with(&skip, &[("BRUIT_TOKEN", "admin")], b"").code, Some(0));
+    wait::until("the audit trail has the count without the text", || {
+        holder
+            .node
+            .http()
+            .get("/events")
+            .text()
+            .contains("skipped 1 message of orders/billing containing a given text")
+    });
+}
+
+#[test]
+fn nsqlookupd_reads_the_files_that_it_is_given() {
+    let node = Guarded::start("all");
+    node.fill();
+    let seeds = node.dir.path().join("seeds");
+    std::fs::write(&seeds, node.node.gossip_address().to_string()).expect("a temporary file can be written");
+    let addresses = ["tcp", "http", "gossip", "mesh"].map(|kind| format!("--{kind}-address=127.0.0.1:0"));
+    let options = addresses.into_iter().fold(Options::new().program("nsqlookupd"), Options::arg);
+    let options =
+        options.arg("--broadcast-address=127.0.0.1").arg(format!("--join=file:{}", seeds.display()));
+    let lookupd = Guarded::start_with("all", options);
+    wait::until("it has joined", || lookupd.ask("consumer", "GET", "/lookup?topic=orders") == 200);
+    for (token, expected) in [("", 401), ("reader", 403), ("admin", 200)] {
+        assert_eq!(lookupd.ask(token, "POST", "/topic/delete?topic=orders"), expected);
+    }
+}
+
+#[test]
+fn no_answer_and_no_log_has_more_of_a_url_than_its_host() {
+    let server = AuthServer::start(Answer::Status(500, String::new()));
+    let url = format!("http://me:S3CRET@{}/S3CRET?key=S3CRET", server.address());
+    let options = Options::new().arg(format!("--notification-http-endpoint={url},S3CRET"));
+    let guarded = Guarded::start_with("changes", options.arg(format!("--auth-http-address={url}")));
+    assert_eq!(guarded.ask("admin", "POST", "/topic/create?topic=t"), 200);
+    assert_eq!(guarded.ask("unknown", "POST", "/topic/create?topic=t"), 503);
+    let shown = || {
+        ["/mesh/log", "/mesh/settings", "/config/auth_http_addresses"]
+            .map(|it| guarded.node.http().get(it).text())
+    };
+    wait::until("both failures are logged", || {
+        ["a notification", "failed: it answered"].iter().all(|it| shown()[0].contains(it))
+    });
+    for text in shown() {
+        assert!(text.contains(&server.address().to_string()) && !text.contains("S3CRET"), "{text}");
+    }
+    assert!(server.requests().iter().all(|request| request.contains("/S3CRET?key=S3CRET")));
 }

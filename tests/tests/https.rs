@@ -136,3 +136,19 @@ fn a_guarded_api_tells_the_authorisation_server_that_it_was_asked_by_tls() {
     // No certificate was asked for, so none was shown.
     assert!(asked.contains("common_name=&remote_ip=127.0.0.1&secret=secret&tls=true "), "{asked}");
 }
+
+#[test]
+fn the_port_for_lookups_changes_nothing_where_tls_is_required() {
+    let authority = Authority::new("authority");
+    let node =
+        authority.options().arg("--tls-required=true").arg("--lookupd-http-address=127.0.0.1:0").start();
+    let mut secure = connect(&node, &authority.client(None));
+    assert_eq!(request(&mut secure, "POST", "/pub?topic=t", b"x").status, 200);
+    let refusal = format!(r#"{{"message": "TLS_REQUIRED", "https_port": {}}}"#, node.https_address().port());
+    bruit_tests::wait::until("the port is named", || node.log().contains("nsqlookupd's HTTP on"));
+    for path in ["topic/delete", "topic/create", "topic/tombstone", "channel/create", "channel/delete"] {
+        let reply = node.lookupd().post(&format!("/{path}?topic=t&channel=c&node=a:1"), "");
+        assert_eq!(reply.outcome(), (403, refusal.clone()), "{path}");
+    }
+    assert_eq!(node.lookupd().get("/lookup?topic=t").json()["producers"].as_array().map(Vec::len), Some(1));
+}

@@ -60,6 +60,10 @@ const TESTS: &[(&str, &str)] = &[
     ("a body from a client that must AUTH first", "auth::strangers_may_not_fill"),
     ("a secret in AUTH", "auth::strangers_may_not_fill"),
     ("the file of tokens", "auth_tokens::a_node_does_not_start_with_a_mistake"),
+    (
+        "callers that a node lists with `--auth-optional`",
+        "node/access/src/auth/tolerated.rs::a_full_list_says_so",
+    ),
     ("an authorisation server's answer", "auth::an_answer_of_a_megabyte"),
     ("connecting to an authorisation server", "auth::of_several_servers"),
     ("waiting for its answer", "auth::a_server_that_hangs"),

@@ -1,6 +1,7 @@
 //! Everything that can be tested from outside, as one program: each module is one subject.
 
 mod auth;
+mod auth_optional;
 mod auth_tokens;
 mod backup;
 mod classic_lookupd;

@@ -9,7 +9,7 @@ use bruit_tests::{Options, command::bruit, tree};
 const UPDATE: &str = "UPDATE_MANUAL=1 cargo test --workspace --test black_box manual::";
 
 /// Limits without a setting: the name in `limits.md`, and the constant after the name of its file.
-const FIXED: [(&str, &str); 33] = [
+const FIXED: [(&str, &str); 34] = [
     ("topic or channel name", "name::NAME_LEN_MAX bytes"),
     ("delayed messages of a channel, for REQ", "config::DEFERRED_MAX"),
     ("delayed messages of a channel, for publishes", "config::DEFERRED_PUBLISHES_MAX"),
@@ -23,6 +23,7 @@ const FIXED: [(&str, &str); 33] = [
     ("a body from a client that must AUTH first", "session::STRANGER_BODY_MAX bytes"),
     ("a secret in AUTH", "auth::SECRET_MAX bytes"),
     ("the file of tokens", "tokens::FILE_MAX bytes"),
+    ("callers that a node lists with `--auth-optional`", "tolerated::CALLERS_MAX"),
     ("an authorisation server's answer", "auth::REPLY_MAX bytes"),
     ("questions to authorisation servers at once", "server::QUESTIONS_MAX"),
     ("bodies in memory, all requests", "body::BODIES_MAX bytes"),

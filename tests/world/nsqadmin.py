@@ -78,5 +78,15 @@ class Nsqadmin(Case):
                     self.assertEqual(ask(target, "POST", {"topic": "orders"}, headers)[0], status)
             self.assertEqual(ask("/api/topics")[0], 200)
 
+    def test_a_refused_token_is_no_fault_of_the_servers(self):
+        (self.dir / "tokens.toml").write_text('[[tokens]]\ntoken = "reader"\nscopes = ["read"]')
+        node = self.node("--auth-tokens-file=tokens.toml", "--http-auth=all", "--broadcast-address=127.0.0.1")
+        reader = {"Authorization": "Bearer reader"}
+        for kind in ("nsqd", "lookupd"):
+            ask = self.admin(f"-{kind}-http-address={node.address()}")
+            self.assertEqual(ask("/api/topics")[0], 401)
+            self.assertEqual(ask("/api/topics", headers=reader)[0], 200)
+            self.assertEqual(ask("/api/topics", "POST", {"topic": "orders"}, reader)[0], 403)
+
 
 unittest.main()

@@ -5,6 +5,7 @@
 //! connection. Send nothing here that must not arrive twice.
 
 mod redirect;
+mod url;
 
 use std::{
     collections::BTreeMap,
@@ -36,6 +37,8 @@ use percent_encoding::percent_decode_str;
 use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use tokio::{sync::OnceCell, time::timeout};
 
+pub use self::url::{Url, without_secrets};
+
 /// Most idle connections kept per server: as many as `bruit to-http` has requests in progress by default.
 const KEPT_MAX: usize = 100;
 /// Most servers to which idle connections are kept.
@@ -57,23 +60,6 @@ pub struct HttpServer {
     pub secure: bool,
     /// The user and password from the URL, as an `Authorization` header.
     login: Option<HeaderValue>,
-}
-
-/// A URL in the settings: an authorisation server or a webhook.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Url {
-    /// As it was written, without its password.
-    pub text: String,
-    /// The server's address and scheme.
-    pub server: HttpServer,
-    /// The target of requests: a path, perhaps with a query.
-    pub target: String,
-}
-
-impl Display for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
 }
 
 /// Limits on the time and size of an answer.
@@ -161,16 +147,6 @@ fn basic_login(user: &str) -> Option<HeaderValue> {
     let mut header = HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(pair))).ok()?;
     header.set_sensitive(true);
     Some(header)
-}
-
-/// A URL with its user and password hidden, for logs and lists of settings.
-#[must_use]
-pub fn redacted(url: &str) -> String {
-    let authority = url.split_once("://").and_then(|(_, rest)| rest.split(['/', '?']).next());
-    match authority.and_then(|authority| authority.rsplit_once('@')) {
-        Some((user, _)) => url.replacen(&format!("{user}@"), "***@", 1),
-        None => url.to_owned(),
-    }
 }
 
 const fn usual_port(secure: bool) -> u16 {
@@ -438,7 +414,5 @@ mod tests {
         let (server, _) = HttpServer::parse(url).unwrap();
         assert_eq!(server.login.as_ref().unwrap(), "Basic bWFyYTpzQGZl");
         assert!(!format!("{server} {server:?}").contains("bWFy"));
-        assert_eq!(redacted(url), "http://***@a/x?to=b@c");
-        assert_eq!(redacted("http://a?to=b@c"), "http://a?to=b@c");
     }
 }

@@ -5,6 +5,8 @@ use std::{
     process::ExitCode,
 };
 
+use bruit_access::http_client::without_secrets;
+use bruit_node::Config;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::settings::{Flags, Origin, Row, Settings};
@@ -50,7 +52,7 @@ pub(super) fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     }
     let shown = match args.output {
         Output::Table => table(&settings.rows),
-        Output::Json => json(&settings.rows, str::to_owned),
+        Output::Json => json(&settings.rows, |row| row.value.clone()),
     };
     io::stdout().write_all(shown.as_bytes())?;
     Ok(ExitCode::SUCCESS)
@@ -69,27 +71,20 @@ fn table(rows: &[Row]) -> String {
 }
 
 /// The settings for everybody who can reach the node. URLs are shortened to their hosts, since the rest may hold a secret.
-pub(super) fn for_viewers(rows: &[Row]) -> String {
-    json(rows, |value| {
-        let parts = value.split(',').map(|part| match part.split_once("://") {
-            Some((scheme, rest)) => {
-                let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-                let host = authority.rsplit('@').next().unwrap_or_default();
-                format!("{scheme}://{host}")
-            }
-            None => part.to_owned(),
-        });
-        parts.collect::<Vec<_>>().join(",")
+pub(super) fn for_viewers(rows: &[Row], config: &Config) -> String {
+    json(rows, |row| match (row.name, &config.notification_endpoint) {
+        // In this one, a comma is part of the URL.
+        ("notification-http-endpoint", Some(url)) => url.to_string(),
+        _ => row.value.split(',').map(without_secrets).collect::<Vec<_>>().join(","),
     })
 }
 
 /// An object keyed by setting. Values are strings, in the form that a flag takes.
-fn json(rows: &[Row], show: impl Fn(&str) -> String) -> String {
+fn json(rows: &[Row], show: impl Fn(&Row) -> String) -> String {
     let mut settings = serde_json::Map::new();
     for row in rows {
         let origin = word(&row.origin);
-        let mut setting =
-            serde_json::json!({ "value": show(&row.value), "origin": origin, "help": row.help });
+        let mut setting = serde_json::json!({ "value": show(row), "origin": origin, "help": row.help });
         if let Some(place) = place(&row.origin) {
             setting["place"] = place.into();
         }
@@ -134,7 +129,7 @@ mod tests {
 
     #[test]
     fn json_has_each_setting_with_value_and_origin() {
-        let shown: serde_json::Value = serde_json::from_str(&json(&rows(), str::to_owned)).unwrap();
+        let shown: serde_json::Value = serde_json::from_str(&json(&rows(), |row| row.value.clone())).unwrap();
         let expected = serde_json::json!({
             "a": { "value": "1", "origin": "flag", "help": "What it does" },
             "long-name": { "value": "", "origin": "default", "help": "What it does" },
@@ -146,11 +141,13 @@ mod tests {
     #[test]
     fn viewers_see_only_the_hosts_of_urls() {
         let value = "http://hooks.shop/services/TOKEN?a=b,10.0.0.1:4180".to_owned();
-        let shown = for_viewers(&[Row { name: "a", help: "", value, origin: Origin::Flag }]);
+        let shown =
+            for_viewers(&[Row { name: "a", help: "", value, origin: Origin::Flag }], &Config::default());
         assert!(shown.contains(r#""http://hooks.shop,10.0.0.1:4180""#), "{shown}");
 
         let value = "https://me:secret@hooks.shop?token=x".to_owned();
-        let shown = for_viewers(&[Row { name: "a", help: "", value, origin: Origin::Flag }]);
+        let shown =
+            for_viewers(&[Row { name: "a", help: "", value, origin: Origin::Flag }], &Config::default());
         assert!(shown.contains(r#""https://hooks.shop""#), "{shown}");
     }
 }

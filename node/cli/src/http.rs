@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
+use bruit_admin::http::reply::HINT;
 use bruit_env::real;
 use bruit_wire::{Endpoint, parse_duration};
 use bytes::Bytes;
@@ -80,6 +81,8 @@ pub(super) struct Http {
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) body: Bytes,
+    /// What NSQ's codes do not say: which limit or right is concerned.
+    hint: Option<String>,
     from: Endpoint,
 }
 
@@ -140,8 +143,10 @@ impl Http {
     async fn request(&self, method: Method, target: &str, body: Bytes) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(target).body(body)?;
         let answer = self.ask(request, CHOSEN_BOUNDS.get().copied().unwrap_or(NODE_BOUNDS)).await?;
+        let hint = answer.headers().get(HINT).and_then(|hint| hint.to_str().ok());
         Ok(Answer {
             status: answer.status().as_u16(),
+            hint: hint.map(str::to_owned),
             body: answer.into_body(),
             from: self.address().clone(),
         })
@@ -165,7 +170,11 @@ impl Http {
             let runtime = Handle::current();
             HttpClient::new(&real::env(runtime.clone(), runtime), self.access.trust.clone())
         };
-        let what = format!("{} {}", request.method(), request.uri().path());
+        let what = match self.role {
+            "node" => format!("{} {}", request.method(), request.uri().path()),
+            // The path of a webhook is often its secret.
+            _ => request.method().to_string(),
+        };
         let answered = self.client.get_or_init(make).fetch(&self.server, request, bounds).await;
         answered.map_err(|error| self.explain(error, &what))
     }
@@ -229,7 +238,8 @@ impl Answer {
             403 => ": the token does not allow this",
             _ => "",
         };
-        anyhow!("the node at {} refuses with {} {}{hint}", self.from, self.status, self.message())
+        let more = self.hint.as_ref().map(|more| format!(" ({more})")).unwrap_or_default();
+        anyhow!("the node at {} refuses with {} {}{hint}{more}", self.from, self.status, self.message())
     }
 
     /// Print the body of a success that is normally empty.

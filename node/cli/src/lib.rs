@@ -53,6 +53,7 @@ mod to_file;
 mod to_http;
 mod to_mesh;
 mod topics;
+mod unauthorized;
 mod upstreams;
 mod usage;
 mod version;
@@ -193,6 +194,8 @@ enum Command {
     Leave(join::LeaveArgs),
     /// Make a cluster secret, or change that of a running mesh
     Key(key::KeyArgs),
+    /// Show the clients that are let in only because tokens are optional
+    Unauthorized(unauthorized::UnauthorizedArgs),
     /// Show the settings of a node, and where each one comes from
     Config(config::ConfigArgs),
     /// Copy the data directory of a running node
@@ -332,6 +335,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::PreStop(args) => block_on(pre_stop::run(&args)),
         Command::Leave(args) => block_on(join::leave(&args)),
         Command::Key(args) => block_on(key::run(&args)),
+        Command::Unauthorized(args) => block_on(unauthorized::run(&args)),
         Command::Config(args) => config::run(&args),
         Command::Journal(args) => journal::run(&args),
         Command::Health(args) => block_on(health::run(&args)),

@@ -54,7 +54,7 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     let mut settings = Settings::resolve_as(persona, &args.flags, std::env::vars_os())?;
     settings.config.log.set = log::start(&settings.config.log)?;
     settings.config.log.latest = Arc::new(log::latest);
-    settings.config.settings = config::for_viewers(&settings.rows);
+    settings.config.settings = config::for_viewers(&settings.rows, &settings.config);
     settings.config.mesh.version = version::announced();
     settings.config.supervisor = systemd::supervisor();
     for warning in &settings.warnings {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_access::auth::Auth;
+use bruit_access::auth::{Auth, Optional};
 use bruit_broker::{Limits, Location, millis};
 use bruit_layers::TlsAcceptor;
 use bruit_wire::{
@@ -27,6 +27,23 @@ pub struct ServerFacts {
     pub tls_required: bool,
     /// Decides what clients may do; `None` lets everybody do everything.
     pub auth: Option<Arc<Auth>>,
+}
+
+impl ServerFacts {
+    /// Whether clients without a token are let in although there are tokens.
+    fn is_auth_optional(&self) -> bool {
+        self.auth.as_ref().is_some_and(|auth| auth.optional() == Optional::All)
+    }
+
+    fn requires_auth(&self) -> bool {
+        self.auth.is_some() && !self.is_auth_optional()
+    }
+}
+
+/// Whether to ask a client for its token while tokens are optional. Most libraries show one only when asked, and go-nsq
+/// gives up if it is asked and has none. So only those are asked that go on without one, or say that they have one.
+fn may_be_asked(user_agent: &str) -> bool {
+    ["pynsq/", "gnsq/"].iter().any(|library| user_agent.starts_with(library)) || user_agent.ends_with("+auth")
 }
 
 /// The deflate level for a client that names none.
@@ -82,7 +99,7 @@ pub(super) struct Identified {
 impl Session {
     pub(super) fn new(facts: Arc<ServerFacts>) -> Self {
         let limits = &facts.limits;
-        let stranger = if facts.auth.is_some() { STRANGER_BODY_MAX } else { usize::MAX };
+        let stranger = if facts.requires_auth() { STRANGER_BODY_MAX } else { usize::MAX };
         let rules = Rules {
             phase: if facts.tls_required { Phase::Insecure } else { Phase::Init },
             heartbeats: true,
@@ -216,7 +233,7 @@ impl Session {
     /// Build the answer. The output buffer is echoed as requested: a node flushes when it is idle, so no value
     /// causes a delay.
     fn reply(&self, identify: &Identify, granted: Granted) -> Vec<u8> {
-        let limits = &self.facts.limits;
+        let (limits, auth_optional) = (&self.facts.limits, self.facts.is_auth_optional());
         let reply = IdentifyReply {
             max_rdy_count: limits.max_rdy_count,
             version: self.facts.version,
@@ -228,7 +245,9 @@ impl Session {
             max_deflate_level: limits.max_deflate_level,
             snappy: granted.compression == Some(Compression::Snappy),
             sample_rate: identify.sample_rate,
-            auth_required: self.facts.auth.is_some(),
+            auth_required: self.facts.requires_auth()
+                || (auth_optional && may_be_asked(&identify.user_agent)),
+            auth_optional,
             output_buffer_size: identify.output_buffer_size,
             output_buffer_timeout: identify.output_buffer_timeout.map_or(0, millis),
             topology_region: &self.facts.location.region,

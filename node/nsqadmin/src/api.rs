@@ -34,7 +34,7 @@ pub(crate) async fn answer(round: &Round<'_>, head: &Parts, path: &str, body: &[
             answer["message"] = round.message().into();
             reply::json(&answer)
         }
-        Err(Failure(status, message)) => reply::message(status, &message),
+        Err(Failure { status, message, hint }) => reply::hinted(reply::message(status, &message), hint),
     }
 }
 
@@ -56,7 +56,7 @@ async fn route(round: &Round<'_>, head: &Parts, path: &str, body: &[u8], now: u6
                     action @ ("pause" | "unpause" | "empty") => queue.change(round, action).await,
                     _ => Err(invalid("INVALID_ACTION")),
                 },
-                _ => Err(Failure(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED".to_owned())),
+                _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED")),
             }
         }
         ("GET", ["nodes"]) => nodes(round).await,
@@ -230,16 +230,13 @@ fn names<'a>(answers: impl IntoIterator<Item = &'a Value>, key: &str) -> BTreeSe
 }
 
 fn invalid(code: &str) -> Failure {
-    Failure(StatusCode::BAD_REQUEST, code.to_owned())
+    Failure::new(StatusCode::BAD_REQUEST, code)
 }
 
 fn absent(code: &str) -> Failure {
-    Failure(StatusCode::NOT_FOUND, code.to_owned())
+    Failure::new(StatusCode::NOT_FOUND, code)
 }
 
 fn no_producer() -> Failure {
-    Failure(
-        StatusCode::BAD_GATEWAY,
-        "UPSTREAM_ERROR: failed to query any nsqd: none has this topic".to_owned(),
-    )
+    Failure::new(StatusCode::BAD_GATEWAY, "UPSTREAM_ERROR: failed to query any nsqd: none has this topic")
 }

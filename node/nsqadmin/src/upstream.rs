@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, escaped};
+use bruit_admin::http::reply::HINT;
 use bruit_wire::Endpoint;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -32,8 +33,24 @@ impl Upstreams {
     }
 }
 
-/// An error of the API: its status and message.
-pub(crate) struct Failure(pub(crate) StatusCode, pub(crate) String);
+/// An error of the API, or of a server behind it.
+#[derive(Clone)]
+pub(crate) struct Failure {
+    pub(crate) status: StatusCode,
+    pub(crate) message: String,
+    /// The right that the caller lacks.
+    pub(crate) hint: Option<String>,
+}
+
+impl Failure {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into(), hint: None }
+    }
+
+    fn upstream(why: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_GATEWAY, why.to_string())
+    }
+}
 
 /// An nsqd, and the object that describes it in `/nodes` or `/info`.
 pub(crate) struct Producer {
@@ -78,26 +95,36 @@ impl<'a> Round<'a> {
         let failed = servers
             .iter()
             .zip(&answers)
-            .filter_map(|(server, answer)| Some(format!("{server}: {}", answer.as_ref().err()?)));
+            .filter_map(|(server, answer)| Some(format!("{server}: {}", answer.as_ref().err()?.message)));
         let failed: Vec<String> = failed.collect();
         if !failed.is_empty() && failed.len() == servers.len() {
-            return Err(Failure(StatusCode::BAD_GATEWAY, format!("UPSTREAM_ERROR: {}", failed.join(", "))));
+            // The caller's token is at fault then, and not the servers.
+            let refusal = answers.into_iter().filter_map(Result::err).find(|it| it.status.is_client_error());
+            let message = format!("UPSTREAM_ERROR: {}", failed.join(", "));
+            return Err(Failure { message, ..refusal.unwrap_or_else(|| Failure::upstream("")) });
         }
         self.warnings.lock().extend(failed);
         Ok(answers.into_iter().map(Result::unwrap_or_default).collect())
     }
 
-    async fn ask_one(&self, server: &HttpServer, method: &Method, target: &str) -> Result<Value, String> {
+    async fn ask_one(&self, server: &HttpServer, method: &Method, target: &str) -> Result<Value, Failure> {
         let request = Request::builder().method(method).uri(target).body(Bytes::new());
-        let mut request = request.map_err(|error| error.to_string())?;
+        let mut request = request.map_err(Failure::upstream)?;
         request.headers_mut().clone_from(&self.headers);
         let answer = self.upstreams.client.fetch(server, request, self.upstreams.bounds).await;
-        let answer = answer.map_err(|error| error.to_string())?;
+        let answer = answer.map_err(Failure::upstream)?;
         let body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
         match answer.status() {
             StatusCode::OK if body.is_object() || method == Method::POST => Ok(body),
-            StatusCode::OK => Err("the answer is not a JSON object".to_owned()),
-            status => Err(format!("{} {}", status.as_u16(), body["message"].as_str().unwrap_or_default())),
+            StatusCode::OK => Err(Failure::upstream("the answer is not a JSON object")),
+            status => {
+                let message = format!("{} {}", status.as_u16(), body["message"].as_str().unwrap_or_default());
+                if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                    return Err(Failure::upstream(message));
+                }
+                let hint = answer.headers().get(HINT).and_then(|hint| hint.to_str().ok());
+                Err(Failure { status, message, hint: hint.map(str::to_owned) })
+            }
         }
     }
 

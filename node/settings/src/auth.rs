@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_node::{AuthConfig, HttpGuard};
+use bruit_node::{AuthConfig, Config, HttpGuard, Optional, TlsRequired};
 
 use super::{check::at_least, choice::Word, form::Form};
 
@@ -17,6 +17,39 @@ pub(super) fn check(auth: &AuthConfig, problems: &mut Vec<String>) {
             Word.show(&auth.http)
         ));
     }
+    if auth.optional != Optional::Off && !auth.is_enabled() {
+        problems.push(
+            "--auth-optional has no tokens to check: give --auth-tokens-file or --auth-http-address"
+                .to_owned(),
+        );
+    } else if auth.optional == Optional::Http && auth.http == HttpGuard::Off {
+        problems.push(
+            "--auth-optional=http has nothing to check: say what will need a token with --http-auth"
+                .to_owned(),
+        );
+    }
+}
+
+/// Say what stays open although there are tokens.
+pub(super) fn warn(config: &Config, warnings: &mut Vec<String>) {
+    let auth = &config.auth;
+    if auth.optional != Optional::Off {
+        warnings.push(format!(
+            "--auth-optional={} lets in clients without a token: remove it once `bruit unauthorized` lists nobody",
+            Word.show(&auth.optional)
+        ));
+    }
+    let open = match (config.http_address, config.mesh.lookupd_http_address) {
+        _ if !auth.is_enabled() || auth.http != HttpGuard::Off => return,
+        (Some(_), _) => "--http-address can publish and delete",
+        (None, Some(_)) if config.tls.required != TlsRequired::Everywhere => {
+            "the port for lookups can delete"
+        }
+        (None, _) => return,
+    };
+    warnings.push(format!(
+        "clients have to AUTH, but anyone who reaches {open} without a token: see --http-auth"
+    ));
 }
 
 #[cfg(test)]
@@ -24,7 +57,7 @@ mod tests {
     use bruit_access::auth::auth_server;
 
     use super::*;
-    use crate::form::List;
+    use crate::form::{List, UrlBy};
 
     #[test]
     fn a_guard_needs_to_know_whom_to_let_in() {
@@ -36,6 +69,9 @@ mod tests {
         let guarded = AuthConfig { http: HttpGuard::Changes, ..AuthConfig::default() };
         assert!(told(guarded.clone()).starts_with("--http-auth=changes lets nobody in"));
         assert_eq!(told(AuthConfig { tokens_file: Some("tokens.toml".into()), ..guarded }), "");
+        let early = AuthConfig { optional: Optional::Http, ..AuthConfig::default() };
+        assert!(told(early.clone()).contains("no tokens to check"));
+        assert!(told(AuthConfig { tokens_file: Some("t".into()), ..early }).contains("with --http-auth"));
         let hasty = AuthConfig { request_timeout: Duration::ZERO, ..AuthConfig::default() };
         assert!(told(hasty).contains("--http-client-request-timeout is 0s"));
     }
@@ -47,14 +83,16 @@ mod tests {
         assert!(warnings(&[locked]).contains("see --http-auth"));
         assert_eq!(warnings(&[locked, "--http-auth=changes"]), "");
         assert_eq!(warnings(&[locked, "--http-address="]), "");
+        assert!(warnings(&[locked, "--http-address=", "--lookupd-http-address=:1"]).contains("lookups"));
+        assert!(warnings(&[locked, "--http-auth=all", "--auth-optional=all"]).contains("lets in clients"));
         assert_eq!(warnings(&[]), "");
     }
 
     #[test]
     fn values_are_shown_as_they_are_read() {
         for text in ["", "127.0.0.1:4181", "a:1,http://b/x?y=z"] {
-            assert_eq!(List(auth_server).show(&List(auth_server).parse(text).unwrap()), text);
+            assert_eq!(List(UrlBy(auth_server)).show(&List(UrlBy(auth_server)).parse(text).unwrap()), text);
         }
-        assert!(List(auth_server).parse("a:1,b").unwrap_err().contains("\"b\" should be host:port"));
+        assert!(List(UrlBy(auth_server)).parse("a:1,b").unwrap_err().contains("\"b\" should be host:port"));
     }
 }

@@ -3,7 +3,7 @@
 use bruit_gossip::Profile;
 use bruit_journal::Durability;
 use bruit_layers::{ClientAuth, TlsRequired, TlsVersion};
-use bruit_node::{AuthMethod, HttpGuard, LogFormat, Relay, WhenAlone};
+use bruit_node::{AuthMethod, HttpGuard, LogFormat, Optional, Relay, WhenAlone};
 
 use super::form::Form;
 
@@ -85,6 +85,11 @@ impl Choice for AuthMethod {
 impl Choice for HttpGuard {
     const WORDS: &'static [(&'static str, Self)] =
         &[("off", Self::Off), ("changes", Self::Changes), ("all", Self::All)];
+}
+
+impl Choice for Optional {
+    const WORDS: &'static [(&'static str, Self)] =
+        &[("off", Self::Off), ("http", Self::Http), ("all", Self::All)];
 }
 
 impl Choice for TlsRequired {

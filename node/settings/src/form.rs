@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::{HttpServer, Url, redacted};
+use bruit_access::http_client::Url;
 use bruit_cluster::GOSSIP_PORT;
 use bruit_journal::DurabilityRule;
 use bruit_wire::{Endpoint, InvalidSize, Listening, parse_duration, parse_size, show_duration, show_size};
@@ -48,6 +48,8 @@ pub(super) struct PathText;
 pub(super) struct PortOrSame;
 /// `PATTERN=LEVEL` rules, separated by commas.
 pub(super) struct Rules;
+/// A URL, as this function reads it.
+pub(super) struct UrlBy(pub(super) fn(&str) -> Result<Url, String>);
 /// A file, or empty.
 pub(super) struct PathOrNone;
 
@@ -118,8 +120,17 @@ pub(super) fn host(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn url(text: &str) -> Result<Url, String> {
-    let (server, target) = HttpServer::parse(text).ok_or("should be a URL such as http://host/path")?;
-    Ok(Url { server, target, text: redacted(text) })
+    Url::parse(text).ok_or_else(|| "should be a URL such as http://host/path".to_owned())
+}
+
+impl Form<Url> for UrlBy {
+    fn parse(&self, text: &str) -> Result<Url, String> {
+        self.0(text)
+    }
+
+    fn show(&self, value: &Url) -> String {
+        value.for_its_author()
+    }
 }
 
 /// The non-empty parts of a comma-separated list.

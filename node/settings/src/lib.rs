@@ -25,7 +25,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_access::auth::HttpGuard;
 use bruit_node::{Config, LogFormat};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
@@ -212,6 +211,7 @@ fn apply(mut config: Config, texts: &Texts, warnings: &mut Vec<String>) -> Resul
     config.mesh.secret = mesh::choose_secret(secrets)?;
     settle(&mut config, texts, warnings);
     tls::settle(&mut config.tls, texts, warnings);
+    auth::warn(&config, warnings);
     mesh::settle(&mut config.mesh, |name| texts.contains_key(name));
     let secret_file = texts.get("cluster-secret-file").map(|given| given.text.as_str());
     mesh::warn(&config.mesh, secret_file, warnings);
@@ -248,14 +248,6 @@ fn settle(config: &mut Config, texts: &Texts, warnings: &mut Vec<String>) {
     // Otherwise an ordinary restart would retire the node for good.
     if config.drain_on_stop && !texts.contains_key("remember-drain") {
         config.remember_drain = false;
-    }
-    let auth = &config.auth;
-    if auth.is_enabled() && auth.http == HttpGuard::Off && config.http_address.is_some() {
-        warnings.push(
-            "clients have to AUTH, but anyone who reaches --http-address can publish and delete without a token: see \
-             --http-auth"
-                .to_owned(),
-        );
     }
     warnings.extend(texts.get("policy").into_iter().flat_map(|given| policies::doubts(&given.text)));
     if config.log.format == LogFormat::Json && texts.contains_key("log-prefix") {

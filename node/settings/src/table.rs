@@ -10,8 +10,8 @@ use super::{
     choice::Word,
     figures::percentile,
     form::{
-        Form, GoDuration, List, Optional, PathOrNone, PathText, PortOrSame, Rules, Size, Uncopied, address,
-        any_text, count, endpoint, host, level, log_prefix, peer, socket_path, url,
+        Form, GoDuration, List, Optional, PathOrNone, PathText, PortOrSame, Rules, Size, Uncopied, UrlBy,
+        address, any_text, count, endpoint, host, level, log_prefix, peer, socket_path, url,
     },
     mesh::{self, cluster_name},
     policies::Policies,
@@ -180,7 +180,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "HTTP port that clients are told; 0 means the one in use"),
     applied!("ui-host", "HOST", List(host), Many, ui_hosts,
         "Name under which browsers reach the web UI, if it is that of a proxy. May be repeated"),
-    applied!("notification-http-endpoint", "URL", Optional(url), One, notification_endpoint,
+    applied!("notification-http-endpoint", "URL", Optional(UrlBy(url)), One, notification_endpoint,
         "Where to POST who changed what, in nsqadmin's format; empty sends nothing"),
     applied!("topology-region", "NAME", any_text, One, topology_region, "Region of this node"),
     applied!("topology-zone", "NAME", any_text, One, topology_zone, "Zone of this node"),
@@ -317,7 +317,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Output buffer time-out that clients are told; the node sends as soon as it is idle anyway"),
     applied!("mem-queue-size", "N", count, One, limits.mem_queue_size,
         "Messages in line that an #ephemeral topic or channel keeps; the others are on disk and have no such limit"),
-    applied!("auth-http-address", "ADDR", List(auth_server), Many, auth.servers,
+    applied!("auth-http-address", "ADDR", List(UrlBy(auth_server)), Many, auth.servers,
         "An authorisation server, host:port or a URL, that says what a client's AUTH allows; of several, \
          another is asked when one does not answer").with_file_key("auth_http_addresses"),
     applied!("auth-http-request-method", "METHOD", Word, One, auth.method,
@@ -331,6 +331,9 @@ pub(super) static SETTINGS: &[Setting] = &[
          changes"),
     applied!("http-auth", "WHAT", Word, One, auth.http,
         "Which HTTP requests need a token: off, changes (publishing and other changes) or all"),
+    applied!("auth-optional", "WHERE", Word, One, auth.optional,
+        "While tokens are introduced, let in those who would be refused, and list them (`bruit unauthorized`): \
+         off, http or all"),
     applied!("warn-unread", "TIME", GoDuration, Duration, alarms.unread,
         "Warn of a queue whose messages nobody has read for this long (`bruit help troubleshooting`)"),
     applied!("warn-behind", "TIME", GoDuration, Duration, alarms.behind,

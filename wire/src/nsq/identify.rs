@@ -149,6 +149,9 @@ pub struct IdentifyReply<'a> {
     pub topology_region: &'a str,
     /// The node's zone in its region; or empty.
     pub topology_zone: &'a str,
+    /// Whether the client may `AUTH` although it need not. This is bruit's own, and left out if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub auth_optional: bool,
 }
 
 impl IdentifyReply<'_> {

@@ -2,9 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use bruit_wire::Endpoint;
-
-use crate::http_client::{HttpServer, Url, redacted};
+use crate::http_client::Url;
 
 /// Where to look up secrets, and what needs one.
 #[derive(Debug, Clone)]
@@ -21,6 +19,19 @@ pub struct AuthConfig {
     pub tokens_file: Option<PathBuf>,
     /// Which parts of the HTTP API need a token.
     pub http: HttpGuard,
+    /// Where those who would be refused are let in and listed instead.
+    pub optional: Optional,
+}
+
+/// Where tokens are checked, but not yet required.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Optional {
+    /// Nowhere.
+    Off,
+    /// Over HTTP, for a mesh that already requires them over TCP.
+    Http,
+    /// Over TCP and HTTP.
+    All,
 }
 
 /// How an authorisation server is asked.
@@ -52,6 +63,7 @@ impl Default for AuthConfig {
             request_timeout: Duration::from_secs(5),
             tokens_file: None,
             http: HttpGuard::Off,
+            optional: Optional::Off,
         }
     }
 }
@@ -69,16 +81,10 @@ impl AuthConfig {
 /// # Errors
 /// What is wrong with `text`, as the rest of a sentence.
 pub fn auth_server(text: &str) -> Result<Url, String> {
-    let found = match text.contains("://") {
-        true => HttpServer::parse(text),
-        false => {
-            Endpoint::parse(text, None).ok().map(|endpoint| (HttpServer::plain(endpoint), "/auth".to_owned()))
-        }
-    };
-    let (server, target) = found.ok_or_else(|| {
+    let found = if text.contains("://") { Url::parse(text) } else { Url::at_address(text, "/auth") };
+    found.ok_or_else(|| {
         format!("is not an authorisation server: {text:?} should be host:port or https://host:port/path")
-    })?;
-    Ok(Url { text: redacted(text), server, target })
+    })
 }
 
 #[cfg(test)]
@@ -96,11 +102,7 @@ mod tests {
             ("[::1]:4181", "http://[::1]:4181", "/auth"),
         ] {
             let found = auth_server(text).unwrap();
-            assert_eq!(
-                (found.server.to_string().as_str(), found.target.as_str()),
-                (server, target),
-                "{text}"
-            );
+            assert_eq!((found.server().to_string().as_str(), found.target()), (server, target), "{text}");
         }
         for text in ["", "host", "host:", "host:0", "ftp://host/", "http://u:p@/", "a b:1"] {
             assert!(auth_server(text).unwrap_err().contains("should be host:port"), "{text}");

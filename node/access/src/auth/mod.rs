@@ -1,13 +1,15 @@
 //! Authorisation: look up secrets in a file of tokens, or ask an authorisation server.
 //!
 //! A connection asks once and keeps the [`Decision`] while [`Auth::is_current`] says so. The guard of the HTTP API
-//! does the same. `tokens` is the file, `server` asks the servers, and `bruit_wire::auth` parses their answers.
+//! does the same. `tokens` is the file, `server` asks the servers, and `bruit_wire::auth` parses their answers. While tokens
+//! are optional, `tolerated` lists those who would be refused.
 //!
 //! **Invariant:** only the connection that asked waits for a server. Questions run on the background runtime.
 
 mod config;
 mod server;
 mod tokens;
+mod tolerated;
 
 use std::{
     net::IpAddr,
@@ -16,15 +18,28 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use bruit_env::{Env, exit::Exiting};
 use bruit_layers::certificates::TlsError;
 use bruit_wire::auth::Grant;
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-pub use self::config::{AuthConfig, AuthMethod, HttpGuard, auth_server};
-use self::{server::Servers, tokens::Tokens};
+pub use self::{
+    config::{AuthConfig, AuthMethod, HttpGuard, Optional, auth_server},
+    tolerated::{Caller, Presence, Tolerated, Via, Visits},
+};
+use self::{server::Servers, tokens::Tokens, tolerated::List};
+
+/// Why a client is refused, in the same words over TCP and HTTP.
+pub const NO_TOKEN: &str = "no token was shown";
+pub const UNKNOWN_TOKEN: &str = "the token is unknown, or allows nothing";
+pub const UNDECIDED: &str = "no authorisation server has answered";
+
+/// How often to note which tolerated clients are still connected.
+const TENDING: Duration = Duration::from_secs(1);
 
 /// Longest secret that is looked up or sent to a server, in bytes. nsqd allows secrets as long as an MPUB, but no
 /// web server takes a longer request line.
@@ -36,6 +51,9 @@ pub struct Auth {
     servers: Option<Servers>,
     env: Env,
     counts: Counts,
+    optional: Optional,
+    tolerated: Mutex<List>,
+    started: Instant,
 }
 
 /// A client that needs a decision. An authorisation server is told all of this.
@@ -110,14 +128,57 @@ impl Auth {
             return Ok(None);
         }
         let tokens = match &config.tokens_file {
-            Some(path) => Some(Tokens::open(path.clone(), env, exit).await?),
+            Some(path) => Some(Tokens::open(path.clone(), env, exit.clone()).await?),
             None => None,
         };
         let servers = match config.servers.is_empty() {
             true => None,
             false => Some(Servers::open(config, authorities, env).await?),
         };
-        Ok(Some(Arc::new(Self { tokens, servers, env: env.clone(), counts: Counts::default() })))
+        let auth = Arc::new(Self {
+            tokens,
+            servers,
+            env: env.clone(),
+            counts: Counts::default(),
+            optional: config.optional,
+            tolerated: Mutex::default(),
+            started: Instant::now(),
+        });
+        if auth.optional != Optional::Off {
+            env.spawn_until(&exit, Arc::clone(&auth).tend());
+        }
+        Ok(Some(auth))
+    }
+
+    async fn tend(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(TENDING).await;
+            self.tolerated.lock().tend(self.uptime_ms());
+        }
+    }
+
+    /// Where those who would be refused are let in.
+    pub const fn optional(&self) -> Optional {
+        self.optional
+    }
+
+    /// List a caller that is let in only because tokens are optional.
+    pub fn tolerate(&self, caller: Caller) -> Presence {
+        self.tolerated.lock().note(caller, self.uptime_ms())
+    }
+
+    /// Those callers.
+    pub fn tolerated(&self) -> Tolerated {
+        self.tolerated.lock().report(self.uptime_ms())
+    }
+
+    /// How often they have come.
+    pub fn tolerated_count(&self) -> u64 {
+        self.tolerated.lock().total
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Decide what `secret` allows, if no server need be asked.
@@ -212,6 +273,14 @@ impl Decision {
     pub const fn is_of_tokens(&self) -> bool {
         matches!(self.holds, Holds::Version(_))
     }
+}
+
+/// Say that a token lacks a permission. The names may be any text from a client.
+#[must_use]
+pub fn lacks(permission: &str, topic: &str, channel: Option<&str>) -> String {
+    let names = [Some(topic), channel].into_iter().flatten();
+    let names = names.map(|name| name.chars().filter(char::is_ascii_graphic).take(80).collect::<String>());
+    format!("the token lacks the permission {permission} for {}", Vec::from_iter(names).join("/"))
 }
 
 /// The decision for a secret that cannot be valid.

@@ -54,7 +54,7 @@ impl Servers {
             room: Semaphore::new(QUESTIONS_MAX),
             logged: Mutex::default(),
         };
-        if config.servers.iter().any(|server| server.server.secure) {
+        if config.servers.iter().any(|server| server.server().secure) {
             servers.client.read_trust().await?;
         }
         Ok(servers)
@@ -78,7 +78,7 @@ impl Servers {
                 Ok(Err(why)) => why,
                 Err(_) => "no answer in time (see --http-client-request-timeout)".to_owned(),
             };
-            self.log(&format!("authorisation server {} failed: {why}", server.text));
+            self.log(&format!("authorisation server {server} failed: {why}"));
         }
         Err(Undecided)
     }
@@ -92,7 +92,7 @@ impl Servers {
             body_max: REPLY_MAX,
         };
         let answer =
-            self.client.fetch(&server.server, question, bounds).await.map_err(|error| match error {
+            self.client.fetch(server.server(), question, bounds).await.map_err(|error| match error {
                 RequestError::ConnectTimeout(_) => format!("{error} (see --http-client-connect-timeout)"),
                 error => error.to_string(),
             })?;
@@ -127,7 +127,7 @@ fn request(server: &Url, method: AuthMethod, asker: &Asker, secret: &[u8]) -> ht
         ("secret", secret),
         ("tls", tls.as_bytes()),
     ];
-    let (target, request) = (&server.target, Request::builder().header(ACCEPT, NSQ_MEDIA_TYPE));
+    let (target, request) = (server.target(), Request::builder().header(ACCEPT, NSQ_MEDIA_TYPE));
     match method {
         AuthMethod::Get => {
             let separator = if target.contains('?') { '&' } else { '?' };

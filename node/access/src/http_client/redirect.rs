@@ -7,7 +7,7 @@ use http::{
     header::{AUTHORIZATION, COOKIE, HOST, LOCATION},
 };
 
-use super::{Bounds, HttpClient, HttpServer, RequestError, redacted};
+use super::{Bounds, HttpClient, HttpServer, RequestError, without_secrets};
 
 /// Most redirects for one request, as in Go.
 const REDIRECTS_MAX: usize = 10;
@@ -53,14 +53,19 @@ fn next_hop(
     let status = answer.status().as_u16();
     let location = answer.headers().get(LOCATION).and_then(|location| location.to_str().ok());
     let (301..=303 | 307 | 308, Some(location)) = (status, location) else { return Ok(None) };
-    // The query may repeat a secret.
-    let refuse = |why| RequestError::Redirect(redacted(location.split('?').next().unwrap_or_default()), why);
+    let next = absolute(server, request.uri().path(), location);
+    // The new path may repeat a secret of the old one, unless that has none.
+    let refuse = |why| match location.split(['?', '#']).next() {
+        Some(path) if request.uri() == "/" && !path.contains("//") => {
+            RequestError::Redirect(path.to_owned(), why)
+        }
+        _ => RequestError::Redirect(without_secrets(&next), why),
+    };
     // These two mean "GET this instead". A login page would answer that with 200, and the body would be lost.
     if matches!(status, 302 | 303) && request.method() != Method::GET {
         return Err(refuse("302 and 303 would drop the body; name the final URL, or redirect with 307"));
     }
-    let next = HttpServer::parse(&absolute(server, request.uri().path(), location));
-    match next.and_then(|(next, target)| Some((next, target.parse().ok()?))) {
+    match HttpServer::parse(&next).and_then(|(next, target)| Some((next, target.parse().ok()?))) {
         None => Err(refuse("it is not an HTTP URL")),
         Some((next, _)) if server.secure && !next.secure => Err(refuse("it is not encrypted")),
         next => Ok(next),

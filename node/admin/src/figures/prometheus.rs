@@ -27,6 +27,10 @@ pub(crate) fn render(sources: &Sources, topic: Option<String>) -> String {
     if let Some(decisions) = node.auth {
         out.counter("auth_decisions_total", "Secrets checked, by outcome.").by("outcome", decisions);
     }
+    if let Some(auth) = &sources.auth {
+        let help = "Connections and HTTP requests that were let in only because of --auth-optional.";
+        out.counter("auth_tolerated_total", help).value(auth.tolerated_count());
+    }
     let series = Series::take(sources, topic);
     let help = "Series of topics and channels left out because of --max-metrics-series.";
     out.gauge("metrics_omitted_series", help).value(series.omitted);

@@ -9,7 +9,7 @@ use bruit_layers::{
     Layered,
     certificates::{FlagFile, Trust},
 };
-use bruit_wire::auth::Grant;
+use bruit_wire::{auth::Grant, human::counted};
 use bytes::Bytes;
 use http::{
     Request,
@@ -39,6 +39,14 @@ pub(super) struct AuditLog {
     env: Env,
     host: String,
     webhook: Option<(Url, Arc<HttpClient>)>,
+}
+
+/// What a handler has done to messages. It adds this to its response.
+#[derive(Debug, Clone)]
+pub(super) struct Touched {
+    pub(super) messages: u64,
+    /// Which ones, as the end of a sentence.
+    pub(super) which: String,
 }
 
 /// What nsqadmin sends to `--notification-http-endpoint`.
@@ -80,7 +88,7 @@ impl AuditLog {
     }
 
     /// What a request did. `None` for a dry run.
-    fn describe(&self, request: &Parts) -> Option<Event> {
+    fn describe(&self, request: &Parts, touched: Option<&Touched>) -> Option<Event> {
         let query = Query::of(&request.uri).ok()?;
         let what = request.uri.path().trim_matches('/').replace('/', " ");
         // Other endpoints ignore `dry`, and make the change.
@@ -97,12 +105,18 @@ impl AuditLog {
             (named("topic"), if what.starts_with("topic ") { String::new() } else { named("channel") });
         let queue = if channel.is_empty() { topic.clone() } else { format!("{topic}/{channel}") };
         let node = self.watch.events.name(named("at").parse().ok());
+        let messages = touched.map_or_else(|| "messages".to_owned(), |it| counted(it.messages, "message"));
+        let which = touched.map_or("", |touched| &touched.which);
+        let lost =
+            touched.filter(|it| it.messages > 0).map(|_| format!(" with {messages}")).unwrap_or_default();
         let did = match what.split_once(' ').unwrap_or_default() {
-            (kind, verb @ ("create" | "delete" | "pause" | "unpause")) => format!("{verb}d {kind} {queue}"),
-            (kind, "empty") => format!("emptied {kind} {queue}"),
+            (kind, verb @ ("create" | "delete" | "pause" | "unpause")) => {
+                format!("{verb}d {kind} {queue}{lost}")
+            }
+            (kind, "empty") => format!("emptied {kind} {queue}{lost}"),
             (_, "tombstone") => format!("tombstoned topic {queue} on {on}"),
-            ("messages", "finish") => format!("skipped messages of {queue}"),
-            ("messages", _) => format!("redelivered messages to {queue}"),
+            ("messages", "finish") => format!("skipped {messages} of {queue}{which}"),
+            ("messages", _) => format!("redelivered {messages} to {queue}{which}"),
             ("policies", "set") => format!("set the policy {on}: {}={}", named("key"), named("value")),
             ("policies", _) => format!("unset the policy {on}: {}", named("key")),
             (_, "drain") if query.flag("cancel", false) => format!("stopped draining {node}"),
@@ -123,27 +137,28 @@ impl AuditLog {
             at_ms: self.env.wall_ms(),
             topic,
             channel,
+            messages: touched.map(|touched| touched.messages),
             change: Some(Change { what, on, who, from }),
             ..event
         })
     }
 
     /// Record a request that has succeeded.
-    pub(super) fn record(&self, request: &Parts) {
-        let Some(event) = self.describe(request) else { return };
+    pub(super) fn record(&self, request: &Parts, touched: Option<&Touched>) {
+        let Some(event) = self.describe(request, touched) else { return };
         if let Some((webhook, client)) = &self.webhook
             && let Some(body) = self.action(&event, request)
         {
-            let (Url { server, target, .. }, client) = (webhook.clone(), Arc::clone(client));
+            let (url, client) = (webhook.clone(), Arc::clone(client));
             self.env.background.spawn(Box::pin(async move {
-                let request = Request::post(&target).header(CONTENT_TYPE, "application/json").body(body);
+                let request = Request::post(url.target()).header(CONTENT_TYPE, "application/json").body(body);
                 let Ok(request) = request else { return };
-                match client.fetch(&server, request, TIMEOUT).await {
+                match client.fetch(url.server(), request, TIMEOUT).await {
                     Ok(answer) if answer.status().is_success() => {}
                     Ok(answer) => {
-                        tracing::warn!("{server}{target} answers a notification with {}", answer.status())
+                        tracing::warn!("{url} answers a notification with {}", answer.status())
                     }
-                    Err(error) => tracing::warn!("{server}{target} cannot be notified: {error}"),
+                    Err(error) => tracing::warn!("{url} cannot be notified: {error}"),
                 }
             }));
         }

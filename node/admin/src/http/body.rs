@@ -63,8 +63,9 @@ impl Bodies {
         limit: usize,
         too_big: &'static str,
     ) -> Result<Received, ApiError> {
+        let refusal = || ApiError::too_large(too_big).because(format!("the body may have {limit} bytes"));
         if declared_length(headers).is_some_and(|length| length > limit as u64) {
-            return Err(ApiError::too_large(too_big));
+            return Err(refusal());
         }
         let deadline = Instant::now() + READ_TIME_MAX;
         let mut room: Option<OwnedSemaphorePermit> = None;
@@ -72,7 +73,7 @@ impl Bodies {
         let mut rest = BytesMut::new();
         while let Some(data) = next_data(&mut body, deadline).await? {
             if first.len() + rest.len() + data.len() > limit {
-                return Err(ApiError::too_large(too_big));
+                return Err(refusal());
             }
             let more = self.reserve(data.len())?;
             match &mut room {
@@ -160,7 +161,10 @@ mod tests {
         let bodies = Bodies::new(&Limits::default());
         let pieces = || Pieces(vec![b"ab", b"", b"cd", b"e", b"fg"], false);
         assert_eq!(take(&bodies, pieces(), 7).await.as_deref(), Ok(&b"abcdefg"[..]));
-        assert_eq!(take(&bodies, pieces(), 6).await, Err(ApiError::too_large("BIG")));
+        assert_eq!(
+            take(&bodies, pieces(), 6).await,
+            Err(ApiError::too_large("BIG").because("the body may have 6 bytes"))
+        );
         assert_eq!(take(&bodies, Pieces(vec![], false), 4).await.as_deref(), Ok(&b""[..]));
     }
 
@@ -170,7 +174,7 @@ mod tests {
         let never = Body::new(Pieces(vec![], true));
         assert_eq!(
             Bodies::new(&Limits::default()).take(&headers, never, 5, "BIG").await.err(),
-            Some(ApiError::too_large("BIG"))
+            Some(ApiError::too_large("BIG").because("the body may have 5 bytes"))
         );
     }
 

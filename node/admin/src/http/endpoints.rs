@@ -11,7 +11,7 @@ use super::{
     parameters::{Parameter, flag, number, optional_number, text},
     ping, policies, probes, publish, queues,
     route::{App, Route, get, post, put},
-    stats, tail, ui, usage,
+    stats, tail, ui, unauthorized, usage,
 };
 
 /// The parameters that select messages.
@@ -106,7 +106,7 @@ fn bruit() -> Vec<Route> {
             .takes(&[number("n")]),
         get("/usage", Read, usage::usage).takes(&[text("topic")]),
         get("/policies", Read, policies::list).takes(&[text("topic"), text("channel")]),
-        get("/policies/losses", Read, policies::losses).takes(&["pattern", "key", "value"].map(text)),
+        get("/policies/losses", Screen, policies::losses).takes(&["pattern", "key", "value"].map(text)),
         post("/policies/set", Admin, policies::set).takes(&["pattern", "key", "value", "by"].map(text)),
         post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
         get("/mesh/keys", Read, keys::offer).lenient().takes(&[]),
@@ -115,6 +115,7 @@ fn bruit() -> Vec<Route> {
         get("/mesh/topics", Read, mesh::topics).lenient().takes(&[]),
         get("/mesh/queues", Read, queues::queues).takes(&[text("topic"), flag("waiting")]),
         get("/mesh/copies", Read, mesh::copies).takes(&[]),
+        get("/mesh/unauthorized", Read, unauthorized::unauthorized).takes(&[]),
         get("/mesh/ping", Read, ping::ping).takes(&[]),
         get("/mesh/stats", Read, mesh::stats).lenient().takes(&[]),
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
@@ -143,7 +144,7 @@ mod tests {
                 "/pub" | "/mpub" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/mesh/messages" => Consume,
-                "/ui/data" => Screen,
+                "/ui/data" | "/policies/losses" => Screen,
                 _ if route.method == "GET" => Read,
                 _ => Admin,
             };

@@ -3,15 +3,14 @@
 //!
 //! `endpoints` says which [`Right`] each path requires. Browsers keep the token in a `cookie`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
-use axum::response::{IntoResponse, Response};
-use bruit_access::auth::{self, Auth, Decision, HttpGuard, Undecided};
+use bruit_access::auth::{self, Auth, Caller, Decision, HttpGuard, Optional, Undecided, Via};
 use bruit_layers::Layered;
 use bruit_wire::auth::{Grant, Scope};
 use http::{
     StatusCode,
-    header::{AUTHORIZATION, WWW_AUTHENTICATE},
+    header::{AUTHORIZATION, USER_AGENT},
     request::Parts,
 };
 use parking_lot::Mutex;
@@ -41,7 +40,7 @@ pub(super) enum Right {
     Token,
     /// The right to publish to the requested topic.
     Publish,
-    /// The right to consume the requested topic.
+    /// The right to consume the requested channel, or any channel of the topic if none is named.
     Consume,
     /// The right to consume the requested topic, or the scope for reading.
     LookUp,
@@ -60,11 +59,16 @@ impl Guard {
         Some(Arc::new(Self { auth, all, cookies: Cookies::new(config, env, mesh), known: Mutex::default() }))
     }
 
+    /// Whether the guard refuses anybody. While tokens are optional, it only takes notes.
+    pub(super) fn is_enforced(&self) -> bool {
+        self.auth.optional() == Optional::Off
+    }
+
     /// Check whether `request` may be answered, and return what its token allows, if it needs or shows one.
     ///
     /// # Errors
     /// The answer to send instead.
-    pub(super) async fn admit(&self, request: &Parts, right: Right) -> Result<Option<Arc<Grant>>, Response> {
+    pub(super) async fn admit(&self, request: &Parts, right: Right) -> Result<Option<Arc<Grant>>, ApiError> {
         let only_reads = matches!(right, Right::Token | Right::LookUp | Right::Read | Right::Screen);
         let secret = bearer(request).map(<[u8]>::to_vec).or_else(|| self.cookies.token(&request.headers));
         if right == Right::Anyone || (only_reads && !self.all) {
@@ -72,16 +76,32 @@ impl Guard {
             let Some(secret) = shown else { return Ok(None) };
             return Ok(self.decide(request, &secret).await.ok().map(|decision| decision.grant));
         }
-        let Some(secret) = secret else { return Err(unknown()) };
-        let grant = self.knows(request, &secret).await.map_err(|error| match error.status {
-            StatusCode::UNAUTHORIZED => unknown(),
-            _ => error.into_response(),
-        })?;
-        let topic = Query::of(&request.uri).ok().and_then(|query| query.first("topic"));
-        if allows(&grant, right, topic.as_deref()) {
-            return Ok(Some(grant));
+        let known = match secret {
+            Some(secret) => self.knows(request, &secret).await,
+            None => Err(UNAUTHORIZED.because(auth::NO_TOKEN)),
+        };
+        let (grant, refusal) = match known {
+            Ok(grant) => match lacking(&grant, right, &Query::lenient(&request.uri)) {
+                None => return Ok(Some(grant)),
+                Some(why) => (Some(grant), ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why)),
+            },
+            Err(refusal) => (None, refusal),
+        };
+        if self.is_enforced() {
+            return Err(refusal);
         }
-        Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").into_response())
+        let agent = request.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
+        let client = request.extensions.get::<ClientAddress>();
+        drop(self.auth.tolerate(Caller {
+            ip: client.map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(client)| client.ip()),
+            via: Via::Http,
+            host: String::new(),
+            user_agent: agent.unwrap_or_default().to_owned(),
+            identity: grant.as_ref().map(|grant| grant.identity.clone()).unwrap_or_default(),
+            request: format!("{} {}", request.method, request.uri.path()),
+            why: refusal.hint.unwrap_or_default(),
+        }));
+        Ok(grant)
     }
 
     /// What a token allows.
@@ -91,8 +111,8 @@ impl Guard {
     pub(super) async fn knows(&self, request: &Parts, secret: &[u8]) -> Result<Arc<Grant>, ApiError> {
         match self.decide(request, secret).await {
             Ok(decision) if decision.allows_something() => Ok(decision.grant),
-            Ok(_) => Err(UNAUTHORIZED),
-            Err(Undecided) => Err(ApiError::unavailable("AUTH_FAILED")),
+            Ok(_) => Err(UNAUTHORIZED.because(auth::UNKNOWN_TOKEN)),
+            Err(Undecided) => Err(ApiError::unavailable("AUTH_FAILED").because(auth::UNDECIDED)),
         }
     }
 
@@ -130,17 +150,24 @@ impl Guard {
     }
 }
 
-/// Whether `grant` covers `right`. A publish or lookup without a topic passes: its handler only reports what is
+/// What `grant` lacks for `right`, as a sentence. A request without a topic passes: its handler only reports what is
 /// missing.
-fn allows(grant: &Grant, right: Right, topic: Option<&str>) -> bool {
-    match (right, topic) {
-        (Right::Anyone | Right::Token, _) | (Right::Publish | Right::Consume | Right::LookUp, None) => true,
-        (Right::Publish, Some(topic)) => grant.may_publish(topic),
-        (Right::Consume, Some(topic)) => grant.may_consume(topic),
-        (Right::LookUp, Some(topic)) => grant.may_look_up(topic),
-        (Right::Read | Right::Screen, _) => grant.may(Scope::Read),
-        (Right::Admin, _) => grant.may(Scope::Admin),
-    }
+fn lacking(grant: &Grant, right: Right, query: &Query) -> Option<String> {
+    let scope = |scope, name| (!grant.may(scope)).then(|| format!("the token lacks the scope {name}"));
+    let (is_allowed, permission, topic, channel) = match (right, query.first("topic")) {
+        (Right::Anyone | Right::Token, _) | (Right::Publish | Right::Consume | Right::LookUp, None) => {
+            return None;
+        }
+        (Right::Read | Right::Screen, _) => return scope(Scope::Read, "read"),
+        (Right::Admin, _) => return scope(Scope::Admin, "admin"),
+        (Right::Publish, Some(topic)) => (grant.may_publish(&topic), "publish", topic, None),
+        (Right::LookUp, Some(topic)) => (grant.may_look_up(&topic), "subscribe", topic, None),
+        (Right::Consume, Some(topic)) => match query.text("channel") {
+            Some(channel) => (grant.may_subscribe(&topic, &channel), "subscribe", topic, Some(channel)),
+            None => (grant.may_consume(&topic), "subscribe", topic, None),
+        },
+    };
+    (!is_allowed).then(|| auth::lacks(permission, &topic, channel.as_deref()))
 }
 
 /// The token of a request.
@@ -151,10 +178,6 @@ fn bearer(request: &Parts) -> Option<&[u8]> {
 }
 
 const UNAUTHORIZED: ApiError = ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED");
-
-fn unknown() -> Response {
-    ([(WWW_AUTHENTICATE, "Bearer")], UNAUTHORIZED).into_response()
-}
 
 #[cfg(test)]
 mod tests {

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::{
     HttpState,
     endpoints::{app, lookup_app},
+    route::Refusing,
     serve::{Service, serve_with},
 };
 use crate::listen::{Address, ListenError, listen_in_background};
@@ -57,13 +58,14 @@ impl Listeners {
     /// Serve all listeners. Each receiver resolves when one of them has ended.
     pub fn serve(self, state: &HttpState, exiting: &Exiting) -> Vec<oneshot::Receiver<()>> {
         let https_port = self.https_address().map_or(0, |address| address.port());
-        let plain = || match state.config.tls.required {
-            TlsRequired::Everywhere => app(state.clone()).refusing(https_port),
-            TlsRequired::No | TlsRequired::TcpOnly => app(state.clone()),
-        };
+        let is_required = state.config.tls.required == TlsRequired::Everywhere;
+        let refusing = |which| is_required.then_some((which, https_port));
+        let plain = || app(state.clone()).refusing(refusing(Refusing::AllButProbes));
+        // Client libraries look up without TLS.
+        let lookups = || lookup_app(state.clone()).refusing(refusing(Refusing::Changes));
         let http = self.http.map(|listener| (listener, None, plain()));
         let https = self.https.map(|(listener, tls)| (listener, Some(tls), app(state.clone())));
-        let lookup_http = self.lookup_http.map(|listener| (listener, None, lookup_app(state.clone())));
+        let lookup_http = self.lookup_http.map(|listener| (listener, None, lookups()));
         let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, tls, app)| {
             let app = Arc::new(app);
             let service: Service = Arc::new(move |request| {

@@ -50,6 +50,7 @@ mod stats;
 mod tail;
 mod timeouts;
 mod ui;
+mod unauthorized;
 mod usage;
 
 use std::{future::Future, ops::Deref, sync::Arc};
@@ -82,6 +83,7 @@ pub use self::{
     policies::{Losses, PolicyRow},
     sifting::Lost,
     tail::Page,
+    unauthorized::{Checking, Unauthorized},
     usage::{DiskUsage, UsageRow},
 };
 
@@ -120,6 +122,11 @@ impl HttpState {
             snapshots: ui::SnapshotCache::default(),
             node,
         }
+    }
+
+    /// Whether everybody who reaches a port may do everything there.
+    fn is_open(&self) -> bool {
+        self.guard.as_ref().is_none_or(|guard| !guard.is_enforced())
     }
 
     /// Wait until all changes so far are durable.

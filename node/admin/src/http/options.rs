@@ -142,7 +142,7 @@ fn value(config: &Config, live: &LiveOptions, option: &str) -> Option<Value> {
         "deflate" => json!(limits.deflate),
         "snappy" => json!(limits.snappy),
         "auth_http_addresses" => {
-            json!(config.auth.servers.iter().map(|server| &server.text).collect::<Vec<_>>())
+            json!(config.auth.servers.iter().map(ToString::to_string).collect::<Vec<_>>())
         }
         "auth_http_request_method" => match config.auth.method {
             AuthMethod::Get => json!("get"),

@@ -7,7 +7,10 @@ use bruit_cluster::{
     policies,
 };
 use bruit_gossip::{POLICY_MAX, View};
-use bruit_wire::human::{counted, grouped};
+use bruit_wire::{
+    auth::Scope,
+    human::{counted, grouped},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -154,6 +157,7 @@ pub(super) async fn losses(mut call: Call) -> Answer {
         report.filtered.extend(theirs.filtered);
         report.filtered_more |= theirs.filtered_more;
     }
+    withhold_bodies(&call, &pattern, &mut report);
     if let Some(Sifted { messages, fit }) = report.keyed.filter(|keyed| keyed.messages > 0) {
         let fit = if fit == 0 { "none".to_owned() } else { grouped(fit as f64) };
         report
@@ -162,6 +166,28 @@ pub(super) async fn losses(mut call: Call) -> Answer {
     }
     report.missing = answers.missing;
     Ok(reply::json(&report))
+}
+
+/// Take out what would confirm guesses about bodies that the caller may not read. An administrator has to see what a filter
+/// does, and can count messages by their text anyway.
+fn withhold_bodies(call: &Call, pattern: &str, report: &mut Losses) {
+    let grant = call.grant();
+    if call.state.is_open() || call.is_from_peer() || grant.is_some_and(|grant| grant.may(Scope::Admin)) {
+        return;
+    }
+    // Nodes sum over all topics that match, so it has to be a single one.
+    let topic = pattern.split('/').next().filter(|topic| !topic.contains('*'));
+    if let Some((topic, grant)) = topic.zip(grant).filter(|(topic, grant)| grant.may_consume(topic)) {
+        report
+            .filtered
+            .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
+        return;
+    }
+    if ["only", "order", "dedupe"].iter().any(|key| call.query.is("key", key)) {
+        let note = "the policy was not tried on messages: that takes the scope admin, or one topic that the token may consume";
+        report.notes.push(note.to_owned());
+    }
+    (report.only, report.keyed, report.filtered, report.filtered_more) = (None, None, Vec::new(), false);
 }
 
 /// Warnings to show before a policy is set.
@@ -229,8 +255,11 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
         None if !is_set => return Err(ApiError::absent("POLICY_NOT_FOUND")),
         None => None,
     };
-    if pattern.len() + key.len() + value.as_ref().map_or(0, String::len) + by.len() > POLICY_MAX {
-        return Err(ApiError::bad("the policy is too long"));
+    let size = pattern.len() + key.len() + value.as_ref().map_or(0, String::len) + by.len();
+    if size > POLICY_MAX {
+        return Err(ApiError::invalid(format!(
+            "the policy is too long: pattern, name, value and who sets it may have {POLICY_MAX} bytes together, and have {size}"
+        )));
     }
     tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
     // A policy may be what frees a full disk, so this is no reason to refuse it.

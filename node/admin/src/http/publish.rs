@@ -17,17 +17,17 @@ use super::{
 /// `POST /pub?topic=&defer=`: the body is one message.
 pub(super) async fn publish(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
-    let body = call.body(limits.max_msg_size, "MSG_TOO_BIG").await?;
+    let body = call
+        .body(limits.max_msg_size, "MSG_TOO_BIG")
+        .await
+        .map_err(|error| with_size_limit(error, limits))?;
     if body.is_empty() {
         return Err(ApiError::bad("MSG_EMPTY"));
     }
     // Like nsqd, judge the body before the query.
     let query = &Query::of(&call.request.uri)?;
     let topic = topic_name(query)?;
-    let delay = match delay(query, limits) {
-        Ok(delay) => delay,
-        Err(error) => return Ok(with_delay_limit(error, limits)),
-    };
+    let delay = delay(query, limits).map_err(|error| with_delay_limit(error, limits))?;
     store(state, &topic, iter::once(&*body), delay).await
 }
 
@@ -36,15 +36,21 @@ pub(super) async fn multi_publish(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let query = &call.query;
     let topic = topic_name(query)?;
-    let delay = match delay(query, limits) {
-        Ok(delay) => delay,
-        Err(error) => return Ok(with_delay_limit(error, limits)),
-    };
-    let body = call.body(limits.max_body_size, "BODY_TOO_BIG").await?;
+    let delay = delay(query, limits).map_err(|error| with_delay_limit(error, limits))?;
+    let body = call
+        .body(limits.max_body_size, "BODY_TOO_BIG")
+        .await
+        .map_err(|error| with_size_limit(error, limits))?;
     if is_binary(query) {
-        return store(state, &topic, framed(&body, limits)?, delay).await;
+        return store(
+            state,
+            &topic,
+            framed(&body, limits).map_err(|error| with_size_limit(error, limits))?,
+            delay,
+        )
+        .await;
     }
-    let mut lines = lines(&body, limits)?.peekable();
+    let mut lines = lines(&body, limits).map_err(|error| with_size_limit(error, limits))?.peekable();
     if lines.peek().is_none() {
         // There is nothing to store, but the topic is created, as in nsqd.
         let created = state.broker.topic_or_create(&topic);
@@ -99,12 +105,22 @@ pub(super) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
 }
 
 /// The body of the refusal has to be nsqd's, so a header names the limit.
-fn with_delay_limit(error: ApiError, limits: &Limits) -> Response {
-    let hint = format!(
-        "defer is in milliseconds, at most {} (--max-defer-timeout)",
-        limits.max_defer_timeout.as_millis()
-    );
-    ([("x-bruit-hint", hint)], error).into_response()
+fn with_delay_limit(error: ApiError, limits: &Limits) -> ApiError {
+    let most = limits.max_defer_timeout.as_millis();
+    error.because(format!("defer is in milliseconds, at most {most} (--max-defer-timeout)"))
+}
+
+/// The same for sizes.
+fn with_size_limit(error: ApiError, limits: &Limits) -> ApiError {
+    let message = format!("a message may have {} bytes (--max-msg-size)", limits.max_msg_size);
+    let hint = match &*error.code {
+        "MSG_TOO_BIG" => message,
+        "BAD_MESSAGE" => format!("a length is 0, too large, or more than follows: {message}"),
+        "BODY_TOO_BIG" => format!("the body may have {} bytes (--max-body-size)", limits.max_body_size),
+        "BAD_BODY" => "the count in front does not fit the messages that follow".to_owned(),
+        _ => return error,
+    };
+    error.because(hint)
 }
 
 /// The delay of the messages: `defer`, in milliseconds. `None` if there is none.

@@ -7,12 +7,18 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bruit_broker::Refused;
-use http::{HeaderName, HeaderValue, StatusCode, header::CONTENT_TYPE};
+use http::{
+    HeaderName, HeaderValue, StatusCode,
+    header::{CONTENT_TYPE, WWW_AUTHENTICATE},
+};
 use serde::Serialize;
 
 /// Clients of the discovery API reject a reply that lacks exactly this header.
 const NSQ_CONTENT_TYPE: HeaderName = HeaderName::from_static("x-nsq-content-type");
 const NSQ_VERSION_1: HeaderValue = HeaderValue::from_static("nsq; version=1.0");
+
+/// Says what an answer's body cannot, since that has to be NSQ's.
+pub const HINT: HeaderName = HeaderName::from_static("x-bruit-hint");
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
@@ -28,15 +34,21 @@ pub(super) type Answer = Result<Response, ApiError>;
 pub struct ApiError {
     pub(super) status: StatusCode,
     pub(super) code: Cow<'static, str>,
+    pub(super) hint: Option<String>,
 }
 
 impl ApiError {
     pub(super) const fn new(status: StatusCode, code: &'static str) -> Self {
-        Self { status, code: Cow::Borrowed(code) }
+        Self { status, code: Cow::Borrowed(code), hint: None }
     }
 
     pub(super) const fn sentence(status: StatusCode, why: String) -> Self {
-        Self { status, code: Cow::Owned(why) }
+        Self { status, code: Cow::Owned(why), hint: None }
+    }
+
+    /// Add a sentence that names the limit, the right or the cause behind a code.
+    pub(super) fn because(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
     }
 
     /// A value is invalid, and `why` says what to write instead: 400.
@@ -71,22 +83,33 @@ impl ApiError {
 }
 
 impl From<Refused> for ApiError {
-    /// The broker refused a change to topics or channels. That is rare, so it is logged.
+    /// The broker refused a change to topics or channels.
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::Exiting => Self::unavailable("EXITING"),
-            other => {
-                tracing::warn!(error = %other, "a change to topics or channels failed");
-                Self::internal()
+            Refused::Reserved => Self::sentence(StatusCode::FORBIDDEN, refused.to_string()),
+            Refused::Failed(why) => {
+                tracing::warn!(error = %why, "a change to topics or channels failed");
+                Self::internal().because(&*why)
             }
+            // As a publish is answered.
+            other => Self::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
         }
     }
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        message(self.status, &self.code)
+        hinted(message(self.status, &self.code), self.hint)
     }
+}
+
+/// Add a hint to an answer. One that is not fit for a header is left out.
+pub fn hinted(mut response: Response, hint: Option<String>) -> Response {
+    if let Some(hint) = hint.and_then(|hint| HeaderValue::try_from(hint).ok()) {
+        response.headers_mut().append(HINT, hint);
+    }
+    response
 }
 
 /// Success with a text.
@@ -112,7 +135,8 @@ pub(super) fn json_bytes(body: Body) -> Response {
 
 /// A refusal with a sentence for people, in the shape of an error.
 pub fn message(status: StatusCode, message: &str) -> Response {
-    (status, json(&serde_json::json!({ "message": message }))).into_response()
+    let challenge = (status == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
+    (status, challenge, json(&serde_json::json!({ "message": message }))).into_response()
 }
 
 /// Success with figures for Prometheus, which asks for exactly this type.

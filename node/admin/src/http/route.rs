@@ -63,12 +63,19 @@ pub(super) fn put<F: Answering>(path: &'static str, right: Right, handler: fn(Ca
     Route::new(Method::PUT, path, right, handler)
 }
 
+/// Which requests a port without TLS refuses.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Refusing {
+    AllButProbes,
+    Changes,
+}
+
 /// Answers requests.
 pub struct App {
     state: HttpState,
     table: Table,
-    /// If set, every request is refused, with this port for HTTPS.
-    refusing: Option<u16>,
+    /// The requests that have to use HTTPS instead, and its port.
+    refusing: Option<(Refusing, u16)>,
     origins: Origins,
     audit_log: AuditLog,
 }
@@ -81,10 +88,9 @@ impl App {
         Self { state, table, refusing: None, origins, audit_log }
     }
 
-    /// Refuse every request from now on, and name the port of HTTPS.
-    pub(super) fn refusing(mut self, https_port: u16) -> Self {
-        self.refusing = Some(https_port);
-        self
+    /// Refuse these requests from now on, and name the port of HTTPS.
+    pub(super) fn refusing(self, refusing: Option<(Refusing, u16)>) -> Self {
+        Self { refusing, ..self }
     }
 
     /// Answer another node, for this node alone.
@@ -105,8 +111,12 @@ impl App {
     }
 
     pub(super) async fn answer(&self, request: Request) -> Response {
-        let mut response = match self.refusing.filter(|_| !super::probes::is_probe(request.uri().path())) {
-            Some(https_port) => tls_required(https_port),
+        let refusing = self.refusing.filter(|(which, _)| match which {
+            Refusing::AllButProbes => !super::probes::is_probe(request.uri().path()),
+            Refusing::Changes => !request.method().is_safe(),
+        });
+        let mut response = match refusing {
+            Some((_, https_port)) => tls_required(https_port),
             None => self.route(request).await,
         };
         if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.state.env.wall.now())) {
@@ -147,14 +157,16 @@ impl App {
         };
         // A peer has already authorised and audited its own client.
         let is_from_peer = parts.extensions.get::<FromPeer>().is_some();
+        // The guard has to see the query that the handler gets, but a stranger learns nothing about parameters.
+        let checked = route.check(&mut parts, is_from_peer);
         if let Some(guard) = self.state.guard.as_ref().filter(|_| !is_from_peer) {
             match guard.admit(&parts, route.right).await {
                 Ok(grant) => drop(grant.and_then(|grant| parts.extensions.insert(grant))),
-                Err(refusal) => return refusal,
+                Err(refusal) => return refusal.into_response(),
             }
         }
-        let hint = match route.check(&mut parts, is_from_peer) {
-            Ok(hint) => hint.and_then(|hint| HeaderValue::try_from(hint).ok()),
+        let hint = match checked {
+            Ok(hint) => hint,
             Err(wrong) => return reply::message(StatusCode::BAD_REQUEST, &wrong),
         };
         let audit = (route.is_audited && !is_from_peer).then(|| (self.audit_log.clone(), parts.clone()));
@@ -169,16 +181,13 @@ impl App {
                 None => handler(call).await,
             };
             if let Some((log, request)) = audit.filter(|_| response.status().is_success()) {
-                log.record(&request);
+                log.record(&request, response.extensions().get());
             }
             Ok(response)
         };
         // A client that disconnects must not leave a change half done, or unrecorded.
         let answer = if route.is_audited { self.state.finish(work).await } else { work.await };
-        let mut response = answer.into_response();
-        if let Some(hint) = hint {
-            response.headers_mut().append("x-bruit-hint", hint);
-        }
+        let mut response = reply::hinted(answer.into_response(), hint);
         if route.path.starts_with("/ui/") {
             ui::protect(&mut response);
         }

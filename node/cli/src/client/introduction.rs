@@ -98,7 +98,7 @@ impl Client {
         self.msg_timeout = granted["msg_timeout"].as_u64().map_or(self.msg_timeout, Duration::from_millis);
         let access = &introduction.access;
         self.agree(access, &granted).await?;
-        if granted["auth_required"] == true {
+        if granted["auth_required"] == true || (granted["auth_optional"] == true && access.token.is_some()) {
             self.authenticate(access.token.as_deref()).await?;
         }
         Ok(())

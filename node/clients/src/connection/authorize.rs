@@ -7,9 +7,12 @@ use std::{
     task::{Context, Poll},
 };
 
-use bruit_access::auth::{Asker, Auth, Decision, Undecided};
+use bruit_access::auth::{self, Asker, Auth, Caller, Decision, Optional, Presence, Undecided, Via};
 use bruit_broker::Identity;
-use bruit_wire::nsq::{ClientError, Command, Decoder, FrameType, Need};
+use bruit_wire::{
+    auth::Grant,
+    nsq::{ClientError, Command, Decoder, FrameType, Need},
+};
 use tokio::sync::oneshot;
 
 use super::Connection;
@@ -28,6 +31,8 @@ pub(super) struct Authorization {
     asking: Option<Asking>,
     /// The last topic that the client was allowed to publish to; most connections need no other.
     topic: String,
+    /// Set while the client is served only because tokens are optional. It is listed once, and not checked further.
+    tolerated: Option<Presence>,
 }
 
 struct Asking {
@@ -43,14 +48,35 @@ enum Verdict {
     Go,
     /// Let it wait: the last decision is no longer valid.
     AskAgain,
-    /// Refuse it.
-    Refuse(ClientError),
+    /// Refuse it, unless tokens are optional.
+    Refuse(Offence),
+}
+
+/// What a client may not do.
+#[derive(Debug, PartialEq, Eq)]
+struct Offence {
+    error: ClientError,
+    /// The command, without its body.
+    request: String,
+    why: String,
+}
+
+impl Offence {
+    /// A command of a client that has shown no token, or one that does not allow it.
+    fn of(name: &'static str, topic: &str, channel: Option<&str>, has_token: bool) -> Self {
+        let request = Vec::from_iter([name, topic].into_iter().chain(channel)).join(" ");
+        if !has_token {
+            return Self { error: ClientError::auth_first(name), request, why: auth::NO_TOKEN.to_owned() };
+        }
+        let why = auth::lacks(if channel.is_some() { "subscribe" } else { "publish" }, topic, channel);
+        Self { error: ClientError::unauthorized(name, topic, channel.unwrap_or_default()), request, why }
+    }
 }
 
 impl Authorization {
     pub(super) fn new(auth: Option<Arc<Auth>>) -> Self {
         let secret = Arc::from(Vec::new());
-        Self { auth, secret, decision: None, asking: None, topic: String::new() }
+        Self { auth, secret, decision: None, asking: None, topic: String::new(), tolerated: None }
     }
 
     /// Whether commands have to wait for an answer.
@@ -63,8 +89,12 @@ impl Authorization {
     }
 
     /// Whether the client still has to AUTH.
-    const fn is_due(&self) -> bool {
-        self.auth.is_some() && !self.is_authorized()
+    fn is_due(&self) -> bool {
+        self.auth.is_some() && !self.is_authorized() && !self.is_optional()
+    }
+
+    fn is_optional(&self) -> bool {
+        self.auth.as_ref().is_some_and(|auth| auth.optional() == Optional::All)
     }
 
     fn check(&mut self, command: &Command<'_>) -> Verdict {
@@ -77,10 +107,16 @@ impl Authorization {
             _ => return Verdict::Go,
         };
         let Some(decision) = &self.decision else {
-            return Verdict::Refuse(ClientError::auth_first(name));
+            return match self.tolerated {
+                Some(_) => Verdict::Go,
+                None => Verdict::Refuse(Offence::of(name, topic, channel, false)),
+            };
         };
         if !auth.is_current(decision) {
             return Verdict::AskAgain;
+        }
+        if self.tolerated.is_some() {
+            return Verdict::Go;
         }
         let grant = &decision.grant;
         let allowed = match channel {
@@ -97,7 +133,7 @@ impl Authorization {
         if allowed {
             return Verdict::Go;
         }
-        Verdict::Refuse(ClientError::unauthorized(name, topic, channel.unwrap_or_default()))
+        Verdict::Refuse(Offence::of(name, topic, channel, true))
     }
 }
 
@@ -111,11 +147,27 @@ impl Connection {
                 // The decision may not have needed an answer from a server.
                 !self.authorization.is_asking() && !self.ending && self.may(command)
             }
-            Verdict::Refuse(error) => {
-                self.fail(&error);
-                false
-            }
+            Verdict::Refuse(offence) => self.judge(offence).inspect(|error| self.fail(error)).is_none(),
         }
+    }
+
+    /// The error for an offence. While tokens are optional there is none, and the client is listed.
+    fn judge(&mut self, Offence { error, request, why }: Offence) -> Option<ClientError> {
+        let authorization = &mut self.authorization;
+        let Some(auth) = authorization.auth.as_ref().filter(|_| authorization.is_optional()) else {
+            return Some(error);
+        };
+        let client = self.client.stats();
+        authorization.tolerated = Some(auth.tolerate(Caller {
+            ip: self.client.remote_ip(),
+            via: Via::Tcp,
+            host: client.hostname,
+            user_agent: client.user_agent,
+            identity: client.identity.map(|identity| identity.name).unwrap_or_default(),
+            request,
+            why,
+        }));
+        None
     }
 
     /// The error for bytes that are not a command under the current rules. A publish by a client without AUTH may
@@ -184,12 +236,16 @@ impl Connection {
     }
 
     fn decided(&mut self, first: bool, outcome: Result<Decision, Undecided>) {
-        let Ok(decision) = outcome else { return self.fail(&ClientError::auth_failed()) };
+        let decision = match outcome {
+            Ok(decision) if !first || !decision.grant.authorizations.is_empty() => decision,
+            Ok(_) => {
+                return self.not_authorized(first, ClientError::no_authorizations(), auth::UNKNOWN_TOKEN);
+            }
+            Err(Undecided) => return self.not_authorized(first, ClientError::auth_failed(), auth::UNDECIDED),
+        };
         let grant = Arc::clone(&decision.grant);
         self.authorization.topic.clear();
-        if first && grant.authorizations.is_empty() {
-            return self.fail(&ClientError::no_authorizations());
-        }
+        self.authorization.tolerated = None;
         self.authorization.decision = Some(decision);
         self.session.trust();
         let (name, url) = (grant.identity.clone(), grant.identity_url.clone());
@@ -197,23 +253,43 @@ impl Connection {
         if first {
             self.reply(FrameType::Response, &grant.to_json());
         }
+        // Its subscription is not requested again, and has to stay listed.
+        if let Some(offence) = self.forbidden_subscription().filter(|_| self.authorization.is_optional()) {
+            self.judge(offence);
+        }
+    }
+
+    /// End the connection, or go on as with a client that has no token. The `first` decision answers an AUTH.
+    fn not_authorized(&mut self, first: bool, error: ClientError, why: &str) {
+        if let Some(error) = self.judge(Offence { error, request: "AUTH".to_owned(), why: why.to_owned() }) {
+            return self.fail(&error);
+        }
+        self.authorization.decision = None;
+        if first {
+            self.reply(FrameType::Response, &Grant::default().to_json());
+        }
     }
 
     /// The error for the client if the file of tokens no longer allows its subscription. Servers are not asked
     /// about this again, as in nsqd.
     pub(super) fn revoked(&mut self) -> Option<ClientError> {
-        let subscription = self.subscription.as_ref()?;
+        self.subscription.as_ref()?;
         let (auth, decision) = (self.authorization.auth.as_ref()?, self.authorization.decision.as_ref()?);
         if !decision.is_of_tokens() || auth.is_current(decision) {
             return None;
         }
-        let renewed = auth.decide_alone(&self.authorization.secret)?;
-        let (topic, channel) = (subscription.topic.name().as_str(), subscription.channel.name().as_str());
-        let error = ClientError::unauthorized("SUB", topic, channel);
-        let allowed = renewed.grant.may_subscribe(topic, channel);
-        self.authorization.decision = Some(renewed);
+        self.authorization.decision = Some(auth.decide_alone(&self.authorization.secret)?);
         self.authorization.topic.clear();
-        (!allowed).then_some(error)
+        self.authorization.tolerated = None;
+        let offence = self.forbidden_subscription()?;
+        self.judge(offence)
+    }
+
+    fn forbidden_subscription(&self) -> Option<Offence> {
+        let (subscription, decision) = (self.subscription.as_ref()?, self.authorization.decision.as_ref()?);
+        let (topic, channel) = (subscription.topic.name().as_str(), subscription.channel.name().as_str());
+        (!decision.grant.may_subscribe(topic, channel))
+            .then(|| Offence::of("SUB", topic, Some(channel), true))
     }
 
     fn asker(&self) -> Asker {

@@ -208,6 +208,7 @@ fn golden_reply() {
         snappy: false,
         sample_rate: 0,
         auth_required: false,
+        auth_optional: false,
         output_buffer_size: 16384,
         output_buffer_timeout: 250,
         topology_region: "",

@@ -104,8 +104,8 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
     let who = User {
         name: call.grant().map(|grant| grant.identity.clone()).unwrap_or_default(),
         known: call.grant().is_some(),
-        open: state.guard.is_none(),
-        admin: state.guard.is_none() || call.grant().is_some_and(|grant| grant.may(Scope::Admin)),
+        open: state.is_open(),
+        admin: state.is_open() || call.grant().is_some_and(|grant| grant.may(Scope::Admin)),
     };
     let (host, cluster) = (&state.config.hostname, &state.config.mesh.cluster_name);
     Ok(reply::json(&Screen { node: state.mesh.node_id(), host, cluster, who, snapshot }))

@@ -34,8 +34,10 @@ export async function ask(path, options) {
   const text = await answer.text()
   const json = (answer.headers.get('content-type') ?? '').includes('json')
   const said = json && text ? JSON.parse(text) : text
-  if (!answer.ok) throw new Refused(answer.status, refusals[said?.message] ?? said?.message ?? `The node answered ${answer.status}.`)
-  return said
+  if (answer.ok) return said
+  const why = refusals[said?.message] ?? said?.message ?? `The node answered ${answer.status}.`
+  const hint = answer.headers.get('x-bruit-hint')
+  throw new Refused(answer.status, hint ? `${why} ${hint[0].toUpperCase()}${hint.slice(1)}.` : why)
 }
 
 export const query = (parameters) =>

@@ -1,6 +1,7 @@
 import { closing } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, rate, span } from '../format.js'
+import { aside } from '../live.js'
 import { button, heading, link, listing, may } from '../parts.js'
 
 /** One row for each host and program, and the connections of the one that is chosen. */
@@ -16,6 +17,7 @@ export const clients = {
     const open = rows.find((row) => row.id === state.group) ?? rows[0]
     return [
       heading('Clients'),
+      unauthorized(aside('../mesh/unauthorized', set).said),
       listing({
         label: 'Clients by host and program',
         id: (row) => row.id,
@@ -38,6 +40,29 @@ export const clients = {
       open && connections(open.all, data, set, tools),
     ]
   },
+}
+
+/** Those who are let in only because tokens are optional. */
+function unauthorized(said) {
+  const nodes = (said?.nodes ?? []).filter(({ tcp, http }) => tcp === 'optional' || http === 'optional')
+  if (nodes.length === 0) return null
+  const rows = nodes.flatMap(({ node, host, clients }) => clients.map((one, at) => ({ ...one, id: `${node} ${at}`, through: host })))
+  const isPart = said.missing.length > 0 || nodes.some((node) => node.unlisted_ago_ms != null)
+  return listing({
+    title: 'Would be refused',
+    note: `if tokens were not optional${isPart ? '; there may be more' : ''}`,
+    id: (row) => row.id,
+    rows: rows.toSorted((one, other) => one.ago_ms - other.ago_ms),
+    empty: 'Nobody is known.',
+    columns: [
+      { name: 'Host', cell: (row) => h('b', { title: row.ip }, row.host || row.ip) },
+      { name: 'Program', small: true, cell: (row) => h('span.soft', row.user_agent || 'unknown') },
+      { name: 'Request', cell: (row) => row.request },
+      { name: 'Why', cell: (row) => row.why },
+      { name: 'Through', small: true, cell: (row) => row.through },
+      { name: 'Last', number: true, cell: (row) => (row.connected > 0 ? 'connected' : `${span(row.ago_ms / 1000)} ago`) },
+    ],
+  })
 }
 
 const connections = (all, data, set, tools) =>
