@@ -141,11 +141,57 @@ fn nodes_that_are_asked_do_not_ask_all_others_in_turn() {
 fn leaving_asks_before_it_cuts_off_messages() {
     let mesh = Mesh::start(2);
     fill(&mesh[1]);
+    wait::until("the replica is named", || {
+        asked(&mesh[1], &["leave"]).stderr.contains("a replica will deliver them too")
+    });
     let refused = asked(&mesh[1], &["leave"]);
     assert_refused(&refused, 2, &["3 unread messages of t/c stay on this node", "--yes"]);
     assert_eq!(mesh[1].alive().len(), 2);
     assert_eq!(asked(&mesh[1], &["leave", "--yes"]).code, Some(0));
     mesh[0].wait_for_state(&mesh[1].id(), "left");
+}
+
+#[test]
+fn a_deletion_counts_the_messages_of_every_node() {
+    let mesh = Mesh::start(3);
+    for (topic, words) in [
+        ("a", &["topic", "delete", "a"][..]),
+        ("b", &["channel", "delete", "b", "c"]),
+        ("c", &["topic", "delete", "c"]),
+    ] {
+        for node in mesh.iter() {
+            assert_eq!(asked(node, &["topic", "create", topic]).code, Some(0));
+            node.http().post_ok(&format!("/channel/create?topic={topic}&channel=c"), "");
+            node.client().publish_all(topic, &["one", "two"]);
+            node.wait_for(topic, "c", "depth", 2);
+        }
+        mesh.wait_for_producers(topic, &[0, 1, 2]);
+        let deleted = asked(&mesh[0], &[words, &["--yes"]].concat());
+        assert_eq!(deleted.stdout.matches("2 messages on").count(), 3, "{deleted:?}");
+    }
+}
+
+#[test]
+fn a_refusal_names_its_limit() {
+    let node = ["--max-topics=1", "--max-channels=1", "--max-msg-size=10", "--max-body-size=2000"];
+    let node = node.into_iter().fold(Options::new(), Options::arg).start();
+    fill(&node);
+    assert_refused(&asked(&node, &["topic", "create", "u"]), 1, &["503", "--max-topics"]);
+    assert_refused(&asked(&node, &["channel", "create", "t", "d"]), 1, &["503", "--max-channels"]);
+    assert_refused(&asked(&node, &["replay", "t/d", "--create"]), 1, &["--max-channels"]);
+    let long = format!("only=json:/a = {}", "b".repeat(220));
+    assert_refused(&asked(&node, &["policy", "set", "u/*", &long]), 1, &["220 bytes"]);
+    for (target, size, hint) in [
+        ("/pub?topic=t", 11, "10 bytes (--max-msg-size)"),
+        ("/mpub?topic=t", 11, "10 bytes (--max-msg-size)"),
+        ("/mpub?topic=t", 2001, "2000 bytes (--max-body-size)"),
+    ] {
+        let refused = node.http().post(target, vec![b'x'; size]);
+        assert!(
+            refused.status == 413 && refused.header("x-bruit-hint").is_some_and(|it| it.ends_with(hint)),
+            "{refused:?}"
+        );
+    }
 }
 
 #[test]

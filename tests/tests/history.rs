@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_tests::{Mesh, Node};
+use bruit_tests::{Mesh, Node, Options, wait};
 use serde_json::Value;
 
 use crate::cli_mesh::asked;
@@ -125,16 +125,93 @@ fn a_node_that_is_down_is_named_and_wrong_requests_are_explained() {
 }
 
 #[test]
-fn commands_say_when_a_message_is_due_and_what_is_missing_and_take_a_needless_yes() {
+fn commands_create_what_is_missing_defer_and_take_a_needless_yes() {
     let node = Node::start();
     let asked = |words: &[&str]| asked(&node, words);
+    node.http().post_ok("/topic/create?topic=u", "");
     let early = asked(&["channel", "create", "t", "c"]);
-    assert!(early.code == Some(3) && early.stderr.contains("`bruit topic create t`"), "{early:?}");
-    node.http().post_ok("/topic/create?topic=t", "");
-    node.http().post_ok("/channel/create?topic=t&channel=c", "");
-    node.http().post_ok("/pub?topic=t&defer=3600000", "later");
-    node.wait_for("t", "c", "deferred_count", 1);
+    assert!(early.code == Some(0) && early.stderr.contains("topic t too; did you mean u?"), "{early:?}");
+    assert_eq!(asked(&["pub", "t", "later", "as well", "--defer=1h"]).stdout, "2 acknowledged\n");
+    let late = asked(&["pub", "t", "never", "--defer=2h"]);
+    assert!(late.code == Some(1) && late.stderr.contains("--max-defer-timeout"), "{late:?}");
+    node.wait_for("t", "c", "deferred_count", 2);
     let peeked = asked(&["peek", "t/c", "-o", "table"]);
     assert!(peeked.stdout.contains("deferred until 2"), "{peeked:?}");
     assert_eq!(asked(&["replay", "t/c", "--from", "-1h", "--yes"]).code, Some(0));
+}
+
+#[test]
+fn a_search_goes_on_past_what_a_node_reads_at_a_time_and_takes_each_message_once() {
+    let options = Options::new().arg("--copies=1").arg("--durability=os").arg("--segment-size=16MiB");
+    let mesh = filled(Mesh::start_with(2, &options));
+    // Nothing that is longer than a body needs comparing, which an unoptimised build does slowly.
+    let needle = "needle".repeat(200);
+    mesh[0].client().publish("t", format!("first {needle}"));
+    let (mut client, hay) = (mesh[0].client(), vec![vec![b'x'; 1100]; 4000]);
+    (0..16).for_each(|_| client.publish_all("t", &hay));
+    mesh.iter().for_each(|node| node.client().publish("t", format!("last {needle}")));
+    let asked = mesh[0].http().get(&format!("/messages?topic=t&contains={needle}")).json();
+    assert!(asked["next_ms"].is_u64(), "{}", asked["missing"]);
+    assert_eq!(peeked(&mesh[0], &["t/c", "--contains", &needle]).len(), 3);
+    let counted = said(&mesh[0], &["skip", "t/c", "--contains", &needle, "--dry-run"]);
+    assert!(counted.starts_with("3 messages"), "{counted}");
+}
+
+#[test]
+fn large_messages_are_shown_over_several_answers_or_said_to_be_missing() {
+    let node = Node::start();
+    let large = vec![b'x'; 1 << 20];
+    for _ in 0..3 {
+        node.client().publish("t", &large);
+        wait::pause(std::time::Duration::from_millis(2));
+    }
+    assert_eq!(peeked(&node, &["t"]).len(), 3);
+    node.client().publish_all("at-once", &[&large, &large, &large]);
+    let part = asked(&node, &["peek", "at-once", "-o", "table"]);
+    assert!(part.code == Some(4) && part.stderr.contains("stopped at"), "{part:?}");
+}
+
+#[test]
+fn a_replay_says_that_older_messages_are_gone_and_why() {
+    let mut node = Options::new().arg("--segment-size=64KiB").start();
+    let mut consumer = node.consumer("t", "c", 100);
+    let replay = |node: &Node, from| asked(node, &["replay", "t/c", "--from", from, "--dry-run"]);
+    node.client().publish("t", "first");
+    assert_eq!(replay(&node, "-1h").stderr, "", "everything is there");
+    consumer.finish_messages(1);
+    for _ in 0..5 {
+        node.client().publish_all("t", &[[b'x'; 4000]; 20]);
+        consumer.finish_messages(20);
+    }
+    node.wait_for("t", "c", "in_flight_count", 0);
+    wait::until("some are deleted", || !replay(&node, "-1h").stdout.starts_with("would deliver 101 "));
+    for _ in 0..2 {
+        for said in [replay(&node, "-1h"), asked(&node, &["peek", "t", "--from=-1h"])] {
+            assert!(said.stderr.contains("t no longer has all messages from before 20"), "{said:?}");
+            assert!(said.code == Some(0) && said.stderr.contains("without the policy keep"), "{said:?}");
+        }
+        node.restart();
+    }
+    node.http().post_ok("/policies/set?pattern=t&key=keep&value=7d", "");
+    node.client().publish("t", "kept");
+    wait::until("the policy is named", || replay(&node, "-1h").stderr.contains("keep=7d"));
+    wait::pause(std::time::Duration::from_millis(2));
+    assert_eq!(replay(&node, "now").stderr, "");
+}
+
+#[test]
+fn the_audit_trail_says_how_many_messages_and_which() {
+    let mesh = filled(Mesh::start(2));
+    said(&mesh[0], &["skip", "t/c", "--contains", "2", "--from", "2020-01-01T00:00Z", "--yes"]);
+    said(&mesh[0], &["replay", "t/c"]);
+    said(&mesh[0], &["channel", "empty", "t", "c", "--yes"]);
+    for words in [
+        "skipped 2 messages of t/c published since 2020-01-01",
+        r#" containing \"2\""#,
+        r#""messages":2"#,
+        "redelivered 2 messages to t/c",
+        "emptied channel t/c with 6 messages",
+    ] {
+        wait::until(words, || mesh[0].http().get("/events").text().contains(words));
+    }
 }

@@ -66,7 +66,7 @@ struct HowArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Action {
-    /// Create it
+    /// Create it, and the topic of a channel if that is missing
     Create,
     /// Stop deliveries until `unpause`; publishes are still accepted
     Pause,
@@ -142,13 +142,16 @@ fn loss(queue: &QueueName, action: Action, queues: &Queues) -> String {
 async fn change(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
     // On a kept connection the request might be sent twice, and the second answer would say that nothing was dropped.
     let http = how.node.http();
-    let answer = http.post(&format!("{}&format=json", queue.target(action.names().0)), b"").await?;
-    let document = queues::known(&http, queue, answer.json_if_known()?).await.inspect_err(|_| {
-        // The topic is not created on the way: its name may be misspelt.
-        if action == Action::Create && queue.channel.is_some() {
-            eprintln!("bruit: a channel needs its topic: `bruit topic create {}` makes it", queue.topic);
-        }
-    })?;
+    let target = format!("{}&format=json", queue.target(action.names().0));
+    let mut document = http.post(&target, b"").await?.json_if_known()?;
+    if document.is_none() && action == Action::Create {
+        // NSQ's endpoint wants the topic first. Its name may be misspelt, so similar ones are named.
+        let meant = queues::all(&http).await.unwrap_or_default().similar_topics(queue.topic.as_str());
+        http.post(&QueueName::new(&queue.topic, None).target("create"), b"").await?.ensure_success()?;
+        eprintln!("bruit: created the topic {} too{meant}", queue.topic);
+        document = http.post(&target, b"").await?.json_if_known()?;
+    }
+    let document = queues::known(&http, queue, document).await?;
     let report: Report = http::read(&document, "did it, but reports it")?;
     table::print(&match how.output {
         Some(Output::Json) => format!("{document:#}\n"),

@@ -1,20 +1,24 @@
 //! `bruit peek`, `skip` and `replay`: look at messages, have a channel skip them, or have it deliver them again, on every
 //! node of the mesh.
 
-use std::process::ExitCode;
+mod search;
+
+use std::{collections::BTreeSet, process::ExitCode};
 
 use bruit_access::http_client::escaped;
 use bruit_admin::{
-    http::{Message, Messages, Outcome, Report},
+    http::{MESSAGES_MAX, Message, Messages, Outcome, Report},
     selection::{Selection, SelectionInput},
 };
 use bruit_cluster::ask::{At, Missing};
 use bruit_wire::human::counted;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
+use serde_json::Value;
 
+use self::search::{Part, Search};
 use super::{
-    consent, exit_code,
+    consent,
     http::{self, Http},
     node::NodeArgs,
     queue_name::QueueName,
@@ -48,7 +52,7 @@ pub(super) struct SelectorArgs {
 #[command(
     after_help = "Nothing is taken from any consumer, and looking does not count as a delivery. Of a channel, `peek` \
     shows what it is not done with; `--state done` shows what it is done with and the topic still has.\n\n\
-    Exit codes: 0 done, 3 unknown name, 4 some nodes did not respond."
+    Exit codes: 0 done, 3 unknown name, 4 some nodes did not respond, or the search could not go on."
 )]
 pub(super) struct PeekArgs {
     /// The topic, or one of its channels: TOPIC/CHANNEL
@@ -149,13 +153,54 @@ impl SelectorArgs {
 /// The node cannot be reached, or refuses.
 pub(super) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     let http = args.show.node.http();
-    let selection = args.selector.read_for_peek()?;
-    let mut target = format!("/messages?{}&n={}{}", args.queue.query(), args.count, selection.query());
+    let mut rest = args.selector.read_for_peek()?;
+    let mut target = format!("/messages?{}&n={}", args.queue.query(), args.count);
     args.state.iter().for_each(|state| target.push_str(&format!("&state={}", escaped(state))));
-    let document = queues::known(&http, &args.queue, http.json_if_known(&target).await?).await?;
+    let (mut document, mut search) = (Value::Null, Search::default());
+    loop {
+        let part = http.json_if_known(&format!("{target}{}", rest.query())).await?;
+        let part = queues::known(&http, &args.queue, part).await?;
+        let Messages { missing, next_ms, gone, .. } = http::read(&part, "shows its messages")?;
+        let last_ms = merge(&mut document, part, args.count);
+        let next_ms = next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
+        if !search.goes_on(&mut rest, Part { missing, next_ms, gone }) {
+            break;
+        }
+    }
+    if let Some(document) = document.as_object_mut() {
+        document.remove("next_ms");
+        document.extend(search.stuck_ms.map(|ms| ("next_ms".to_owned(), ms.into())));
+        document.insert("missing".to_owned(), serde_json::to_value(&search.missing)?);
+    }
     let found: Messages = http::read(&document, "shows its messages")?;
     args.show.print(&document, |wide| shown(&found.messages, wide))?;
-    Ok(exit_code(&found.missing))
+    if args.count > MESSAGES_MAX && found.messages.len() >= MESSAGES_MAX {
+        eprintln!(
+            "bruit: there may be more: a node shows {MESSAGES_MAX} messages at a time, and --from goes on"
+        );
+    }
+    Ok(search.end(&args.queue))
+}
+
+/// Add the messages of an answer to those of the first one, and keep the `count` oldest. If there are so many, return when the
+/// last of them was published.
+fn merge(document: &mut Value, mut part: Value, count: usize) -> Option<u64> {
+    let mut messages = Vec::new();
+    for list in [document.get_mut("messages"), part.get_mut("messages")] {
+        messages.append(list.and_then(Value::as_array_mut).unwrap_or(&mut Vec::new()));
+    }
+    // Nodes stop at different times, so the parts overlap.
+    let mut seen = BTreeSet::new();
+    messages.retain(|message| seen.insert((message["timestamp"].as_u64(), message["id"].to_string())));
+    messages.sort_by_key(|message| message["timestamp"].as_u64());
+    messages.truncate(count);
+    let last =
+        messages.last().filter(|_| messages.len() == count).and_then(|last| last["timestamp"].as_u64());
+    if document.is_null() {
+        *document = part;
+    }
+    document.as_object_mut()?.insert("messages".to_owned(), messages.into());
+    last.map(|nanoseconds| nanoseconds / 1_000_000)
 }
 
 fn shown(messages: &[At<Message>], whole: bool) -> String {
@@ -219,14 +264,14 @@ pub(super) async fn drop_selected(
     yes: bool,
 ) -> anyhow::Result<ExitCode> {
     let target = format!("/messages/finish?{}", channel.query());
-    let counted = send(http, channel, &format!("{target}&dry=true"), selection).await?;
+    let (counted, search) = send(http, channel, &target, selection, true).await?;
     let messages = summary(&counted, channel, selection);
     if dry_run {
         table::print(&format!("{messages} would be skipped\n"))?;
-        return Ok(exit_code(&counted.missing));
+        return Ok(search.end(channel));
     }
     consent::obtain(&format!("{messages} will be skipped"), yes)?;
-    report(channel, &send(http, channel, &target, selection).await?, "skipped", &Selection::default())
+    report(channel, &send(http, channel, &target, selection, false).await?, "skipped", &Selection::default())
 }
 
 /// Have a channel deliver messages again.
@@ -251,46 +296,58 @@ pub(super) async fn redeliver(
     dry_run: bool,
     more: &str,
 ) -> anyhow::Result<ExitCode> {
-    let (dry, done) = if dry_run { ("&dry=true", "would deliver") } else { ("", "delivering") };
-    let target = format!("/messages/give?{}&rate={}{more}{dry}", channel.query(), rate.unwrap_or(0));
-    report(channel, &send(http, channel, &target, selection).await?, done, selection)
+    let done = if dry_run { "would deliver" } else { "delivering" };
+    let target = format!("/messages/give?{}&rate={}{more}", channel.query(), rate.unwrap_or(0));
+    report(channel, &send(http, channel, &target, selection, dry_run).await?, done, selection)
 }
 
 /// Repeat a request until it has covered the whole selection.
-async fn send(http: &Http, queue: &QueueName, target: &str, selection: &Selection) -> anyhow::Result<Report> {
-    let mut whole = Report::default();
-    let mut selection = selection.clone();
+async fn send(
+    http: &Http,
+    queue: &QueueName,
+    target: &str,
+    selection: &Selection,
+    is_dry: bool,
+) -> anyhow::Result<(Report, Search)> {
+    let post = async |selection: &Selection, is_dry| -> anyhow::Result<Outcome> {
+        let dry = if is_dry { "&dry=true" } else { "" };
+        let answer = http.post(&format!("{target}{dry}{}", selection.query()), b"").await?;
+        http::read(&queues::known(http, queue, answer.json_if_known()?).await?, "did it, but reports it")
+    };
+    let (mut whole, mut search, mut rest) = (Report::default(), Search::default(), selection.clone());
     loop {
-        let answer = http.post(&format!("{target}{}", selection.query()), b"").await?;
-        let document = queues::known(http, queue, answer.json_if_known()?).await?;
-        let Outcome { report, next_ms, .. } = http::read(&document, "did it, but reports it")?;
+        // Each node stops a search for a text at another time. So that no message is counted or delivered twice, a dry run
+        // finds out how far all of them get, and the request ends there.
+        let trial = if rest.contains.is_some() { Some(post(&rest, true).await?) } else { None };
+        let end = trial.as_ref().and_then(|trial| trial.next_ms).filter(|end| Some(*end) > rest.from_ms);
+        let Outcome { report, next_ms, gone, .. } = match trial.filter(|_| is_dry && end.is_none()) {
+            Some(trial) => trial,
+            None => post(&Selection { to_ms: end.or(rest.to_ms), ..rest.clone() }, is_dry).await?,
+        };
         whole.done.extend(report.done);
-        whole.missing = report.missing;
-        match next_ms {
-            Some(next) if selection.from_ms.is_none_or(|from| from < next) => selection.from_ms = Some(next),
-            _ => return Ok(whole),
+        if !search.goes_on(&mut rest, Part { missing: report.missing, next_ms: next_ms.or(end), gone }) {
+            return Ok((whole, search));
         }
     }
 }
 
 fn report(
     channel: &QueueName,
-    report: &Report,
+    (report, search): &(Report, Search),
     done: &str,
     selection: &Selection,
 ) -> anyhow::Result<ExitCode> {
     let mut sentence = format!("{done} {}", summary(report, channel, selection));
-    for Missing { at: node, .. } in &report.missing {
+    for Missing { at: node, .. } in &search.missing {
         sentence.push_str(&format!("; {node} did not respond, so its part is missing"));
     }
     table::print(&format!("{sentence}\n"))?;
-    Ok(exit_code(&report.missing))
+    Ok(search.end(channel))
 }
 
 /// `3 messages of orders/billing published before 2026-12-22 23:45 +01:00`
 fn summary(report: &Report, channel: &QueueName, selection: &Selection) -> String {
-    let messages = report.done.iter().map(|part| part.value.messages).sum();
-    format!("{} of {channel}{}", counted(messages, "message"), selection.period(&TimeZone::system()))
+    format!("{} of {channel}{}", counted(report.messages(), "message"), selection.period(&TimeZone::system()))
 }
 
 #[cfg(test)]

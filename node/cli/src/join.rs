@@ -14,7 +14,7 @@ use super::{
     http::Http,
     members::members,
     node::NodeArgs,
-    queues::{self, Queues, Unread},
+    queues::{self, Queues},
 };
 
 /// How long to wait for a peer to answer.
@@ -45,8 +45,8 @@ fn gossip_address(text: &str) -> Result<Endpoint, InvalidEndpoint> {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Other nodes are told at once. The node keeps running on its own until it joins a mesh \
-    again or restarts.\nConsumers on other nodes no longer get its messages, so the command asks first if there \
-    are any. To retire a node, see `bruit help mesh`."
+    again or restarts.\nIts unread messages stay with it, and a replica delivers those too that it has copies of. So the \
+    command asks first if there are any. To retire a node, see `bruit help mesh`."
 )]
 pub(super) struct LeaveArgs {
     /// Leave without asking, even if unread messages stay behind
@@ -84,9 +84,8 @@ pub(super) async fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         Err(_) if args.yes => Queues::default(),
         queues => queues?,
     };
-    let unread = queues.unread_here();
-    if !unread.is_empty() {
-        consent::obtain(&cut_off(&unread), args.yes)?;
+    if !queues.unread_here().is_empty() {
+        consent::obtain(&cut_off(&queues), args.yes)?;
     }
     http.post("/mesh/leave", b"").await?.ensure_success()?;
     println!(
@@ -97,10 +96,19 @@ pub(super) async fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Say what becomes of unread messages when their node leaves the mesh.
-fn cut_off(unread: &Unread) -> String {
-    let (stay, them) = if unread.total() == 1 { ("stays", "it") } else { ("stay", "them") };
-    let list = unread.list("unread message");
-    format!("{list} {stay} on this node and no consumer of another node will get {them}")
+fn cut_off(queues: &Queues) -> String {
+    let fates = [true, false].into_iter().filter_map(|is_copied| {
+        let unread = Some(queues.unread_here_if_copied(is_copied)).filter(|unread| !unread.is_empty())?;
+        let (stay, them) = if unread.total() == 1 { ("stays", "it") } else { ("stay", "them") };
+        let fate = match is_copied {
+            true => format!("a replica will deliver {them} too: consumers on both sides may get {them}"),
+            false => {
+                format!("no replica is known to have {them}: consumers of other nodes may never get {them}")
+            }
+        };
+        Some(format!("{} {stay} on this node, and {fate}", unread.list("unread message")))
+    });
+    Vec::from_iter(fates).join(". ")
 }
 
 async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
@@ -150,10 +158,11 @@ mod tests {
         let mut held = serde_json::json!({ "node": "000000000000000a", "topics": [{ "topic": "invoices", "channels": [
             { "channel": "bill", "depth": 600, "nodes": [
                 { "node": "000000000000000a", "depth": 498, "deferred": 1 }, { "node": "000000000000000b", "depth": 101 }] }] }] });
-        let text = |held: &Value| cut_off(&Queues::read(held).unwrap().unread_here());
+        let text = |held: &Value| cut_off(&Queues::read(held).unwrap());
         assert_eq!(
             text(&held),
-            "499 unread messages of invoices/bill stay on this node and no consumer of another node will get them"
+            "499 unread messages of invoices/bill stay on this node, and no replica is known to have them: consumers of \
+             other nodes may never get them"
         );
         held["topics"][0]["channels"][0]["nodes"][0]["depth"] = 0.into();
         assert!(text(&held).starts_with("1 unread message of invoices/bill stays on this node"));

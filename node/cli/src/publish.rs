@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use bruit_wire::{Encoding, Endpoint, TopicName, nsq};
+use bruit_wire::{Encoding, Endpoint, TopicName, nsq, parse_duration};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::{select, sync::mpsc, time::Instant};
@@ -62,6 +62,9 @@ pub(super) struct PublishArgs {
     /// Messages a second; 0 is as fast as possible, which is also what happens without --rate
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<f64>,
+    /// Deliver the messages after this time, such as 30s or 10m; at most the node's --max-defer-timeout
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    defer: Option<Duration>,
     /// Most messages in one MPUB, which is stored completely or not at all; 1 sends a PUB for each
     #[arg(long, value_name = "N", default_value = "200", hide_short_help = true)]
     batch: NonZeroUsize,
@@ -121,10 +124,13 @@ pub(super) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     let client = Client::connect(&address, &introduction).await?;
     let (name, size, chunks) = (input.name.clone(), input.size, input.read(args.format()));
 
+    let defer_ms = args.defer.map_or(0, bruit_broker::millis);
     let mut publisher = Publisher {
         client,
         topic: topic.clone(),
-        batch: args.batch.get(),
+        // The protocol has no command that defers several messages.
+        batch: if defer_ms > 0 { 1 } else { args.batch.get() },
+        defer_ms,
         pace: args.rate.filter(|rate| *rate > 0.0).map(|rate| Pace::new(rate, Instant::now())),
         chunk: Chunk::default(),
         source: name,
@@ -187,6 +193,7 @@ struct Publisher {
     client: Client,
     topic: TopicName,
     batch: usize,
+    defer_ms: u64,
     pace: Option<Pace>,
     /// Lines that are read but not sent, and what was noticed about all lines so far.
     chunk: Chunk,
@@ -306,7 +313,13 @@ impl Publisher {
                         // The node would refuse it again.
                         self.through = sent.through;
                     }
-                    return Err(anyhow!("the node refuses {unit} {}: {text}", sent.through));
+                    let is_too_late = self.defer_ms > 0 && text.starts_with("E_INVALID DPUB");
+                    let hint = if is_too_late {
+                        "; that is in ms, and the node's --max-defer-timeout raises it"
+                    } else {
+                        ""
+                    };
+                    return Err(anyhow!("the node refuses {unit} {}: {text}{hint}", sent.through));
                 }
                 (Reply::Error(text), None) => return Err(anyhow!("the node reports {text}")),
                 (other, _) => return Err(anyhow!("the node answers a publish with {other:?}")),
@@ -348,6 +361,7 @@ impl Publisher {
         let messages = bodies.len();
         let size = bodies.clone().map(|body| body.len() + 1).sum();
         match bodies.clone().next() {
+            Some(body) if self.defer_ms > 0 => nsq::put_deferred_publish(out, topic, self.defer_ms, body),
             Some(body) if messages == 1 => nsq::put_publish(out, topic, body),
             _ => nsq::put_multi_publish(out, topic, bodies),
         }

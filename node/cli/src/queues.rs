@@ -139,7 +139,19 @@ impl Queues {
 
     /// Unread messages that the answering node holds itself.
     pub(super) fn unread_here(&self) -> Unread {
-        Unread::of(self.topics.iter(), |row| {
+        self.unread_here_of(self.topics.iter())
+    }
+
+    /// The same in the topics of which a replica has all its messages, or in the others.
+    pub(super) fn unread_here_if_copied(&self, is_copied: bool) -> Unread {
+        let copied = |row: &TopicRow| {
+            row.nodes.iter().any(|part| Some(part.at.node) == self.node && part.value.copied)
+        };
+        self.unread_here_of(self.topics.iter().filter(|row| copied(row) == is_copied))
+    }
+
+    fn unread_here_of<'a>(&self, topics: impl Iterator<Item = &'a TopicRow>) -> Unread {
+        Unread::of(topics, |row| {
             let own = row.nodes.iter().filter(|part| Some(part.at.node) == self.node);
             own.map(|part| part.value.unfinished()).sum()
         })
@@ -171,11 +183,13 @@ impl Queues {
                 let meant = suggestion(channel, channels.map(|known| known.channel.as_str()));
                 format!("the topic {topic} has no channel {channel}{meant}")
             }
-            _ => {
-                let meant = suggestion(topic, self.known_topics().map(|known| known.topic.as_str()));
-                format!("the mesh does not know the topic {topic}{meant}")
-            }
+            _ => format!("the mesh does not know the topic {topic}{}", self.similar_topics(topic)),
         }
+    }
+
+    /// Suggest topics for a name that the mesh does not know, as the end of a sentence.
+    pub(super) fn similar_topics(&self, topic: &str) -> String {
+        suggestion(topic, self.known_topics().map(|known| known.topic.as_str()))
     }
 }
 

@@ -3,24 +3,26 @@
 //! The node that gets the request forwards it to the others and reports what was done where. Absent nodes catch up through an
 //! order in gossip. If no other node is involved, the reply is empty, like nsqd's. It is sent once the change is durable.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::response::Response;
 use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
-use bruit_cluster::ask::{Answers, At, Missing, NORMAL, Who};
-use bruit_gossip::{Name, Order};
+use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NORMAL, Question, Who};
+use bruit_gossip::{Name, NodeId, Order};
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::{
     HttpState,
+    audit::Touched,
     call::Call,
     directory::Directory,
     names,
     publish::topic_name,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
 };
+use crate::watch::{neighbours::QueueReport, rows::ChannelRow};
 
 /// The least time for which a node waits for a peer's answer. It gives up as soon as the peer is marked down.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
@@ -94,6 +96,10 @@ pub(super) async fn apply(call: Call, action: Action) -> Answer {
 }
 
 async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer {
+    let counted = match action {
+        Action::Delete if !call.is_local() => count(&call, &name).await,
+        _ => BTreeMap::new(),
+    };
     let asked_by = call.query.first("asked_by").or_else(|| call.client_ip());
     let asked_by = asked_by.unwrap_or_else(|| "a client".to_owned());
     let asked_ms = call.state.env.wall_ms();
@@ -126,15 +132,18 @@ async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer 
     if dropped.is_none() && report.done.is_empty() && action == Action::Delete && is_repeated {
         return Ok(reply::empty());
     }
-    if let Some(messages) = dropped {
-        report.done.insert(0, call.here(Affected { messages }));
-        if matches!(action, Action::Empty | Action::Delete) {
-            tracing::info!(
-                "{} {}: {messages} messages dropped, asked by {asked_by}",
-                action.past(),
-                shown(&name)
-            );
-        }
+    report.done.splice(..0, dropped.map(|messages| call.here(Affected { messages })));
+    for part in report.done.iter_mut().filter(|part| part.value.messages == 0) {
+        part.value.messages = counted.get(&part.at.node).copied().unwrap_or(0);
+    }
+    let drops = matches!(action, Action::Empty | Action::Delete);
+    if let Some(mine) = report.done.first().filter(|_| drops && dropped.is_some()) {
+        let messages = mine.value.messages;
+        tracing::info!(
+            "{} {}: {messages} messages dropped, asked by {asked_by}",
+            action.past(),
+            shown(&name)
+        );
     }
     if report.done.is_empty() && report.missing.is_empty() {
         let (view, topic) = (directory.view(), name.topic.as_str());
@@ -146,11 +155,34 @@ async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer 
         };
     }
     let is_mine_alone = report.missing.is_empty() && report.done.len() == 1 && dropped.is_some();
-    Ok(match (query.is("format", "json"), is_mine_alone) {
+    let mut response = match (query.is("format", "json"), is_mine_alone) {
         (true, _) => reply::json(&report),
         (false, true) => reply::empty(),
         (false, false) => reply::text(report.sentence(action)),
-    })
+    };
+    if drops {
+        response.extensions_mut().insert(Touched { messages: report.messages(), which: String::new() });
+    }
+    Ok(response)
+}
+
+/// How many messages of a queue each node has before it is deleted. Gossip from the first node that deletes it may reach the
+/// others before the request does, and they would find nothing to count.
+async fn count(call: &Call, name: &Name) -> BTreeMap<NodeId, u64> {
+    let (state, topic) = (&call.state, name.topic.to_string());
+    let query = &format!("topic={}", escaped(&topic));
+    let question = Question { method: "GET", path: "/mesh/queues", query, timeout: INTERACTIVE };
+    let who = Who::Queue(&topic, name.channel.as_ref().map(ChannelName::as_str));
+    let others = state.mesh.ask::<QueueReport>(who, question).await.nodes;
+    let mine = call.here(state.watch.queues(Some(&topic)).await);
+    let sum = |report: &QueueReport| {
+        let outside = report.topics.iter().filter(|_| name.channel.is_none()).map(|topic| topic.depth);
+        let channels = report.topics.iter().flat_map(|topic| &topic.channels);
+        let concerned =
+            channels.filter(|row| name.channel.as_ref().is_none_or(|one| one.as_str() == row.channel));
+        outside.chain(concerned.map(ChannelRow::unfinished)).sum()
+    };
+    others.iter().chain([&mine]).map(|report| (report.at.node, sum(&report.value))).collect()
 }
 
 /// Whether a peer's request was held up for so long that its client may have had an answer. It would now take what was created or
@@ -228,7 +260,8 @@ async fn delete_everywhere(
     name: &Name,
     was_elsewhere: bool,
 ) -> Result<Option<u64>, ApiError> {
-    let topics = state.broker.topics_named(name.topic.as_str());
+    let mut topics = state.broker.topics_named(name.topic.as_str());
+    topics.retain(|topic| state.replication.answers_for(topic));
     let waiting = topics.iter().filter(|_| name.channel.is_none()).map(|topic| topic.stats().depth);
     let channels = topics.iter().flat_map(|topic| topic.channels());
     let concerned = channels.filter(|channel| name.channel.as_ref().is_none_or(|one| one == channel.name()));
@@ -281,6 +314,12 @@ impl Action {
 }
 
 impl Report {
+    /// The messages of all nodes.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.done.iter().map(|part| part.value.messages).sum()
+    }
+
     /// Done on this node, and no other one is concerned.
     pub(super) fn here(call: &Call, messages: u64) -> Self {
         Self { done: vec![call.here(Affected { messages })], missing: Vec::new() }

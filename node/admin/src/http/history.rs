@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use bruit_access::http_client::escaped;
-use bruit_broker::{Channel, MessageState, Picked, Selector, Topic};
-use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
+use bruit_broker::{Channel, MessageState, Picked, Policies, Selector, Topic};
+use bruit_cluster::{
+    ask::{Answers, At, Missing, SCAN, Who},
+    policies,
+};
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, MessageId, TopicName};
 use http::StatusCode;
@@ -12,6 +15,7 @@ use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
+    audit::Touched,
     call::Call,
     change::Report,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
@@ -28,6 +32,10 @@ use crate::{
 const SHOWN: usize = 20;
 /// Longest request body, in bytes. It should be empty.
 const BODY_MAX: usize = 4096;
+
+/// Most ids, and most characters of a text, that the audit trail repeats.
+const IDS_NAMED: usize = 5;
+const TEXT_NAMED: usize = 100;
 
 /// A topic, or one of its channels.
 type Queue = (Arc<Topic>, Option<Arc<Channel>>);
@@ -69,6 +77,20 @@ pub struct Messages {
     pub missing: Vec<Missing>,
     #[serde(flatten, skip_deserializing)]
     period: Period,
+    /// Where to resume if a node has stopped early, so that messages may be missing from then on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gone: Option<Gone>,
+}
+
+/// The selection reaches back further than the topic's history.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Gone {
+    /// Some of what was published before this time is no longer there.
+    pub before_ms: u64,
+    /// A sentence without a full stop.
+    pub why: String,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -82,6 +104,8 @@ pub struct Outcome {
     period: Period,
     /// Where to resume a text search that stopped early.
     pub next_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gone: Option<Gone>,
 }
 
 /// `GET /messages?topic=&channel=&from=&to=&zone=&id=&contains=&state=&n=`
@@ -91,17 +115,39 @@ pub(super) async fn peek(call: Call) -> Answer {
     let wanted = Wanted::parse(call, Verb::Peek)?;
     let mut mine: Option<Messages> = None;
     for (topic, channel) in wanted.local_queues(Verb::Peek)? {
+        // What a channel is not done with is never gone.
+        let is_of_past =
+            wanted.selection.from_ms.is_some() && (channel.is_none() || state == Some(MessageState::Done));
         let channel = channel.as_deref().map(|channel| (channel, state));
         let seen = topic.look(channel, &wanted.selector(&topic), (count, BYTES_MAX)).await;
-        let seen = seen.map_err(|error| unreadable(&topic, &error))?;
+        let (seen, next_ms) = seen.map_err(|error| unreadable(&topic, &error))?;
         let messages = seen.iter().filter_map(Message::with_state).map(|message| wanted.call.here(message));
-        mine.get_or_insert_default().messages.extend(messages);
+        let gone = if is_of_past { wanted.gone(&topic).await } else { None };
+        mine.get_or_insert_default().add(Messages {
+            messages: messages.collect(),
+            next_ms,
+            gone,
+            ..Messages::default()
+        });
     }
     let Answers { nodes, missing } = wanted.ask(mine).await?;
-    let mut messages: Vec<_> = nodes.into_iter().flat_map(|node| node.value.messages).collect();
-    messages.sort_by_key(|message| message.value.timestamp);
-    messages.truncate(count);
-    Ok(reply::json(&Messages { messages, missing, period: wanted.period }))
+    let mut all = Messages { missing, period: wanted.period, ..Messages::default() };
+    nodes.into_iter().for_each(|node| all.add(node.value));
+    all.messages.sort_by_key(|message| message.value.timestamp);
+    all.messages.truncate(count);
+    // Nothing that a node has not looked at could be among the first.
+    let last = all.messages.last().filter(|_| all.messages.len() == count);
+    let last_ms = last.and_then(|last| u64::try_from(last.value.timestamp / 1_000_000).ok());
+    all.next_ms = all.next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
+    Ok(reply::json(&all))
+}
+
+impl Messages {
+    fn add(&mut self, part: Self) {
+        self.messages.extend(part.messages);
+        self.next_ms = self.next_ms.into_iter().chain(part.next_ms).min();
+        self.gone = self.gone.take().max(part.gone);
+    }
 }
 
 /// `POST /messages/finish?topic=&channel=&from=&to=&zone=&id=&contains=&dry=`: messages in flight are left alone.
@@ -128,8 +174,11 @@ async fn change(call: Call, verb: Verb) -> Answer {
 }
 
 async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
-    let mut mine: Option<Picked> = None;
+    let (mut mine, mut gone): (Option<Picked>, _) = (None, None);
     for queue in wanted.local_queues(verb)? {
+        if verb == Verb::Redeliver && wanted.out_of.is_none() {
+            gone = gone.max(wanted.gone(&queue.0).await);
+        }
         let counts = verb != Verb::Skip || wanted.call.state.replication.answers_for(&queue.0);
         let picked = change_here(&wanted, queue, verb).await?;
         let sum = mine.get_or_insert_default();
@@ -139,13 +188,19 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
     let mine = mine.map(|Picked { messages, next_ms }| Outcome {
         report: Report::here(&wanted.call, messages),
         next_ms,
+        gone,
         ..Outcome::default()
     });
     let Answers { nodes, missing } = wanted.ask(mine).await?;
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
+    let gone = nodes.iter().filter_map(|node| node.value.gone.clone()).max();
     let report =
         Report { done: nodes.into_iter().flat_map(|node| node.value.report.done).collect(), missing };
-    Ok(reply::json(&Outcome { report, dry: wanted.dry, period: wanted.period, next_ms }))
+    let touched = Touched { messages: report.messages(), which: wanted.which() };
+    let mut response =
+        reply::json(&Outcome { report, dry: wanted.dry, period: wanted.period, next_ms, gone });
+    response.extensions_mut().insert(touched);
+    Ok(response)
 }
 
 async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Result<Picked, ApiError> {
@@ -203,6 +258,44 @@ impl Wanted {
             call.peer_query.extend(query.text(key).map(|value| format!("&{key}={}", escaped(value))));
         }
         Ok(Self { call, topic, channel, out_of, selection, period, dry, create })
+    }
+
+    /// The selection for the audit trail, as the end of a sentence.
+    fn which(&self) -> String {
+        let Selection { ids, contains, .. } = &self.selection;
+        let out_of = self.out_of.as_ref().map(|channel| format!(" out of {channel}"));
+        let ids = ids.as_ref().map(|ids| {
+            let named = Vec::from_iter(ids.iter().take(IDS_NAMED).map(MessageId::to_string)).join(", ");
+            let more = if ids.len() > IDS_NAMED {
+                format!(" and {} more", ids.len() - IDS_NAMED)
+            } else {
+                String::new()
+            };
+            format!(" with the id {named}{more}")
+        });
+        // The text is a piece of the bodies, and events are shown to those who may not read these.
+        let text = contains.as_ref().map(|text| match self.call.state.guard {
+            None => format!(" containing {:?}", text.chars().take(TEXT_NAMED).collect::<String>()),
+            Some(_) => " containing a given text".to_owned(),
+        });
+        [out_of, Some(self.selection.period(&TimeZone::UTC)), ids, text].into_iter().flatten().collect()
+    }
+
+    /// Whether `topic` may have had more of the selected messages than it has now.
+    async fn gone(&self, topic: &Topic) -> Option<Gone> {
+        let before_ms =
+            topic.gone_before_ms().await.filter(|ms| self.selection.from_ms.unwrap_or(0) < *ms)?;
+        let (state, name) = (&self.call.state, self.topic.as_str());
+        let view = state.mesh.view();
+        let policies = Policies::new(policies::of(&view, &state.config.policies));
+        let why = match policies.about(name, None).into_iter().find(|policy| policy.key == "keep") {
+            _ if topic.key().is_replica() => {
+                "so it seems to the replica that serves them, which gets only what is unfinished or under the policy keep".to_owned()
+            }
+            Some(keep) => format!("they are beyond keep={}, or went before that was set or for lack of disk space", keep.value),
+            None => "without the policy keep, a topic deletes messages soon after all its channels have finished them".to_owned(),
+        };
+        Some(Gone { before_ms, why })
     }
 
     /// The selection in terms of the sequence numbers of `topic`.
@@ -299,7 +392,7 @@ fn state_of(text: &str) -> Result<MessageState, String> {
 
 fn unreadable(topic: &Topic, error: &std::io::Error) -> ApiError {
     tracing::warn!("cannot read the messages of topic {}: {error}", topic.name());
-    ApiError::internal()
+    ApiError::internal().because(format!("cannot read the messages: {error}"))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 
 /// Most messages in one answer.
-pub(super) const MESSAGES_MAX: usize = 1000;
+pub const MESSAGES_MAX: usize = 1000;
 /// Roughly the most message bytes that one node adds to an answer.
 pub(super) const BYTES_MAX: usize = 2 << 20;
 

@@ -78,8 +78,8 @@ pub use self::{
 pub use self::{
     change::{Affected, Report},
     events::Events,
-    history::{Messages, Outcome},
-    message::Message,
+    history::{Gone, Messages, Outcome},
+    message::{MESSAGES_MAX, Message},
     policies::{Losses, PolicyRow},
     sifting::Lost,
     tail::Page,

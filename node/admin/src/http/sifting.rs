@@ -44,7 +44,7 @@ pub(super) async fn filtered(
                 return (found, true);
             }
             // What cannot be read says nothing.
-            let seen = topic
+            let (seen, _) = topic
                 .look(Some((&channel, None)), &Selector::default(), WAITING_MAX)
                 .await
                 .unwrap_or_default();

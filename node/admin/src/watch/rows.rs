@@ -17,7 +17,7 @@ pub struct TopicRow {
     pub topic: String,
     pub paused: bool,
     /// Whether its messages are replicated. In `/mesh/queues`, whether a replica has all of them.
-    pub(crate) copied: bool,
+    pub copied: bool,
     /// Messages that no channel has received yet, and the age of the oldest.
     pub depth: u64,
     pub oldest_ms: Option<u64>,

@@ -153,7 +153,8 @@ async fn dead_letters_say_why_and_since_when_they_are_dead() {
     let seen = async |node: &Fixture| {
         let topic = node.topic("t");
         let dead_channel = topic.channel("c.dead").unwrap();
-        let seen = topic.look(Some((&dead_channel, None)), &Selector::default(), (9, 1 << 20)).await.unwrap();
+        let seen =
+            topic.look(Some((&dead_channel, None)), &Selector::default(), (9, 1 << 20)).await.unwrap().0;
         let died = seen.iter().map(|seen| seen.died.unwrap());
         died.map(|(cause, at)| (cause, at + 16 > began)).collect::<Vec<_>>()
     };

@@ -81,7 +81,7 @@ async fn messages_are_picked_by_number_and_by_what_they_say() {
     node.publish(&topic, &["apple", "pear", "apple pie", "plum"]).await;
     let apples = Selector { contains: b"apple".to_vec(), ..ALL };
     let look = async |wanted: &Selector, state| {
-        let seen = topic.look(Some((&consumer.channel, state)), wanted, (100, 1 << 20)).await.unwrap();
+        let seen = topic.look(Some((&consumer.channel, state)), wanted, (100, 1 << 20)).await.unwrap().0;
         seen.into_iter().map(|seen| (seen.sequence, seen.whereabouts.unwrap())).collect::<Vec<_>>()
     };
     assert_eq!(look(&apples, None).await, [(1, Whereabouts::Waiting), (3, Whereabouts::Waiting)]);
@@ -99,7 +99,7 @@ async fn messages_are_picked_by_number_and_by_what_they_say() {
     assert_eq!(topic.skip(&consumer.channel, &ALL, false).await.unwrap().messages, 0, "a consumer has them");
     assert_eq!(replay(&topic, &consumer, &numbers(&[1, 2, 99]), 0).await, 1);
     assert_eq!(consumer.consume(1).await, ["apple"]);
-    let all = topic.look(None, &ALL, (3, 1 << 20)).await.unwrap();
+    let all = topic.look(None, &ALL, (3, 1 << 20)).await.unwrap().0;
     assert_eq!(all.iter().map(|seen| seen.sequence).collect::<Vec<_>>(), [1, 2, 3]);
 }
 

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use bruit_journal::ranges::RangeSet;
+use bruit_journal::{LEFT_OUT, ranges::RangeSet};
 use bruit_policy::Keep;
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
@@ -63,11 +63,15 @@ pub struct Seen {
 impl Selector {
     /// Whether the message has the time and text that are wanted.
     fn fits(&self, message: &MessageView<'_>) -> bool {
-        let at = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
+        let at = published_ms(message);
         let contains =
             |text: &[u8]| text.is_empty() || message.body.windows(text.len()).any(|part| part == text);
         self.from_ms <= at && self.to_ms.is_none_or(|to| at < to) && contains(&self.contains)
     }
+}
+
+fn published_ms(message: &MessageView<'_>) -> u64 {
+    u64::try_from(message.timestamp / 1_000_000).unwrap_or(0)
 }
 
 impl Topic {
@@ -115,7 +119,8 @@ impl Topic {
     }
 
     /// Look at the first `count` selected messages, or about `bytes` of them: those of the topic, or those that are in
-    /// `state` in a channel. Without a state, these are all that the channel is not done with.
+    /// `state` in a channel. Without a state, these are all that the channel is not done with. If bytes or
+    /// the length of the search have ended it, also return where to go on, as in [`Picked::next_ms`].
     ///
     /// # Errors
     /// The disk cannot be read.
@@ -124,7 +129,7 @@ impl Topic {
         channel: Option<(&Channel, Option<MessageState>)>,
         wanted: &Selector,
         (count, bytes): (usize, usize),
-    ) -> io::Result<Vec<Seen>> {
+    ) -> io::Result<(Vec<Seen>, Option<u64>)> {
         let holding = channel.map(|(channel, state)| (channel.holding(), state));
         let (mut ranges, end) = (self.between(wanted).await, self.end());
         if let Some((holding, state)) = &holding {
@@ -133,8 +138,12 @@ impl Topic {
             ranges = held.iter().flat_map(|(first, end)| all.within(first, end)).collect();
         }
         let mut seen = Vec::new();
-        let mut room = bytes;
+        let (mut room, mut left_out) = (bytes, None);
         let search = self.search(&ranges, wanted, |sequence, frame| {
+            if room == 0 {
+                left_out = MessageView::parse_frame(&frame).map(|message| published_ms(&message));
+                return false;
+            }
             let (whereabouts, attempts) = match &holding {
                 Some((holding, _)) => Some(holding.find(sequence)).unzip(),
                 None => (None, None),
@@ -144,10 +153,32 @@ impl Topic {
                 .and_then(|(holding, _)| QueuedAt::decode(holding.since.at(sequence)?).death());
             room = room.saturating_sub(frame.len());
             seen.push(Seen { sequence, frame, whereabouts, attempts: attempts.unwrap_or_default(), died });
-            seen.len() < count && room > 0
+            seen.len() < count
         });
-        search.await?;
-        Ok(seen)
+        let stopped = search.await?;
+        Ok((seen, stopped.or(left_out)))
+    }
+
+    /// The time before which the topic may no longer have all that was published, in milliseconds since 1970. `None` if it has
+    /// everything. When the missing messages were published is not known, only that they came before the next one that is there.
+    pub async fn gone_before_ms(&self) -> Option<u64> {
+        let keep = self.shared().policies().history(self.name().as_str());
+        let kept_from = match keep {
+            Some(keep) => self.kept_from(keep).await,
+            None => u64::MAX,
+        };
+        let (gaps, end, published) =
+            self.with_tail(|tail| (tail.gaps(0..tail.end()), tail.end(), tail.message_count));
+        let is_whole = end - gaps.count() >= published;
+        // A replica was never sent what was finished before it began.
+        if !self.is_journalled() || (is_whole && !self.key().is_replica()) {
+            return None;
+        }
+        // No message has the number 0. Each start leaves a wide gap too, but among retained messages that is all it can be.
+        let had_messages =
+            |&(first, end): &(u64, u64)| end > 1 && (end - first < LEFT_OUT || first <= kept_from);
+        let (_, next) = gaps.iter().filter(had_messages).last()?;
+        Some(self.published_ms(next).await.unwrap_or_else(|| self.shared().clock.wall()))
     }
 
     /// Give a new channel the history with which its policy has it begin: what was published before number `end`. A crash at
@@ -247,8 +278,12 @@ impl Topic {
                 let browsed = self.browse(at, count, STRETCH.1).await?;
                 for (sequence, frame) in browsed.messages.iter().filter(|(sequence, _)| *sequence < end) {
                     let Some(message) = MessageView::parse_frame(frame) else { continue };
+                    // A topic in memory is searched from its beginning each time, and has to get further.
+                    if published_ms(&message) < wanted.from_ms {
+                        continue;
+                    }
                     if searched >= SEARCHED_MAX {
-                        return Ok(u64::try_from(message.timestamp / 1_000_000).ok());
+                        return Ok(Some(published_ms(&message)));
                     }
                     searched += frame.len();
                     if wanted.fits(&message) && !take(*sequence, frame.clone()) {

@@ -21,15 +21,21 @@ const period = ({ from, to }) => {
   return ` Published ${[since && `from ${since}`, until && (since ? `to ${until}` : `before ${until}`)].filter(Boolean).join(' ')}.`
 }
 
-/** Puts a request until no part of the messages is left: a search for a text goes on where the last one stopped. */
+/**
+ * Puts a request until no part of the messages is left. Each node stops a search for a text at another time, so a dry run finds
+ * out how far all of them get, and the request ends there. Otherwise some messages would be taken twice.
+ */
 async function pick(verb, wanted) {
+  const send = (more) => ask(`../messages/${verb}?${query({ ...wanted, ...more })}`, { method: 'POST', signal: AbortSignal.timeout(TIMEOUT) })
+  const isFurther = (time) => time != null && !(time <= wanted.from)
   let number = 0
   for (;;) {
-    const path = `../messages/${verb}?${query(wanted)}`
-    const report = await ask(path, { method: 'POST', signal: AbortSignal.timeout(TIMEOUT) })
+    const trial = wanted.contains ? await send({ dry: true }) : {}
+    const report = await send(isFurther(trial.next_ms) ? { to: trial.next_ms } : {})
     number += total(report)
-    if (report.next_ms == null || report.next_ms <= wanted.from) return { number, missing: report.missing }
-    wanted = { ...wanted, from: report.next_ms, to: report.to }
+    const next = report.next_ms ?? trial.next_ms
+    if (!isFurther(next)) return { number, missing: report.missing }
+    wanted = { ...wanted, from: next, to: (wanted.contains ? trial : report).to }
   }
 }
 
@@ -47,7 +53,8 @@ const picking = ({ verb, wanted, tells, told, doing, ...more }, ...fields) =>
         const away = report.missing.map(({ host }) => host).join(', ')
         // A search looks through a part of the messages at a time.
         const isPart = report.next_ms != null && total(report) > 0
-        return [isPart && 'At least ', tells(total(report)), period(report), away && ` Without those on ${away}, which does not respond.`]
+        const gone = report.gone && ` Some from before ${new Date(report.gone.before_ms).toLocaleString('sv')} are gone: ${report.gone.why}.`
+        return [isPart && 'At least ', tells(total(report)), period(report), gone, away && ` Without those on ${away}, which does not respond.`]
       },
       doing: (_, report) => (report && total(report) > 0 ? `${doing} ${counted(total(report), 'message')}` : doing),
       act: async (form) => {
