@@ -44,8 +44,8 @@ mod timers;
 mod view;
 
 pub use catalogue::{
-    Catalogue, CatalogueStats, FAILOVER_OWNERS_MAX, Heard, Merged, NEWS_MAX, NewsKey, POLICY_MAX, Policy,
-    Removal, Seniority, Storage, rank, saved_notes,
+    Catalogue, CatalogueStats, FAILOVER_OWNERS_MAX, Heard, Merged, NEWS_MAX, NewsKey, PAUSES_MAX,
+    POLICIES_MAX, POLICY_MAX, Policy, Removal, Seniority, Storage, rank, saved_notes,
 };
 pub use digest::{Digest, Payload};
 pub use event::{

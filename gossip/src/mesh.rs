@@ -268,6 +268,18 @@ impl Mesh {
         self.catalogue.was_written_off(node)
     }
 
+    /// Whether a user may pause this name. What is in force is never dropped to make room, so ask before the order.
+    #[must_use]
+    pub fn has_room_to_pause(&self, name: &Name) -> bool {
+        self.catalogue.has_room_to_pause(name)
+    }
+
+    /// The same for setting a policy.
+    #[must_use]
+    pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
+        self.catalogue.has_room_for_policy(pattern, key)
+    }
+
     /// Return when a name was last made, in milliseconds since 1970; `None` if it does not exist.
     #[must_use]
     pub fn made_ms(&self, name: &Name) -> Option<u64> {

@@ -94,6 +94,12 @@ const TESTS: &[(&str, &str)] = &[
     ("nodes whose topics are known", "gossip/src/catalogue/tests/size.rs::a_node_too_many"),
     ("topics and channels that one node announces", "gossip/src/catalogue/tests/size.rs::a_name_too_many"),
     ("names that the mesh knows", "gossip/src/catalogue/tests/size.rs::a_million_names_fit"),
+    ("paused topics and channels", "gossip/src/catalogue/orders.rs::pauses_up_to_their_limit"),
+    ("policies", "gossip/src/catalogue/policies.rs::a_policy_too_many"),
+    (
+        "pauses, policies and past changes that the mesh remembers for absent nodes",
+        "gossip/src/catalogue/notes.rs::a_flood_drops_the_same_notes",
+    ),
     ("`--broadcast-address`", "node/settings/src/check.rs::what_is_told_to_others"),
     ("nodes to join", "node/cluster/src/seeds.rs::a_node_too_many_is_joined"),
     ("secrets that a node holds", "gossip/src/keyring.rs::a_full_keyring"),

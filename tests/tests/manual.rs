@@ -9,7 +9,7 @@ use bruit_tests::{Options, command::bruit, tree};
 const UPDATE: &str = "UPDATE_MANUAL=1 cargo test --workspace --test black_box manual::";
 
 /// Limits without a setting: the name in `limits.md`, and the constant after the name of its file.
-const FIXED: [(&str, &str); 34] = [
+const FIXED: &[(&str, &str)] = &[
     ("topic or channel name", "name::NAME_LEN_MAX bytes"),
     ("delayed messages of a channel, for REQ", "config::DEFERRED_MAX"),
     ("delayed messages of a channel, for publishes", "config::DEFERRED_PUBLISHES_MAX"),
@@ -39,6 +39,9 @@ const FIXED: [(&str, &str); 34] = [
     ("nodes whose topics are known", "digest::OWNERS_MAX"),
     ("topics and channels that one node announces", "fact::ITEMS_MAX"),
     ("names that the mesh knows", "names::NAMES_MAX"),
+    ("paused topics and channels", "orders::PAUSES_MAX"),
+    ("policies", "policies::POLICIES_MAX"),
+    ("pauses, policies and past changes that the mesh remembers for absent nodes", "notes::NOTES_MAX"),
     ("nodes to join", "seeds::SEEDS_MAX"),
     ("secrets that a node holds", "keyring::KEYS_MAX"),
     ("links to other nodes", "config::LINKS_MAX"),
@@ -102,7 +105,7 @@ fn every_limit_is_the_one_that_holds() {
         .into_iter()
         .map(|(name, setting)| (format!("`--{name}`"), spaced(text(&setting, "value"))))
         .collect();
-    let mut fixed: BTreeMap<&str, &str> = FIXED.into();
+    let mut fixed: BTreeMap<&str, &str> = FIXED.iter().copied().collect();
     let sources = tree::sources("");
     let page = tree::text("node/manual/limits.md");
     let lines = page.lines().map(|line| {

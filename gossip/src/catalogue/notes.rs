@@ -34,9 +34,23 @@ use crate::{
     stamp::Stamp,
 };
 
-/// Maximum number of notes. Above it deletions are dropped first, then the oldest notes: the same ones on every
-/// node.
-const NOTES_MAX: usize = 16_384;
+/// Maximum number of notes. Above it, those that are not in force are dropped: the same ones on every node. Users are refused
+/// more pauses and policies well before, which leaves room for what they change at several nodes at once.
+const NOTES_MAX: usize = 262_144;
+/// Below this many notes, no release drops any to make room.
+const FEW: usize = 8_192;
+
+/// What is lost with a note, least first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Worth {
+    Deletion,
+    /// It has been carried out, and matters only to nodes that are away.
+    PastOrder,
+    /// The same for a policy that was unset.
+    PastPolicy,
+    /// It is never dropped. So is a note that this version does not understand.
+    InForce,
+}
 
 /// A parsed note. Its stamp has not been checked.
 #[derive(Clone, Copy)]
@@ -59,6 +73,15 @@ impl<'a> Note<'a> {
         Some(Self { stamp, key, value: rest })
     }
 
+    fn worth(&self) -> Worth {
+        match self {
+            Self { value: [], .. } => Worth::Deletion,
+            _ if self.is_past_order() => Worth::PastOrder,
+            _ if self.is_unset_policy() => Worth::PastPolicy,
+            _ => Worth::InForce,
+        }
+    }
+
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let stamp = self.stamp.bits().to_le_bytes();
         let rest = [&stamp[..], &[self.key.len() as u8], self.key, self.value].concat();
@@ -73,8 +96,10 @@ type NotePlace = (u8, Bytes);
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     notes: BTreeMap<NotePlace, Bytes>,
-    /// The order in which notes are dropped: deletions first, then by stamp.
-    ranks: BTreeSet<(bool, Stamp, NotePlace)>,
+    /// The order in which notes are dropped.
+    ranks: BTreeSet<(Worth, Stamp, NotePlace)>,
+    /// How many notes say that a name is paused.
+    pub(super) pauses: usize,
     /// The hash of each non-empty bucket: equal for equal notes, in whatever order they came.
     hashes: BTreeMap<u8, u64>,
 }
@@ -92,14 +117,15 @@ impl Notes {
             }
             self.remove(&place);
         }
-        let rank = (!note.value.is_empty(), note.stamp, place.clone());
+        let rank = (note.worth(), note.stamp, place.clone());
         if self.notes.len() >= NOTES_MAX {
-            match self.ranks.first().cloned().filter(|first| *first < rank) {
+            match self.ranks.first().cloned().filter(|first| first.0 != Worth::InForce && *first < rank) {
                 Some((.., first)) => self.remove(&first),
                 None => return false,
             }
         }
         self.ranks.insert(rank);
+        self.pauses += usize::from(note.is_pause());
         self.flip(bucket, bytes);
         self.notes.insert(place, Bytes::copy_from_slice(bytes));
         true
@@ -124,7 +150,7 @@ impl Notes {
 
     /// Forget deletions up to this stamp.
     pub(super) fn forget_until(&mut self, limit: Stamp) {
-        while let Some((false, stamp, place)) = self.ranks.first().cloned()
+        while let Some((Worth::Deletion, stamp, place)) = self.ranks.first().cloned()
             && stamp <= limit
         {
             self.remove(&place);
@@ -143,7 +169,8 @@ impl Notes {
         let Some(bytes) = self.notes.remove(place) else { return };
         self.flip(place.0, &bytes);
         if let Some(note) = Note::parse(&bytes) {
-            self.ranks.remove(&(!note.value.is_empty(), note.stamp, place.clone()));
+            self.ranks.remove(&(note.worth(), note.stamp, place.clone()));
+            self.pauses -= usize::from(note.is_pause());
         }
     }
 
@@ -160,8 +187,8 @@ impl Notes {
         self.hashes.values().fold(0, |all, hash| all ^ hash)
     }
 
-    pub(super) fn is_half_empty(&self) -> bool {
-        self.notes.len() < NOTES_MAX / 2
+    pub(super) fn are_few(&self) -> bool {
+        self.notes.len() < FEW
     }
 
     /// An estimate of the bytes used.
@@ -357,17 +384,36 @@ mod tests {
         assert_eq!(catalogue.notes.notes.len(), 1);
     }
 
+    /// Notes with room for `room` more.
+    fn nearly_full(room: usize) -> Notes {
+        let filler =
+            (room..NOTES_MAX).map(|number| ((0, Bytes::from(number.to_be_bytes().to_vec())), Bytes::new()));
+        Notes { notes: filler.collect(), ..Notes::default() }
+    }
+
     #[test]
-    fn a_flood_leaves_every_node_with_the_same_notes() {
-        let (mut one, mut two) = (catalogue(), catalogue());
-        let all = 0..NOTES_MAX as u64 + 500;
-        let flood: Vec<_> = all.map(|number| note(NOW.wall_ms + number, &number.to_string(), "v")).collect();
+    fn a_flood_drops_the_same_notes_on_every_node_and_none_that_is_in_force() {
+        let written = |ms, key: &[u8], value: &[u8]| Note { stamp: Stamp::at(ms), key, value }.to_bytes();
+        let in_force = [
+            written(1, b"\x03orders\xffkeep", b"\x01\x027d"),
+            written(2, b"\x02\x01orders\xff", b"\x01"),
+            written(3, b"\x77of a later version", b"?"),
+        ];
+        let unset = written(4, b"\x03orders\xffexpire", b"\0\0");
+        let resumed = (0..50).map(|at| written(100 + at, &[2, 1, b'A' + at as u8, 0xff], b"\0"));
+        let flood: Vec<_> = in_force.iter().cloned().chain([unset]).chain(resumed).collect();
+        let take = |notes: &mut Notes, bytes: &[u8]| notes.take(Note::parse(bytes).unwrap(), bytes);
+        let has = |notes: &Notes, bytes: &[u8]| notes.get(Note::parse(bytes).unwrap().key).is_some();
+        let (mut one, mut two) = (nearly_full(10), nearly_full(10));
         for (first, second) in flood.iter().zip(flood.iter().rev()) {
-            one.hear_note(NOW, first);
-            two.hear_note(NOW, second);
+            take(&mut one, first);
+            take(&mut two, second);
         }
-        assert_eq!((one.notes.notes.len(), one.notes.ranks.len()), (NOTES_MAX, NOTES_MAX));
-        assert_eq!(one.notes_hash(), two.notes_hash());
-        assert!(one.notes.bytes() < 16 * 1024 * 1024);
+        assert_eq!((one.hash(), one.notes.len()), (two.hash(), NOTES_MAX));
+        assert!(flood[..4].iter().all(|bytes| has(&one, bytes)));
+
+        let later = (0..20).filter(|at| take(&mut one, &written(1000, &[0x77, *at], b"?"))).count();
+        assert_eq!((later, one.pauses), (7, 1));
+        assert!(in_force.iter().all(|bytes| has(&one, bytes)));
     }
 }

@@ -26,6 +26,8 @@ const BACKDATE: u8 = 3;
 const KINDS: [u8; 3] = [PAUSE, EMPTY, BACKDATE];
 /// Two creations that are closer than this, in milliseconds, are within the time that gossip takes anyway.
 const AT_ONCE_MS: u64 = 250;
+/// Most topics and channels that are paused at once: as many as one node may announce.
+pub const PAUSES_MAX: usize = 200_000;
 
 impl Catalogue {
     /// Write an order. Return the note to broadcast. Ephemeral names are left out: they exist only while a node holds
@@ -46,6 +48,13 @@ impl Catalogue {
         self.keep_note(&bytes)?;
         self.note_order(now, name, order);
         Some((NewsKey::of_note(&key), bytes.into()))
+    }
+
+    /// Whether a user may pause this name without exceeding [`PAUSES_MAX`].
+    pub(crate) fn has_room_to_pause(&self, name: &Name) -> bool {
+        self.notes.pauses < PAUSES_MAX
+            || name.is_ephemeral()
+            || self.order_of(PAUSE, name) == Some(Order::Pause)
     }
 
     fn note_order(&mut self, now: Now, name: &Name, order: Order) {
@@ -110,7 +119,7 @@ impl Catalogue {
         let is_older = since > Stamp::LOWEST && since_ms + AT_ONCE_MS < made.ms();
         let is_told = matches!(self.order_of(BACKDATE, name), Some(Order::Backdate { since_ms: told }) if told <= since_ms);
         // No user has asked for these notes, so they must not crowd out those of users.
-        if name.channel.is_some() && is_older && !is_told && self.notes.is_half_empty() {
+        if name.channel.is_some() && is_older && !is_told && self.notes.are_few() {
             self.own_orders.push_back((name.clone(), Order::Backdate { since_ms }));
         }
     }
@@ -129,6 +138,15 @@ impl Catalogue {
 }
 
 impl Note<'_> {
+    pub(super) const fn is_pause(&self) -> bool {
+        matches!((self.key, self.value), ([NAME, PAUSE, ..], [1]))
+    }
+
+    /// Whether the note is an order that leaves nothing to uphold once it is obeyed.
+    pub(super) const fn is_past_order(&self) -> bool {
+        matches!((self.key, self.value), ([NAME, PAUSE, ..], [0]) | ([NAME, EMPTY | BACKDATE, ..], _))
+    }
+
     /// Whether the note is saved with the names.
     pub(super) const fn is_saved(&self) -> bool {
         matches!(self.key, [NAME | GONE | POLICY, ..])
@@ -255,5 +273,21 @@ mod tests {
         assert_eq!((a.catalogue.notes_hash(), b.catalogue.notes_hash()), (0, 0));
         b.catalogue.local(NOW, &change(8));
         assert_eq!(b.catalogue.take_command(), None);
+    }
+
+    #[test]
+    fn pauses_up_to_their_limit_leave_the_policies_alone() {
+        let catalogue = &mut Node::new(1).catalogue;
+        catalogue.set_policy(NOW, ("orders", "keep"), Some("7d"), "").unwrap();
+        for number in 0..PAUSES_MAX {
+            let topic = name(&format!("t{number}"));
+            assert!(catalogue.has_room_to_pause(&topic));
+            catalogue.order(NOW, &topic, Order::Pause).unwrap();
+        }
+        assert!(!catalogue.has_room_to_pause(&name("more")) && catalogue.has_room_to_pause(&name("t0")));
+        assert!(catalogue.notes.get(b"\x03orders\xffkeep").is_some());
+        assert!(catalogue.order(NOW, &name("t1"), Order::Empty { until_ms: 1 }).is_some());
+        catalogue.order(NOW, &name("t0"), Order::Resume).unwrap();
+        assert!(catalogue.has_room_to_pause(&name("more")));
     }
 }

@@ -23,6 +23,8 @@ use crate::{
 pub(super) const POLICY: u8 = 3;
 /// Longest pattern, key, value and name of a user together, in bytes.
 pub const POLICY_MAX: usize = 220;
+/// Most policies that users may set.
+pub const POLICIES_MAX: usize = 16_384;
 
 /// A policy that holds in the whole mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,12 +58,17 @@ impl Catalogue {
             return None;
         }
         self.tick(now);
-        let key = [&[POLICY][..], pattern.as_bytes(), &[0xff], key.as_bytes()].concat();
+        let key = note_key(pattern, key);
         let value =
             [&[u8::from(value.is_some()), text.len() as u8][..], text.as_bytes(), by.as_bytes()].concat();
         let bytes = Note { stamp: self.clock.next(now), key: &key, value: &value }.to_bytes();
         self.keep_note(&bytes)?;
         Some((NewsKey::of_note(&key), bytes.into()))
+    }
+
+    /// Whether a user may set this policy without exceeding [`POLICIES_MAX`].
+    pub(crate) fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
+        self.policies.len() < POLICIES_MAX || self.policies.contains_key(&note_key(pattern, key)[..])
     }
 
     /// Show a policy to readers, or hide one that was unset.
@@ -77,6 +84,16 @@ impl Catalogue {
         }
         self.changed += 1;
     }
+}
+
+impl Note<'_> {
+    pub(super) const fn is_unset_policy(&self) -> bool {
+        matches!((self.key, self.value), ([POLICY, ..], [0, ..]))
+    }
+}
+
+fn note_key(pattern: &str, key: &str) -> Vec<u8> {
+    [&[POLICY][..], pattern.as_bytes(), &[0xff], key.as_bytes()].concat()
 }
 
 /// `None` for a policy that was unset, or that only a newer version understands.
@@ -144,5 +161,18 @@ mod tests {
         pass(&a, &mut again);
         assert_eq!((shown(&a), shown(&again)), (both[1..].to_vec(), both[1..].to_vec()));
         assert!(a.catalogue.set_policy(NOW, ("*", "keep"), Some(&"x".repeat(POLICY_MAX)), "").is_none());
+    }
+
+    #[test]
+    fn a_policy_too_many_finds_room_when_another_is_unset() {
+        let catalogue = &mut Node::new(1).catalogue;
+        for number in 0..POLICIES_MAX {
+            catalogue.set_policy(NOW, (&format!("t{number}"), "keep"), Some("7d"), "").unwrap();
+        }
+        assert!(
+            !catalogue.has_room_for_policy("more", "keep") && catalogue.has_room_for_policy("t0", "keep")
+        );
+        catalogue.set_policy(NOW, ("t0", "keep"), None, "").unwrap();
+        assert!(catalogue.has_room_for_policy("more", "keep"));
     }
 }

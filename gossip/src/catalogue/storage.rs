@@ -66,7 +66,7 @@ impl Catalogue {
         self.write_storage(now, self.me, &[&generation.to_le_bytes()[..], &[flags]].concat())
     }
 
-    /// Delete the note of a node that is gone. Such notes would pile up, and crowd out the policies.
+    /// Delete the note of a node that is gone. Such notes would pile up.
     pub(crate) fn retract_storage(&mut self, now: Now, node: NodeId) -> Option<(NewsKey, Bytes)> {
         self.storages.get(&node)?;
         self.write_storage(now, node, &[])

@@ -17,6 +17,11 @@ impl MeshHandle {
         self.change(Input::Order(name, order)).await;
     }
 
+    /// Whether the mesh can keep one more pause, if this name needs one.
+    pub fn has_room_to_pause(&self, name: &Name) -> bool {
+        self.core.state.lock().mesh.has_room_to_pause(name)
+    }
+
     /// Make a name known in the mesh, even if no node holds it.
     pub async fn create(&self, name: Name) {
         self.change(Input::Create(name.clone())).await;

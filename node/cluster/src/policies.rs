@@ -75,6 +75,11 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
 }
 
 impl MeshHandle {
+    /// Whether the mesh can keep one more policy, if this one is new.
+    pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
+        self.core.state.lock().mesh.has_room_for_policy(pattern, key)
+    }
+
     /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
     pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
         self.core.input(Input::Policy { pattern, key, value, by });

@@ -9,8 +9,8 @@ use axum::response::Response;
 use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NORMAL, Question, Who};
-use bruit_gossip::{Name, NodeId, Order};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_gossip::{Name, NodeId, Order, PAUSES_MAX};
+use bruit_wire::{ChannelName, TopicName, human::grouped};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -121,6 +121,13 @@ async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer 
         Action::Empty => is_local,
         Action::Delete => is_local || names::is_local(state, &directory, &name.topic),
     };
+    if action == Action::Pause && !alone && !state.mesh.has_room_to_pause(&name) {
+        let most = grouped(PAUSES_MAX as f64);
+        return Err(ApiError::sentence(
+            http::StatusCode::SERVICE_UNAVAILABLE,
+            format!("{most} topics and channels are paused already: resume or delete some"),
+        ));
+    }
     let mut report = if alone { Report::default() } else { others(&call, &name, action).await };
     // Every node records the delete: the first one may die before its gossip gets out.
     let is_of_mesh =

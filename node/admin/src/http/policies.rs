@@ -6,7 +6,7 @@ use bruit_cluster::{
     ask::{At, Missing, SCAN, Who},
     policies,
 };
-use bruit_gossip::{POLICY_MAX, View};
+use bruit_gossip::{POLICIES_MAX, POLICY_MAX, View};
 use bruit_wire::{
     auth::Scope,
     human::{counted, grouped},
@@ -260,6 +260,13 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
         return Err(ApiError::invalid(format!(
             "the policy is too long: pattern, name, value and who sets it may have {POLICY_MAX} bytes together, and have {size}"
         )));
+    }
+    if value.is_some() && !state.mesh.has_room_for_policy(&pattern, &key) {
+        let most = grouped(POLICIES_MAX as f64);
+        return Err(ApiError::sentence(
+            http::StatusCode::SERVICE_UNAVAILABLE,
+            format!("{most} policies are set already: unset some, and match several names with *"),
+        ));
     }
     tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
     // A policy may be what frees a full disk, so this is no reason to refuse it.
