@@ -184,7 +184,7 @@ impl Catalogue {
 
     /// Set what this node says about itself.
     pub fn set_about(&mut self, about: About) {
-        let about = About { registrants: self.registrants.own(), ..about };
+        let about = About { registrants: self.registrants.own(), ..news::fit_about(about) };
         let Some(fact) = self.facts.get_mut(&self.me) else { return };
         if fact.about.as_deref() == Some(&about) {
             return;

@@ -80,6 +80,14 @@ fn three_digits(n: f64) -> String {
     format!("{n:.decimals$}")
 }
 
+/// Shorten a text to whole characters of at most `max` bytes, and free the rest of its memory.
+pub fn cut(text: &mut String, max: usize) {
+    if text.len() > max {
+        text.truncate((0..=max).rfind(|len| text.is_char_boundary(*len)).unwrap_or(0));
+        text.shrink_to_fit();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

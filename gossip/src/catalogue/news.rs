@@ -324,6 +324,18 @@ pub(super) fn check_name(topic: &str, channel: Option<&str>) -> Result<(), &'sta
     if is_valid { Ok(()) } else { Err(INVALID_NAME) }
 }
 
+/// Make what this node says acceptable to [`check_about`]. Receivers drop the whole of it for one wrong text.
+pub(super) fn fit_about(mut about: About) -> About {
+    about.broadcast_addresses.truncate(ADDRESSES_MAX);
+    let texts =
+        [&mut about.hostname, &mut about.version, &mut about.topology_zone, &mut about.topology_region];
+    for text in about.broadcast_addresses.iter_mut().chain(texts) {
+        text.retain(|c| !c.is_control());
+        bruit_wire::human::cut(text, TEXT_MAX);
+    }
+    about
+}
+
 /// Refuse texts that are too long or contain control characters, and lists that are too long.
 pub(super) fn check_about(about: &About) -> Result<(), &'static str> {
     let texts = [&about.hostname, &about.version, &about.topology_zone, &about.topology_region];

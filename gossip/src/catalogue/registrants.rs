@@ -52,7 +52,7 @@ impl Catalogue {
         if self.facts.contains_key(&id) {
             return;
         }
-        let mut fact = Fact::new(GENERATION);
+        let (mut fact, about) = (Fact::new(GENERATION), super::news::fit_about(about));
         fact.note(1);
         fact.set_about(1, about.clone());
         self.facts.insert(id, fact);

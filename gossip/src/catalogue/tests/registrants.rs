@@ -202,3 +202,22 @@ fn a_registrant_is_hidden_on_every_node_until_it_gives_the_topic_up() {
     }
     assert!(!a.view(&[&a, &b]).registered_producers("t")[0].tombstoned);
 }
+
+#[test]
+fn what_a_node_says_of_itself_and_its_producers_is_never_refused() {
+    let odd = About {
+        hostname: "é".repeat(200),
+        topology_zone: "eu-1\n".to_owned(),
+        broadcast_addresses: vec!["host\0".to_owned(); 9],
+        ..About::default()
+    };
+    let (mut one, mut two) = (Node::new(1), Node::new(2));
+    one.catalogue.set_about(odd.clone());
+    one.catalogue.register(NodeId::new(9), odd);
+    exchange(now(0), &mut one, &mut two, 1 << 20);
+    for id in [1, 9] {
+        let heard = two.catalogue.facts[&NodeId::new(id)].about.clone().unwrap();
+        assert_eq!((heard.hostname.len(), heard.topology_zone.as_str()), (254, "eu-1"));
+        assert_eq!(heard.broadcast_addresses, ["host"; 8]);
+    }
+}
