@@ -199,3 +199,24 @@ fn no_tcp_connection_between_nodes_outlives_its_key() {
         !now.is_empty() && now.is_disjoint(&before)
     });
 }
+
+#[test]
+fn a_stopped_node_is_named_and_the_change_is_partial_until_it_is_back() {
+    let ((_kept, old), (_kept_too, new)) = (secret_file('5'), secret_file('6'));
+    let mut mesh = Mesh::start_with(2, &Options::new().secret(&old));
+    let stopped = mesh[1].id();
+    assert!(mesh[1].terminate().success());
+    mesh[0].wait_for_state(&stopped, "left");
+
+    let ended = key(&mesh[0], &old, &["install", "-"], &content(&new));
+    assert!(ended.code == Some(4) && ended.stderr.contains(&stopped), "{ended:?}");
+    let report = json(&ended);
+    assert_eq!((&report["done"], &report["of"]), (&1.into(), &2.into()), "{report}");
+    assert_eq!(report["absent"][0]["node"], stopped);
+    let listed = key(&mesh[0], &old, &["list"], "");
+    assert!(listed.code == Some(0) && listed.stderr.contains(&stopped), "{listed:?}");
+
+    mesh[1].start_again();
+    mesh.wait_until_whole();
+    let _ = key_on_all(&mesh[0], &old, &["install", "-"], &content(&new), 2);
+}

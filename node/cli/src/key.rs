@@ -6,7 +6,7 @@
 use std::{path::Path, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
-use bruit_cluster::keys::{Conversation, NodeKeys, Offer, Operation, Report};
+use bruit_cluster::keys::{AbsentNode, Conversation, NodeKeys, Offer, Operation, Report};
 use bruit_gossip::{Fingerprint, Secret};
 use clap::{Args, Subcommand};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -36,7 +36,7 @@ const KEY_MAX: u64 = 1024;
     bruit key install - < new      every node accepts both\n  \
     bruit key use FINGERPRINT      every node uses the new one\n  \
     bruit key remove FINGERPRINT   no node accepts the old one any more\n\
-    Ask any node. Nodes that are down miss the change: repeat `install` when they are back, before you remove the \
+    Ask any node. Nodes that are down or stopped miss the change: repeat `install` when they are back, before you remove the \
     old key. Put the new secret into the files that nodes start with, too.\n\n\
     A fingerprint names a key without revealing it.")]
 pub(super) struct KeyArgs {
@@ -77,7 +77,7 @@ struct OneKeyArgs {
 
 /// Which mesh, and the secret that authorises the request.
 #[derive(Debug, Args)]
-#[command(after_help = "Exit codes: 0 all live nodes did it, 4 some did not, 1 none did.")]
+#[command(after_help = "Exit codes: 0 all nodes did it, 4 some did not or are away, 1 none did.")]
 struct MeshArgs {
     #[command(flatten)]
     node: NodeArgs,
@@ -131,13 +131,27 @@ async fn ask(args: &MeshArgs, operation: &Operation) -> anyhow::Result<ExitCode>
         let error = node.error.as_deref().unwrap_or_default();
         eprintln!("bruit: node {} at {}: {}", node.node, node.address, table::printable(error));
     }
-    if report.down > 0 && *operation != Operation::List {
-        eprintln!(
-            "bruit: {} more are down and do not learn of it; do it again when they are back",
-            report.down
-        );
+    for AbsentNode { node, host, address, why } in &report.absent {
+        let told = format!("node {node} on {host} at {address} is {why}");
+        eprintln!("bruit: {}: {}", table::printable(&told), consequence(operation));
+    }
+    if report.down > report.absent.len() {
+        eprintln!("bruit: {} more are down, each: {}", report.down, consequence(operation));
     }
     Ok(outcome(&report, operation))
+}
+
+/// What it means that a node has missed the operation.
+const fn consequence(operation: &Operation) -> &'static str {
+    match operation {
+        Operation::List => "its keys are unknown",
+        Operation::Install { .. } | Operation::Use { .. } => {
+            "it misses the change; do this again when it is back, or `bruit members --forget` it"
+        }
+        Operation::Remove { .. } => {
+            "if it uses that key, it is locked out until you install the key again and repeat the change"
+        }
+    }
 }
 
 async fn request(http: &Http, secret: Secret, operation: &Operation) -> anyhow::Result<Report> {
@@ -216,9 +230,14 @@ fn done(report: &Report, operation: &Operation) -> usize {
     report.nodes.iter().filter(is_done).count()
 }
 
+/// Count the nodes that the operation is meant for. A list is about those that are there.
+fn concerned(report: &Report, operation: &Operation) -> usize {
+    report.nodes.len() + if *operation == Operation::List { 0 } else { report.down }
+}
+
 fn outcome(report: &Report, operation: &Operation) -> ExitCode {
     match done(report, operation) {
-        all if all == report.nodes.len() => ExitCode::SUCCESS,
+        all if all == concerned(report, operation) => ExitCode::SUCCESS,
         0 => ExitCode::from(FAILED),
         _ => ExitCode::from(IN_PART),
     }
@@ -230,8 +249,9 @@ fn shown(report: &Report, operation: &Operation, output: Output) -> String {
             let report = json!({
                 "fingerprint": operation.fingerprint(),
                 "done": done(report, operation),
-                "of": report.nodes.len(),
+                "of": concerned(report, operation),
                 "down": report.down,
+                "absent": report.absent,
                 "refused": report.refused,
                 "keys": spread(report),
                 "nodes": report.nodes,
@@ -246,7 +266,7 @@ fn shown(report: &Report, operation: &Operation, output: Output) -> String {
 }
 
 fn summary(report: &Report, operation: &Operation) -> String {
-    let (done, of) = (done(report, operation), report.nodes.len());
+    let (done, of) = (done(report, operation), concerned(report, operation));
     let Some(fingerprint) = operation.fingerprint() else { return String::new() };
     let (it, how) = match (operation, of) {
         (Operation::Use { .. }, 1) => ("uses", "key"),
@@ -324,7 +344,12 @@ mod tests {
             let error = keys.is_empty().then(|| "no answer\x1b[2J".to_owned());
             NodeKeys { node: NodeId::new(at as u64 + 1), address: format!("10.0.0.{at}:4160"), keys, error }
         };
-        Report { refused: None, nodes: nodes.iter().enumerate().map(node).collect(), down: 0 }
+        Report {
+            refused: None,
+            nodes: nodes.iter().enumerate().map(node).collect(),
+            down: 0,
+            absent: Vec::new(),
+        }
     }
 
     #[test]

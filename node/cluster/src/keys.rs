@@ -24,7 +24,7 @@ pub use self::envelope::SealedAnswer;
 use self::operation::Answer;
 pub use self::{
     envelope::{Conversation, Offer, Refusal},
-    operation::{HeldKey, NodeKeys, Operation, Report},
+    operation::{AbsentNode, HeldKey, NodeKeys, Operation, Report},
 };
 use super::{MeshHandle, core::Core, quic::PeerStream, tls};
 

@@ -225,7 +225,7 @@ mod tests {
             assert!(!String::from_utf8_lossy(&request).contains(&secret(3).reveal()));
             let (operation, node) = challenges.open(START, "c", &keyring(), &request).ok().unwrap();
             assert_eq!(operation, install());
-            let report = Report { refused: None, nodes: Vec::new(), down: 3 };
+            let report = Report { refused: None, nodes: Vec::new(), down: 3, absent: Vec::new() };
             let answer = serde_json::to_vec(&node.answer(&report).unwrap()).unwrap();
             assert_eq!(tool.report(&answer), Some(report));
             assert_eq!(talk(&challenges, 3).report(&answer), None);

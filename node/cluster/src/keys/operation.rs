@@ -105,8 +105,22 @@ pub struct Report {
     pub refused: Option<String>,
     /// Every live node, this one included, sorted by id.
     pub nodes: Vec<NodeKeys>,
-    /// How many nodes are down and missed the operation.
+    /// How many nodes are down or stopped, and missed the operation.
     pub down: usize,
+    /// Which ones. Earlier releases only count those that are down.
+    #[serde(default)]
+    pub absent: Vec<AbsentNode>,
+}
+
+/// A member that could not be asked, and may come back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbsentNode {
+    pub node: NodeId,
+    pub host: String,
+    /// The node's gossip address.
+    pub address: String,
+    /// Whether it is down or was stopped, and for how long.
+    pub why: String,
 }
 
 /// Serialise a secret in its usual text form.

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use bruit_gossip::{MemberState, Peer};
+use bruit_gossip::{Member, Peer};
 use bruit_wire::peer::Purpose;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
@@ -10,8 +10,8 @@ use tokio::{
 };
 
 use super::{
-    super::{MeshHandle, core::Core},
-    ANSWER_MAX, NodeKeys, Offer, Operation, Report, apply, distrust,
+    super::{MeshHandle, ask::Missing, core::Core},
+    ANSWER_MAX, AbsentNode, NodeKeys, Offer, Operation, Report, apply, distrust,
     envelope::{Refusal, SealedAnswer},
     held,
     operation::Answer,
@@ -61,20 +61,28 @@ impl MeshHandle {
 /// Apply an operation to every live node, unless it would cut some of them off.
 async fn change(core: &Arc<Core>, operation: Operation) -> Report {
     let view = core.view();
-    let down = view.members().iter().filter(|member| member.state == MemberState::Down).count();
+    // A node that was stopped comes back with its old keys, just like one that has crashed.
+    let absent = view.members().iter().filter(|member| !member.is_live() && member.peer.id != core.id());
+    let absent: Vec<AbsentNode> = absent.map(|member| absent_node(member, core.env.wall_ms())).collect();
+    let down = absent.len();
     let others = view.members().iter().filter(|member| member.is_live() && member.peer.id != core.id());
     let others: Vec<Peer> = others.map(|member| member.peer).collect();
     if matches!(operation, Operation::Use { .. } | Operation::Remove { .. }) {
         let nodes = ask_all(core, &others, &Operation::List).await;
         if let Some(refused) = objection(&operation, &nodes) {
-            return Report { refused: Some(refused), nodes, down };
+            return Report { refused: Some(refused), nodes, down, absent };
         }
     }
     let nodes = ask_all(core, &others, &operation).await;
     if matches!(operation, Operation::Remove { .. }) {
         distrust(core);
     }
-    Report { refused: None, nodes, down }
+    Report { refused: None, nodes, down, absent }
+}
+
+fn absent_node(member: &Member, now_ms: u64) -> AbsentNode {
+    let Missing { at, why } = Missing::away(member, now_ms);
+    AbsentNode { node: at.node, host: at.host, address: member.peer.gossip.to_string(), why }
 }
 
 /// Why the operation would cut off some of `nodes`, if it would.
