@@ -5,7 +5,7 @@
 use std::{
     fs,
     io::{Read, Write},
-    net::{Ipv4Addr, TcpListener, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     path::Path,
 };
 
@@ -125,4 +125,59 @@ fn a_mistyped_source_says_what_to_write() {
         let ended = bruit(&["config", "show", "--join", typed]);
         assert!(ended.code == Some(2) && ended.stderr.contains(advice), "{ended:?}");
     }
+}
+
+/// A gossip address at which nobody answers.
+struct Silent(UdpSocket);
+
+impl Silent {
+    fn at(address: SocketAddr) -> Self {
+        let socket = UdpSocket::bind(address).expect("the port is free");
+        socket.set_nonblocking(true).expect("a socket option");
+        Self(socket)
+    }
+
+    /// Have `node` join a new one.
+    fn joined_by(node: &Node) -> Self {
+        let silent = Self::at((Ipv4Addr::LOCALHOST, 0).into());
+        node.http().post_ok(&format!("/mesh/join?peer={}", silent.0.local_addr().expect("it is bound")), "");
+        silent
+    }
+
+    /// Count the datagrams since the last call.
+    fn calls(&self) -> usize {
+        std::iter::from_fn(|| self.0.recv(&mut [0; 2048]).ok()).count()
+    }
+}
+
+#[test]
+fn a_remembered_address_is_called_no_more_once_its_node_is_alive_elsewhere() {
+    // The node calls these for as long as it runs, so they outlive it.
+    let mut witnesses = Vec::new();
+    let mut node = Node::start();
+    let mut mover = Options::new().join(&node).start();
+    let (old, peers) = (mover.gossip_address(), node.data_path().join("peers"));
+    wait::until("the address is saved", || {
+        fs::read_to_string(&peers).is_ok_and(|text| text.contains(&old.to_string()))
+    });
+    node.kill();
+    mover.kill();
+    let freed = Silent::at(old);
+    node.start_again();
+    wait::until("the remembered address is called", || freed.calls() > 0);
+
+    mover.start_again();
+    mover.http().post_ok(&format!("/mesh/join?peer={}", node.gossip_address()), "");
+    node.wait_for_state(&mover.id(), "alive");
+    // A join has the node call all that it misses. Earlier calls are repeated a few times.
+    let is_left_out = (0..20).any(|_| {
+        let (witness, mut calls) = (Silent::joined_by(&node), 0);
+        wait::until("a new seed is called again and again", || {
+            calls += witness.calls();
+            calls >= 3
+        });
+        witnesses.push(witness);
+        freed.calls() == 0
+    });
+    assert!(is_left_out);
 }

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     core::{Core, SAVE_TIMEOUT},
-    seeds::Seeds,
+    seeds::{Remembered, Seeds},
 };
 
 /// The names of topics and channels, and which were deleted.
@@ -26,7 +26,7 @@ pub(super) const CATALOGUE: &str = "catalogue";
 /// Policies and orders once more: the first release leaves them out when it saves the names.
 pub(super) const NOTES: &str = "notes";
 /// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`,
-/// `self 10.0.0.1:4160` and `new 1800000000000`.
+/// `self 10.0.0.1:4160`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`.
 pub(super) const PEERS: &str = "peers";
 /// Maximum size of a saved catalogue, in bytes.
 pub(super) const CATALOGUE_MAX: usize = 256 * 1024 * 1024;
@@ -58,7 +58,7 @@ struct OnDisk {
 /// Whom to look for after a start.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Peers {
-    pub(super) members: BTreeSet<SocketAddr>,
+    pub(super) members: Remembered,
     /// Nodes that a user has named and that have yet to answer.
     pub(super) awaited: BTreeSet<Endpoint>,
     /// Where this node itself was.
@@ -149,7 +149,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
         member.peer.id != core.id() && matches!(member.state, MemberState::Alive | MemberState::Suspect)
     });
     let mut peers = Peers {
-        members: alive.map(|member| member.peer.gossip).take(REMEMBERED).collect(),
+        members: alive.map(|member| (member.peer.gossip, Some(member.peer.id))).take(REMEMBERED).collect(),
         awaited: seeds.awaited(),
         own: None,
         new_since: saved
@@ -185,18 +185,21 @@ impl Peers {
     }
 
     fn text(&self) -> String {
-        let members = self.members.iter().map(|address| format!("{address}\n"));
+        let members = self.members.keys().map(|address| format!("{address}\n"));
         let own = self.own.iter().map(|address| format!("self {address}\n"));
         let new = self.new_since.iter().map(|since| format!("new {since}\n"));
         let awaited = self.awaited.iter().map(|name| format!("join {name}\n"));
-        members.chain(own).chain(new).chain(awaited).collect()
+        // In lines of their own, since the first release takes only a line with nothing but an address.
+        let ids =
+            self.members.iter().filter_map(|(address, id)| Some(format!("node {address} {}\n", (*id)?)));
+        members.chain(own).chain(new).chain(awaited).chain(ids).collect()
     }
 
     /// Read what an earlier start remembered. Skip what follows in a line, and lines that say something else: a newer version
     /// wrote them.
     pub(super) fn parse(text: &[u8]) -> Self {
         let mut peers = Self::default();
-        for line in text.split(|byte| *byte == b'\n').take(2 * REMEMBERED) {
+        for line in text.split(|byte| *byte == b'\n').take(3 * REMEMBERED + 2) {
             let mut words = str::from_utf8(line).unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("join") => {
@@ -204,8 +207,14 @@ impl Peers {
                 }
                 Some("self") => peers.own = words.next().and_then(|address| address.parse().ok()),
                 Some("new") => peers.new_since = words.next().and_then(|since| since.parse().ok()),
+                Some("node") => {
+                    let address = words.next().and_then(|address| address.parse().ok());
+                    if let Some(id) = address.and_then(|address| peers.members.get_mut(&address)) {
+                        *id = words.next().and_then(|id| id.parse().ok());
+                    }
+                }
                 address => {
-                    peers.members.extend(address.and_then(|address| address.parse::<SocketAddr>().ok()))
+                    peers.members.extend(address.and_then(|address| Some((address.parse().ok()?, None))))
                 }
             }
         }
@@ -224,6 +233,17 @@ mod tests {
         let peers = Peers::parse(text);
         assert_eq!(peers.text(), "127.0.0.1:1\n[::1]:2\nnew 7\njoin [::1]:3\njoin a.b:4\n");
         assert_eq!(Peers::parse(peers.text().as_bytes()), peers);
+    }
+
+    #[test]
+    fn an_address_is_saved_with_the_node_that_had_it() {
+        let text = "127.0.0.1:1\n127.0.0.1:2\nnode 127.0.0.1:2 0000000000000007\n";
+        let peers = Peers::parse(format!("{text}node 127.0.0.1:3 0000000000000008\nnode\n").as_bytes());
+        assert_eq!(
+            peers.members.values().copied().collect::<Vec<_>>(),
+            [None, Some(bruit_gossip::NodeId::new(7))]
+        );
+        assert_eq!(peers.text(), text);
     }
 
     #[test]

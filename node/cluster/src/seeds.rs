@@ -9,7 +9,7 @@ use std::{
 
 use bruit_config::SeedSource;
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Input, MemberState, Seniority};
+use bruit_gossip::{Input, MemberState, NodeId, Seniority};
 use bruit_wire::Endpoint;
 use parking_lot::Mutex;
 use tokio::{
@@ -36,6 +36,9 @@ const NAMED_EVERY: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 256;
 /// Maximum number of names joined at run time. When it is reached, a new name replaces a silent one.
 const SEEDS_MAX: usize = 1_024;
+
+/// Gossip addresses of members, each with the node that had it. Earlier releases did not save that.
+pub(super) type Remembered = BTreeMap<SocketAddr, Option<NodeId>>;
 
 /// The nodes to join.
 #[derive(Default)]
@@ -147,7 +150,7 @@ impl MeshHandle {
 }
 
 /// Join every seed and remembered address that is not a member, repeatedly, until `exit`.
-pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet<SocketAddr>, exit: Exiting) {
+pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, mut remembered: Remembered, exit: Exiting) {
     for (position, source) in core.config.seed_sources.iter().cloned().enumerate() {
         core.env.spawn_until(&exit, follow(Arc::clone(&core), Arc::clone(&seeds), position, source));
     }
@@ -157,7 +160,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: BTreeSet
         let alone = select! {
             biased;
             () = exit.told() => return,
-            alone = join_missing(&core, &seeds, &remembered, &mut named, first) => alone,
+            alone = join_missing(&core, &seeds, &mut remembered, &mut named, first) => alone,
         };
         first = false;
         let is_urgent = alone || *core.seniority.lock() == Seniority::MissesSeed;
@@ -202,7 +205,7 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
 async fn join_missing(
     core: &Core,
     seeds: &Seeds,
-    remembered: &BTreeSet<SocketAddr>,
+    remembered: &mut Remembered,
     named: &mut Option<Instant>,
     first: bool,
 ) -> bool {
@@ -242,7 +245,8 @@ async fn join_missing(
             core.saves.ask();
         }
     }
-    for address in missing(core, remembered) {
+    forget_moved(core, remembered);
+    for address in missing(core, remembered.keys()) {
         core.input(Input::Join { address });
     }
     let alone = is_alone(core);
@@ -263,6 +267,23 @@ async fn join_missing(
         );
     }
     alone && hopes
+}
+
+/// Forget the addresses of nodes that are alive elsewhere, or gone for good. The network may give such an address to a node of
+/// another mesh with the same secret, and a call would merge the two.
+fn forget_moved(core: &Core, remembered: &mut Remembered) {
+    let view = core.view();
+    for member in view.members() {
+        if let Some(id @ None) = remembered.get_mut(&member.peer.gossip) {
+            *id = Some(member.peer.id);
+        }
+    }
+    remembered.retain(|address, id| {
+        id.is_none_or(|id| match view.member(id) {
+            Some(member) => member.state != MemberState::Alive || member.peer.gossip == *address,
+            None => !core.state.lock().mesh.was_written_off(id),
+        })
+    });
 }
 
 fn is_alone(core: &Core) -> bool {
