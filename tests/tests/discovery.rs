@@ -181,3 +181,13 @@ fn a_remembered_address_is_called_no_more_once_its_node_is_alive_elsewhere() {
     });
     assert!(is_left_out);
 }
+
+#[test]
+fn many_silent_seeds_keep_no_other_from_being_called() {
+    let silent: Vec<Silent> = (0..100).map(|_| Silent::at((Ipv4Addr::LOCALHOST, 0).into())).collect();
+    let seeds = silent.iter().map(|seed| seed.0.local_addr().expect("it is bound"));
+    let _node = seeds.fold(Options::new(), Options::join_address).start();
+    for seed in &silent {
+        wait::until("each seed is called", || seed.calls() > 0);
+    }
+}

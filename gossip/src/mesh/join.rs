@@ -10,7 +10,7 @@ use crate::{Event, NodeId, Now, Output, Peer, packet::Item};
 
 /// The id in a hello to an address whose node is not known yet.
 pub(super) const SOMEBODY: NodeId = NodeId::new(0);
-/// Maximum number of addresses to which a hello is pending.
+/// Maximum number of addresses to which a hello is repeated.
 const JOINS_MAX: usize = 64;
 /// How many hellos an address gets that does not answer, until the next join.
 const HELLOS: u32 = 5;
@@ -39,10 +39,13 @@ impl Mesh {
         if self.left {
             self.come_back(now);
         }
-        if self.is_active_at(address) || self.joins.len() >= JOINS_MAX {
+        if self.is_active_at(address) {
             return;
         }
-        self.joins.insert(address, 1);
+        // Every address gets one hello, or silent ones would keep the node from those that answer.
+        if self.joins.len() < JOINS_MAX {
+            self.joins.insert(address, 1);
+        }
         self.hello_to(now, address);
         self.timers.set_no_later(Due::Join, now.elapsed + HELLO_AGAIN);
     }

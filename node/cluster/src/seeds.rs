@@ -70,7 +70,7 @@ pub enum JoinError {
     #[error("{peer}: {error}; write host:port, or an address, of a node's --gossip-address")]
     Unresolved { peer: Endpoint, error: std::io::Error },
     /// Too many names are known already, and none is silent.
-    #[error("{SEEDS_MAX} nodes to join are known already")]
+    #[error("{SEEDS_MAX} nodes to join are known already, and none of them has failed to answer")]
     TooMany,
 }
 
@@ -92,6 +92,7 @@ impl Seeds {
             let silent = joined.iter().find(|(_, last)| **last == Attempt::Silent);
             let silent = silent.map(|(name, _)| name.clone()).ok_or(JoinError::TooMany)?;
             joined.remove(&silent);
+            tracing::warn!("{silent} does not answer and is tried no more, to make room for {peer}");
         }
         joined.insert(peer, Attempt::None);
         Ok(())
