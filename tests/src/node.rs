@@ -21,6 +21,7 @@ use crate::{Client, Http, binary, wait};
 /// small segments, and no minimum of free disk space.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
+    chooses_address: bool,
     args: Vec<String>,
     data_path: Option<PathBuf>,
     open_files_max: Option<u32>,
@@ -49,6 +50,13 @@ impl Options {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Let the node choose what to tell clients.
+    #[must_use]
+    pub const fn without_broadcast_address(mut self) -> Self {
+        self.chooses_address = true;
+        self
     }
 
     /// Add an argument such as `--msg-timeout=1s`. It replaces an earlier one of the same name.
@@ -131,6 +139,7 @@ impl Options {
         ]
         .map(str::to_owned)
         .to_vec();
+        command.retain(|arg| !(self.chooses_address && arg.starts_with("--broadcast-address")));
         command.push(format!("--data-path={}", data_path.display()));
         for arg in &self.args {
             let name = arg.split('=').next().unwrap_or_default();

@@ -224,3 +224,10 @@ fn the_mesh_tells_who_is_in_it() {
     let stats = node.http().get("/stats?format=json").json();
     assert_eq!((&stats["mesh"]["node"], &stats["mesh"]["alive"]), (&members["node"], &json!(1)));
 }
+
+#[test]
+fn a_lookup_names_the_address_at_which_the_node_listens() {
+    let node = Options::new().arg("--tcp-address=127.0.0.2:0").without_broadcast_address().start();
+    node.client().publish("t", "x");
+    assert_eq!(node.http().get("/lookup?topic=t").json()["producers"][0]["broadcast_address"], "127.0.0.2");
+}

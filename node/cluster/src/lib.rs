@@ -51,7 +51,7 @@ use tokio::{
     time::Instant,
 };
 
-pub use self::address::choose_address;
+pub use self::address::{choose_address, serves_own_host_only};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
 pub use self::keys::KeysError;
 pub use self::seeds::GOSSIP_PORT;
@@ -398,15 +398,7 @@ async fn read(
 fn about(opening: &Opening<'_>, peer: Peer) -> About {
     let Opening { config, tcp, http, .. } = opening;
     let ip = peer.gossip.ip();
-    let broadcast_addresses = match config.broadcast_addresses.as_slice() {
-        // Announce only the hostname, as nsqd does to nsqlookupds. Consumers that ask both kinds of lookup would
-        // take a node with two addresses for two nodes.
-        [] if ip.is_loopback() && !config.classic.lookupds.is_empty() => vec![config.hostname.clone()],
-        // The IP address serves local clients whose resolver does not know the hostname.
-        [] if ip.is_loopback() => vec![config.hostname.clone(), ip.to_string()],
-        [] => vec![ip.to_string()],
-        given => given.to_vec(),
-    };
+    let broadcast_addresses = address::for_clients(config, ip, tcp.ip());
     About {
         broadcast_addresses,
         hostname: config.hostname.clone(),

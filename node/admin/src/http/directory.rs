@@ -130,6 +130,12 @@ impl Directory {
         }
     }
 
+    /// Whether `client` can connect to a node, as far as the node's own word goes.
+    pub(super) fn is_open_to(&self, (member, about): Shown<'_>, client: Option<SocketAddr>) -> bool {
+        !bruit_cluster::serves_own_host_only(about, member.peer.gossip.ip())
+            || self.address(member, about, client).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
     /// The name or address under which `client` should reach a node.
     pub(super) fn address<'a>(
         &self,

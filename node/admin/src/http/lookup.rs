@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use bruit_broker::is_dead_letter_channel;
-use bruit_config::{NSQ_VERSION, Sockets};
-use bruit_gossip::About;
+use bruit_config::{NSQ_VERSION, Relay, Sockets};
+use bruit_gossip::{About, Member};
 use bruit_lookupd::{FOR_A_NODE, known_channels};
 use bruit_wire::{ChannelName, TopicName};
 use http::StatusCode;
@@ -40,6 +40,18 @@ pub(super) async fn lookup(call: Call) -> Answer {
         nodes.extend(known.live().find(|(_, about)| has_port(about) && about.registered_from.is_none()));
     }
     nodes.retain(|(_, about)| has_port(about));
+    // The same goes for a port on loopback. Without a node that can relay, a proxy in front of that port is the only hope.
+    let is_open = |node: &(&Member, &About)| known.is_open_to(*node, client);
+    if call.state.config.relay == Relay::Auto && !nodes.iter().all(is_open) {
+        let relays =
+            |node: &(&Member, &About)| is_open(node) && has_port(node.1) && node.1.registered_from.is_none();
+        if !nodes.iter().any(relays) {
+            nodes.extend(known.live().find(relays));
+        }
+        if nodes.iter().any(relays) {
+            nodes.retain(is_open);
+        }
+    }
     let producers: Vec<_> =
         nodes.into_iter().map(|(member, about)| item(&known.producer(member, about, client))).collect();
     Ok(document(head, producers.into_iter(), "]}"))
