@@ -75,6 +75,7 @@ const TESTS: &[(&str, &str)] = &[
     ("a pause in a body", "node/admin/src/http/body.rs::a_body_that_stalls"),
     ("a whole body", "node/admin/src/http/body.rs::a_body_that_only_trickles"),
     ("a pause in reading the reply", "node/admin/src/http/serve.rs::a_reply_that_nobody_reads"),
+    ("levels of a field in the filter of a live tail", "requests::a_deep_body_is_searched"),
     ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
     (
         "histories for charts, each queue has up to two",

@@ -60,6 +60,7 @@ mod relay_names;
 mod relay_sharing;
 mod relay_shown;
 mod releases;
+mod requests;
 mod retirement;
 mod routing;
 mod statsd;

@@ -31,6 +31,7 @@ const FIXED: &[(&str, &str)] = &[
     ("a pause in a body", "body::STALL_MAX"),
     ("a whole body", "body::READ_TIME_MAX"),
     ("a pause in reading the reply", "timeouts::WRITE_STALL_MAX"),
+    ("levels of a field in the filter of a live tail", "filter::DEPTH_MAX"),
     ("histories for charts, each queue has up to two", "charts::SERIES_MAX"),
     ("answers to the web UI that are kept for 2 s", "data::KEPT_MAX"),
     ("events that wait to be written", "log::UNWRITTEN_MAX"),

@@ -1,8 +1,11 @@
 //! The filter of the live tail: a text to search for, or a comparison with a JSON field.
 
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::cmp::Ordering;
 
-use serde_json::value::RawValue;
+use bruit_broker::json_at;
+
+/// Most names on the way to a field.
+const DEPTH_MAX: usize = 100;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Filter {
@@ -47,25 +50,27 @@ impl Filter {
         found.unwrap_or_else(|| Self::Contains(text.to_lowercase()))
     }
 
+    /// # Errors
+    /// No message could match, because the field is deeper than bodies are read.
+    pub(super) fn checked(self) -> Result<Self, String> {
+        match &self {
+            Self::Field { path, .. } if path.len() > DEPTH_MAX => Err(format!(
+                "the filter's field is {} levels deep, and at most {DEPTH_MAX} are searched",
+                path.len()
+            )),
+            _ => Ok(self),
+        }
+    }
+
     pub(super) fn accepts(&self, body: &[u8]) -> bool {
         match self {
             Self::All => true,
             Self::Contains(text) => String::from_utf8_lossy(body).to_lowercase().contains(text),
             Self::Field { path, is, value } => {
-                field(body, path).is_some_and(|found| is.contains(&compare(found, value)))
+                json_at(body, path).is_some_and(|found| is.contains(&compare(found, value)))
             }
         }
     }
-}
-
-/// The field of a JSON document, as it stands there: numbers keep all their digits.
-fn field<'a>(body: &'a [u8], path: &[String]) -> Option<&'a str> {
-    let mut found: &RawValue = serde_json::from_slice(body).ok()?;
-    for name in path {
-        let object: BTreeMap<String, &RawValue> = serde_json::from_str(found.get()).ok()?;
-        found = object.get(name)?;
-    }
-    Some(found.get())
 }
 
 /// As numbers if both are, else as texts.
@@ -152,6 +157,7 @@ mod tests {
         assert!(!Filter::parse("items > 3").accepts(b"\xff no JSON"));
         assert!(Filter::parse("zip = 0123").accepts(br#"{"zip": "0123"}"#));
         assert!(!Filter::parse("zip = 123").accepts(br#"{"zip": "0123"}"#), "a text is none");
+        assert!(Filter::parse("a = null").accepts(br#"{"a": null}"#));
         assert!(Filter::parse("no json").accepts(b"\xff no JSON"));
     }
 

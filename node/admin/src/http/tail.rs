@@ -44,6 +44,8 @@ struct Cursor(BTreeMap<NodeId, u64>);
 pub(super) async fn tail(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
     let topic = query.required("topic")?;
+    let filter =
+        Filter::parse(&query.first("filter").unwrap_or_default()).checked().map_err(ApiError::invalid)?;
     let after = query.first("after").map(|after| Cursor::parse(&after).ok_or(ApiError::bad("INVALID_AFTER")));
     let (follows, mut cursor) = (after.is_some(), after.transpose()?.unwrap_or_default());
     let last = query.number("last").unwrap_or(0).min(MESSAGES_MAX);
@@ -51,7 +53,7 @@ pub(super) async fn tail(call: Call) -> Answer {
     // A node that is not in the cursor got the topic after the last call.
     let since = follows.then(|| cursor.0.get(&state.mesh.node_id()).copied().unwrap_or(0));
     let mut mine = match state.broker.topic(&topic) {
-        Some(topic) => Some(newest(&call, &topic, limit, since).await),
+        Some(topic) => Some(newest(&call, &topic, &filter, limit, since).await),
         None if call.is_local() || !state.mesh.current_view().await.knows(&topic) => {
             return Err(TOPIC_NOT_FOUND);
         }
@@ -63,7 +65,7 @@ pub(super) async fn tail(call: Call) -> Answer {
         let (Some(owner), Some(mine)) = (served.key().owner().map(NodeId::new), &mut mine) else { continue };
         // An owner that is not in the cursor was already away at the last call.
         let since = follows.then(|| cursor.0.get(&owner).copied().unwrap_or(served.end()));
-        let page = newest(&call, served, limit, since).await;
+        let page = newest(&call, served, &filter, limit, since).await;
         mine.messages.extend(page.messages);
         mine.skipped += page.skipped;
         mine.served.push((owner, page.next));
@@ -86,10 +88,9 @@ pub(super) async fn tail(call: Call) -> Answer {
 }
 
 /// Up to `limit` of this node's newest messages, none of them before sequence number `since`.
-async fn newest(call: &Call, topic: &Topic, limit: usize, since: Option<u64>) -> NodePage {
-    let filter = Filter::parse(&call.query.first("filter").unwrap_or_default());
+async fn newest(call: &Call, topic: &Topic, filter: &Filter, limit: usize, since: Option<u64>) -> NodePage {
     // The last matches of a filter may lie far back.
-    let span = if filter == Filter::All { limit } else { MESSAGES_MAX } as u64;
+    let span = if *filter == Filter::All { limit } else { MESSAGES_MAX } as u64;
     let from = topic.last(span).max(since.unwrap_or(0));
     let browsed = match topic.browse(from, MESSAGES_MAX, BYTES_MAX).await {
         Ok(browsed) => browsed,

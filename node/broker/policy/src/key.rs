@@ -44,10 +44,7 @@ impl Key {
             Self::UpTo(end) => return memmem::find(body, end.as_bytes()).map(|at| body[..at].into()),
             Self::Json(names) => names,
         };
-        let mut found = None;
-        // The way back out fails, because the rest was not read.
-        let _ = Way { names, found: &mut found }.deserialize(&mut serde_json::Deserializer::from_slice(body));
-        let raw: &str = found?.get();
+        let raw = json_at(body, names)?;
         match raw.as_bytes() {
             [b'"', text @ .., b'"'] if !text.contains(&b'\\') => Some(text.into()),
             [b'"', ..] => serde_json::from_str(raw).ok().map(|text: String| text.into_bytes().into()),
@@ -55,6 +52,15 @@ impl Key {
             plain => Some(plain.into()),
         }
     }
+}
+
+/// The value to which `names` lead in a JSON document, as it stands there. The parser goes at most 127 levels deep.
+#[must_use]
+pub fn json_at<'a>(body: &'a [u8], names: &[String]) -> Option<&'a str> {
+    let mut found = None;
+    // The way back out fails, because the rest was not read.
+    let _ = Way { names, found: &mut found }.deserialize(&mut serde_json::Deserializer::from_slice(body));
+    found.map(RawValue::get)
 }
 
 /// Follows the names of a pointer.

@@ -18,7 +18,7 @@ use bruit_journal::{Durability, matches};
 use self::bounds::Then;
 
 pub use self::{
-    key::Key,
+    key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
 };
 

@@ -64,8 +64,7 @@ impl Selector {
     /// Whether the message has the time and text that are wanted.
     fn fits(&self, message: &MessageView<'_>) -> bool {
         let at = published_ms(message);
-        let contains =
-            |text: &[u8]| text.is_empty() || message.body.windows(text.len()).any(|part| part == text);
+        let contains = |text: &[u8]| memchr::memmem::find(message.body, text).is_some();
         self.from_ms <= at && self.to_ms.is_none_or(|to| at < to) && contains(&self.contains)
     }
 }
