@@ -71,6 +71,7 @@ const TESTS: &[(&str, &str)] = &[
     ("HTTP connections", "limits::one_http_connection_too_many"),
     ("connections of all ports together", "hostile::clients_of_all_listeners_together"),
     ("bodies in memory, all requests", "node/admin/src/http/body.rs::the_budget_is_shared_and_given_back"),
+    ("answers in memory, all requests", "node/admin/src/http/expensive.rs::large_answers_are_refused"),
     ("the head of a request", "node/admin/src/http/serve.rs::a_head_that_has_begun"),
     ("a pause in a body", "node/admin/src/http/body.rs::a_body_that_stalls"),
     ("a whole body", "node/admin/src/http/body.rs::a_body_that_only_trickles"),

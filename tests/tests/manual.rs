@@ -27,6 +27,7 @@ const FIXED: &[(&str, &str)] = &[
     ("an authorisation server's answer", "auth::REPLY_MAX bytes"),
     ("questions to authorisation servers at once", "server::QUESTIONS_MAX"),
     ("bodies in memory, all requests", "body::BODIES_MAX bytes"),
+    ("answers in memory, all requests", "config::ANSWERS_MAX bytes"),
     ("the head of a request", "timeouts::HEAD_MAX"),
     ("a pause in a body", "body::STALL_MAX"),
     ("a whole body", "body::READ_TIME_MAX"),

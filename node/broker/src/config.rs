@@ -10,6 +10,9 @@ const DEFERRED_PUBLISHES_MAX: usize = 1_000_000;
 /// Default for [`Limits::max_deferred`]. It is higher, so that producers leave room for consumers.
 const DEFERRED_MAX: usize = 4_000_000;
 
+/// Default for [`Limits::max_http_answers`].
+const ANSWERS_MAX: usize = 128 * 1024 * 1024;
+
 /// Links to other nodes, and as many from other nodes.
 const LINKS_MAX: usize = 16_384;
 
@@ -58,6 +61,8 @@ pub struct Limits {
     pub max_links: usize,
     /// HTTP connections per listener. Further ones are closed at once.
     pub max_http_connections: u32,
+    /// Bytes of HTTP answers that are being made or sent. Above the limit, large ones wait or are refused.
+    pub max_http_answers: usize,
     /// Output bytes that wait for clients, over all connections. Above the limit, a connection gets no more
     /// messages than it reads.
     pub max_waiting_output: usize,
@@ -108,6 +113,7 @@ impl Default for Limits {
             max_connections: 10_000,
             max_links: LINKS_MAX,
             max_http_connections: 1024,
+            max_http_answers: ANSWERS_MAX,
             max_waiting_output: 256 * 1024 * 1024,
             max_unfinished_input: 256 * 1024 * 1024,
             opening_timeout: Duration::from_secs(5),

@@ -46,7 +46,7 @@ pub(super) struct ServeArgs {
     flags: Flags,
 }
 
-/// Run a node as `persona` on this thread, and slow work on another.
+/// Run a node as `persona` on this thread, and slow work on others.
 ///
 /// # Errors
 /// Invalid settings, or an error that stops the node.
@@ -80,6 +80,8 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
 
     let mut env = real::env(data_plane.handle().clone(), background.handle().clone());
     env.net = net;
+    let queries = one_thread("bruit-queries").context("cannot start the thread for queries")?;
+    env.queries = Some(real::spawn(queries.handle().clone()));
     let client_threads = client_threads(settings.config.client_threads)?;
     env.client_threads = client_threads.as_ref().map(|threads| real::spawn(threads.handle().clone()));
     if settings.config.role == Role::Lookup {
@@ -110,6 +112,7 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
         systemd::ready();
     };
     let outcome = data_plane.block_on(bruit_node::run(settings.config, env, shutdown, greet));
+    queries.shutdown_background();
     drop((client_threads, data_plane));
     background.shutdown_timeout(LAST_OPERATIONS);
     outcome?;
@@ -130,9 +133,11 @@ fn client_threads(count: usize) -> anyhow::Result<Option<Runtime>> {
 /// # Errors
 /// The system has no thread left.
 pub(super) fn background() -> anyhow::Result<Runtime> {
-    let mut builder = Builder::new_multi_thread();
-    let builder = builder.worker_threads(1).thread_name("bruit-background").enable_all();
-    builder.build().context("cannot start the background thread")
+    one_thread("bruit-background").context("cannot start the background thread")
+}
+
+fn one_thread(name: &str) -> std::io::Result<Runtime> {
+    Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()
 }
 
 /// Resolve the receiver at the first SIGTERM or SIGINT, and end the process at the second. This runs on the

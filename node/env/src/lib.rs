@@ -57,6 +57,9 @@ pub struct Env {
     pub spawn: Arc<dyn Spawn>,
     /// Tasks that may be slow without slowing messages: HTTP, segment preparation, reclaim.
     pub background: Arc<dyn Spawn>,
+    /// A thread for HTTP requests whose work grows with what the node holds, so that they hold up neither gossip nor probes.
+    /// Without it, they run in the background.
+    pub queries: Option<Arc<dyn Spawn>>,
     /// Threads that encrypt and compress for clients. Without them, the data plane does.
     pub client_threads: Option<Arc<dyn Spawn>>,
 }

@@ -135,6 +135,7 @@ impl SimHost {
             entropy: process.clone(),
             spawn: process.clone(),
             background: process,
+            queries: None,
             client_threads: None,
         }
     }

@@ -31,7 +31,7 @@ pub(super) fn lookup_app(state: HttpState) -> App {
 fn nsqd() -> Vec<Route> {
     vec![
         get("/ping", Anyone, info::ping).lenient(),
-        get("/info", Token, info::info).lenient(),
+        get("/info", Token, info::info).lenient().cheap(),
         get("/stats", Read, stats::stats),
         post("/pub", Publish, publish::publish).lenient(),
         post("/mpub", Publish, publish::multi_publish),
@@ -54,9 +54,9 @@ fn nsqd() -> Vec<Route> {
 
 fn discovery() -> Vec<Route> {
     vec![
-        get("/lookup", LookUp, lookup::lookup),
+        get("/lookup", LookUp, lookup::lookup).cheap(),
         get("/topics", Read, lookup::topics).lenient(),
-        get("/channels", Read, lookup::channels),
+        get("/channels", Read, lookup::channels).cheap(),
         get("/nodes", Read, nodes::nodes).lenient(),
         get("/debug", Read, nodes::debug).lenient(),
         post("/topic/tombstone", Admin, nodes::tombstone).never_dry(),
@@ -74,7 +74,7 @@ fn health() -> Vec<Route> {
 fn nsqlookupd() -> Vec<Route> {
     vec![
         get("/ping", Anyone, lookup::ping).lenient(),
-        get("/info", Token, lookup::info).lenient(),
+        get("/info", Token, lookup::info).lenient().cheap(),
         post("/topic/create", Admin, names::create_topic).never_dry(),
         post("/topic/delete", Admin, names::delete_topic).drops_all(),
         post("/channel/create", Admin, names::create_channel).never_dry(),
@@ -93,8 +93,9 @@ fn bruit() -> Vec<Route> {
         post("/ui/logout", Anyone, ui::logout).lenient(),
         get("/ui/{*file}", Anyone, ui::file).lenient(),
         get("/messages", Consume, history::peek).takes(&SELECTION).takes(&[text("state"), number("n")]),
-        post("/messages/finish", Admin, history::skip).takes(&SELECTION).takes(&[flag("dry")]),
+        post("/messages/finish", Admin, history::skip).expensive().takes(&SELECTION).takes(&[flag("dry")]),
         post("/messages/give", Admin, history::redeliver)
+            .expensive()
             .takes(&SELECTION)
             .takes(&[text("out_of"), number("rate")])
             .takes(&[flag("create"), flag("dry")]),
@@ -116,7 +117,7 @@ fn bruit() -> Vec<Route> {
         get("/mesh/queues", Read, queues::queues).takes(&[text("topic"), flag("waiting")]),
         get("/mesh/copies", Read, mesh::copies).takes(&[]),
         get("/mesh/unauthorized", Read, unauthorized::unauthorized).takes(&[]),
-        get("/mesh/ping", Read, ping::ping).takes(&[]),
+        get("/mesh/ping", Read, ping::ping).takes(&[]).cheap(),
         get("/mesh/stats", Read, mesh::stats).lenient().takes(&[]),
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
         post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good")]),

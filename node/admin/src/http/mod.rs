@@ -2,11 +2,11 @@
 //!
 //! Start at `endpoints`, the table of all paths. A request passes through `serve` (connection limits), `route`, `guard`
 //! (authorisation) and one handler, and ends in `audit` if it changed something. Every handler takes a
-//! `call::Call`, which can ask the other nodes. Everything runs on the background runtime, so a slow request never delays
-//! messages.
+//! `call::Call`, which can ask the other nodes. Nothing runs on the data plane, so a slow request never delays messages.
+//! What is `expensive` does not run in the background either, where it would delay gossip and probes.
 //!
 //! **Invariant:** nothing a client sends makes this module hold more than its named limits: connections and header
-//! sizes in `serve`, bodies in `body`, pieces of long answers in `document`.
+//! sizes in `serve`, bodies in `body`, long answers in `expensive` and `document`.
 
 mod audit;
 mod body;
@@ -17,6 +17,7 @@ mod directory;
 mod document;
 mod endpoints;
 mod events;
+mod expensive;
 mod filter;
 #[cfg(test)]
 mod fixture;
@@ -62,7 +63,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use self::{
-    endpoints::app, guard::Guard, options::LiveOptions, recent_changes::RecentChanges, reply::ApiError,
+    endpoints::app, expensive::Expensive, guard::Guard, options::LiveOptions, recent_changes::RecentChanges,
+    reply::ApiError,
 };
 use crate::figures::Sources;
 
@@ -93,6 +95,7 @@ pub struct HttpState {
     node: Sources,
     ports: Ports,
     bodies: Bodies,
+    expensive: Arc<Expensive>,
     options: Arc<LiveOptions>,
     refusals: Arc<LogThrottle>,
     guard: Option<Arc<Guard>>,
@@ -115,6 +118,10 @@ impl HttpState {
         Self {
             ports,
             bodies: Bodies::new(&node.config.limits),
+            expensive: Arc::new(Expensive::new(
+                node.env.queries.clone(),
+                node.config.limits.max_http_answers,
+            )),
             options: Arc::new(LiveOptions::new(log.level.clone(), Arc::clone(&log.set), lookups)),
             guard: Guard::new(&node),
             refusals: Arc::default(),

@@ -44,6 +44,8 @@ pub(super) struct Route {
     is_audited: bool,
     is_forwarded: bool,
     is_lenient: bool,
+    /// Whether its work may grow with what the node holds. That is assumed of whatever reads.
+    is_expensive: bool,
 }
 
 /// What an `async` handler returns.
@@ -173,12 +175,19 @@ impl App {
         let query = if route.is_lenient { Ok(Query::lenient(&parts.uri)) } else { Query::of(&parts.uri) };
         let call = query.map(|query| Call::new(self.state.clone(), query, parts, body));
         let (handler, is_forwarded) = (Arc::clone(&route.handler), route.is_forwarded);
+        let expensive = route.is_expensive.then(|| Arc::clone(&self.state.expensive));
+        // A peer's client has had its turn there, and two nodes must not wait for each other.
+        let reads_messages = route.right == Right::Consume && !is_from_peer;
         let work = async move {
             let call = call?;
             let forwarded = if is_forwarded { forward(&call).await? } else { None };
-            let response = match forwarded {
-                Some(response) => response,
-                None => handler(call).await,
+            let response = match (forwarded, expensive) {
+                (Some(response), _) => response,
+                (None, None) => handler(call).await,
+                (None, Some(expensive)) => {
+                    let _turn = if reads_messages { expensive.turn().await } else { None };
+                    expensive.run(handler(call)).await
+                }
             };
             if let Some((log, request)) = audit.filter(|_| response.status().is_success()) {
                 log.record(&request, response.extensions().get());
@@ -187,7 +196,11 @@ impl App {
         };
         // A client that disconnects must not leave a change half done, or unrecorded.
         let answer = if route.is_audited { self.state.finish(work).await } else { work.await };
-        let mut response = reply::hinted(answer.into_response(), hint);
+        let mut response = answer.into_response();
+        if route.is_expensive && route.method == Method::GET && !is_from_peer {
+            response = self.state.expensive.admit(response).await;
+        }
+        let mut response = reply::hinted(response, hint);
         if route.path.starts_with("/ui/") {
             ui::protect(&mut response);
         }
@@ -271,6 +284,7 @@ impl Route {
     fn new<F: Answering>(method: Method, path: &'static str, right: Right, handler: fn(Call) -> F) -> Self {
         let handler: Handler =
             Arc::new(move |call| Box::pin(async move { handler(call).await.into_response() }));
+        let is_expensive = method == Method::GET && right != Right::Anyone;
         let (parameters, is_audited) = (None, right == Right::Admin);
         Self {
             method,
@@ -282,6 +296,7 @@ impl Route {
             is_audited,
             is_forwarded: false,
             is_lenient: false,
+            is_expensive,
         }
     }
 
@@ -311,6 +326,16 @@ impl Route {
     /// Accept `at=NODE_ID`, and forward the request to that node.
     pub(super) fn at_any_node(self) -> Self {
         Self { is_forwarded: true, ..self.takes(&[parameters::text("at")]) }
+    }
+
+    /// Answer without waiting for expensive requests. The handler must not compute for long.
+    pub(super) fn cheap(self) -> Self {
+        Self { is_expensive: false, ..self }
+    }
+
+    /// A change that may search many messages.
+    pub(super) fn expensive(self) -> Self {
+        Self { is_expensive: true, ..self }
     }
 
     pub(super) fn unaudited(self) -> Self {

@@ -39,6 +39,7 @@ pub fn env(data_plane: Handle, background: Handle) -> Env {
         wall: Arc::new(SystemClock),
         spawn: spawn(data_plane),
         background: spawn(background),
+        queries: None,
         client_threads: None,
     }
 }

@@ -1,0 +1,132 @@
+//! Requests whose work and answer grow with what the node holds. They run on a thread of their own, and share a budget of memory.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use axum::{
+    body::{Body, HttpBody},
+    response::{IntoResponse, Response},
+};
+use bruit_env::{BoxFut, Spawn};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+
+use super::reply::ApiError;
+
+/// An answer of up to this many bytes fits the buffer of its connection, and needs no budget.
+const SMALL: u64 = 64 * 1024;
+/// About what a request holds while it reads messages and writes them as JSON, bytes.
+const READER: usize = 4 * 1024 * 1024;
+
+#[derive(Debug)]
+pub(super) struct Expensive {
+    thread: Option<Arc<dyn Spawn>>,
+    readers: Semaphore,
+    /// Bytes of large answers that clients have yet to read.
+    unread: Arc<AtomicUsize>,
+    unread_max: usize,
+}
+
+/// An answer that counts as unread until its connection drops it.
+struct Unread(Bytes, Arc<AtomicUsize>);
+
+impl Expensive {
+    /// Half of the `budget`, in bytes, is for answers that are being made, and half for those that are being sent.
+    pub(super) fn new(thread: Option<Arc<dyn Spawn>>, budget: usize) -> Self {
+        let readers = Semaphore::new((budget / 2 / READER).max(2));
+        Self { thread, readers, unread: Arc::default(), unread_max: budget / 2 }
+    }
+
+    /// Wait for a turn to read messages.
+    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        self.readers.acquire().await.ok()
+    }
+
+    /// Run a handler. It is dropped if its client goes.
+    pub(super) async fn run(&self, handler: BoxFut<'static, Response>) -> Response {
+        let Some(thread) = &self.thread else { return handler.await };
+        // Not `Spawn::run`: cancelling that blocks this thread until the handler yields.
+        let (mut done, answer) = oneshot::channel();
+        thread.spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = done.closed() => {}
+                response = handler => drop(done.send(response)),
+            }
+        }));
+        answer.await.unwrap_or_else(|_| ApiError::internal().into_response())
+    }
+
+    /// Count a large answer until it is sent, or refuse it if others use up the budget. One always passes, however large.
+    pub(super) async fn admit(&self, response: Response) -> Response {
+        // An answer without a length is made piece by piece.
+        if response.body().size_hint().exact().is_none_or(|len| len <= SMALL) {
+            return response;
+        }
+        if self.unread.load(Relaxed) >= self.unread_max {
+            let hint = "other clients have yet to read large answers: try again, or ask for less";
+            return ApiError::unavailable("TOO_BUSY").because(hint).into_response();
+        }
+        let (head, body) = response.into_parts();
+        let Ok(bytes) = body.collect().await.map(|body| body.to_bytes()) else {
+            return ApiError::internal().into_response();
+        };
+        self.unread.fetch_add(bytes.len(), Relaxed);
+        Response::from_parts(head, Body::from(Bytes::from_owner(Unread(bytes, Arc::clone(&self.unread)))))
+    }
+}
+
+impl AsRef<[u8]> for Unread {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        self.1.fetch_sub(self.0.len(), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bruit_env::real;
+    use tokio::runtime::{Builder, Handle};
+
+    use super::{super::fixture::Fixture, *};
+
+    #[tokio::test]
+    async fn large_answers_are_refused_while_others_are_unread() {
+        let expensive = Expensive::new(None, 200_000);
+        let answer = |len| expensive.admit(vec![b'x'; len].into_response());
+        let unread = answer(1_000_000).await;
+        let statuses = [unread.status(), answer(100_000).await.status(), answer(100).await.status()];
+        assert_eq!(statuses, [200, 503, 200]);
+        drop(unread);
+        assert_eq!(answer(100_000).await.status(), 200);
+    }
+
+    #[tokio::test]
+    async fn probes_publishes_and_lookups_are_answered_while_a_query_computes() {
+        let thread = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let queries = real::spawn(thread.handle().clone());
+        let (end, computing) = std::sync::mpsc::channel::<()>();
+        queries.spawn(Box::pin(async move { computing.recv().unwrap_or_default() }));
+        let mut env = real::env(Handle::current(), Handle::current());
+        env.queries = Some(queries);
+        let node = Fixture::start_in(env).await;
+        let others = async {
+            assert_eq!(node.post("/pub?topic=t", "one").await.0, 200);
+            for path in ["/ping", "/health/live", "/health/ready", "/lookup?topic=t"] {
+                assert_eq!(node.read(path).await.0, 200, "{path}");
+            }
+            drop(end);
+        };
+        let ((_, stats), ()) = tokio::join!(biased; node.read("/stats?format=json"), others);
+        assert!(stats.contains(r#""message_count":1"#), "it was asked first, and has waited: {stats}");
+        thread.shutdown_background();
+    }
+}
