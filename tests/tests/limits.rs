@@ -14,6 +14,7 @@ const TESTS: &[(&str, &str)] = &[
     ("message size", SIZES),
     ("body of MPUB, IDENTIFY and `/mpub`", SIZES),
     ("topic or channel name", SIZES),
+    ("each name in IDENTIFY, such as `user_agent`", "memory::overlong_names_are_cut"),
     ("RDY", SIZES),
     ("time for a message", "delivery::an_unanswered_message_times_out"),
     (

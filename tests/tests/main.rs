@@ -42,6 +42,7 @@ mod limits;
 mod log;
 mod lookup;
 mod manual;
+mod memory;
 mod mesh;
 mod mesh_certificates;
 mod mesh_ipv6;

@@ -11,6 +11,7 @@ const UPDATE: &str = "UPDATE_MANUAL=1 cargo test --workspace --test black_box ma
 /// Limits without a setting: the name in `limits.md`, and the constant after the name of its file.
 const FIXED: &[(&str, &str)] = &[
     ("topic or channel name", "name::NAME_LEN_MAX bytes"),
+    ("each name in IDENTIFY, such as `user_agent`", "identify::CLIENT_TEXT_MAX bytes"),
     ("delayed messages of a channel, for REQ", "config::DEFERRED_MAX"),
     ("delayed messages of a channel, for publishes", "config::DEFERRED_PUBLISHES_MAX"),
     ("messages waiting for one client to read them", "connection::OUTPUT_MAX bytes"),

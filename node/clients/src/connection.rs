@@ -309,7 +309,8 @@ impl Connection {
         let taken = self.take_commands(&input);
         input.advance(taken);
         if !input.is_empty() {
-            self.input = input;
+            // A small rest must not keep the memory of a large command, which no budget counts any more.
+            self.input = if input.len() < taken / 4 { input[..].into() } else { input };
         }
     }
 

@@ -7,13 +7,16 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::ClientError;
-use crate::go_json::go_object;
+use crate::{go_json::go_object, human::cut};
 
 /// The smallest heartbeat interval and message timeout a client may ask for.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The smallest output buffer a client may ask for, in bytes, unless it asks for none.
 const OUTPUT_BUFFER_SIZE_MIN: usize = 64;
+
+/// The longest text that is kept of a client, in bytes. A longer one is cut and not refused, since nsqd takes it.
+const CLIENT_TEXT_MAX: usize = 512;
 
 /// The defaults and limits for what a client may ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +87,11 @@ impl Identify {
         // Go replaces what is not UTF-8 instead of refusing it.
         let text = String::from_utf8_lossy(body);
         let asked: Option<Asked> = serde_json::from_str(&text).map_err(|_| ClientError::identify_json())?;
-        let asked = asked.unwrap_or_default();
+        let mut asked = asked.unwrap_or_default();
+        let Asked { client_id, hostname, user_agent, topology_region, topology_zone, .. } = &mut asked;
+        for text in [client_id, hostname, user_agent, topology_region, topology_zone].into_iter().flatten() {
+            cut(text, CLIENT_TEXT_MAX);
+        }
 
         let heartbeat = heartbeat(asked.heartbeat_interval.unwrap_or(0), limits)?;
         let timeout = output_buffer_timeout(asked.output_buffer_timeout.unwrap_or(0), limits)?;

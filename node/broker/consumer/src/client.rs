@@ -21,6 +21,8 @@ use crate::signal::Signal;
 
 /// Added to the rank of a relay. Lower ranks are served first, and direct clients rank 0 to 2 by [`Proximity`].
 const RELAY_RANK: u8 = 3;
+/// Topics for which a client's publishes stay counted even if they are deleted.
+const COUNTED_TOPICS: usize = 256;
 
 /// A connection, shared between its task, its channel and the statistics.
 #[derive(Debug)]
@@ -61,6 +63,8 @@ struct ClientInfo {
     topology_zone: String,
     connected: SystemTime,
     published: BTreeMap<TopicName, u64>,
+    /// How many of those topics existed at the last look.
+    existing_topics: usize,
     compression: Option<Compression>,
     session: Option<TlsSession>,
     identity: Option<Identity>,
@@ -134,6 +138,7 @@ impl Client {
             topology_zone: String::new(),
             connected,
             published: BTreeMap::new(),
+            existing_topics: 0,
             compression: None,
             session: None,
             identity: None,
@@ -234,6 +239,16 @@ impl Client {
     /// Count messages published to `topic`.
     pub fn count_published(&self, topic: &TopicName, count: u64) {
         *self.info.lock().published.entry(topic.clone()).or_default() += count;
+    }
+
+    /// Forget the counts of topics that are gone, once there are many. A service that answers each request in a topic of its own
+    /// would collect them without end.
+    pub fn forget_deleted_topics(&self, exists: impl Fn(&TopicName) -> bool) {
+        let mut info = self.info.lock();
+        if info.published.len() >= COUNTED_TOPICS.max(2 * info.existing_topics) {
+            info.published.retain(|topic, _| exists(topic));
+            info.existing_topics = info.published.len();
+        }
     }
 
     /// Ask the connection to close.

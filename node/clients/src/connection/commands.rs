@@ -193,6 +193,7 @@ impl Connection {
             return Ok(Arc::clone(topic));
         }
         self.count_published();
+        self.client.forget_deleted_topics(|topic| self.broker.topic(topic.as_str()).is_some());
         let name = TopicName::new(name).map_err(|error| Refused::Failed(error.to_string().into()))?;
         let topic = self.broker.topic_or_create(&name)?;
         self.topic = Some(Arc::clone(&topic));
