@@ -44,6 +44,8 @@ const TESTS: &[(&str, &str)] = &[
     ("channels of a topic", NUMBERS),
     ("consumers of a channel", NUMBERS),
     ("messages in line in an `#ephemeral` topic or channel", "lifecycle::an_ephemeral_topic_forgets"),
+    ("messages in line in all `#ephemeral` topics", "memory::ephemeral_topics_keep_the_newest"),
+    ("their messages in flight, requeued or delayed", "memory::publishes_are_refused_while_consumers_hold"),
     ("free disk space", "data_directory::a_full_disk_refuses_publishes_and_recovers"),
     ("memory for recent messages, all topics", "delivery::a_backlog_larger_than_memory"),
     (

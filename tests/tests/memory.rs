@@ -1,6 +1,6 @@
 //! What clients can make a node keep in memory is bounded in bytes.
 
-use bruit_tests::{Client, Node, Options, command};
+use bruit_tests::{Client, Node, Options, command, wait};
 use serde_json::json;
 
 const MIB: usize = 1 << 20;
@@ -55,4 +55,43 @@ fn a_publisher_does_not_collect_the_names_of_deleted_topics() {
     let stats = node.http().get("/stats?format=json").json();
     let counts = stats["producers"][0]["pub_counts"].as_array().expect("the publisher is listed");
     assert!(counts.len() < 300 && counts.iter().any(|count| count["topic"] == "stays"), "{counts:?}");
+}
+
+#[test]
+fn ephemeral_topics_keep_the_newest_messages_that_fit() {
+    let node = Options::new().variable("BRUIT_MEM_QUEUE_BYTES", "1MiB".to_owned()).start();
+    let (mut publisher, mut consumer) = (node.client(), node.consumer("t#ephemeral", "c", 0));
+    let body = |number: u64| number.to_string() + &" ".repeat(100_000);
+    (0..30).for_each(|number| publisher.publish("t#ephemeral", body(number)));
+    let depth = node
+        .channel_stats("t%23ephemeral", "c")
+        .and_then(|stats| stats["depth"].as_u64())
+        .expect("it has a depth");
+    assert!((8..=10).contains(&depth), "{depth}");
+    consumer.ready(100);
+    consumer.collect((30 - depth..30).map(body));
+    wait::until("the log names the setting", || node.log().contains("exceed --mem-queue-bytes"));
+}
+
+#[test]
+fn publishes_are_refused_while_consumers_hold_too_much_of_ephemeral_topics() {
+    let node = Options::new().variable("BRUIT_MEM_QUEUE_BYTES", "1MiB".to_owned()).start();
+    let publish = |query: &str| node.http().post(&format!("/pub?topic={query}"), vec![b'x'; 100_000]);
+    let mut consumer = node.consumer("t#ephemeral", "c", 100);
+    // In flight, requeued and deferred, by turns.
+    let refused = (0..20).find_map(|number| {
+        let reply = publish(["t%23ephemeral", "t%23ephemeral", "t%23ephemeral&defer=600000"][number % 3]);
+        if reply.status == 200 && number % 3 < 2 {
+            let id = consumer.message().id;
+            if number % 3 == 1 {
+                consumer.requeue(&id, 600_000);
+            }
+        }
+        (reply.status != 200).then_some(reply)
+    });
+    let refused = refused.expect("two megabytes do not fit");
+    assert!(refused.status == 503 && refused.text().contains("--mem-queue-bytes"), "{}", refused.text());
+    assert_eq!(publish("lasting").status, 200);
+    node.http().post_ok("/channel/empty?topic=t%23ephemeral&channel=c", "");
+    assert_eq!(publish("t%23ephemeral").status, 200);
 }

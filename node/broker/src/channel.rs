@@ -372,6 +372,13 @@ impl Channel {
         state.queue.cursor.next
     }
 
+    /// Drop the messages below `end` that wait for their first delivery, and return the cursor.
+    pub(super) fn drop_in_line_below(&self, end: u64) -> u64 {
+        let mut state = self.change();
+        state.queue.drop_in_line_below(end, &self.tail.lock());
+        state.queue.cursor.next
+    }
+
     /// Wake a consumer: there are new messages, or the last one called cannot take them.
     pub fn wake(&self) {
         self.state.lock().waiters.wake_next();

@@ -83,6 +83,9 @@ pub struct Limits {
     /// Messages that may wait for their first delivery in an `#ephemeral` topic or channel. Older ones are
     /// dropped.
     pub mem_queue_size: usize,
+    /// Bytes that may wait like that in all `#ephemeral` topics together. As many again may be in flight, requeued or deferred,
+    /// and then publishes to such topics are refused.
+    pub mem_queue_bytes: usize,
     /// Deferred messages of a channel that no consumer has taken yet, at about 60 bytes of memory each. At the
     /// limit, a deferred publish is refused.
     pub max_deferred_publishes: usize,
@@ -122,6 +125,7 @@ impl Default for Limits {
             max_channels: 10_000,
             max_metrics_series: 50_000,
             mem_queue_size: 10_000,
+            mem_queue_bytes: 256 * 1024 * 1024,
             max_deferred_publishes: DEFERRED_PUBLISHES_MAX,
             max_deferred: DEFERRED_MAX,
         }

@@ -5,6 +5,8 @@
 //! - **What is kept:** the newest `--mem-queue-size` messages that wait for their first delivery. A topic keeps
 //!   the same number while no channel sees them. Delivered and deferred messages do not count, and stay until they
 //!   are finished. The messages of an ephemeral topic are in memory only.
+//! - **How much is kept:** `--mem-queue-bytes` of waiting messages in all ephemeral topics together. The topics that hold most
+//!   give way first. While as much again is delivered or deferred, publishes to ephemeral topics are refused.
 //! - **What is dropped:** older waiting messages. A channel whose own name is ephemeral is deleted with its last
 //!   consumer, and an ephemeral topic with its last channel, however that channel is deleted. A topic that never
 //!   had a channel stays. A restart drops all ephemeral topics and channels.
@@ -13,7 +15,7 @@
 //!   to another node. The link from another node creates a channel with an ordinary name only if the mesh knows
 //!   the channel. Otherwise a channel that was just deleted would come back.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 use bruit_consumer::client::Client;
 use bruit_wire::ChannelName;
@@ -40,6 +42,27 @@ impl Topic {
 }
 
 impl Broker {
+    /// Drop waiting messages of ephemeral topics if they take too much memory. Return the first topic that lost some.
+    pub(crate) fn trim_ephemeral_topics(&self) -> Option<Arc<Topic>> {
+        let (in_line, limit) = (&self.shared().ephemeral.in_line, self.shared().limits.mem_queue_bytes);
+        if in_line.bytes() <= limit {
+            return None;
+        }
+        // Go well below the limit, so that this walk is not needed at each commit.
+        let surplus = || in_line.bytes().saturating_sub(limit - limit / 8);
+        let mut topics: Vec<_> = self.ephemeral.walk().filter(|topic| topic.bytes_in_line() > 0).collect();
+        topics.iter().for_each(|topic| topic.drop_oldest(0));
+        topics.sort_by_cached_key(|topic| Reverse(topic.bytes_in_line()));
+        let first = topics.first().filter(|_| surplus() > 0).cloned();
+        // Cut the largest topics down to one size.
+        let sizes: Vec<usize> = topics.iter().map(|topic| topic.bytes_in_line()).collect();
+        let level = level(&sizes, surplus());
+        for (topic, size) in topics.iter().zip(sizes).filter(|(_, size)| *size > level) {
+            topic.drop_oldest((size - level).min(surplus()));
+        }
+        first
+    }
+
     /// Remove a consumer whose connection is gone, and delete an ephemeral channel with its last consumer.
     pub fn leave(&self, topic: &Arc<Topic>, channel: &Arc<Channel>, client: &Arc<Client>) {
         if channel.leave(client) && channel.name().is_ephemeral() {
@@ -61,4 +84,15 @@ impl Broker {
         }
         Some(ticket)
     }
+}
+
+/// The size to which the largest of `sizes`, which descend, have to be cut so that they lose `surplus` together.
+fn level(sizes: &[usize], surplus: usize) -> usize {
+    let mut sum = 0;
+    let fitting = sizes.iter().enumerate().find_map(|(at, size)| {
+        sum += size;
+        let level = sum.checked_sub(surplus)? / (at + 1);
+        (level >= sizes.get(at + 1).copied().unwrap_or(0)).then_some(level)
+    });
+    fitting.unwrap_or(0)
 }

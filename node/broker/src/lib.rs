@@ -17,6 +17,7 @@ mod ephemeral;
 mod floors;
 mod full;
 mod log;
+mod meter;
 mod opening;
 mod queue;
 mod queued_at;

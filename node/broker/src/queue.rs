@@ -162,7 +162,7 @@ impl Queue {
     pub(super) fn new(tail: &Tail, storage: Storage) -> Self {
         let next = if storage.follows { tail.mark() } else { PAST_EVERYTHING };
         let cursor = Source::cursor(next, tail.shown());
-        let kept = storage.in_memory.then(InMemory::default);
+        let kept = storage.in_memory.then(|| InMemory::new(tail));
         Self { cursor, count_base: next, storage, kept, ..Self::default() }
     }
 

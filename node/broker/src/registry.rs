@@ -43,6 +43,8 @@ pub trait Beginnings: Send + Sync {
 pub struct Broker {
     shared: Arc<Shared>,
     pub(super) topics: Directory,
+    /// Those of them that are in memory only.
+    pub(super) ephemeral: Directory,
     /// Copies of other nodes' topics.
     pub(super) replicas: Mutex<Replicas>,
     /// Those of them that this node serves while their owner is away.
@@ -117,6 +119,7 @@ impl Broker {
         Self {
             shared,
             topics: Directory::default(),
+            ephemeral: Directory::default(),
             replicas: Mutex::new(replicas),
             served: Directory::default(),
             moving: tokio::sync::Mutex::default(),
@@ -232,6 +235,9 @@ impl Broker {
         if !beginnings.is_some_and(|beginnings| beginnings.must_ask(&topic)) {
             topic.release();
         }
+        if name.is_ephemeral() {
+            self.ephemeral.insert(Arc::clone(&topic));
+        }
         self.topics.insert(Arc::clone(&topic));
         self.shared.changes.note(name, None);
         Ok(topic)
@@ -247,6 +253,7 @@ impl Broker {
     pub(super) fn delete_topic_within(&self, name: &str, number: u64, reach: Reach) -> Option<Ticket> {
         let mut floors = self.floors.lock();
         let topic = self.topics.remove(name, number)?;
+        self.ephemeral.remove(name, number);
         self.shared.changes.note(topic.name(), None);
         let (ticket, next) = topic.delete();
         // A gap at the end may stand for messages of a later topic of this name, which the disk has lost.

@@ -22,6 +22,7 @@ use crate::{
     dead_letters::Worklist,
     full::Full,
     log::commits::Commits,
+    meter::Meters,
     timer::Timer,
 };
 
@@ -45,6 +46,8 @@ pub(crate) struct Shared {
     /// Channels with messages that are too old or too many.
     pub(super) over_bounds: Worklist,
     pub(super) full: Full,
+    /// The memory of ephemeral topics.
+    pub(super) ephemeral: Meters,
     pub(super) policies: Mutex<Arc<Policies>>,
     /// Told once the policies are known.
     pub(super) have_policies: Notify,

@@ -35,6 +35,7 @@ mod events;
 mod figures;
 pub(crate) mod history;
 mod late;
+mod memory;
 mod replication;
 pub(crate) mod stager;
 pub(crate) mod times;
@@ -105,6 +106,7 @@ impl Topic {
     ) -> Arc<Self> {
         let mut tail = Tail::new(bruit_journal::RunList::default(), unknown.end, unknown.start);
         tail.lost.insert(unknown.start, unknown.end);
+        tail.meters = name.is_ephemeral().then(|| shared.ephemeral.part());
         Self::build(name.into(), shared, unknown.end, tail, is_restored)
     }
 

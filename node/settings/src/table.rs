@@ -317,6 +317,8 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Output buffer time-out that clients are told; the node sends as soon as it is idle anyway"),
     applied!("mem-queue-size", "N", count, One, limits.mem_queue_size,
         "Messages in line that an #ephemeral topic or channel keeps; the others are on disk and have no such limit"),
+    applied!("mem-queue-bytes", "SIZE", Size, One, limits.mem_queue_bytes,
+        "Memory for the messages in line in all #ephemeral topics; the fullest drop their oldest"),
     applied!("auth-http-address", "ADDR", List(UrlBy(auth_server)), Many, auth.servers,
         "An authorisation server, host:port or a URL, that says what a client's AUTH allows; of several, \
          another is asked when one does not answer").with_file_key("auth_http_addresses"),

@@ -29,6 +29,8 @@ use bruit_journal::{Run, RunList, Span, ranges::RangeSet};
 use bruit_wire::nsq;
 use bytes::{Buf, Bytes};
 
+use crate::meter::{Charge, Meters};
+
 pub(crate) use self::{
     lookup::Lookup,
     lost::{Returned, unread},
@@ -70,6 +72,8 @@ struct Cached {
     span: Span,
     due: u64,
     frames: Bytes,
+    /// Only in a topic in memory.
+    charge: Option<Charge>,
 }
 
 /// The committed messages of a topic.
@@ -79,6 +83,8 @@ struct Cached {
 pub(crate) struct Tail {
     /// Where the messages are on disk. It is empty for a topic in memory.
     runs: RunList,
+    /// Where a topic in memory counts its messages.
+    pub(crate) meters: Option<Meters>,
     /// The fan-out mark: channels see only messages below it. It is at most `end`.
     mark: u64,
     /// The number after the last committed message.
@@ -160,15 +166,40 @@ impl Tail {
             self.hidden.waiting += u64::from(span.count);
         } else {
             // Copy the frames: a slice would keep everything that was published at the same time in memory.
-            let frames = (!is_journalled).then(|| Bytes::copy_from_slice(&frames));
+            let frames = (!is_journalled).then(|| self.counted(Bytes::copy_from_slice(&frames)));
             self.deferred.push(DeferredRecord { span, due, frames });
             self.hidden.deferred += u64::from(span.count);
         }
 
         // In a topic in memory, the channels keep deferred messages themselves.
         if due == 0 || is_journalled {
-            self.hidden_records.push_back(Cached { span, due, frames });
+            let charge = self.meters.as_ref().map(|meters| meters.in_line.charge(frames.len()));
+            self.hidden_records.push_back(Cached { span, due, frames: self.counted(frames), charge });
         }
+    }
+
+    fn counted(&self, frames: Bytes) -> Bytes {
+        match &self.meters {
+            Some(meters) => meters.all.count(frames),
+            None => frames,
+        }
+    }
+
+    /// For a topic in memory: the number behind the oldest records that take `bytes` together.
+    pub(crate) fn behind_oldest(&self, mut bytes: usize) -> u64 {
+        let last = self.shown_records.iter().chain(&self.hidden_records).find(|record| {
+            bytes = bytes.saturating_sub(record.charge.as_ref().map_or(0, Charge::bytes));
+            bytes == 0
+        });
+        last.map_or(self.end, |record| record.span.end())
+    }
+
+    /// For a topic in memory: drop the records below `end`, which all cursors have passed if they can.
+    pub(crate) fn drop_below(&mut self, end: u64) {
+        self.forget_below(end);
+        let dropped = self.hidden_records.iter().take_while(|record| record.span.end() <= end);
+        let dropped: u64 = dropped.map(|record| u64::from(record.span.count)).sum();
+        self.keep_newest(self.hidden.waiting.saturating_sub(dropped));
     }
 
     /// Move the mark to the end. Return the deferred messages that it passes.

@@ -26,7 +26,7 @@ impl Queue {
 
         // Redeliveries that are journalled after the emptying would bring their messages back.
         self.pending.forget_redeliveries(u64::MAX);
-        self.kept = self.storage.in_memory.then(InMemory::default);
+        self.kept = self.storage.in_memory.then(|| InMemory::new(tail));
         self.forget_records();
         lost
     }
@@ -57,6 +57,17 @@ impl Queue {
             self.forget_records();
         }
         lost
+    }
+
+    /// Drop the messages below `end` that wait for their first delivery.
+    pub(crate) fn drop_in_line_below(&mut self, end: u64, tail: &Tail) {
+        let end = end.min(tail.mark());
+        if self.cursor.next < end {
+            let dropped = tail.waiting(self.cursor.next..end);
+            self.cursor.passed += dropped.iter().map(|range| range.end - range.start).sum::<u64>();
+            self.cursor.next = end;
+            self.forget_records();
+        }
     }
 
     /// Drop the oldest messages that wait for their first delivery, beyond those that the channel keeps.

@@ -235,7 +235,7 @@ impl Queue {
         if fate == Fate::Wait {
             self.deferred.insert(DeferredKey::without_time(sequence), Deferred { attempts: 0, due: 0 });
             if let Some(kept) = &mut self.kept {
-                kept.defer(Span { first: sequence, count: 1 }, &Bytes::copy_from_slice(frame));
+                kept.copy(Span { first: sequence, count: 1 }, frame);
             }
         } else if self.storage.journalled {
             self.pending.finish(sequence, 1);

@@ -1,11 +1,13 @@
 //! Messages of an in-memory topic that are in flight, requeued or deferred in one channel. Nothing else holds
 //! them. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_journal::Span;
 use bruit_wire::nsq;
 use bytes::Bytes;
+
+use crate::{log::tail::Tail, meter::Meter};
 
 /// The wire frames of the messages.
 #[derive(Debug, Default)]
@@ -15,6 +17,8 @@ pub(super) struct InMemory {
     /// Requeued and deferred messages, one by one. They may stay for long, and a slice of a batch would keep the
     /// whole batch in memory.
     apart: BTreeMap<u64, Bytes>,
+    /// Counts the copies that are made for `apart`.
+    meter: Arc<Meter>,
 }
 
 /// Messages delivered to one consumer together.
@@ -28,6 +32,18 @@ struct Delivery {
 }
 
 impl InMemory {
+    pub(super) fn new(tail: &Tail) -> Self {
+        Self {
+            meter: tail.meters.as_ref().map(|meters| Arc::clone(&meters.all)).unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    /// Keep a copy of messages that were never delivered.
+    pub(super) fn copy(&mut self, span: Span, frames: &[u8]) {
+        self.defer(span, &self.meter.count(Bytes::copy_from_slice(frames)));
+    }
+
     /// Keep `count` messages from `first` on, which are delivered for the first time.
     pub(super) fn deliver(&mut self, first: u64, count: u64, frames: Bytes) {
         self.delivered.insert(first, Delivery { frames, left: count, each: Vec::new() });
@@ -48,7 +64,7 @@ impl InMemory {
             batch.each = split(&batch.frames).collect();
         }
         if let Some(frame) = batch.each.get((sequence - first) as usize) {
-            self.apart.insert(sequence, Bytes::copy_from_slice(frame));
+            self.apart.insert(sequence, self.meter.count(Bytes::copy_from_slice(frame)));
         }
         self.leave_batch(sequence);
     }

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use bruit_journal::{Run, Span, ranges::RangeSet};
-use bytes::Bytes;
 
 use super::{Queue, source::from, turns::FRONT};
 use crate::{
@@ -103,7 +102,7 @@ impl Queue {
         };
         if let Some(rest) = from(first, span.first, end, &frames) {
             let count = u32::try_from(end - first).unwrap_or(u32::MAX);
-            kept.defer(Span { first, count }, &Bytes::copy_from_slice(&rest.frames));
+            kept.copy(Span { first, count }, &rest.frames);
         }
     }
 

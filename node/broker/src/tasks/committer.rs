@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_env::{ALIGNMENT, Backoff, exit::Exiting};
+use bruit_env::{ALIGNMENT, Backoff, LogThrottle, exit::Exiting};
 use bruit_journal::{
     Durability, NewRecord, Run, Span, Writer,
     admission::Refused,
@@ -59,6 +59,7 @@ pub(crate) struct Committer {
     outgoing: Option<Outgoing>,
     /// Whether the last write has failed, and not for lack of space.
     is_failing: bool,
+    trimmed: LogThrottle,
 }
 
 /// The records of a batch that other nodes should keep.
@@ -116,6 +117,7 @@ impl Committer {
             sync_at: None,
             outgoing: None,
             is_failing: false,
+            trimmed: LogThrottle::default(),
         }
     }
 
@@ -454,6 +456,14 @@ impl Committer {
             let Some((topic, bytes)) = self.cached.pop_front() else { break };
             topic.evict_oldest();
             self.cached_bytes -= bytes;
+        }
+        if let Some(topic) = self.broker.trim_ephemeral_topics()
+            && self.trimmed.due().is_some()
+        {
+            tracing::warn!(
+                "#ephemeral topics exceed --mem-queue-bytes: the oldest messages of {} are dropped",
+                topic.name()
+            );
         }
         if written.writes {
             self.recovered();

@@ -92,3 +92,29 @@ async fn emptying_up_to_a_time_before_the_first_message_leaves_all() {
         assert_eq!(node.consumer(&topic, "c").consume(8).await, ["x"; 8]);
     }
 }
+
+#[tokio::test]
+async fn the_fullest_topics_give_way_and_what_they_keep_is_delivered() {
+    let node = Fixture::start(Limits { mem_queue_bytes: 100_000, ..Limits::default() }).await;
+    let [small, read, unread, paused] =
+        ["small", "read", "unread", "paused"].map(|name| node.topic(&format!("{name}#ephemeral")));
+    let readers = [&small, &read, &paused].map(|topic| node.consumer(topic, "c"));
+    let body = |number: u64| format!("{number:05000}");
+    node.publish(&small, &["oldest of all"]).await;
+    for number in 0..40 {
+        paused.set_paused(number > 35);
+        for topic in [&read, &unread, &paused] {
+            node.publish(topic, &[&body(number)]).await;
+            assert!(node.broker.shared().ephemeral.all.bytes() <= 100_000);
+        }
+    }
+    paused.set_paused(false);
+    let [of_small, of_read, of_paused] = readers;
+    assert_eq!(of_small.consume(1).await, ["oldest of all"]);
+    for reader in [of_read, of_paused, node.consumer(&unread, "c")] {
+        let depth = reader.channel.stats().depth;
+        assert!((4..9).contains(&depth), "{depth}");
+        assert_eq!(reader.consume(depth as _).await, (40 - depth..40).map(body).collect::<Vec<_>>());
+        assert_eq!((reader.take(1), reader.channel.stats().depth), (vec![], 0));
+    }
+}

@@ -144,6 +144,7 @@ impl Topic {
             self.shared().admission.check()?;
         } else {
             self.shared().admission.check_running()?;
+            self.check_memory()?;
         }
         let stage = self.stage.lock();
         if stage.closed {
