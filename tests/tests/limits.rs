@@ -96,6 +96,7 @@ const TESTS: &[(&str, &str)] = &[
         "new messages waiting for one node that keeps copies",
         "node/broker/src/log/outbox/tests.rs::a_replica_that_does_not_keep_up",
     ),
+    ("new messages whose copies are not confirmed", "memory::publishers_are_slowed_down"),
     ("nodes whose topics are known", "gossip/src/catalogue/tests/size.rs::a_node_too_many"),
     ("topics and channels that one node announces", "gossip/src/catalogue/tests/size.rs::a_name_too_many"),
     ("names that the mesh knows", "gossip/src/catalogue/tests/size.rs::a_million_names_fit"),

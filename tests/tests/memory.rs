@@ -1,6 +1,6 @@
 //! What clients can make a node keep in memory is bounded in bytes.
 
-use bruit_tests::{Client, Node, Options, command, wait};
+use bruit_tests::{Client, Mesh, Node, Options, command, wait};
 use serde_json::json;
 
 const MIB: usize = 1 << 20;
@@ -94,4 +94,29 @@ fn publishes_are_refused_while_consumers_hold_too_much_of_ephemeral_topics() {
     assert_eq!(publish("lasting").status, 200);
     node.http().post_ok("/channel/empty?topic=t%23ephemeral&channel=c", "");
     assert_eq!(publish("t%23ephemeral").status, 200);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the publishers run at the same time")]
+fn publishers_are_slowed_down_to_what_fits_the_memory() {
+    const EACH: usize = 300;
+    let mesh = Mesh::start_with(2, &Options::new().variable("BRUIT_MAX_MEMORY", "128MiB".to_owned()));
+    let node = &mesh[0];
+    node.client().publish("t", "first");
+    let publish = command("PUB t", &vec![b'x'; 100_000]);
+    // A replica that confirms nothing for a while is the worst case.
+    mesh[1].signal("STOP");
+    std::thread::scope(|scope| {
+        for mut client in [(); 8].map(|()| node.client()) {
+            let publish = &publish;
+            scope.spawn(move || {
+                (0..EACH).for_each(|_| client.send(publish));
+                (0..EACH).for_each(|_| client.expect_ok());
+            });
+        }
+    });
+    assert_eq!(node.topic_stats("t").expect("the topic exists")["message_count"], 8 * EACH + 1);
+    // The program's own pages are left out: there are many in a build for tests, and the kernel can drop them.
+    let peak = memory(node, "VmHWM").saturating_sub(memory(node, "RssFile"));
+    assert!(peak < 80 * MIB, "{} MiB", peak / MIB);
 }

@@ -10,6 +10,14 @@ const DEFERRED_PUBLISHES_MAX: usize = 1_000_000;
 /// Default for [`Limits::max_deferred`]. It is higher, so that producers leave room for consumers.
 const DEFERRED_MAX: usize = 4_000_000;
 
+/// Default for [`Limits::max_staged`].
+const STAGED_MAX: usize = 64 * 1024 * 1024;
+/// Default for [`Limits::max_unconfirmed`].
+const UNCONFIRMED_MAX: usize = 128 * 1024 * 1024;
+/// Default for [`Limits::max_replica_lag`].
+const REPLICA_LAG_MAX: usize = 64 * 1024 * 1024;
+/// Default for [`Limits::max_http_bodies`].
+const BODIES_MAX: usize = 256 * 1024 * 1024;
 /// Default for [`Limits::max_http_answers`].
 const ANSWERS_MAX: usize = 128 * 1024 * 1024;
 
@@ -61,6 +69,14 @@ pub struct Limits {
     pub max_links: usize,
     /// HTTP connections per listener. Further ones are closed at once.
     pub max_http_connections: u32,
+    /// Bytes of request bodies held at once, over all HTTP connections. A body that finds no room is refused with 503.
+    pub max_http_bodies: usize,
+    /// Bytes that may wait for a commit, over all topics. Above the limit, connections stop reading until a commit is done.
+    pub max_staged: usize,
+    /// Bytes of commits that may wait for replicas to confirm them. Above the limit, publishers are not read.
+    pub max_unconfirmed: usize,
+    /// Bytes that may wait for one replica. One that falls further behind is given up, and catches up from the journal.
+    pub max_replica_lag: usize,
     /// Bytes of HTTP answers that are being made or sent. Above the limit, large ones wait or are refused.
     pub max_http_answers: usize,
     /// Output bytes that wait for clients, over all connections. Above the limit, a connection gets no more
@@ -116,6 +132,10 @@ impl Default for Limits {
             max_connections: 10_000,
             max_links: LINKS_MAX,
             max_http_connections: 1024,
+            max_http_bodies: BODIES_MAX,
+            max_staged: STAGED_MAX,
+            max_unconfirmed: UNCONFIRMED_MAX,
+            max_replica_lag: REPLICA_LAG_MAX,
             max_http_answers: ANSWERS_MAX,
             max_waiting_output: 256 * 1024 * 1024,
             max_unfinished_input: 256 * 1024 * 1024,

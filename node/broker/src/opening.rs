@@ -94,6 +94,7 @@ impl Broker {
         recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
         let mut secret = [0; 16];
         env.entropy.fill(&mut secret);
+        let commits = Commits::new(recovered.control, copies, &limits);
         let shared = Arc::new(Shared {
             node,
             env: env.clone(),
@@ -101,7 +102,7 @@ impl Broker {
             limits,
             journal,
             latency,
-            commits: Commits::new(recovered.control, copies),
+            commits,
             timer: Arc::new(Timer::default()),
             store,
             admission: Arc::new(Admission::default()),

@@ -54,6 +54,14 @@ pub(super) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     let mut settings = Settings::resolve_as(persona, &args.flags, std::env::vars_os())?;
     settings.config.log.set = log::start(&settings.config.log)?;
     settings.config.log.latest = Arc::new(log::latest);
+    if let Some(limit) = real::memory_limit()
+        && settings.fit_to_cgroup(limit)
+    {
+        tracing::info!(
+            "buffers are fitted to the cgroup's limit of {} MiB (`bruit help sizing`)",
+            limit >> 20
+        );
+    }
     settings.config.settings = config::for_viewers(&settings.rows, &settings.config);
     settings.config.mesh.version = version::announced();
     settings.config.supervisor = systemd::supervisor();

@@ -229,6 +229,13 @@ impl Connection {
         if self.is_backed_up() || self.upgrade.holds_reading() {
             return Ok(false);
         }
+        // Leave further publishes in the socket. What is read counts as unfinished input, and too much of that ends connections.
+        if self.topic.is_some() && self.broker.commits().throttle_publisher(&self.client.signal) {
+            self.blocked = !self.input.is_empty();
+            self.deadlines.command(Instant::now());
+            self.count_input();
+            return Ok(self.ending);
+        }
         if std::mem::take(&mut self.blocked) {
             self.take_input();
             if self.blocked || self.ending {

@@ -47,6 +47,8 @@ pub struct Config {
     pub tls: TlsConfig,
     /// Threads that encrypt and compress for clients. With 1, the data plane does.
     pub client_threads: usize,
+    /// The memory that the node's buffers are fitted to, bytes; 0 if none is given.
+    pub max_memory: usize,
     /// Directory of the journal, the checkpoints, the lock and the node's identity.
     pub data_path: PathBuf,
     /// Names or addresses that `/info` and discovery hand out. `/lookup` answers with the one that suits the
@@ -205,6 +207,7 @@ impl Default for Config {
         Self {
             role: Role::Node,
             client_threads: 1,
+            max_memory: 0,
             tcp_address: SocketAddr::from(([0, 0, 0, 0], 4150)),
             http_address: Some(SocketAddr::from(([0, 0, 0, 0], 4151))),
             https_address: Some(SocketAddr::from(([0, 0, 0, 0], 4152))),

@@ -12,6 +12,7 @@ use bruit_node::{Config, ReplicationConfig};
 use super::{
     auth, figures,
     form::{Form, GoDuration, Size, count},
+    memory::MEMORY_MIN,
     mesh, tls,
 };
 
@@ -34,6 +35,12 @@ pub(super) fn check(config: &Config) -> Vec<String> {
     addresses(config, &mut problems);
     mesh::check(&config.mesh, &mut problems);
     problems.extend(within(count, "client-threads", config.client_threads, 1..=256));
+    if (1..MEMORY_MIN).contains(&config.max_memory) {
+        let (given, least) = (Size.show(&config.max_memory), Size.show(&MEMORY_MIN));
+        problems.push(format!(
+            "--max-memory is {given}: write {least} or more, or 0 for the limit of the cgroup"
+        ));
+    }
     sizes(&config.limits, &mut problems);
     times(&config.limits, &mut problems);
     let silence = config.classic.inactive_producer_timeout;

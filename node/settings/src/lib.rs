@@ -12,6 +12,7 @@ mod environment;
 mod figures;
 mod file;
 mod form;
+mod memory;
 mod mesh;
 mod persona;
 mod policies;
@@ -148,6 +149,23 @@ impl Settings {
         Self::from_texts(defaults, &texts, warnings)
     }
 
+    /// Fit the buffers to the `limit` of the node's cgroup, in bytes, unless `--max-memory` is given. Return whether they shrank.
+    pub fn fit_to_cgroup(&mut self, limit: usize) -> bool {
+        let is_given =
+            |name: &str| self.rows.iter().any(|row| row.name == name && row.origin != Origin::Default);
+        if self.config.max_memory > 0 || !memory::fit(&mut self.config, limit, is_given) {
+            return false;
+        }
+        self.config.max_memory = limit;
+        for row in &mut self.rows {
+            let setting = SETTINGS.iter().find(|setting| setting.name == row.name);
+            if let Some(Setting { effect: Effect::Applied { show, .. }, .. }) = setting {
+                row.value = show(&self.config);
+            }
+        }
+        true
+    }
+
     fn from_texts(defaults: Config, texts: &Texts, mut warnings: Vec<String>) -> Result<Self, SettingsError> {
         let config = apply(defaults, texts, &mut warnings)?;
         let problems = check::check(&config);
@@ -232,6 +250,9 @@ fn settle(config: &mut Config, texts: &Texts, warnings: &mut Vec<String>) {
         let printable = text.replace(char::is_control, "");
         warnings.push(format!("{name} is {text:?}, which is taken as {printable:?}"));
         *text = printable;
+    }
+    if config.max_memory > 0 {
+        memory::fit(config, config.max_memory, |name| texts.contains_key(name));
     }
     let limits = &mut config.limits;
     // Before nsqd had a flag for the longest DPUB delay, the longest REQ delay limited both.

@@ -14,9 +14,6 @@ use tokio::{
 
 use super::reply::ApiError;
 
-/// Bytes of request bodies held at once, over all connections. A body that finds no room is refused with 503, so
-/// that many large publishes at once cannot exhaust the node's memory.
-const BODIES_MAX: usize = 256 * 1024 * 1024;
 /// A body that does not grow for this long is given up.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// A body that is incomplete after this long is given up, however steadily it grows.
@@ -50,7 +47,7 @@ const NO_ROOM: ApiError = ApiError::unavailable("TOO_BUSY");
 impl Bodies {
     /// Create a budget with room for at least one of the largest bodies that `limits` allow.
     pub fn new(limits: &Limits) -> Self {
-        let room = BODIES_MAX.max(limits.max_body_size).max(limits.max_msg_size);
+        let room = limits.max_http_bodies.max(limits.max_body_size).max(limits.max_msg_size);
         Self { room: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))) }
     }
 

@@ -66,6 +66,7 @@ async fn store<'a>(
     bodies: impl Iterator<Item = &'a [u8]> + Send,
     delay: Option<Duration>,
 ) -> Answer {
+    state.broker.wait_to_publish().await;
     let staged = state.broker.topic_or_create(topic).and_then(|topic| topic.publish(bodies, delay));
     let stored = match staged {
         Ok(ticket) => {

@@ -19,11 +19,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{chunk::Chunk, outbox::Outbox, pending::Pending, stage::Staged, tail::Committed};
-use crate::config::ReplicationConfig;
+use crate::config::{Limits, ReplicationConfig};
 
-/// Bytes that may wait for a commit, over all topics. Above the limit, connections stop reading publishes until a
-/// commit is done.
-const STAGED_MAX: usize = 64 * 1024 * 1024;
 /// Ranges of failed batches to remember. Any batch older than these is reported as failed.
 const FAILURES_MAX: usize = 1024;
 
@@ -130,6 +127,8 @@ pub(crate) struct Batch {
     pub(crate) moves: Vec<Move>,
     pub(crate) incoming: Vec<ReplicaRecords>,
     pub(crate) waiters: Vec<Arc<Signal>>,
+    /// Those who found no room in it.
+    pub(crate) throttled: Vec<Arc<Signal>>,
 }
 
 #[derive(Debug, Default)]
@@ -148,6 +147,7 @@ pub struct Commits {
     pub(crate) changed: Arc<Notify>,
     settled: AtomicU64,
     staged: AtomicUsize,
+    staged_max: usize,
     failed: AtomicU64,
     failures: Mutex<VecDeque<Failure>>,
     changes: AtomicU64,
@@ -165,18 +165,19 @@ struct Failure {
 
 impl Commits {
     /// `changes` is the highest change number in the journal.
-    pub(crate) fn new(changes: u64, copies: ReplicationConfig) -> Self {
+    pub(crate) fn new(changes: u64, copies: ReplicationConfig, limits: &Limits) -> Self {
         let dirty = Dirty { batch: Batch { number: 1, ..Batch::default() }, ..Dirty::default() };
         Self {
             dirty: Mutex::new(dirty),
             changed: Arc::default(),
             settled: AtomicU64::new(0),
             staged: AtomicUsize::new(0),
+            staged_max: limits.max_staged,
             failed: AtomicU64::new(0),
             failures: Mutex::default(),
             changes: AtomicU64::new(changes),
             awaited_write: AtomicU64::new(0),
-            outbox: Outbox::new(copies),
+            outbox: Outbox::new(copies, limits),
         }
     }
 
@@ -292,16 +293,22 @@ impl Commits {
         self.staged.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Whether so many bytes wait that connections should stop reading publishes. If so, `signal` is woken after
-    /// the next batch.
+    /// Whether so many bytes wait that connections should stop reading publishes. If so, `signal` is woken when
+    /// the next batch is taken.
     pub fn throttle(&self, signal: &Arc<Signal>) -> bool {
-        if self.staged.load(Ordering::Relaxed) < STAGED_MAX {
+        if self.staged.load(Ordering::Relaxed) < self.staged_max {
             return false;
         }
         let mut dirty = self.dirty.lock();
-        dirty.batch.waiters.push(Arc::clone(signal));
+        dirty.batch.throttled.push(Arc::clone(signal));
         self.urge(&mut dirty);
         true
+    }
+
+    /// The same, or whether so much waits for replicas. That must not hold up the copies of other nodes, which may be waiting
+    /// for this one in turn.
+    pub fn throttle_publisher(&self, signal: &Arc<Signal>) -> bool {
+        self.throttle(signal) || self.outbox.throttle(signal)
     }
 
     /// Record the outcome of batch `number`.

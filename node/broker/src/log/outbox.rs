@@ -24,10 +24,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::chunk::Scattered;
-use crate::config::ReplicationConfig;
+use crate::config::{Limits, ReplicationConfig};
 
-/// Bytes that may wait for one replica. One that falls further behind is given up, and catches up from the journal.
-const WAITING_MAX: usize = 64 * 1024 * 1024;
 /// Ranges of short batches to remember.
 const SHORT_MAX: usize = 1024;
 /// How long a batch waits at most, ms. With the time between two ticks, every publisher is answered within a second.
@@ -83,6 +81,10 @@ pub struct Outbox {
     copied: AtomicU64,
     /// The latest batch that was short.
     last_short: AtomicU64,
+    /// Whether the batches that wait take `unconfirmed_max` bytes or more.
+    is_full: AtomicBool,
+    unconfirmed_max: usize,
+    lag_max: usize,
     state: Mutex<OutboxState>,
 }
 
@@ -95,6 +97,9 @@ struct OutboxState {
     expects_replica: bool,
     /// The first batch that waits, and all later ones with own records. A replica that joins needs them without a gap.
     waiting: VecDeque<Waiting>,
+    waiting_bytes: usize,
+    /// Publishers that wait until those are fewer.
+    throttled: Vec<Arc<Signal>>,
     /// Woken once the batch waits no more.
     waiters: BTreeMap<u64, Vec<Arc<Signal>>>,
     /// The latest short batches, with how many replicas have them.
@@ -127,9 +132,21 @@ struct StreamQueue {
 }
 
 impl Outbox {
-    pub(crate) fn new(config: ReplicationConfig) -> Self {
-        let (is_on, copied, last_short, state) = Default::default();
-        Self { config, is_on, copied, last_short, state }
+    pub(crate) fn new(config: ReplicationConfig, limits: &Limits) -> Self {
+        let (is_on, copied, last_short, is_full, state) = Default::default();
+        let (unconfirmed_max, lag_max) = (limits.max_unconfirmed, limits.max_replica_lag);
+        Self { config, is_on, copied, last_short, is_full, unconfirmed_max, lag_max, state }
+    }
+
+    /// Whether so much waits for replicas that nothing more should be published. If so, `signal` is woken once it is less.
+    pub(crate) fn throttle(&self, signal: &Arc<Signal>) -> bool {
+        if !self.is_full.load(Ordering::Relaxed) {
+            return false;
+        }
+        let mut state = self.state.lock();
+        let is_full = state.waiting_bytes >= self.unconfirmed_max;
+        state.throttled.extend(is_full.then(|| Arc::clone(signal)));
+        is_full
     }
 
     /// The settings.
@@ -156,15 +173,13 @@ impl Outbox {
             let others = stream.cargo.served.iter().filter_map(|owner| served.get(owner));
             let chunks =
                 stream.cargo.own.then_some(&own).into_iter().chain(others).flatten().cloned().collect();
-            stream.push(Parcel { number, chunks }, now);
+            stream.push(Parcel { number, chunks }, now, self.lag_max);
         }
 
         if messages > 0 || (!own.is_empty() && !state.waiting.is_empty()) {
-            state.waiting.push_back(Waiting {
-                parcel: Parcel { number, chunks: own },
-                messages,
-                posted: now,
-            });
+            let parcel = Parcel { number, chunks: own };
+            state.waiting_bytes += parcel.bytes();
+            state.waiting.push_back(Waiting { parcel, messages, posted: now });
         }
         self.advance(state);
     }
@@ -174,7 +189,10 @@ impl Outbox {
         let mut state = self.state.lock();
         let mut queue = StreamQueue { cargo, ..StreamQueue::default() };
         if queue.cargo.own {
-            state.waiting.iter().for_each(|waiting| queue.push(waiting.parcel.clone(), state.now));
+            state
+                .waiting
+                .iter()
+                .for_each(|waiting| queue.push(waiting.parcel.clone(), state.now, self.lag_max));
         }
         let woken = Arc::clone(&queue.woken);
         state.streams.insert(stream, queue);
@@ -298,7 +316,7 @@ impl Outbox {
         while let Some(first) = state.waiting.front() {
             let (number, messages) = (first.parcel.number, first.messages);
             let Some(replicas) = state.outcome(first, self.config.others_synced()) else { break };
-            state.waiting.pop_front();
+            state.waiting_bytes -= state.waiting.pop_front().map_or(0, |first| first.parcel.bytes());
             if messages == 0 {
                 continue;
             }
@@ -314,6 +332,12 @@ impl Outbox {
         let copied = state.waiting.front().map_or(state.last, |first| first.parcel.number - 1);
         self.copied.store(copied, Ordering::Release);
         self.is_on.store(state.expects_replica || !state.streams.is_empty(), Ordering::Relaxed);
+
+        let is_full = state.waiting_bytes >= self.unconfirmed_max;
+        self.is_full.store(is_full, Ordering::Relaxed);
+        if !is_full {
+            state.throttled.drain(..).for_each(|signal| signal.wake());
+        }
 
         if state.waiters.first_key_value().is_some_and(|(first, _)| *first <= copied) {
             let later = state.waiters.split_off(&(copied + 1));
@@ -352,13 +376,13 @@ impl OutboxState {
 }
 
 impl StreamQueue {
-    fn push(&mut self, parcel: Parcel, now: u64) {
+    fn push(&mut self, parcel: Parcel, now: u64, lag_max: usize) {
         // Nothing to keep, so nothing to confirm: most commits of a node that only keeps copies are like that.
         if parcel.chunks.is_empty() || self.is_lost {
             return;
         }
         self.bytes += parcel.bytes();
-        self.is_lost = self.bytes > WAITING_MAX;
+        self.is_lost = self.bytes > lag_max;
         self.unconfirmed.push_back((parcel.number, now));
         self.parcels.push_back(parcel);
         self.woken.notify_one();

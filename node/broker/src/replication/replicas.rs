@@ -40,6 +40,16 @@ impl Broker {
         .await;
     }
 
+    /// The same for a publisher, who also waits while too much is on its way to replicas.
+    pub async fn wait_to_publish(&self) {
+        let signal = Arc::new(Signal::default());
+        poll_fn(|cx| {
+            signal.register(cx);
+            if self.commits().throttle_publisher(&signal) { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+    }
+
     /// The nodes whose messages this one keeps.
     pub fn replica_owners(&self) -> Vec<u64> {
         let (mut owners, mut last) = (Vec::new(), String::new());

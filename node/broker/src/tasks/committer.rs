@@ -227,7 +227,7 @@ impl Committer {
         incoming: &'a [ReplicaRecords],
         kept: &mut Vec<Appended<'a>>,
     ) -> (Written, Result<(), Refused>) {
-        let Batch { number, topics, channels, changes, moves, .. } = batch;
+        let Batch { number, topics, channels, changes, moves, throttled, .. } = batch;
         let take = |topic: Arc<dyn CommitSource>| Publishes { staged: topic.take_staged(), topic };
         // Take everything before anything can fail, so that all waiters of this batch learn of a failure.
         let mut written = Written {
@@ -239,6 +239,8 @@ impl Committer {
             changes,
             ..Written::default()
         };
+        // There is room again. Those who found none come first, before answers wake the publishers of earlier batches.
+        throttled.iter().for_each(|signal| signal.wake());
         let shared = Arc::clone(self.broker.shared());
         let outbox = &shared.commits.outbox;
         self.outgoing = outbox.is_on().then(Outgoing::default);

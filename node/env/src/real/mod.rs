@@ -9,6 +9,7 @@
 )]
 
 mod budget;
+mod cgroup;
 mod disk;
 mod net;
 mod pace;
@@ -22,6 +23,7 @@ use std::{sync::Arc, time::SystemTime};
 use rustix::rand::GetRandomFlags;
 use tokio::runtime::Handle;
 
+pub use self::cgroup::memory_limit;
 use super::{BoxFut, Entropy, Env, Net, Spawn, WallClock};
 
 /// The environment of a production node.

@@ -2,7 +2,10 @@ use super::*;
 use crate::WhenAlone;
 
 fn outbox(synced: usize, when_alone: WhenAlone) -> Outbox {
-    Outbox::new(ReplicationConfig { copies: 3, synced, when_alone, ..ReplicationConfig::default() })
+    Outbox::new(
+        ReplicationConfig { copies: 3, synced, when_alone, ..ReplicationConfig::default() },
+        &Limits::default(),
+    )
 }
 
 fn record() -> Vec<Scattered> {
@@ -98,7 +101,7 @@ fn each_stream_gets_the_records_of_its_owners() {
 fn a_replica_that_does_not_keep_up_is_given_up() {
     let outbox = outbox(2, WhenAlone::Accept);
     join(&outbox, 8);
-    let large = vec![0; WAITING_MAX / 2 + 1];
+    let large = vec![0; Limits::default().max_replica_lag / 2 + 1];
     for number in 1..=2 {
         let own = vec![Scattered { stamp: 7, pieces: vec![large.clone().into()] }];
         outbox.post(number, Posting { own, ..Posting::default() });
@@ -119,4 +122,23 @@ fn what_is_refused_is_not_counted_as_acknowledged() {
     publish(&outbox, 3);
     assert_eq!([1, 2, 3].map(|number| outbox.shortfall(number)), [None, Some(0), Some(0)]);
     assert_eq!(outbox.lone_messages(), 0);
+}
+
+#[test]
+fn publishers_are_held_back_until_a_replica_confirms_or_patience_ends() {
+    let outbox =
+        Outbox::new(ReplicationConfig::default(), &Limits { max_unconfirmed: 10, ..Limits::default() });
+    join(&outbox, 8);
+    outbox.count(&[8], true);
+    let is_throttled = || outbox.throttle(&Arc::default());
+    publish(&outbox, 1);
+    assert!(!is_throttled());
+    publish(&outbox, 2);
+    assert!(is_throttled());
+    outbox.confirm(8, 1);
+    assert!(outbox.state.lock().throttled.is_empty() && !is_throttled());
+    publish(&outbox, 3);
+    assert!(is_throttled());
+    outbox.tick(PATIENCE_MS);
+    assert!(!is_throttled());
 }
