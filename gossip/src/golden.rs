@@ -4,7 +4,7 @@
 //! `golden/second.txt` has what the second release added: the news of orders, policies and copies, and an exchange of them.
 //!
 //! `golden/sealed-*.txt` has datagrams as they went over the cable between two nodes of each release: the ports of both, and
-//! the packet.
+//! the packet. In that of `5d12dc6`, a policy is set, a channel is paused, a third node dies, and one of the two leaves.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -14,13 +14,16 @@ use foca::{Header, Member, Message, State};
 use crate::{
     About, Catalogue, Input, Keyring, LocalChange, LocalWhat, MemberState, Mesh, Name, NodeId, Now, Order,
     Output, Peer, Profile, Sealer, Secret, Setup, codec,
-    packet::{self, Builder, Item, Look},
+    packet::{self, Builder, Datagram, Item, Look},
 };
 
 const FIRST: &str = include_str!("golden/first.txt");
 const SECOND: &str = include_str!("golden/second.txt");
-const SEALED: [&str; 2] =
-    [include_str!("golden/sealed-3d1ae9f.txt"), include_str!("golden/sealed-b85ef82.txt")];
+const SEALED: [&str; 3] = [
+    include_str!("golden/sealed-3d1ae9f.txt"),
+    include_str!("golden/sealed-b85ef82.txt"),
+    include_str!("golden/sealed-5d12dc6.txt"),
+];
 const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
 
 /// Node 1 speaks, node 2 listens, and they talk about the others.
@@ -234,6 +237,27 @@ fn sealed_datagrams_of_released_versions_are_read() {
         assert!(mesh.stats(NOW).refused.is_empty(), "{:?}", mesh.stats(NOW).refused);
         assert!(mesh.stats(NOW).fact_owners >= 2);
     }
+}
+
+#[test]
+fn the_news_of_the_third_release_is_understood_and_written_unchanged() {
+    let mut sealer = Sealer::new("bruit", &Keyring::new(Secret::new([7; 32])), peer(2).id, 1, 1);
+    let (mut notes, mut down, mut left) = (0, 0, 0);
+    for line in SEALED[2].lines() {
+        let mut packet = bytes(line.rsplit_once(' ').unwrap().1);
+        let from = SocketAddr::from(([127, 0, 0, 1], line.split_once(' ').unwrap().0.parse().unwrap()));
+        let datagram = Datagram::parse(sealer.open(from, &mut packet).unwrap().bytes).unwrap();
+        assert_ne!(datagram, Datagram::Later);
+        let (Datagram::Swim { items, .. } | Datagram::News(items)) = datagram else { continue };
+        for written in items {
+            let item = Item::parse(written).unwrap();
+            assert_eq!(item.to_bytes(), written);
+            notes += usize::from(matches!(item, Item::Note(_)));
+            down += usize::from(matches!(item, Item::Down { .. }));
+            left += usize::from(matches!(item, Item::Left(_)));
+        }
+    }
+    assert!(notes > 0 && down > 0 && left > 0, "{notes} {down} {left}");
 }
 
 #[test]
