@@ -63,6 +63,8 @@ pub struct Broker {
     pub(super) commit_count: AtomicU64,
     pub(super) sync_count: AtomicU64,
     pub(super) live_bytes: AtomicU64,
+    /// Messages that the journal had lost, and that replicas have sent back since the start.
+    pub(super) fetched_back: AtomicU64,
     /// The oldest segment in which topics may keep what everybody is done with.
     pub(super) history_from: AtomicU64,
     /// The same for history that this node only keeps for others.
@@ -131,6 +133,7 @@ impl Broker {
             waiting_output: AtomicUsize::new(0),
             commit_count: AtomicU64::new(0),
             sync_count: AtomicU64::new(0),
+            fetched_back: AtomicU64::new(0),
             live_bytes: AtomicU64::new(0),
             history_from: AtomicU64::new(0),
             replica_history_from: AtomicU64::new(0),
@@ -408,10 +411,13 @@ impl Broker {
     /// Check that the last write to the journal succeeded, and that publishes are not refused for lack of space.
     ///
     /// # Errors
-    /// The disk's error, or that the disk is full. nsqd would notice a full disk only at the next publish.
+    /// The disk's error, that a write hangs, or that the disk is full. nsqd would notice a full disk only at the next publish.
     pub fn health(&self) -> Result<(), String> {
         if let Some(error) = &*self.last_error.lock() {
             return Err(error.to_string());
+        }
+        if let Some(waited) = self.commits().stalled() {
+            return Err(format!("a write to the disk has not returned for {} s", waited.as_secs()));
         }
         match self.shared.admission.refusal() {
             None | Some(Refused::Exiting) => Ok(()),
@@ -451,6 +457,11 @@ impl Broker {
     /// Wait for the next checkpoint.
     pub(super) async fn checkpoint_written(&self) {
         self.checkpointed.notified().await;
+    }
+
+    /// How many messages the journal had lost, and replicas have sent back since the start.
+    pub fn fetched_back(&self) -> u64 {
+        self.fetched_back.load(Ordering::Relaxed)
     }
 
     /// The journal's figures.

@@ -232,6 +232,10 @@ impl Disk for Faulty<dyn Disk> {
         if is_full { Box::pin(async { Ok(0) }) } else { self.inner.free_bytes(dir) }
     }
 
+    fn used_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
+        self.inner.used_bytes(dir)
+    }
+
     fn list<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<Vec<DirEntry>>> {
         self.inner.list(dir)
     }
@@ -293,5 +297,9 @@ impl DiskFile for Faulty<dyn DiskFile> {
 
     fn size(&self) -> BoxFut<'_, io::Result<u64>> {
         self.inner.size()
+    }
+
+    fn is_removed(&self) -> bool {
+        self.inner.is_removed()
     }
 }

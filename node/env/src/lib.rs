@@ -139,7 +139,7 @@ pub trait Net: Send + Sync + 'static {
     }
 }
 
-/// The answer of a simulated network to what only an operating system can do.
+/// The answer of a simulated host to what only an operating system can do.
 fn unsupported<'a, T>() -> BoxFut<'a, io::Result<T>> {
     Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
 }
@@ -234,6 +234,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Bytes that can still be written to the file system of `dir`. Fails with [`io::ErrorKind::Unsupported`] if it does
     /// not know.
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>>;
+    /// Bytes that all files take in the file system of `dir`.
+    fn used_bytes<'a>(&'a self, _dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
+        unsupported()
+    }
 }
 
 /// An open file, with positional access and owned buffers.
@@ -252,6 +256,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>>;
     /// The file's length in bytes.
     fn size(&self) -> BoxFut<'_, io::Result<u64>>;
+    /// Whether the file has lost its last name. Writes still succeed then, but nobody will find them.
+    fn is_removed(&self) -> bool {
+        false
+    }
 }
 
 /// A source of randomness.

@@ -5,8 +5,8 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc,
-        atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering},
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -50,6 +50,10 @@ pub struct Store {
     zeroing_gain: AtomicI64,
     /// Notified when a spare was taken or more are wanted.
     pub(super) spare_taken: Notify,
+    /// The file of the segment that is being written.
+    written: Mutex<Option<Weak<dyn DiskFile>>>,
+    /// Whether somebody has removed such a file. Others may have gone with it, so only a new start can tell what is left.
+    is_removed: AtomicBool,
     damaged_records: AtomicU64,
     /// The segments and offsets at which reads have found damage. Each place is reported once, however often it is read.
     damaged_places: Mutex<BTreeSet<(u64, u64)>>,
@@ -114,6 +118,8 @@ impl Store {
             spares_wanted: AtomicUsize::new(0),
             zeroing_gain: AtomicI64::new(0),
             spare_taken: Notify::new(),
+            written: Mutex::default(),
+            is_removed: AtomicBool::new(false),
             damaged_records: AtomicU64::new(0),
             damaged_places: Mutex::default(),
             checkpointing: tokio::sync::Mutex::default(),
@@ -131,6 +137,32 @@ impl Store {
     /// Add a segment, or update what is known about it.
     pub(super) fn add(&self, sealed: SealedSegment, is_sealed: bool, len: u64) {
         self.segments.lock().insert(sealed.number, Known { sealed, is_sealed, len });
+    }
+
+    /// Note the file that is written from now on.
+    pub(super) fn begin(&self, file: &Arc<dyn DiskFile>) {
+        *self.written.lock() = Some(Arc::downgrade(file));
+    }
+
+    /// Look whether the file that is being written still has its name.
+    ///
+    /// # Errors
+    /// It has not, or an earlier one had not.
+    pub(super) fn check_name(&self) -> io::Result<()> {
+        if self.written.lock().as_ref().and_then(Weak::upgrade).is_some_and(|file| file.is_removed()) {
+            self.is_removed.store(true, Ordering::Relaxed);
+        }
+        if !self.is_removed() {
+            return Ok(());
+        }
+        let dir = self.dir.display();
+        Err(io::Error::other(format!(
+            "the journal in {dir} was removed while the node ran; restart the node"
+        )))
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
     }
 
     /// The sealed segments below `number`.

@@ -18,7 +18,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINTS_KEPT: usize = 2;
 
 /// Keep spare files ready for the writer, and refuse publishes while there is too little free disk space. Notify
-/// `changed` when there is another spare, and when publishes are accepted again. Return when the node exits.
+/// `changed` when there is another spare, when publishes are accepted again, and when the journal was removed. Return when the
+/// node exits.
 pub async fn keep(
     store: Arc<Store>,
     admission: Arc<Admission>,
@@ -28,6 +29,11 @@ pub async fn keep(
 ) {
     let mut was_full = false;
     loop {
+        // An idle node would notice only at its next commit.
+        if store.check_name().is_err() {
+            changed.notify_one();
+            return exit.told().await;
+        }
         let free = store.disk().free_bytes(&store.dir).await.unwrap_or(u64::MAX);
         let mut full = (free < min_free_bytes).then(|| too_little(&store, free, min_free_bytes));
         while full.is_none() && store.spares() < store.spares_wanted() {

@@ -10,17 +10,20 @@ use std::{
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     task::Poll,
+    time::Duration,
 };
 
 use bruit_consumer::Signal;
 use bruit_journal::{Durability, Op, Run, Span, admission::Refused};
 use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{chunk::Chunk, outbox::Outbox, pending::Pending, stage::Staged, tail::Committed};
 use crate::config::{Limits, ReplicationConfig};
 
+/// A node whose disk owes one write for this long is not healthy.
+const STALLED: Duration = Duration::from_secs(5);
 /// Ranges of failed batches to remember. Any batch older than these is reported as failed.
 const FAILURES_MAX: usize = 1024;
 
@@ -151,7 +154,8 @@ pub struct Commits {
     failed: AtomicU64,
     failures: Mutex<VecDeque<Failure>>,
     changes: AtomicU64,
-    awaited_write: AtomicU64,
+    /// The write that the disk owes, and since when.
+    awaited_write: Mutex<Option<(u64, Instant)>>,
     /// What other nodes keep of the batches.
     pub outbox: Outbox,
 }
@@ -176,8 +180,8 @@ impl Commits {
             failed: AtomicU64::new(0),
             failures: Mutex::default(),
             changes: AtomicU64::new(changes),
-            awaited_write: AtomicU64::new(0),
             outbox: Outbox::new(copies, limits),
+            awaited_write: Mutex::default(),
         }
     }
 
@@ -341,13 +345,21 @@ impl Commits {
 
     /// Say what the commit loop waits for: see [`Self::awaited_write`].
     pub(crate) fn await_write(&self, write: u64) {
-        self.awaited_write.store(write, Ordering::Relaxed);
+        let mut awaited = self.awaited_write.lock();
+        if awaited.is_none_or(|(known, _)| known != write) {
+            *awaited = (write != 0).then(|| (write, Instant::now()));
+        }
     }
 
     /// A number for the write that the disk has yet to carry out; 0 if there is none. It stays the same while a write hangs,
     /// and while one after the other fails. A full disk does not count.
     pub fn awaited_write(&self) -> u64 {
-        self.awaited_write.load(Ordering::Relaxed)
+        self.awaited_write.lock().map_or(0, |(write, _)| write)
+    }
+
+    /// For how long the disk has owed that write, if that is longer than a working disk takes.
+    pub fn stalled(&self) -> Option<Duration> {
+        self.awaited_write.lock().map(|(_, since)| since.elapsed()).filter(|waited| *waited >= STALLED)
     }
 
     /// The outcome of a settled batch. The default ticket stands for no batch, which cannot fail.

@@ -145,6 +145,9 @@ impl Broker {
                 None
             }
             Found::Record { record: Record::Messages { span, due, frames, .. }, .. } => {
+                if !topic.is_reserved() {
+                    self.fetched_back.fetch_add(span.count.into(), Ordering::Relaxed);
+                }
                 let topic = Arc::clone(&restored) as _;
                 // With a due time, cursors pass over them.
                 Some(Move { topic, from: 0, span, due: due.max(1), frames: chunk.records.slice_ref(frames) })

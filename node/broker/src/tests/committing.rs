@@ -18,6 +18,7 @@ use bruit_journal::JournalConfig;
 use bytes::Bytes;
 use tokio::{
     runtime::Handle,
+    sync::Mutex,
     time::{Instant, timeout},
 };
 
@@ -27,16 +28,18 @@ use crate::{Limits, Refused, Signal, Ticket};
 /// How long a write takes.
 const WRITE: Duration = Duration::from_millis(5);
 
-/// A disk whose writes take a moment, and fail while it is `broken`.
+/// A disk whose writes take a moment, fail while it is `broken`, and hang while somebody holds its `gate`.
 #[derive(Default)]
 struct TestDisk {
     files: MemoryDisk,
     broken: Arc<AtomicBool>,
+    gate: Arc<Mutex<()>>,
 }
 
 struct TestFile {
     file: Arc<dyn DiskFile>,
     broken: Arc<AtomicBool>,
+    gate: Arc<Mutex<()>>,
 }
 
 fn check(broken: &AtomicBool) -> io::Result<()> {
@@ -48,7 +51,7 @@ impl Disk for TestDisk {
         Box::pin(async move {
             check(&self.broken)?;
             let (file, broken) = (self.files.open(path, how).await?, Arc::clone(&self.broken));
-            Ok(Arc::new(TestFile { file, broken }) as Arc<dyn DiskFile>)
+            Ok(Arc::new(TestFile { file, broken, gate: Arc::clone(&self.gate) }) as Arc<dyn DiskFile>)
         })
     }
 
@@ -90,6 +93,7 @@ impl DiskFile for TestFile {
     ) -> BoxFut<'_, (AlignedBuf, io::Result<()>)> {
         Box::pin(async move {
             tokio::time::sleep(WRITE).await;
+            drop(self.gate.lock().await);
             match check(&self.broken) {
                 Ok(()) => self.file.write_at(offset, data, sync).await,
                 failed => (data, failed),
@@ -118,15 +122,16 @@ impl DiskFile for TestFile {
 struct Rig {
     fixture: Fixture,
     broken: Arc<AtomicBool>,
+    gate: Arc<Mutex<()>>,
 }
 
 impl Rig {
     async fn start(segment_size: u64) -> Self {
         let disk = TestDisk::default();
-        let broken = Arc::clone(&disk.broken);
+        let (broken, gate) = (Arc::clone(&disk.broken), Arc::clone(&disk.gate));
         let env = Env { disk: Arc::new(disk), ..real::env(Handle::current(), Handle::current()) };
         let journal = JournalConfig { segment_size, ..JournalConfig::default() };
-        Self { fixture: Fixture::open(env, Limits::default(), journal).await, broken }
+        Self { fixture: Fixture::open(env, Limits::default(), journal).await, broken, gate }
     }
 
     /// Publish a message, as a connection does. The topic is created if needed.
@@ -219,4 +224,18 @@ async fn what_is_finished_is_written_at_once_and_synced_with_a_publish_or_within
     assert_eq!(since(), (21, 10));
     pass(5_000).await;
     assert_eq!(since(), (22, 11), "nothing was published, so the last one is synced by itself, and once");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_is_ill_from_a_few_seconds_into_a_write_until_that_returns() {
+    let rig = Rig::start(1024 * 1024).await;
+    rig.answer(rig.publish("t")).await.unwrap();
+    let (hang, published) = (rig.gate.lock().await, rig.publish("t"));
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(rig.fixture.broker.health(), Ok(()));
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(rig.fixture.broker.health().is_err_and(|why| why.contains("has not returned for")));
+    drop(hang);
+    rig.answer(published).await.unwrap();
+    assert_eq!(rig.fixture.broker.health(), Ok(()));
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::fs::{Advice, FallocateFlags, OFlags, StatVfs, fadvise, fallocate};
+use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, StatVfs, StatxFlags, fadvise, fallocate, statx};
 use tokio::runtime::Handle;
 
 use super::{
@@ -146,6 +146,14 @@ impl Disk for RealDisk {
         let dir = dir.to_owned();
         Box::pin(hop(&self.blocking, move || free(&rustix::fs::statvfs(&dir)?)))
     }
+
+    fn used_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
+        let dir = dir.to_owned();
+        Box::pin(hop(&self.blocking, move || {
+            let volume = rustix::fs::statvfs(&dir)?;
+            Ok(volume.f_blocks.saturating_sub(volume.f_bfree).saturating_mul(volume.f_frsize))
+        }))
+    }
 }
 
 /// The free space of a file system. Some have no size, such as a tmpfs without a limit, and so do not know it.
@@ -258,6 +266,12 @@ impl DiskFile for RealFile {
 
     fn size(&self) -> BoxFut<'_, io::Result<u64>> {
         Box::pin(async move { Ok(self.file.metadata()?.len()) })
+    }
+
+    fn is_removed(&self) -> bool {
+        // This follows every commit. So it asks no file server, and for no times, which the next write would have to update.
+        let status = statx(&self.file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK);
+        status.is_ok_and(|status| status.stx_mask & StatxFlags::NLINK.bits() != 0 && status.stx_nlink == 0)
     }
 }
 
