@@ -6,6 +6,9 @@ tests:
       - {series: 'up{job="other",instance="x"}', values: 0x60}
       - {series: 'up{job="b",instance="a"}', values: 1x20 0x40}
       - {series: 'bruit_build_info{job="b",instance="a"}', values: 1x20}
+      - {series: 'bruit_condition_fails{job="b",instance="a",condition="accounted"}', values: 0x20 1x40}
+      - {series: 'bruit_condition_fails{job="b",instance="a",condition="zones"}', values: 0x20 1x40}
+      - {series: 'bruit_condition_fails{job="b",instance="a",condition="consumers"}', values: 1x60}
       - {series: 'bruit_healthy{job="b",instance="a"}', values: 1x20 0x40}
       - {series: 'bruit_mesh_members{job="b",instance="a",state="down"}', values: 0x20 1x40}
       - {series: 'bruit_mesh_members{job="b",instance="a",state="alive"}', values: 3x60}
@@ -23,6 +26,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: b, instance: a}
             exp_annotations: {summary: "a does not answer."}
+      - {alertname: BruitMessagesOutOfReach, eval_time: 20m}
+      - alertname: BruitMessagesOutOfReach
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: b, condition: accounted}
+            exp_annotations: {summary: "Messages are lost or cannot be delivered: the condition accounted fails. See `bruit doctor`."}
+      - {alertname: BruitConditionFails, eval_time: 20m}
+      - alertname: BruitConditionFails
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b, condition: zones}
+            exp_annotations: {summary: "The condition zones fails. See `bruit doctor`."}
       - {alertname: BruitRefusesPublishes, eval_time: 20m}
       - alertname: BruitRefusesPublishes
         eval_time: 50m

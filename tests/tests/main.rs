@@ -12,6 +12,7 @@ mod cli_queues;
 mod client_matrix;
 mod clients;
 mod compression;
+mod conditions;
 mod copies;
 mod copies_kept;
 mod copies_names;

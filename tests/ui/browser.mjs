@@ -99,6 +99,9 @@ await step('looks', 'every screen is sound in both themes and on a phone', async
   const page = await open('overview')
   await page.getByText('has 4 dead letters.').waitFor()
   await page.getByText('2 nodes keep each message').waitFor()
+  await page.getByRole('row', { name: 'there are no new dead letters' }).getByText('Fails').waitFor()
+  await page.getByRole('button', { name: 'List them' }).click()
+  await page.getByRole('row', { name: 'no node has found damaged records' }).getByText('Holds').waitFor()
   await page.evaluate(rules)
   for (const place of screens) {
     await page.setViewportSize({ width: 1280, height: 720 })

@@ -10,7 +10,7 @@ class Hook(Case):
         self.sh(f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN={name} \
                     -addext subjectAltName={subject} -keyout {name}.key -out {name}.crt""")
 
-    def hook(self, node: Process, replicas: int, *flags: str) -> Process:
+    def hook(self, node: Process, replicas: int, *flags: str, **variables: str) -> Process:
         self.certify("ca", "IP:127.0.0.1")
         self.sh("echo default > namespace; echo secret > token")
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -19,7 +19,7 @@ class Hook(Case):
         host, port = address.split(":")
         pod = ["unshare", "--uts", "sh", "-ec", 'hostname bruit-1; exec "$@"', "sh"]
         words = [BRUIT, "pre-stop", "--service-account=.", f"--node={node.address()}", *flags]
-        return self.start(*pod, *words, KUBERNETES_SERVICE_HOST=host, KUBERNETES_SERVICE_PORT=port)
+        return self.start(*pod, *words, KUBERNETES_SERVICE_HOST=host, KUBERNETES_SERVICE_PORT=port, **variables)
 
     def test_it_asks_before_the_delay_in_which_a_proxy_may_end(self) -> None:
         hook = self.hook(self.node(), 3, "--delay=1h")
@@ -29,6 +29,15 @@ class Hook(Case):
 
     def test_a_restart_keeps_the_messages(self) -> None:
         self.hook(self.node(), 3, "--delay=0s").says("keeps its messages")
+
+    def test_a_restart_waits_until_it_is_safe_or_the_grace_period_nears_its_end(self) -> None:
+        node = self.node("--join=127.0.0.1:1")
+        hasty = self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="21")
+        hasty.says("stopping, although")
+        self.assertEqual(hasty.wait(TIMEOUT), 0)
+        self.hook(node, 0, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
+        self.hook(self.node(), 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
+        self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("waiting: ")
 
     def test_a_scale_down_drains_a_node_that_requires_tls(self) -> None:
         self.certify("node", "DNS:bruit")

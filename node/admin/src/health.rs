@@ -16,8 +16,8 @@ const JOINING_MAX: Duration = Duration::from_secs(30);
 /// Why a probe fails.
 #[derive(Debug, Serialize)]
 pub(crate) struct Reason {
-    code: &'static str,
-    message: String,
+    pub(crate) code: &'static str,
+    pub(crate) message: String,
 }
 
 /// Why the start is not complete. The journal is open, or nobody could ask.

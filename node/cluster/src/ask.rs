@@ -30,6 +30,7 @@ use super::{
 const QUESTION_MAX: usize = 64 * 1024;
 /// Longest answer, in bytes.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
+const NO_PAGE: &str = "has a version without this page";
 
 /// Timeout for figures that a person is waiting for.
 pub const INTERACTIVE: Duration = Duration::from_secs(1);
@@ -108,6 +109,11 @@ impl fmt::Display for NodeName {
 }
 
 impl Missing {
+    /// Whether it runs a release that does not know the question.
+    pub fn lacks_page(&self) -> bool {
+        self.why == NO_PAGE
+    }
+
     /// A member that is down or has left.
     pub fn away(member: &Member, now_ms: u64) -> Self {
         let state = if member.state == MemberState::Left { "away" } else { "down" };
@@ -226,7 +232,7 @@ fn decode<T: DeserializeOwned>((status, body): Answer) -> Result<Option<T>, Stri
     match status {
         200 => serde_json::from_slice(&body)
             .map_err(|_| "gave an answer that this version cannot read".to_owned()),
-        404 if body == r#"{"message":"NOT_FOUND"}"# => Err("has a version without this page".to_owned()),
+        404 if body == r#"{"message":"NOT_FOUND"}"# => Err(NO_PAGE.to_owned()),
         404 => Ok(None),
         _ => Err(format!("answered {status}")),
     }

@@ -28,7 +28,7 @@ resources:
   requests: {cpu: 100m, memory: 128Mi}
 nodeSelector: {}
 tolerations: []
-# How long a node that goes for good may take to hand over its messages.
+# How long a node that goes for good may take to hand over its messages, and one that restarts may wait until that is safe.
 terminationGracePeriodSeconds: 300
 
 # For statefulset and sidecar.

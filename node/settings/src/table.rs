@@ -345,7 +345,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("warn-failing", "PERCENT", count, One, alarms.failing,
         "Warn of a channel whose consumers fail this percentage of its messages, 1 to 100"),
     applied!("warn-after", "TIME", GoDuration, Duration, alarms.settled,
-        "Warn only once a node has run, and a channel has had consumers, for this long"),
+        "Warn only once a node has run or been away, a channel has had consumers, or a copy has been missing, for this long"),
     applied!("events", "BOOL", Word, Switch, events, "Record what happens in the mesh in the topic bruit.events"),
     applied!("statsd-address", "HOST:PORT", Optional(endpoint), One, statsd.address,
         "Send metrics to this statsd by UDP; empty sends none"),

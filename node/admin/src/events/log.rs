@@ -127,7 +127,7 @@ impl EventLog {
     }
 
     /// This node's events topic, and those that it serves for absent owners.
-    fn topics(&self) -> impl Iterator<Item = Arc<Topic>> {
+    pub(crate) fn topics(&self) -> impl Iterator<Item = Arc<Topic>> {
         self.broker.topics_named(EVENTS).into_iter().filter(|topic| topic.is_reserved())
     }
 
@@ -143,6 +143,17 @@ impl EventLog {
             found = read(&topic, (0, found), trim).await?.1;
         }
         Ok(found)
+    }
+
+    /// The same in one of the [topics](Self::topics).
+    pub(crate) async fn search_in(
+        &self,
+        topic: &Topic,
+        wanted: impl Fn(&Event) -> bool,
+        count: usize,
+    ) -> io::Result<Vec<Event>> {
+        let trim = |events: Vec<Event>| newest(events.into_iter().filter(&wanted).collect(), count);
+        Ok(read(topic, (0, Vec::new()), trim).await?.1)
     }
 
     /// The latest changes, or the latest other events, oldest first.

@@ -12,6 +12,7 @@ use bruit_relay::{PeerReport, RelayReport};
 use bruit_replication::ReplicationReport;
 
 use super::{NodeFigures, Sources, exposition::Exposition, series::Series};
+use crate::watch::findings::State;
 
 /// Render all figures, with series for all topics or for one.
 pub(crate) fn render(sources: &Sources, topic: Option<String>) -> String {
@@ -24,6 +25,10 @@ pub(crate) fn render(sources: &Sources, topic: Option<String>) -> String {
     mesh(&mut out, &node.mesh);
     relay(&mut out, &node.relay);
     copies(&mut out, &node.copies);
+    let help = "1 for each condition of `bruit doctor` that this node finds broken, else 0.";
+    let conditions = sources.watch.here().conditions;
+    out.gauge("condition_fails", help)
+        .by("condition", conditions.iter().map(|it| (&it.name, u8::from(it.state == State::Fails))));
     if let Some(decisions) = node.auth {
         out.counter("auth_decisions_total", "Secrets checked, by outcome.").by("outcome", decisions);
     }

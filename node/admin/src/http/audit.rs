@@ -124,6 +124,7 @@ impl AuditLog {
             (_, "join") => format!("told {node} to join {on}"),
             (_, "leave") => format!("told {node} to leave the mesh"),
             (_, "forget") => format!("removed {on} from the mesh"),
+            (_, "dismiss") => format!("dismissed the findings about {on}"),
             (_, "disconnect") => format!("disconnected the client {on} from {node}"),
             (_, "keys") => "listed or changed the cluster's keys".to_owned(),
             (_, setting) => format!("changed {setting} on {node}"),

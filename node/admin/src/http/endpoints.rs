@@ -5,7 +5,7 @@
 use super::{
     HttpState,
     change::{self, Action},
-    events,
+    dismiss, events,
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     history, info, keys, lookup, mesh, names, nodes, options,
     parameters::{Parameter, flag, number, optional_number, text},
@@ -87,6 +87,7 @@ fn nsqlookupd() -> Vec<Route> {
 fn bruit() -> Vec<Route> {
     vec![
         get("/metrics", Read, stats::metrics),
+        get("/health/safe", Read, probes::safe).takes(&[]),
         get("/ui/", Anyone, ui::page).lenient(),
         get("/ui/data", Screen, ui::data),
         post("/ui/login", Anyone, ui::login).lenient(),
@@ -122,6 +123,7 @@ fn bruit() -> Vec<Route> {
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
         post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good")]),
         post("/mesh/forget", Admin, mesh::forget).takes(&[text("node")]),
+        post("/mesh/dismiss", Admin, dismiss::dismiss).takes(&[text("node")]),
         get("/mesh/drain", Read, mesh::handover).at_any_node(),
         post("/mesh/drain", Admin, mesh::drain).takes(&[flag("cancel")]).at_any_node(),
         get("/mesh/settings", Read, mesh::settings).at_any_node(),

@@ -14,6 +14,7 @@ mod call;
 mod change;
 mod cookie;
 mod directory;
+mod dismiss;
 mod document;
 mod endpoints;
 mod events;
@@ -79,6 +80,7 @@ pub use self::{
 // The answers that commands read.
 pub use self::{
     change::{Affected, Report},
+    dismiss::Dismissed,
     events::Events,
     history::{Gone, Messages, Outcome},
     message::{MESSAGES_MAX, Message},

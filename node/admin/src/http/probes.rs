@@ -1,10 +1,10 @@
-//! `/health/...`: probes for supervisors and load balancers. They need neither a token nor TLS.
+//! `/health/...`: probes for supervisors and load balancers. Those about one node need neither a token nor TLS.
 
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::json;
 
-use super::{call::Call, reply};
+use super::{call::Call, reply, ui};
 use crate::health::{self, Reason};
 
 /// `GET /health/live`: always succeeds, since a restart would fix neither a bad disk nor a broken mesh.
@@ -20,6 +20,12 @@ pub(super) async fn startup(Call { state, .. }: Call) -> Response {
 /// `GET /health/ready`
 pub(super) async fn ready(Call { state, .. }: Call) -> Response {
     verdict(&health::why_not_ready(&state))
+}
+
+/// `GET /health/safe`: whether a rollout may stop the next node. It asks all nodes and names them, so it needs the right to read.
+pub(super) async fn safe(call: Call) -> Response {
+    let hazards = ui::hazards(&call).await;
+    verdict(&Vec::from_iter(hazards.into_iter().map(|(code, message)| Reason { code, message })))
 }
 
 pub(super) fn is_probe(path: &str) -> bool {

@@ -44,7 +44,12 @@ pub(super) async fn queues(call: Call) -> Answer {
         return Ok(reply::json(&mine));
     }
     let view = state.mesh.current_view().await;
-    let Answers { nodes, missing: late } = call.ask(Who::All, INTERACTIVE, Some(mine)).await;
+    let Answers { mut nodes, missing: late } = call.ask(Who::All, INTERACTIVE, Some(mine)).await;
+    // A node that has left keeps its queues, while a replica reports the same messages.
+    let mut owners = nodes.iter().flat_map(|node| &node.value.owners);
+    if state.mesh.has_left() && owners.any(|owner| owner.handed_out && owner.node == view.me()) {
+        nodes.retain(|node| node.at.node != view.me());
+    }
     let (mut topics, mut last_known) = merge(nodes);
     topics.iter_mut().for_each(|topic| topic.diagnose(&state.config.alarms));
     let mut absent = |missing: Missing| {

@@ -145,6 +145,19 @@ impl Charts {
         (0..count).map(|back| series.point(range, (last + 1 + back).saturating_sub(count))).collect()
     }
 
+    /// The same for a queue's depth, ending with what waits `now`. The last step may be 20 seconds old, and a failover since would
+    /// set the chart apart from the figure above it.
+    pub(crate) fn read_waiting(&self, number: u64, range: ChartRange, until: u64, now: u64) -> Vec<f32> {
+        let mut points = self.read(number, Measure::Waiting, range, until);
+        if now > 0 {
+            points.resize(range.points().0 as usize, 0.0);
+        }
+        if let Some(last) = points.last_mut() {
+            *last = now as f32;
+        }
+        points
+    }
+
     /// The value at a step of the last hour; `None` if nobody measured then.
     pub(crate) fn at(&self, number: u64, measure: Measure, step: u64) -> Option<f32> {
         let series = self.series.get(&(number, measure)).filter(|series| step >= series.began);

@@ -6,7 +6,9 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use bruit_access::auth::HttpGuard;
 use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis, source_channel};
+use bruit_config::Role;
 use bruit_replication::ReplicationReport;
 use bruit_wire::{ChannelName, compress::Compression};
 use tokio::time::Instant;
@@ -15,7 +17,7 @@ use super::{
     Watch,
     charts::{Measure, STEP_MS},
     queues::WINDOW,
-    report::{Activity, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
+    report::{Activity, DeadLetters, Guards, HostFigures, Lapses, NodeReport, ReportQuery, Sums},
     rows::{ChannelDetail, ChannelRow, ClientRow, TopicRow},
     rules::trouble,
 };
@@ -43,6 +45,7 @@ pub(crate) struct Active {
     pub(crate) topics: Vec<TopicRow>,
     pub(super) dead_letters: Vec<DeadLetters>,
     pub(super) copies: ReplicationReport,
+    pub(super) lapses: Lapses,
 }
 
 impl Watch {
@@ -71,7 +74,9 @@ impl Watch {
         let copied = own.iter().filter(|row| row.copied).filter_map(|row| self.broker.topic(&row.topic));
         let copies = self.replication.report_with(|| copied.map(|topic| topic.backlog_count()).sum());
         let dead_letters = DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX);
-        Arc::clone(last.insert(Arc::new(Active { made: Instant::now(), own, topics, dead_letters, copies })))
+        let lapses = self.lapses(&own, &topics, &copies);
+        let active = Active { made: Instant::now(), own, topics, dead_letters, copies, lapses };
+        Arc::clone(last.insert(Arc::new(active)))
     }
 
     /// Whether this node or some consumers are too new to rule out trouble.
@@ -83,6 +88,11 @@ impl Watch {
     /// This node's part of a screen.
     pub(crate) async fn report(&self, wanted: &ReportQuery) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
+        if wanted.fresh {
+            // A member that has just vanished must not be overlooked.
+            self.note_vanished(&self.mesh.view());
+            *self.active.lock() = None;
+        }
         if wanted.sums {
             self.add_totals(wanted, &mut report);
         } else {
@@ -111,14 +121,30 @@ impl Watch {
     }
 
     pub(super) fn host(&self) -> HostFigures {
-        let journal = self.broker.journal_stats();
+        let (journal, rates) = (self.broker.journal_stats(), Arc::clone(&self.rates.lock()));
+        let (ailment, is_stalled) = (self.broker.health().err(), self.broker.commits().stalled().is_some());
         HostFigures {
             uptime_s: self.started.elapsed().as_secs(),
             journal_bytes: journal.bytes,
-            free_bytes: self.rates.lock().free_bytes,
+            free_bytes: rates.free_bytes,
+            used_bytes: rates.used_bytes,
             min_free_bytes: self.config.journal.min_free_bytes,
-            refusing: journal.refusing.or_else(|| self.broker.health().err()),
+            refusing: journal.refusing.or_else(|| ailment.clone().filter(|_| !is_stalled)),
+            disk_fault: ailment.filter(|_| is_stalled),
+            is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
+            guards: Some(self.guards()),
             now_ms: self.now_ms(),
+        }
+    }
+
+    pub(super) fn guards(&self) -> Guards {
+        let (auth, view) = (&self.config.auth, self.mesh.view());
+        let has_http =
+            view.member(view.me()).and_then(|me| me.about.as_ref()).is_some_and(|it| it.http_port != 0);
+        Guards {
+            clients: (self.config.role == Role::Node).then(|| auth.is_enabled()),
+            changes: has_http.then_some(auth.http != HttpGuard::Off),
+            reads: has_http.then_some(auth.http == HttpGuard::All),
         }
     }
 
@@ -131,21 +157,23 @@ impl Watch {
             report.troubled = troubled.take(TROUBLED_MAX).map(|row| row.topic.clone()).collect();
         }
         (report.letters, report.copies) = (active.dead_letters.clone(), active.copies.clone());
+        (report.lapses, report.holdings) = (Some(active.lapses.clone()), self.holdings());
         let channels = || active.topics.iter().flat_map(|topic| &topic.channels);
         let charts = self.charts.lock();
         let read = |measure| charts.read(0, measure, wanted.range, wanted.until);
-        let waiting = charts.at(0, Measure::Waiting, self.now_ms() / STEP_MS).unwrap_or_default();
+        let measured = charts.at(0, Measure::Waiting, self.now_ms() / STEP_MS).unwrap_or_default();
+        let waiting = active.topics.iter().map(|topic| topic.waiting).sum();
         report.sums = Sums {
             published_per_s: rates.published_per_s,
             finished_per_s: rates.finished_per_s,
-            waiting: active.topics.iter().map(|topic| topic.waiting).sum(),
+            waiting,
             in_flight: channels().map(|channel| channel.in_flight).sum(),
             deferred: channels().map(|channel| channel.deferred).sum(),
             connections: self.broker.connections() as u64,
-            change_per_s: self.growth(&charts, 0, f64::from(waiting), None),
+            change_per_s: self.growth(&charts, 0, f64::from(measured), None),
             published: read(Measure::Published),
             finished: read(Measure::Finished),
-            waited: read(Measure::Waiting),
+            waited: charts.read_waiting(0, wanted.range, wanted.until, waiting),
         };
     }
 
@@ -210,24 +238,32 @@ impl Watch {
         row.published =
             self.charts.lock().read(topic.number(), Measure::Published, wanted.range, wanted.until);
         for (figures, channel) in row.channels.iter_mut().zip(&channels) {
-            figures.detail = Some(self.detail(&row.topic, channel, figures.in_flight, wanted));
+            figures.detail = Some(self.detail(&row.topic, channel, figures, wanted));
         }
         row
     }
 
-    fn detail(&self, topic: &str, channel: &Channel, in_flight: u64, wanted: &ReportQuery) -> ChannelDetail {
+    fn detail(
+        &self,
+        topic: &str,
+        channel: &Channel,
+        row: &ChannelRow,
+        wanted: &ReportQuery,
+    ) -> ChannelDetail {
         let number = channel.number();
-        let is_busy = in_flight > 0 || self.rates.lock().failed.contains(&number);
+        let is_busy = row.in_flight > 0 || self.rates.lock().failed.contains(&number);
         let mut clients =
             if is_busy || wanted.channel.is_some() { self.consumers(topic, channel) } else { Vec::new() };
         clients.sort_by_key(|client| Reverse((client.fails, client.takes_ms.unwrap_or(u64::MAX))));
         clients.truncate(if wanted.channel.is_some() { CLIENTS_MAX } else { SLOWEST });
         let charts = self.charts.lock();
-        let [finished, waited] =
-            [Measure::Finished, Measure::Waiting].map(|measure| match wanted.topics.len() {
-                1 => charts.read(number, measure, wanted.range, wanted.until),
-                _ => Vec::new(),
-            });
+        let (finished, waited) = match wanted.topics.len() {
+            1 => (
+                charts.read(number, Measure::Finished, wanted.range, wanted.until),
+                charts.read_waiting(number, wanted.range, wanted.until, row.depth),
+            ),
+            _ => Default::default(),
+        };
         let before =
             charts.at(number, Measure::Waiting, self.now_ms().saturating_sub(millis(WINDOW)) / STEP_MS);
         ChannelDetail { finished, waited, waited_before: before.map(|waited| waited as u64), clients }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{ChannelStats, Topic, is_dead_letter_channel};
+use bruit_broker::{Channel, ChannelStats, Topic, is_dead_letter_channel};
+use bruit_wire::nsq::MessageView;
 use tokio::time::Instant;
 
 use super::{
@@ -21,10 +22,9 @@ impl Watch {
         let is_full_scan = self.charts.lock().begin(self.now_ms());
         let mut next = old.next(Instant::now(), is_full_scan);
         next.free_bytes = self.env.disk.free_bytes(&self.config.data_path).await.ok();
+        next.used_bytes = self.env.disk.used_bytes(&self.config.data_path).await.ok();
         let (mut noted, mut waiting) = (Vec::new(), 0);
-        for topic in
-            self.broker.topics().chain(self.broker.failover_topics()).filter(|topic| !topic.is_hidden())
-        {
+        for topic in self.served(None) {
             // Read the change counter first, so that a concurrent change is sampled next time.
             let (number, moves) = (topic.number(), topic.moves());
             let last = old.samples.get(&number).filter(|last| last.moves == moves);
@@ -59,7 +59,7 @@ impl Watch {
         noted.push((topic.number(), Measure::Published, published));
         next.published_per_s += published;
         let depth = topic.stats().depth;
-        next.find_oldest(old, topic, topic.number(), (depth > 0).then(|| topic.unseen_from())).await;
+        next.find_oldest(old, topic, None, (depth > 0).then(|| topic.unseen_from())).await;
         let mut waiting = depth;
         for channel in topic.channels() {
             let (number, stats) = (channel.number(), channel.stats());
@@ -76,30 +76,44 @@ impl Watch {
             next.answers(old, number, &channel.answer_counts(), self.config.alarms.failing);
             next.consume(old, number, stats.client_count + stats.relay_client_count > 0);
             let waits = stats.depth + stats.in_flight_count > 0;
-            next.find_oldest(old, topic, number, channel.oldest().filter(|_| waits)).await;
+            next.find_oldest(old, topic, Some(&channel), channel.oldest().filter(|_| waits)).await;
         }
         waiting
     }
 }
 
 impl Rates {
-    /// Find out when the oldest message of a queue was published, whose number is `sequence`.
-    async fn find_oldest(&mut self, old: &Self, topic: &Topic, queue: u64, sequence: Option<u64>) {
+    /// Find out when the oldest message of a topic or its `channel` was published, whose number is `sequence`.
+    async fn find_oldest(
+        &mut self,
+        old: &Self,
+        topic: &Topic,
+        channel: Option<&Channel>,
+        sequence: Option<u64>,
+    ) {
+        let queue = channel.map_or(topic.number(), Channel::number);
         self.oldest.remove(&queue);
-        self.oldest.extend(old.published(topic, queue, sequence).await.map(|oldest| (queue, oldest)));
+        self.oldest.extend(old.published(topic, channel, sequence).await.map(|oldest| (queue, oldest)));
     }
 
     /// The sequence number and publish time of a queue's oldest message. Reads the disk only if that message has changed.
     pub(super) async fn published(
         &self,
         topic: &Topic,
-        queue: u64,
+        channel: Option<&Channel>,
         sequence: Option<u64>,
     ) -> Option<(u64, u64)> {
-        match self.oldest.get(&queue) {
-            Some(known) if known.0 == sequence? => Some(*known),
-            _ => sequence.zip(topic.published_ms(sequence?).await),
+        let (queue, sequence) = (channel.map_or(topic.number(), Channel::number), sequence?);
+        if let Some(known) = self.oldest.get(&queue).filter(|known| known.0 == sequence) {
+            return Some(*known);
         }
+        if !channel.is_some_and(|channel| is_dead_letter_channel(channel.name())) {
+            return Some((sequence, topic.published_ms(sequence).await?));
+        }
+        // The cheap answer is the time of the first message in a stretch of the journal. A dead letter may lie anywhere in one,
+        // and the stretches differ from node to node. It seldom changes, so it is worth reading.
+        let (_, frame) = topic.browse(sequence, 1, 1).await.ok()?.messages.pop()?;
+        Some((sequence, u64::try_from(MessageView::parse_frame(&frame)?.timestamp / 1_000_000).ok()?))
     }
 }
 

@@ -146,7 +146,7 @@ fn change(before: &Member, now: Option<&Member>, now_ms: u64) -> Option<(&'stati
 }
 
 /// The node that records events about `subject`. Only nodes of this version that have the topic are relied on.
-fn reporter(view: &View, subject: NodeId) -> NodeId {
+pub(super) fn reporter(view: &View, subject: NodeId) -> NodeId {
     let version = |id| view.member(id)?.about.as_ref().map(|about| &about.version);
     let others = view.producers(EVENTS).into_iter().map(|producer| producer.member.peer.id);
     let candidates = others.filter(|id| *id != subject && version(*id) == version(view.me()));

@@ -1,15 +1,21 @@
 //! The figures that operators see, and what is wrong with them.
 //!
 //! `measure` samples every queue into `rates` and `charts`. `queues` turns queues into [`rows`], which `rules` diagnose.
-//! `collect` builds a node's [`report`], [`snapshot`] merges the reports of all nodes, and `findings` puts the problems into
-//! sentences. `neighbours` keeps the backlog of a dead node in view. `membership` and `problems` turn what changes into
-//! events.
+//! `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
+//! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
+//! `neighbours` keeps the
+//! backlog of a dead node in view, `vanished` accounts for it, and `incidents` remembers what was lost. `membership` and
+//! `problems` turn what changes into events.
 
 pub(crate) mod charts;
 pub(crate) mod collect;
-mod findings;
+mod conditions;
+pub mod findings;
+mod incidents;
+mod lapses;
 mod lone_oks;
 mod measure;
+mod members;
 mod membership;
 pub(crate) mod neighbours;
 mod problems;
@@ -19,9 +25,11 @@ pub mod report;
 pub mod rows;
 mod rules;
 pub mod snapshot;
+mod vanished;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -33,16 +41,20 @@ use bruit_env::{Env, LogThrottle, exit::Exiting};
 use bruit_gossip::NodeId;
 use bruit_replication::Replication;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+pub use self::incidents::RESTORED;
 use self::{
     charts::{Charts, STEP_MS},
     collect::Active,
+    incidents::Incidents,
+    lapses::Onsets,
     membership::Membership,
     neighbours::{Neighbour, QueueReport},
     problems::Problems,
     rates::Rates,
     rows::TopicRow,
+    vanished::Vanished,
 };
 use crate::events::log::EventLog;
 
@@ -61,6 +73,9 @@ pub struct Watch {
     /// Channels that were unread or had new dead letters before the restart, by number.
     inherited: Mutex<BTreeSet<u64>>,
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
+    onsets: Mutex<Onsets>,
+    vanished: Mutex<Vanished>,
+    incidents: Mutex<Incidents>,
     skews: LogThrottle,
 }
 
@@ -87,6 +102,9 @@ impl Watch {
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
             inherited: Mutex::default(),
             neighbours: Mutex::default(),
+            onsets: Mutex::default(),
+            vanished: Mutex::default(),
+            incidents: Mutex::default(),
             skews: LogThrottle::default(),
         });
         env.background.spawn(Box::pin(Arc::clone(&watch).run(exit)));
@@ -99,19 +117,34 @@ impl Watch {
             () = exit.told() => {}
             () = self.follow_queues() => {}
             () = self.follow_members() => {}
+            () = self.follow_neighbours() => {}
+            () = self.follow_vanished() => {}
         }
     }
 
     async fn follow_queues(&self) {
         let mut problems = Problems::restore(self).await;
         let mut lone_oks = lone_oks::LoneOks::default();
+        let mut record = || {
+            self.update_incidents();
+            problems.update(self);
+            lone_oks.update(self);
+        };
+        self.record_restore().await;
+        self.read_incidents().await;
+        self.update_incidents();
         self.measure().await;
         loop {
             sleep_until(self.next_step()).await;
-            self.measure().await;
-            problems.update(self);
-            lone_oks.update(self);
-            self.ask_neighbours().await;
+            let mut look = pin!(async {
+                self.measure().await;
+                self.read_incidents().await;
+            });
+            // Both read the disk. One that hangs has to be recorded too.
+            while timeout_at(self.next_step(), &mut look).await.is_err() {
+                record();
+            }
+            record();
         }
     }
 
@@ -138,7 +171,14 @@ impl Watch {
             rows.push(TopicRow { copied: row.copied && is_replicated, ..row });
         }
         let topics = TopicRow::merge(rows).into_values().collect();
-        QueueReport { topics, remembered: self.last_known(only.map(String::as_str)), now_ms: self.now_ms() }
+        let serves_others = self.taken_over().next().is_some();
+        QueueReport {
+            topics,
+            remembered: self.last_known(only.map(String::as_str)),
+            owners: if serves_others { self.active().copies.owners.clone() } else { Vec::new() },
+            now_ms: self.now_ms(),
+            ..QueueReport::default()
+        }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {

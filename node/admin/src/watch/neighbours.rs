@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use bruit_cluster::ask::{At, NORMAL, Question, Who};
 use bruit_gossip::{Member, MemberState, NodeId, View};
+use bruit_replication::Owner;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
     Watch,
+    members::keeps_copies,
+    report::{Guards, Holding, HostFigures},
     rows::{ChannelRow, TopicRow},
 };
 
@@ -18,6 +21,11 @@ const NEIGHBOURS: usize = 2;
 const SKEW_MAX: Duration = Duration::from_secs(5);
 /// How many of a neighbour's fullest channels are remembered.
 const REMEMBERED_MAX: usize = 100;
+/// How often a neighbour is asked, and how often if that costs it little. What it takes later is not known when it dies.
+const SELDOM: Duration = Duration::from_secs(10);
+const OFTEN: Duration = Duration::from_secs(2);
+/// An answer costs little up to so many topics in all, and so many with unfinished messages.
+const FEW_TOPICS: (usize, usize) = (1000, 20);
 
 /// One node's answer to `/mesh/queues`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -27,6 +35,15 @@ pub(crate) struct QueueReport {
     pub(crate) remembered: Vec<LastKnown>,
     /// The node's wall clock, in milliseconds since 1970; 0 if it does not say.
     pub(crate) now_ms: u64,
+    /// The nodes whose messages it keeps.
+    pub(crate) owners: Vec<Owner>,
+    /// How many of the messages that it serves for absent owners may lack a copy.
+    pub(crate) exposed: u64,
+    /// Whether no replica has all of the topics that are replicated.
+    pub(crate) lacks_replica: bool,
+    pub(crate) guards: Option<Guards>,
+    /// Whether it may be asked often.
+    pub(crate) is_cheap: bool,
 }
 
 /// The last known backlog of a node that is gone.
@@ -40,7 +57,9 @@ pub(crate) struct LastKnown {
 
 pub(super) struct Neighbour {
     asked: Instant,
-    topics: Vec<TopicRow>,
+    report: QueueReport,
+    /// By how much its clock was ahead at least, ms; or behind, if negative.
+    skew_ms: i64,
     /// Whether its death is in the log.
     is_logged: bool,
 }
@@ -57,7 +76,10 @@ impl LastKnown {
 impl Watch {
     /// This node's backlog, for a neighbour to remember.
     pub(crate) fn backlog(&self) -> QueueReport {
-        let (mut topics, is_replicated) = (self.active().own.clone(), self.replication.is_fully_replicated());
+        let (active, is_replicated) = (self.active(), self.replication.is_fully_replicated());
+        let mut topics = active.own.clone();
+        let lacks_replica =
+            !is_replicated && topics.iter().any(|topic| topic.copied && topic.unfinished() > 0);
         let mut sizes: Vec<u64> =
             topics.iter().flat_map(|topic| &topic.channels).map(ChannelRow::unfinished).collect();
         sizes.sort_unstable_by(|one, other| other.cmp(one));
@@ -68,33 +90,102 @@ impl Watch {
         }
         topics.retain(|topic| topic.unfinished() > 0);
         topics.truncate(REMEMBERED_MAX);
-        QueueReport { topics, now_ms: self.now_ms(), ..QueueReport::default() }
+        let owners = Vec::from_iter(active.copies.owners.iter().filter(|owner| owner.messages > 0).cloned());
+        let served: u64 = owners.iter().filter(|owner| owner.handed_out).map(|owner| owner.messages).sum();
+        QueueReport {
+            is_cheap: self.broker.topic_count() <= FEW_TOPICS.0 && topics.len() <= FEW_TOPICS.1,
+            topics,
+            now_ms: self.now_ms(),
+            owners,
+            exposed: served.min(active.copies.at_risk),
+            lacks_replica,
+            guards: Some(self.guards()),
+            ..QueueReport::default()
+        }
     }
 
-    pub(super) async fn ask_neighbours(&self) {
-        let view = self.mesh.view();
-        let ids = neighbours(&view);
-        if ids.is_empty() {
-            return;
+    pub(super) async fn follow_neighbours(&self) {
+        loop {
+            // On the grid of the wall clock, so that one walk over its queues serves both of a node's askers.
+            sleep(OFTEN - Duration::from_millis(self.now_ms() % OFTEN.as_millis() as u64)).await;
+            self.ask_neighbours().await;
         }
+    }
+
+    async fn ask_neighbours(&self) {
+        let ids = neighbours(&self.mesh.view());
+        let is_due = |known: &Neighbour| known.report.is_cheap || known.asked.elapsed() + OFTEN / 2 >= SELDOM;
+        let due = Vec::from_iter(
+            ids.iter().copied().filter(|id| self.neighbours.lock().get(id).is_none_or(is_due)),
+        );
         let question = Question { method: "GET", path: "/mesh/queues", query: "waiting=1", timeout: NORMAL };
-        let answers = self.mesh.ask(Who::Only(&ids), question).await;
+        let sent_ms = self.now_ms();
+        let answers = self.mesh.ask::<QueueReport>(Who::Only(&due), question).await;
+        let (view, now_ms) = (self.mesh.view(), self.now_ms());
+        self.note_vanished(&view);
         let mut known = self.neighbours.lock();
-        // Forget former neighbours, unless they died.
-        let is_down = |id| view.member(id).is_some_and(|member| member.state == MemberState::Down);
-        known.retain(|id, _| ids.contains(id) || is_down(*id));
-        for At { at, value: QueueReport { topics, now_ms, .. } } in answers.nodes {
-            self.compare_clocks(&at.host, at.node, now_ms);
-            known.insert(at.node, Neighbour { asked: Instant::now(), topics, is_logged: false });
+        // Forget former neighbours, unless they are gone and not accounted for.
+        let is_gone = |id| view.member(id).map_or_else(|| self.is_sought(id), |member| !member.is_live());
+        known.retain(|id, _| ids.contains(id) || is_gone(*id));
+        for At { at, value: report } in answers.nodes {
+            self.compare_clocks(&at.host, at.node, report.now_ms);
+            let nearest = if report.now_ms == 0 { 0 } else { report.now_ms.max(sent_ms).min(now_ms) };
+            let skew_ms = report.now_ms.wrapping_sub(nearest).cast_signed();
+            known.insert(at.node, Neighbour { asked: Instant::now(), report, skew_ms, is_logged: false });
         }
+    }
+
+    /// As much of a node's figures as this one knows, if it is a neighbour.
+    pub(super) fn figures_of(&self, id: NodeId, now_ms: u64) -> Option<HostFigures> {
+        let neighbours = self.neighbours.lock();
+        let Neighbour { report, skew_ms, .. } = neighbours.get(&id)?;
+        let now_ms = now_ms.saturating_add_signed(*skew_ms);
+        Some(HostFigures { guards: report.guards, now_ms, ..HostFigures::default() })
+    }
+
+    /// The ids of the neighbours that lacked a replica when they were last asked.
+    pub(super) fn doubted(&self) -> Vec<String> {
+        let neighbours = self.neighbours.lock();
+        let lacking = neighbours.iter().filter(|(_, it)| it.report.lacks_replica || it.report.exposed > 0);
+        // A node that has nobody to copy to will never say anything else.
+        let view = self.mesh.view();
+        let has_keeper =
+            |id| view.members().iter().any(|other| other.peer.id != id && keeps_copies(&view, other));
+        lacking.filter(|(id, _)| has_keeper(**id)).map(|(id, _)| id.to_string()).collect()
+    }
+
+    /// What the neighbours that are gone last held.
+    pub(super) fn holdings(&self) -> Vec<Holding> {
+        let (view, neighbours) = (self.mesh.view(), self.neighbours.lock());
+        let gone = neighbours.iter().filter(|(id, _)| !view.member(**id).is_some_and(Member::is_live));
+        let holdings = gone.map(|(id, Neighbour { asked, report, .. })| {
+            let topics = || report.topics.iter().filter(|topic| self.is_promised(&topic.topic));
+            Holding {
+                node: *id,
+                as_of_ms: asked.elapsed().as_millis() as u64,
+                unread: topics().map(TopicRow::unfinished).sum(),
+                uncopied: topics().filter(|topic| !topic.copied).map(TopicRow::unfinished).sum(),
+                owners: report.owners.clone(),
+                exposed: report.exposed,
+            }
+        });
+        holdings.collect()
     }
 
     /// For each neighbour that is gone: the age of its figures, and how many of its messages nobody serves.
     pub(super) fn stranded(&self) -> Vec<(NodeId, u64, u64)> {
         let view = self.mesh.view();
-        let gone = self.last_known(None).into_iter().map(|gone| gone.stranded(&view));
-        gone.map(|gone| (gone.node, gone.as_of_ms, gone.topics.iter().map(TopicRow::unfinished).sum()))
-            .collect()
+        let is_served = |owner| view.serves_itself(owner) || view.orphaned_replicas(owner).next().is_some();
+        let stranded = self.holdings().into_iter().map(
+            |Holding { node, as_of_ms, unread, uncopied, owners, .. }| {
+                // Members speak for themselves. What it kept for others is in no other row.
+                let others =
+                    owners.iter().filter(|owner| view.member(owner.node).is_none() && !is_served(owner.node));
+                let others: u64 = others.map(|owner| owner.messages).sum();
+                (node, as_of_ms, others + if is_served(node) { uncopied } else { unread })
+            },
+        );
+        stranded.collect()
     }
 
     /// Warn if a neighbour's clock is far from this one's. Deferred messages are due by the clock of their node.
@@ -122,6 +213,7 @@ impl Watch {
             node: *id,
             as_of_ms: neighbour.asked.elapsed().as_millis() as u64,
             topics: neighbour
+                .report
                 .topics
                 .iter()
                 .filter(|row| topic.is_none_or(|one| one == row.topic))
@@ -138,7 +230,8 @@ impl Watch {
             let Some(member) = member.filter(|_| !neighbour.is_logged) else { continue };
             neighbour.is_logged = true;
             // Replicas serve the rest.
-            let lacking: Vec<&TopicRow> = neighbour.topics.iter().filter(|topic| !topic.copied).collect();
+            let lacking: Vec<&TopicRow> =
+                neighbour.report.topics.iter().filter(|topic| !topic.copied).collect();
             let held = summary(&lacking);
             if !held.is_empty() {
                 let host = member.about.as_ref().map_or("", |about| &about.hostname);

@@ -1,19 +1,20 @@
-//! Records when this node's findings begin and end, and when its messages are at risk.
+//! Checks the conditions against what this node knows by itself, and records when findings begin and end.
 //!
 //! The events are also the memory: after a restart, whatever began and has not ended is still open.
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{EVENTS, Refused, dead_letter_channel};
-use bruit_wire::{
-    ChannelName,
-    human::{counted, span},
-};
+use bruit_broker::{Refused, dead_letter_channel};
+use bruit_wire::{ChannelName, human::span};
 use tokio::time::Instant;
 
 use super::{
     Watch,
-    snapshot::{Finding, NodeRow, Severity, Snapshot},
+    findings::{Finding, Severity},
+    incidents::is_incident,
+    membership::reporter,
+    report::HostFigures,
+    snapshot::{Snapshot, disambiguate},
 };
 use crate::events::event::{Event, Level};
 
@@ -23,8 +24,8 @@ const OPEN_MAX: usize = 100;
 const RESTORED_MAX: usize = 10_000;
 const AT_RISK: &str = "at_risk";
 
-/// Open problems by kind, topic and channel.
-pub(super) struct Problems(BTreeMap<[String; 3], Open>);
+/// Open problems by kind, topic, channel and the other node that they are about.
+pub(super) struct Problems(BTreeMap<[String; 4], Open>);
 
 struct Open {
     began: Event,
@@ -35,14 +36,15 @@ struct Open {
 impl Problems {
     pub(super) async fn restore(watch: &Watch) -> Self {
         let (me, mut open) = (watch.mesh.node_id().to_string(), BTreeMap::new());
-        let past = watch.events.search(|event| event.node == me && !event.finding.is_empty(), RESTORED_MAX);
+        let is_problem = |event: &Event| event.node == me && !event.finding.is_empty() && !is_incident(event);
+        let past = watch.events.search(is_problem, RESTORED_MAX);
         for event in past.await.unwrap_or_default() {
             match event.level {
                 Level::Info => open.remove(&key(&event)),
                 _ => open.insert(key(&event), Open { began: event, gone: None }),
             };
         }
-        let channels = open.keys().filter_map(|[kind, topic, channel]| {
+        let channels = open.keys().filter_map(|[kind, topic, channel, _]| {
             let (topic, channel) = (watch.broker.topic(topic)?, ChannelName::new(channel).ok()?);
             match kind.as_str() {
                 "unread" => topic.channel(channel.as_str()),
@@ -55,16 +57,30 @@ impl Problems {
     }
 
     pub(super) fn update(&mut self, watch: &Watch) {
-        let (host, now_ms) = (watch.events.name(None), watch.now_ms());
-        let mut current: BTreeMap<_, _> = current(watch, &host).map(|event| (key(&event), event)).collect();
+        let (host, now_ms, view) = (watch.events.name(None), watch.now_ms(), watch.mesh.view());
+        let me = view.me().to_string();
+        let Snapshot { findings, pending, .. } = watch.here();
+        // Members that go down and incidents have events of their own.
+        let events = |findings: Vec<Finding>| {
+            let lasting =
+                findings.into_iter().filter(|finding| finding.kind != "down" && !finding.dismissible);
+            BTreeMap::from_iter(
+                lasting.map(|finding| began(finding, &me, &host)).map(|event| (key(&event), event)),
+            )
+        };
+        let (mut current, pending) = (events(findings), events(pending));
         self.0.retain(|key, open| {
-            open.gone = current.remove(key).is_none().then(|| open.gone.unwrap_or((Instant::now(), now_ms)));
+            let lasts =
+                current.remove(key).is_some() || pending.contains_key(key) || is_undecided(watch, key);
+            open.gone = (!lasts).then(|| open.gone.unwrap_or((Instant::now(), now_ms)));
             // A problem that comes and goes is one problem.
             let over = open.gone.filter(|(since, _)| since.elapsed() >= watch.config.alarms.settled);
             over.map(|(_, at_ms)| watch.events.record(ended(&open.began, &host, at_ms))).is_none()
         });
         for (key, event) in current {
-            if self.0.len() < OPEN_MAX || event.topic.is_empty() {
+            // Many nodes may find the same about another one.
+            let is_mine = event.subject.parse().ok().is_none_or(|other| reporter(&view, other) == view.me());
+            if is_mine && (self.0.len() < OPEN_MAX || event.topic.is_empty()) {
                 let began = Event { at_ms: now_ms, ..event };
                 watch.events.record(began.clone());
                 self.0.insert(key, Open { began, gone: None });
@@ -73,58 +89,90 @@ impl Problems {
     }
 }
 
-fn key(event: &Event) -> [String; 3] {
-    [&event.finding, &event.topic, &event.channel].map(String::clone)
-}
-
-/// What `bruit doctor` would say if this were the only node, and whether its messages lack replicas.
-fn current(watch: &Watch, host: &str) -> impl Iterator<Item = Event> {
-    let active = watch.active();
-    let mut here = Snapshot {
-        now_ms: watch.now_ms(),
-        nodes: vec![NodeRow { host: host.to_owned(), figures: watch.host(), ..NodeRow::default() }],
-        topics: active.topics.iter().filter(|row| row.troubles().next().is_some()).cloned().collect(),
-        letters: active.dead_letters.clone(),
-        ..Snapshot::default()
-    };
-    here.diagnose(&watch.config.alarms);
-    // A drain refuses publishes on purpose, and must not page anybody.
-    let draining = Refused::Draining.to_string();
-    here.findings.retain(|finding| !finding.says.contains(&draining));
-    let unread_events =
-        active.topics.iter().find(|row| row.topic == EVENTS).map_or(0, |row| row.unfinished());
-    let at_risk = active.copies.at_risk.saturating_sub(unread_events);
-    let risk = (at_risk > 0 && !watch.replication.is_alone()).then(|| {
-        let text = format!("{host} has {} with too few copies", counted(at_risk, "unread message"));
-        Event {
-            finding: AT_RISK.to_owned(),
-            messages: Some(at_risk),
-            ..Event::new("copies_at_risk", Level::Warning, text)
+impl Watch {
+    /// What `bruit doctor` would say if it asked no other node: of this one everything, and of the others what gossip and
+    /// its neighbours have told.
+    pub(crate) fn here(&self) -> Snapshot {
+        let (active, view, now_ms) = (self.active(), self.mesh.view(), self.now_ms());
+        let stranded = self.stranded();
+        let mut nodes = self.member_rows(&view);
+        for node in &mut nodes {
+            let Ok(id) = node.id.parse() else { continue };
+            if id == view.me() {
+                node.figures = HostFigures { now_ms, ..self.host() };
+                // A drain refuses publishes on purpose, and must not page anybody.
+                node.figures.refusing.take_if(|why| *why == Refused::Draining.to_string());
+                (node.copies, node.lapses) = (active.copies.clone(), Some(active.lapses.clone()));
+            } else if node.is_absent() {
+                node.lost = stranded.iter().find(|(gone, ..)| *gone == id).map_or(0, |(.., held)| *held);
+            } else {
+                node.figures = self.figures_of(id, now_ms).unwrap_or_default();
+            }
         }
-    });
-    here.findings.into_iter().map(move |finding| began(finding, host)).chain(risk)
+        disambiguate(&mut nodes);
+        let mut here = Snapshot {
+            now_ms,
+            stopped: nodes.extract_if(.., |node| node.is_absent() && node.state == "left").collect(),
+            nodes,
+            topics: active.topics.iter().filter(|row| row.troubles().next().is_some()).cloned().collect(),
+            letters: active.dead_letters.clone(),
+            ..Snapshot::default()
+        };
+        here.diagnose(&self.config.alarms);
+        here
+    }
 }
 
-fn began(Finding { severity, kind, at, what, says, .. }: Finding, host: &str) -> Event {
-    // A node's own findings have an empty id in their path.
-    let [topic, channel] = [1, 2].map(|part| at.get(part).cloned().unwrap_or_default());
-    let place = if topic.is_empty() { what } else { format!("{} on {host}", what.replace(' ', "")) };
+fn key(event: &Event) -> [String; 4] {
+    [&event.finding, &event.topic, &event.channel, &event.subject].map(String::clone)
+}
+
+/// Whether a channel that was behind or failing has only escaped the rule: messages still wait, and its consumers are gone,
+/// paused, too new to judge or in other trouble.
+fn is_undecided(watch: &Watch, [kind, topic, channel, _]: &[String; 4]) -> bool {
+    let active = watch.active();
+    let topic = active.topics.iter().find(|row| row.topic == *topic);
+    let Some(topic) = topic.filter(|_| matches!(kind.as_str(), "behind" | "failing")) else { return false };
+    topic.channels.iter().find(|row| row.channel == *channel && row.depth > 0).is_some_and(|row| {
+        let is_judged = row.served_ms.is_some() && !row.unsettled && !row.paused && !topic.paused;
+        !is_judged || (kind == "behind" && row.trouble.is_some())
+    })
+}
+
+fn began(Finding { severity, kind, at, what, says, messages, .. }: Finding, me: &str, host: &str) -> Event {
+    let [screen, first, second] = [0, 1, 2].map(|part| at.get(part).cloned().unwrap_or_default());
     let level = if severity == Severity::Bad { Level::Error } else { Level::Warning };
-    let text = format!("{place} {}", says.trim_end_matches('.'));
-    Event { finding: kind, topic, channel, ..Event::new("finding_began", level, text) }
+    let name = if kind == AT_RISK { "copies_at_risk" } else { "finding_began" };
+    let event = |place: String| {
+        let text = format!("{place} {}", says.trim_end_matches('.'));
+        Event { finding: kind.clone(), messages, ..Event::new(name, level, text) }
+    };
+    match screen.as_str() {
+        "mesh" if first == me => event(what),
+        "mesh" => Event { subject: first, ..event(what) },
+        _ => Event { topic: first, channel: second, ..event(format!("{} on {host}", what.replace(' ', ""))) },
+    }
 }
 
 fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
-    let [finding, topic, channel] = key(began);
+    let [finding, topic, channel, subject] = key(began);
     let queue = format!("{} on {host}", format!("{topic}/{channel}").trim_end_matches('/'));
+    let node = began.text.split(' ').next().filter(|_| !subject.is_empty()).unwrap_or(host);
     let what = match finding.as_str() {
-        AT_RISK => format!("{host} no longer has messages at risk"),
-        "refusing" => format!("{host} accepts publishes again"),
-        "disk_low" => format!("{host} no longer warns about its disk"),
+        AT_RISK => format!("{node} no longer has messages at risk"),
+        "one_zone" => format!("{node} no longer has messages in one zone only"),
+        "unserved" => format!("{node} no longer has messages that wait for a node to serve them"),
+        "stopped" => format!("{node} is no longer awaited"),
+        "no_seed" => format!("{node} no longer looks for its mesh"),
+        "refusing" => format!("{node} accepts publishes again"),
+        "disk_stuck" => format!("{node} can write again"),
+        "disk_low" => format!("{node} no longer warns about its disk"),
+        "clock" | "version" => format!("{node} no longer has an odd {finding}"),
+        "unguarded" => format!("{node} is no longer more open than others"),
         "dead_letters" => format!("{queue} has no new dead letters"),
         trouble => format!("{queue} is no longer {trouble}"),
     };
     let kind = if finding == AT_RISK { "copies_safe" } else { "finding_ended" };
     let text = format!("{what}, after {}", span(at_ms.saturating_sub(began.at_ms)));
-    Event { at_ms, finding, topic, channel, ..Event::new(kind, Level::Info, text) }
+    Event { at_ms, finding, topic, channel, subject, ..Event::new(kind, Level::Info, text) }
 }

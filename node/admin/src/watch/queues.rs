@@ -64,12 +64,16 @@ impl Watch {
     /// Like [`Self::row`] with current ages, which may have to be read from disk.
     pub(super) async fn exact_row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
         let (mut row, rates) = (self.row(topic, channels), Arc::clone(&self.rates.lock()));
+        // A disk that hangs must not keep the node from saying so.
+        if self.broker.commits().stalled().is_some() {
+            return row;
+        }
         let age = |(_, published)| self.age(published);
         let oldest = (row.depth > 0).then(|| topic.unseen_from());
-        row.oldest_ms = rates.published(topic, topic.number(), oldest).await.map(age);
+        row.oldest_ms = rates.published(topic, None, oldest).await.map(age);
         for (row, channel) in row.channels.iter_mut().zip(channels) {
             let oldest = channel.oldest().filter(|_| row.depth + row.in_flight > 0);
-            row.oldest_ms = rates.published(topic, channel.number(), oldest).await.map(age);
+            row.oldest_ms = rates.published(topic, Some(channel), oldest).await.map(age);
         }
         row
     }
@@ -107,6 +111,7 @@ impl Watch {
             out_per_s: rates.counts.rate(number),
             oldest_ms: self.oldest_of(number).filter(|_| stats.depth + stats.in_flight_count > 0),
             idle_ms,
+            is_young: idle_ms.is_some() && presence.is_none() && !is_consumed,
             served_ms: is_consumed.then_some(lasts),
             change_per_s: self.growth(&charts, number, stats.depth as f64, is_consumed.then_some(lasts)),
             finished_lately,

@@ -30,6 +30,8 @@ pub(super) struct Rates {
     pub(super) presence: BTreeMap<u64, Presence>,
     /// Space left on the disk of the journal.
     pub(super) free_bytes: Option<u64>,
+    /// Space that all files take there.
+    pub(super) used_bytes: Option<u64>,
 }
 
 /// Whether a channel has consumers, and since when that is so.

@@ -4,11 +4,12 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use bruit_gossip::{NodeId, View};
-use bruit_replication::ReplicationReport;
+use bruit_replication::{Owner, ReplicationReport};
 use serde::{Deserialize, Serialize};
 
 use super::{
     charts::ChartRange,
+    findings::Finding,
     rows::{ClientRow, TopicRow, add_series, brief, sum, unchanged},
 };
 use crate::events::event::{Change, Event};
@@ -23,6 +24,8 @@ pub(crate) struct ReportQuery {
     pub(crate) channel: Option<String>,
     /// Whether the sums of all queues are wanted.
     pub(crate) sums: bool,
+    /// Whether they have to be of this very moment.
+    pub(crate) fresh: bool,
     /// How many of the busiest and of the fullest topics to name, together with the sums.
     pub(crate) leaders: usize,
     /// Only those with this in their name, or in that of a channel.
@@ -48,6 +51,8 @@ pub(crate) struct NodeReport {
     pub(crate) host: HostFigures,
     /// Nodes that are gone: how long ago this one last asked them, in ms, and how many messages they held then.
     pub(crate) lost: Vec<(NodeId, u64, u64)>,
+    /// More about the same nodes.
+    pub(crate) holdings: Vec<Holding>,
     /// The topics with most messages per second, and those with most messages waiting.
     pub(crate) busiest: Vec<(String, f64)>,
     pub(crate) fullest: Vec<(String, f64)>,
@@ -56,6 +61,8 @@ pub(crate) struct NodeReport {
     /// Channels with dead letters, those with most of them.
     pub(crate) letters: Vec<DeadLetters>,
     pub(crate) copies: ReplicationReport,
+    /// Comes with the sums, except from earlier releases.
+    pub(crate) lapses: Option<Lapses>,
     pub(crate) topics: Vec<TopicRow>,
     pub(crate) clients: Vec<ClientRow>,
     /// Round trips to other nodes, µs.
@@ -129,12 +136,78 @@ pub(crate) struct HostFigures {
     pub(crate) journal_bytes: u64,
     /// Space left for it on the disk; `None` if unknown.
     pub(crate) free_bytes: Option<u64>,
+    /// Space that all files take on that disk.
+    pub(crate) used_bytes: Option<u64>,
     /// The space that publishes leave free.
     pub(crate) min_free_bytes: u64,
     /// Why publishes are refused, if they are.
     pub(crate) refusing: Option<String>,
+    /// Why writes hang or keep failing, if they do.
+    pub(crate) disk_fault: Option<String>,
+    /// Whether it has nodes to join, and has reached none since it started.
+    pub(crate) is_seeking: bool,
+    /// `None` for earlier releases.
+    pub(crate) guards: Option<Guards>,
     /// The node's clock, in milliseconds since 1970.
     pub(crate) now_ms: u64,
+}
+
+/// Whether a node asks for a token on each way in. `None` where it has no such way.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Guards {
+    pub(crate) clients: Option<bool>,
+    /// Requests over HTTP that change something, and those that only read.
+    pub(crate) changes: Option<bool>,
+    pub(crate) reads: Option<bool>,
+}
+
+/// A node's part in the conditions on messages.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Lapses {
+    /// Messages with too few copies.
+    pub(crate) at_risk: Option<Lapse>,
+    /// Messages whose copies are all in this node's zone, although another one could have them.
+    pub(crate) one_zone: Option<Lapse>,
+    pub(crate) unserved: Vec<Unserved>,
+    /// Losses and damage that nobody has dismissed.
+    pub(crate) incidents: Vec<Finding>,
+    /// Nodes that have just vanished, and whose copies this one is looking for.
+    pub(crate) sought: Vec<Finding>,
+    /// The ids of the neighbours that had messages without a replica when they were last asked.
+    pub(crate) doubted: Vec<String>,
+    /// The absent owners of which anything is stored here, if only that their messages are finished.
+    pub(crate) kept: Vec<NodeId>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Lapse {
+    pub(crate) messages: u64,
+    pub(crate) for_ms: u64,
+}
+
+/// Copies of an absent owner that neither this node serves nor another.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Unserved {
+    pub(crate) owner: String,
+    pub(crate) host: String,
+    pub(crate) lapse: Lapse,
+}
+
+/// What a node that is gone last held, in sum.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Holding {
+    pub(crate) node: NodeId,
+    pub(crate) as_of_ms: u64,
+    /// Its unread messages, and those of them that a replica may lack.
+    pub(crate) unread: u64,
+    pub(crate) uncopied: u64,
+    /// The nodes of which it kept unread messages, and how many of those it may have been the last to have.
+    pub(crate) owners: Vec<Owner>,
+    pub(crate) exposed: u64,
 }
 
 impl ReportQuery {
@@ -142,6 +215,14 @@ impl ReportQuery {
     pub(crate) fn finds(&self, view: &View, topic: &str) -> bool {
         topic.contains(&self.find)
             || view.channels(topic).iter().any(|name| name.as_str().contains(&self.find))
+    }
+}
+
+impl NodeReport {
+    /// Leave out the queues, of a node whose messages another one reports.
+    pub(crate) fn forget_queues(&mut self) {
+        self.sums = Sums { connections: self.sums.connections, change_per_s: Some(0.0), ..Sums::default() };
+        (self.letters, self.topics) = Default::default();
     }
 }
 

@@ -64,11 +64,17 @@ pub struct ChannelRow {
     pub oldest_ms: Option<u64>,
     /// How long nobody has consumed it; `None` if nobody has since the node started.
     pub(crate) idle_ms: Option<u64>,
+    /// Whether `idle_ms` is only the age of a node that has just started, to which consumers may yet return.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_young: bool,
     /// How long it has had consumers, if it has some.
     pub(crate) served_ms: Option<u64>,
     /// By how much the number of waiting messages grows; `None` if that is not known yet.
     #[serde(default = "unchanged")]
     pub(crate) change_per_s: Option<f64>,
+    /// If it is not: the same for the parts of a sum in which it is.
+    #[serde(skip)]
+    pub(crate) partial_change_per_s: f64,
     /// Messages that consumers have finished and failed in the last minutes.
     pub finished_lately: u64,
     pub failed_lately: u64,
@@ -259,6 +265,14 @@ impl TopicRow {
 
 impl ChannelRow {
     pub fn add(&mut self, other: Self) {
+        // A young node's doubt must not hide what the others know.
+        let knows = |row: &Self| !row.is_young && (row.depth > 0 || row.idle_ms.is_some());
+        let is_known = knows(self) || knows(&other);
+        let idle = [&*self, &other].map(|row| row.idle_ms.filter(|_| !(is_known && row.is_young)));
+        self.idle_ms = idle.into_iter().flatten().min();
+        self.is_young = !is_known && (self.is_young || other.is_young);
+        self.partial_change_per_s = self.known_change_per_s() + other.known_change_per_s();
+
         self.depth += other.depth;
         self.in_flight += other.in_flight;
         self.deferred += other.deferred;
@@ -270,7 +284,6 @@ impl ChannelRow {
             self.in_per_s.map(|rate| rate + other.in_per_s.unwrap_or_default()).or(other.in_per_s);
         self.out_per_s += other.out_per_s;
         self.oldest_ms = self.oldest_ms.max(other.oldest_ms);
-        self.idle_ms = self.idle_ms.into_iter().chain(other.idle_ms).min();
         self.served_ms = self.served_ms.max(other.served_ms);
         self.change_per_s = sum(self.change_per_s, other.change_per_s);
         self.finished_lately += other.finished_lately;
@@ -284,6 +297,11 @@ impl ChannelRow {
             sum.waited_before = sum.waited_before.into_iter().chain(other.waited_before).reduce(|a, b| a + b);
             sum.clients.extend(other.clients);
         }
+    }
+
+    /// By how much the number of waiting messages grows, as far as that is known.
+    pub(crate) fn known_change_per_s(&self) -> f64 {
+        self.change_per_s.unwrap_or(self.partial_change_per_s)
     }
 
     /// Messages that wait on other nodes for consumers here.

@@ -45,7 +45,7 @@ pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
     let is_stuck = finished == 0 && waits_ms > unread && row.served_ms > Some(unread);
     let is_long =
         row.depth as f64 > alarms.behind.as_secs_f64() * row.out_per_s && waits_ms > millis(alarms.behind);
-    let grows = row.change_per_s.is_some_and(|change| change > 0.0);
+    let grows = row.known_change_per_s() > 0.0;
     (row.depth > 0 && (is_stuck || is_long && grows)).then_some(Trouble::Behind)
 }
 

@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use bruit_cluster::ask::NodeName;
 use bruit_gossip::{Member, MemberState, NodeId};
 use bruit_replication::ReplicationReport;
 use serde::{Deserialize, Serialize};
@@ -9,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::{
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
-    report::{Activity, DeadLetters, HostFigures, NodeReport, ReportQuery, Sums},
-    rows::{ClientRow, TopicRow, Trouble},
+    findings::{Condition, Finding},
+    report::{Activity, DeadLetters, HostFigures, Lapses, NodeReport, ReportQuery, Sums},
+    rows::{ClientRow, TopicRow},
 };
 use crate::events::event::{Event, LATEST, newest};
 
@@ -24,6 +26,8 @@ pub struct Snapshot {
     pub sums: Sums,
     /// By host.
     pub nodes: Vec<NodeRow>,
+    /// Members that were stopped or have left, and have not retired.
+    pub(crate) stopped: Vec<NodeRow>,
     /// Topics of the mesh, and how many of them match what was looked for.
     pub topic_count: u64,
     pub(crate) found: u64,
@@ -35,41 +39,16 @@ pub struct Snapshot {
     pub(crate) activity: Vec<Activity>,
     /// What else happened, the oldest first.
     pub(crate) events: Vec<Event>,
-    /// What is wrong. `findings` judges that.
+    /// What was checked. Empty for a screen that has not asked for all that it takes, and from earlier releases.
+    pub conditions: Vec<Condition>,
+    /// Why conditions fail.
     pub findings: Vec<Finding>,
+    /// What becomes a finding if it lasts.
+    pub pending: Vec<Finding>,
+    /// Why the answer is partial: a sentence for each live node that has not answered.
+    pub unanswered: Vec<String>,
     /// Nodes or consumers that started too recently to know whether something is wrong.
     pub unsettled: Vec<String>,
-}
-
-/// Something that is wrong, with the screen on which to fix it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Finding {
-    #[serde(rename = "gravity")]
-    pub severity: Severity,
-    /// A stable name for the rule, such as `unread` or `disk_low`.
-    pub(crate) kind: String,
-    /// What is wrong with a queue, if it is about one.
-    #[serde(skip_deserializing)]
-    pub(crate) trouble: Option<Trouble>,
-    /// The path of that screen: `["topics", "orders", "invoices"]`.
-    pub(crate) at: Vec<String>,
-    /// What the sentence is about.
-    pub what: String,
-    /// The rest of the sentence.
-    pub says: String,
-    /// For how long, if that is known.
-    pub for_ms: Option<u64>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Messages cannot be reached, or are refused.
-    Bad,
-    #[default]
-    #[serde(other)]
-    Warn,
 }
 
 /// The time axis that all series share.
@@ -101,12 +80,24 @@ pub struct NodeRow {
     /// Where its own pages are, and where others join it.
     pub(crate) http: String,
     pub(crate) gossip: String,
+    /// Where it takes questions from other nodes.
+    pub(crate) quic: String,
     pub(crate) rtt_us: Option<u64>,
     /// Why there are no figures; empty if there are.
     pub why: String,
     pub(crate) sums: Sums,
     pub(crate) figures: HostFigures,
     pub(crate) copies: ReplicationReport,
+    #[serde(skip)]
+    pub(crate) lapses: Option<Lapses>,
+    /// Whether it has a port for clients, and whether it is willing and able to be a replica.
+    #[serde(skip)]
+    pub(crate) takes_messages: bool,
+    #[serde(skip)]
+    pub(crate) keeps_copies: bool,
+    /// Whether it is away, and has a topic that no replica stands in for.
+    #[serde(skip)]
+    pub(crate) is_unserved: bool,
     /// What it holds of the topic that is shown.
     pub(crate) topic: Option<TopicRow>,
     /// Messages that it was last known to hold, if it is gone.
@@ -117,7 +108,7 @@ pub struct NodeRow {
 
 impl NodeRow {
     /// Describe a member that has not answered yet.
-    pub(crate) fn of(member: &Member, host: String) -> Self {
+    pub(crate) fn of(member: &Member) -> Self {
         let about = member.about.as_deref().cloned().unwrap_or_default();
         let state = match member.state {
             MemberState::Alive => "alive",
@@ -129,7 +120,9 @@ impl NodeRow {
         let http = if about.http_port == 0 { String::new() } else { at(address, about.http_port) };
         Self {
             id: member.peer.id.to_string(),
-            host,
+            host: NodeName::of(member).host,
+            takes_messages: about.tcp_port != 0,
+            quic: member.peer.mesh().to_string(),
             state: state.to_owned(),
             since_ms: member.since_ms,
             zone: about.topology_zone,
@@ -144,6 +137,11 @@ impl NodeRow {
 
     pub(crate) const fn has_answered(&self) -> bool {
         self.why.is_empty()
+    }
+
+    /// Whether it is down or has left. The node that is asked is there in any state.
+    pub(crate) fn is_absent(&self) -> bool {
+        !self.has_answered() && matches!(&*self.state, "down" | "left")
     }
 }
 
@@ -160,7 +158,7 @@ impl ClientRow {
 }
 
 /// Nodes that share a host are named with their ports.
-fn disambiguate(nodes: &mut [NodeRow]) {
+pub(super) fn disambiguate(nodes: &mut [NodeRow]) {
     let mut hosts: BTreeMap<String, usize> = BTreeMap::new();
     nodes.iter().for_each(|node| *hosts.entry(node.host.clone()).or_default() += 1);
     for node in nodes.iter_mut().filter(|node| hosts.get(&node.host) > Some(&1)) {
@@ -192,7 +190,7 @@ impl Snapshot {
                 node.sums.forget_series();
             }
             node.trips = report.trips;
-            node.copies = report.copies;
+            (node.copies, node.lapses) = (report.copies, report.lapses);
             dead_letters.append(&mut report.letters);
             events.append(&mut report.events);
             let unnamed = report.activity.iter_mut().filter(|change| change.node.is_empty());
@@ -218,9 +216,10 @@ impl Snapshot {
             }
             topics.append(&mut report.topics);
         }
-        for node in &mut nodes {
-            node.lost = lost.get(&node.id).filter(|_| node.state == "down").map_or(0, |(_, held)| *held);
+        for node in nodes.iter_mut().filter(|node| node.is_absent()) {
+            node.lost = lost.get(&node.id).map_or(0, |(_, held)| *held);
         }
+        let stopped = nodes.extract_if(.., |node| node.is_absent() && node.state == "left").collect();
         nodes.sort_by(|one, other| {
             (&one.zone, &one.host, &one.id).cmp(&(&other.zone, &other.host, &other.id))
         });
@@ -243,6 +242,7 @@ impl Snapshot {
             },
             sums,
             nodes,
+            stopped,
             topics,
             clients,
             letters: DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX),

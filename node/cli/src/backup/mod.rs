@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use bruit_admin::watch::RESTORED;
 use bruit_env::{Disk, real};
 use clap::Args;
 
@@ -85,7 +86,8 @@ pub(super) fn restore(args: &BackupArgs) -> anyhow::Result<ExitCode> {
         let filled = fill(disk, &manifest, from, &to).await;
         if filled.is_err() {
             // Make room for the next attempt. The error to report is the first one.
-            for name in manifest.files.keys().filter(|name| ![IDENTITY, LOCK].contains(&name.as_str())) {
+            let names = manifest.files.keys().map(String::as_str).chain([RESTORED]);
+            for name in names.filter(|name| ![IDENTITY, LOCK].contains(name)) {
                 let _ = fs::remove_file(to.join(name));
             }
         }
@@ -101,9 +103,10 @@ async fn fill(disk: &dyn Disk, manifest: &Manifest, from: &Path, to: &Path) -> a
     for name in manifest.files.keys().filter(|name| *name != IDENTITY) {
         write_file(&to.join(name), &manifest.read(from, name)?)?;
     }
+    write_file(&to.join(RESTORED), b"")?;
     if rustix::process::geteuid().is_root() {
         let owner = fs::metadata(to)?;
-        for name in manifest.files.keys().map(String::as_str).chain([LOCK]) {
+        for name in manifest.files.keys().map(String::as_str).chain([LOCK, RESTORED]) {
             lchown(to.join(name), Some(owner.uid()), Some(owner.gid()))?;
         }
     }

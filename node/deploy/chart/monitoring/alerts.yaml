@@ -22,6 +22,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Fewer nodes are alive than within the last hour. See `bruit members`."
+      - alert: BruitMessagesOutOfReach
+        # The nodes have waited for --warn-after already.
+        expr: max by (job, condition) (bruit_condition_fails{condition=~"accounted|served|disks"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Messages are lost or cannot be delivered: the condition {{ $labels.condition }} fails. See `bruit doctor`."
+      - alert: BruitConditionFails
+        # All other conditions, also those of later releases, except where a rule below names the queue.
+        expr: max by (job, condition) (bruit_condition_fails{condition!~"accounted|served|disks|consumers|dead_letters"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The condition {{ $labels.condition }} fails. See `bruit doctor`."
       - alert: BruitRefusesPublishes
         expr: bruit_healthy == 0
         for: 1m

@@ -100,6 +100,8 @@ env:
     valueFrom: {fieldRef: {fieldPath: status.podIP}}
   - name: POD_ZONE
     valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+  # How long `bruit pre-stop` may wait until it is safe to stop the node.
+  - {name: TERMINATION_GRACE_PERIOD_SECONDS, value: "{{ int $values.terminationGracePeriodSeconds }}"}
   {{- range $values.extraEnv }}
   - {{ toJson . }}
   {{- end }}

@@ -15,7 +15,7 @@ spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ .Release.Name }}-mesh
   podManagementPolicy: Parallel
-  # Time for a restarted node to catch up on copies before the next one stops.
+  # Time for clients to find a restarted node. The next pod's hook waits for the copies.
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "bruit.selector" . | nindent 6 }}

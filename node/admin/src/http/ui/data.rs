@@ -7,8 +7,8 @@ use std::{
 };
 
 use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{INTERACTIVE, NodeName, Question, Who};
-use bruit_gossip::{MemberState, NodeId, View};
+use bruit_cluster::ask::{INTERACTIVE, NORMAL, Question, Who};
+use bruit_gossip::{NodeId, View};
 use bruit_wire::auth::Scope;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -127,9 +127,12 @@ async fn snapshot(call: &Call) -> Snapshot {
         // The last step that every node has measured.
         until: (now_ms / STEP_MS).saturating_sub(1),
         sums: query.first("topic").is_none(),
+        fresh: query.flag("fresh", false),
         leaders: 0,
     };
-    let mut round = Round { call, view: &view, reports: BTreeMap::new(), late: BTreeMap::new() };
+    let timeout = if query.flag("again", false) { INTERACTIVE } else { FIRST_PAINT };
+    // A screen asks again in a moment. A command does not, so it gives each node its time.
+    let mut round = Round::new(call, &view, timeout, if wanted.fresh { timeout } else { SILENT_TIMEOUT });
     let mut names = view.topics();
     names.retain(|name| !state.broker.is_reserved(name.as_str()) || !view.channels(name.as_str()).is_empty());
     let topic_count = names.len() as u64;
@@ -137,7 +140,7 @@ async fn snapshot(call: &Call) -> Snapshot {
         names.retain(|name| wanted.finds(&view, name.as_str()));
         if let Some(sort) = query.text("sort").filter(|sort| sort != "name" && names.len() > rows) {
             wanted.topics = round.top_topics(&wanted, &sort, rows).await;
-            wanted.sums = false;
+            (wanted.sums, wanted.fresh) = (false, false);
         }
         // Idle topics fill the remaining rows.
         let idle = names.iter().map(ToString::to_string).filter(|name| !wanted.topics.contains(name));
@@ -149,21 +152,43 @@ async fn snapshot(call: &Call) -> Snapshot {
         Snapshot::of(&wanted, query.text("node").as_deref(), now_ms, round.rows(), round.reports);
     (snapshot.topic_count, snapshot.found) = (topic_count, names.len() as u64);
     snapshot.diagnose(&state.config.alarms);
+    // Other screens have only some of the queues, and so cannot say what holds.
+    if !query.is("sort", "both") || rows == 0 || !wanted.find.is_empty() || query.first("topic").is_some() {
+        snapshot.conditions.clear();
+    }
     snapshot
+}
+
+/// Why no further node should be stopped now, by what all nodes say at this moment.
+pub(in crate::http) async fn hazards(call: &Call) -> Vec<(&'static str, String)> {
+    let (view, now_ms) = (call.state.mesh.current_view().await, call.state.env.wall_ms());
+    let wanted = ReportQuery { sums: true, fresh: true, ..ReportQuery::default() };
+    let mut round = Round::new(call, &view, NORMAL, NORMAL);
+    round.ask(&wanted).await;
+    let mut snapshot = Snapshot::of(&wanted, None, now_ms, round.rows(), round.reports);
+    snapshot.diagnose(&call.state.config.alarms);
+    snapshot.hazards()
 }
 
 /// The one or two questions behind a screen. A node that misses the first is not asked the second.
 struct Round<'a> {
     call: &'a Call,
     view: &'a View,
+    /// How long to wait for a node, and for one that missed its last deadline.
+    timeout: Duration,
+    silent_timeout: Duration,
     reports: BTreeMap<NodeId, NodeReport>,
     /// Why nodes did not answer.
     late: BTreeMap<NodeId, String>,
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
+    const fn new(call: &'a Call, view: &'a View, timeout: Duration, silent_timeout: Duration) -> Self {
+        Self { call, view, timeout, silent_timeout, reports: BTreeMap::new(), late: BTreeMap::new() }
+    }
+
     async fn ask(&mut self, wanted: &ReportQuery) {
-        let (Call { state, query, .. }, view) = (self.call, self.view);
+        let (state, view, timeout) = (&self.call.state, self.view, self.timeout);
         let mut ids = BTreeSet::new();
         if self.reports.is_empty() {
             ids.extend(view.members().iter().filter(|member| member.is_live()).map(|member| member.peer.id));
@@ -176,13 +201,12 @@ impl Round<'_> {
             ids.retain(|id| self.reports.contains_key(id));
         }
         let (silent, others): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| state.mesh.is_silent(*id));
-        let timeout = if query.flag("again", false) { INTERACTIVE } else { FIRST_PAINT };
         let query = &format!("wish={}", escaped(serde_json::to_string(wanted).unwrap_or_default()));
         let question = Question { method: "GET", path: "/ui/data", query, timeout };
         let (mine, others, silent) = tokio::join!(
             state.watch.report(wanted),
             state.mesh.ask(Who::Only(&others), question),
-            state.mesh.ask(Who::Only(&silent), Question { timeout: SILENT_TIMEOUT, ..question })
+            state.mesh.ask(Who::Only(&silent), Question { timeout: self.silent_timeout, ..question })
         );
         for report in others.nodes.into_iter().chain(silent.nodes).chain([self.call.here(mine)]) {
             match self.reports.get_mut(&report.at.node) {
@@ -193,6 +217,11 @@ impl Round<'_> {
         for late in others.missing.into_iter().chain(silent.missing) {
             self.reports.remove(&late.at.node);
             self.late.insert(late.at.node, late.why);
+        }
+        // A node that has left keeps its queues, while a replica reports the same messages.
+        let mut owners = self.reports.values().flat_map(|report| &report.copies.owners);
+        if state.mesh.has_left() && owners.any(|owner| owner.handed_out && owner.node == view.me()) {
+            self.reports.entry(view.me()).and_modify(NodeReport::forget_queues);
         }
     }
 
@@ -216,18 +245,13 @@ impl Round<'_> {
         }
     }
 
-    /// All members that have not left, with the reason if they did not answer.
+    /// All members that have not retired, with the reason if they did not answer.
     fn rows(&self) -> Vec<NodeRow> {
-        let rows = self.view.members().iter().filter_map(|member| {
-            let why = match member.state {
-                _ if member.peer.id == self.view.me() => String::new(),
-                MemberState::Left => return None,
-                MemberState::Down => "is down".to_owned(),
-                _ => self.late.get(&member.peer.id).cloned().unwrap_or_default(),
-            };
-            Some(NodeRow { why, ..NodeRow::of(member, NodeName::of(member).host) })
-        });
-        rows.collect()
+        let mut rows = self.call.state.watch.member_rows(self.view);
+        for row in rows.iter_mut().filter(|row| row.has_answered()) {
+            row.why = row.id.parse().ok().and_then(|id| self.late.get(&id)).cloned().unwrap_or_default();
+        }
+        rows
     }
 }
 

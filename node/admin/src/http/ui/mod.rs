@@ -8,7 +8,7 @@ mod login;
 
 pub use self::files::protect;
 pub(super) use self::{
-    data::{SnapshotCache, data},
+    data::{SnapshotCache, data, hazards},
     files::{file, lead, page},
     login::{login, logout},
 };

@@ -133,6 +133,19 @@ export const forgetting = (tools, node) =>
     },
   })
 
+export const dismissing = (tools, { what, says, at: [, node] }) =>
+  confirm({
+    ...tools,
+    title: `Dismiss the finding about ${what}?`,
+    says: `${what} ${says} The event stays.`,
+    command: `bruit doctor --dismiss ${node}`,
+    doing: 'Dismiss',
+    act: async () => {
+      await post('mesh/dismiss', { node })
+      return `The finding about ${what} is dismissed.`
+    },
+  })
+
 export const adding = (tools, { nodes, node, cluster }) => {
   const own = nodes.find((one) => one.id === node)
   const named = cluster === 'bruit' ? '' : ` --cluster-name ${cluster}`

@@ -57,11 +57,11 @@ export function copies(node, { nodes }) {
   return [holders.map((one) => host(one.node, one.host)).join(', '), have < wanted && nodes.length > 1 && badge('warn', `${have} of ${wanted}`)]
 }
 
-/** The few numbers that say how it goes. Each: `{ name, value: '4.8 k/s', note, alarm }`. */
+/** The few numbers that say how it goes. Each: `{ name, value: '4.8 k/s', note, alarm }`, and `isText` if it only looks like one. */
 export const figures = (all, look) => panel({}, h('dl.figures', { class: look }, all.map(figure)))
 
-function figure({ name, value, note, alarm }) {
-  const [, number, unit] = /^([\d.,−+]+)(.*)$/.exec(value) ?? [null, value, '']
+function figure({ name, value, note, alarm, isText }) {
+  const [, number, unit] = (!isText && /^([\d.,−+]+)(.*)$/.exec(value)) || [null, value, '']
   return h('div', { class: alarm }, h('dt', name), h('dd', number, unit && h('small', unit)), h('dd.note', note))
 }
 

@@ -11,7 +11,7 @@ export const mesh = {
   ask: () => ({ trips: 1, events: 1 }),
 
   draw(data, state, set, _, tools) {
-    const { nodes } = data
+    const nodes = [...data.nodes, ...(data.stopped ?? [])]
     const versions = [...new Set(nodes.map((node) => node.version).filter(Boolean))]
     const trips = nodes.flatMap((node) => Object.values(node.trips))
     const draining = nodes.filter((node) => node.draining).length
@@ -27,19 +27,20 @@ export const mesh = {
           note: [silent > 0 && `${silent} not responding`, draining > 0 && `${draining} draining`].filter(Boolean).join(', ') || 'all respond',
         },
         { name: 'Round trip', value: trips.length > 0 ? span(median(trips) / 1e6) : '–', note: 'median of all pairs' },
-        { name: versions.length === 1 ? 'Version' : 'Versions', value: versions.length === 1 ? versions[0] : count(versions.length), note: versions.length === 1 ? 'on all nodes' : versions.join(', ') },
+        { name: versions.length === 1 ? 'Version' : 'Versions', value: versions.length === 1 ? versions[0] : count(versions.length), note: versions.length === 1 ? 'on all nodes' : versions.join(', '), isText: true },
         held > 0
-          ? { name: 'Out of reach', value: count(held), note: 'messages on nodes that are down', alarm: 'bad' }
+          ? { name: 'Out of reach', value: count(held), note: 'messages on nodes that are away', alarm: 'bad' }
           : { name: 'Topics', value: count(data.topic_count), note: 'known to all' },
       ]),
       listing({ title: 'Nodes', id: (row) => row.id, rows: nodes.toSorted((one, other) => !!other.why - !!one.why), empty: 'This node is alone.', columns: columns(data, versions) }),
-      h('div.columns', nodes.length > 1 && panel({ title: 'Round trips', note: 'from row to column' }, matrix(nodes)), panel({ title: 'What happened' }, happened(data))),
+      h('div.columns', data.nodes.length > 1 && panel({ title: 'Round trips', note: 'from row to column' }, matrix(data.nodes)), panel({ title: 'What happened' }, happened(data))),
     ]
   },
 }
 
 export const states = ({ state, why, draining }) => {
   if (state === 'down') return badge('bad', 'Down')
+  if (state === 'left' && why) return badge('warn', 'Stopped')
   if (why || state === 'suspect') return badge('warn', state === 'suspect' ? 'Suspect' : 'No answer')
   return draining && badge('info', 'Draining')
 }

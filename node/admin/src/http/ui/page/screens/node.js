@@ -1,6 +1,6 @@
 import { charted } from '../chart.js'
 import { atOnce } from '../confirm.js'
-import { draining, forgetting } from '../dialogs.js'
+import { dismissing, draining, forgetting } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rate, span } from '../format.js'
 import { aside, post } from '../live.js'
@@ -11,21 +11,25 @@ export const node = {
   ask: (_, [node]) => ({ node }),
 
   draw(data, state, set, [id], tools) {
-    const node = data.nodes.find((one) => one.id === id)
-    if (!node) return [crumbs(['mesh']), heading('Gone'), panel({}, h('p.empty', 'The mesh has forgotten this node, or never knew it.'))]
-    const { sums, figures: own } = node
+    const node = [...data.nodes, ...(data.stopped ?? [])].find((one) => one.id === id)
+    const found = data.findings.filter(({ at }) => at[1] === id)
+    const past = found.find((one) => one.dismissible)
     const allowed = may(data)
+    const dismiss = past && button('Dismiss…', () => set({ dialog: dismissing(tools, past) }), allowed)
+    if (!node) return [crumbs(['mesh']), heading(past?.what ?? 'Gone', h('span.space'), dismiss), findings(found), panel({}, h('p.empty', 'The mesh has forgotten this node, or never knew it.'))]
+    const { sums, figures: own } = node
     return [
       crumbs(['mesh']),
       heading(
         node.host,
         states(node),
         ranges(state, set),
-        node.state === 'down'
+        dismiss,
+        node.why && ['down', 'left'].includes(node.state)
           ? button('Forget…', () => set({ dialog: forgetting(tools, node) }), allowed)
           : button(node.draining ? 'Stop draining' : 'Drain…', () => set({ dialog: draining(tools, node) }), allowed),
       ),
-      findings(data.findings.filter(({ at }) => at[1] === id)),
+      findings(found),
       node.draining && !node.why && progress(node, set),
       node.why && panel({}, h('p.empty', `${node.host} ${node.why}. ${node.lost > 0 ? `At least ${counted(node.lost, 'unread message')} will be back with it.` : ''}`)),
       !node.why && [

@@ -28,7 +28,8 @@ export const overview = {
       .flatMap((topic) => [{ oldest_ms: topic.oldest_ms, at: [topic.topic] }, ...topic.channels.map((one) => ({ ...one, at: [topic.topic, one.channel] }))])
       .filter((one) => !one.paused && one.oldest_ms != null)
       .reduce((old, one) => (one.oldest_ms > (old?.oldest_ms ?? -1) ? one : old), null)
-    const alone = nodes.filter((node) => atRisk(node) > 0)
+    const members = [...nodes, ...(data.stopped ?? [])]
+    const alone = members.filter((node) => atRisk(node) > 0)
     const copies = Math.max(...nodes.map((node) => node.copies.wanted))
     const numbers = figures(
       [
@@ -40,7 +41,7 @@ export const overview = {
           value: oldest ? span(oldest.oldest_ms / 1000) : '–',
           note: oldest ? link(['topics', ...oldest.at], oldest.at.join(' / ')) : sums.waiting > 0 ? 'not known yet' : 'nothing waits',
         },
-        alone.length > 0 && nodes.length > 1
+        alone.length > 0 && members.length > 1
           ? { name: 'At risk', value: count(sum(alone, atRisk)), note: `only on ${alone.map((node) => node.host).join(', ')}`, alarm: 'bad' }
           : copies > 1 && nodes.length > 1
             ? { name: 'At risk', value: '0', note: `${copies} nodes keep each message` }
@@ -96,12 +97,39 @@ export const overview = {
           ],
         }),
       ),
+      checked(data, state, set),
     ]
   },
 }
 
-/** The share of its disk that a node uses. */
-export const full = ({ figures: { journal_bytes: used, free_bytes: free } }) => (free == null ? null : used / Math.max(1, used + free))
+/** The share of a node's file system that is in use, as `df` counts it. Earlier releases do not tell. */
+export const full = ({ figures: { used_bytes: used, free_bytes: free } }) => (free == null || used == null ? null : used / Math.max(1, used + free))
+
+const looks = { unsettled: ['', 'Unsettled'], pending: ['warn', 'Pending'], unknown: ['warn', 'Unknown'], fails: ['bad', 'Fails'] }
+
+/** What was checked, as `bruit doctor -v` lists it. The findings themselves are at the top of the screen. */
+function checked({ conditions = [], findings: found, pending = [], unanswered = [] }, { all }, set) {
+  const why = ({ name, state, notes }) => {
+    const own = (list) => list.filter((one) => one.condition === name)
+    if (state === 'fails') return counted(own(found).length, 'finding')
+    const [first, ...more] = state === 'unknown' ? unanswered : [...own(pending).map(({ what, says }) => `${what} ${says}`), ...notes]
+    return more.length > 0 ? `${first} (${more.length} more)` : first
+  }
+  const open = conditions.filter((one) => one.state !== 'holds')
+  return listing({
+    title: 'Conditions',
+    note: `${conditions.length - open.length} of ${conditions.length} hold`,
+    tools: [button(all ? 'Hide those that hold' : 'List them', () => set({ all: !all }))],
+    id: (row) => row.name,
+    rows: all ? conditions : open,
+    empty: conditions.length > 0 ? 'Each was checked, and holds.' : 'This node does not list them.',
+    columns: [
+      { name: 'Condition', cell: (row) => row.says },
+      { name: 'State', cell: ({ state }) => (state === 'holds' ? h('span.soft', 'Holds') : badge(...looks[state])) },
+      { name: 'Why', small: true, cell: (row) => h('span.soft', why(row)) },
+    ],
+  })
+}
 
 function cell(node) {
   const state = node.why ? 'down' : node.draining ? 'draining' : node.state

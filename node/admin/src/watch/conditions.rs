@@ -1,0 +1,141 @@
+//! What "nothing is wrong" means: a list of conditions, each of which was checked and holds.
+//!
+//! `bruit doctor`, the web UI and `/health/safe` check the list against the reports of all nodes. Events and `/metrics` check
+//! it against [what one node knows](super::Watch::here). None of them has a rule of its own.
+
+mod messages;
+mod nodes;
+mod queues;
+
+use bruit_broker::millis;
+use bruit_config::Alarms;
+
+use super::{
+    findings::{Condition, Finding, Severity, State},
+    snapshot::{NodeRow, Snapshot},
+};
+
+type Check = fn(&Snapshot, &mut Outcome);
+
+/// Each condition's name, what it promises, and its check. The names are in metrics and JSON, so they stay.
+const CONDITIONS: [(&str, &str, Check); 13] = [
+    ("nodes", "every node is there and answers", nodes::present),
+    ("accounted", "every node that has held messages is accounted for", messages::accounted),
+    ("served", "every unfinished message is served by a node", messages::served),
+    ("copies", "every unfinished message is on as many disks as asked", messages::copied),
+    ("zones", "copies are in two zones where there are two", messages::spread),
+    ("disks", "every disk carries out its writes", nodes::disks),
+    ("records", "no node has found damaged records", messages::intact),
+    ("publishes", "every node takes publishes and has room for more", nodes::accepting),
+    ("consumers", "every queue is read in time", queues::consumed),
+    ("dead_letters", "there are no new dead letters", queues::dead_letters),
+    ("clocks", "the nodes' clocks agree", nodes::clocks),
+    ("versions", "no node was left out of an upgrade", nodes::versions),
+    ("guards", "no node admits everybody while others ask for tokens", nodes::guards),
+];
+
+/// The kinds of finding during which no further node should be stopped.
+const UNSAFE: [&str; 10] = [
+    "down",
+    "stopped",
+    "no_seed",
+    "lost",
+    "missing",
+    "unserved",
+    "at_risk",
+    "one_zone",
+    "disk_stuck",
+    "unprotected",
+];
+
+/// What a check has found.
+struct Outcome {
+    /// How long a lapse may last before it is a finding, ms.
+    patience_ms: u64,
+    findings: Vec<Finding>,
+    pending: Vec<Finding>,
+    unsettled: Vec<String>,
+}
+
+impl Outcome {
+    /// Add something that restarts and failovers cause for a moment. If its age is not known, it counts at once.
+    fn lapse(&mut self, finding: Finding) {
+        let is_brief = finding.for_ms.is_some_and(|lasted| lasted < self.patience_ms);
+        if is_brief { &mut self.pending } else { &mut self.findings }.push(finding);
+    }
+
+    /// Note the nodes of which `is_old` says that their release does not report on this condition.
+    fn lacks(&mut self, mesh: &Snapshot, is_old: impl Fn(&NodeRow) -> bool) {
+        let old = mesh.answering().filter(|node| is_old(node));
+        self.unsettled.extend(old.map(|node| format!("{} runs a release that does not tell", node.host)));
+    }
+}
+
+impl NodeRow {
+    fn finding(&self, severity: Severity, kind: &str, says: String, for_ms: Option<u64>) -> Finding {
+        let (at, what) = (vec!["mesh".to_owned(), self.id.clone()], self.host.clone());
+        Finding { severity, kind: kind.to_owned(), at, what, says, for_ms, ..Finding::default() }
+    }
+}
+
+impl Snapshot {
+    /// Check every condition.
+    pub(crate) fn diagnose(&mut self, alarms: &Alarms) {
+        self.topics.iter_mut().for_each(|topic| topic.diagnose(alarms));
+        self.unsettled = queues::unsettled(self, alarms);
+        self.unanswered = nodes::unanswered(self);
+        let (mut findings, mut pending, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, says, check) in CONDITIONS {
+            let (found, brief, unsettled) = Default::default();
+            let patience_ms = millis(alarms.settled);
+            let mut outcome = Outcome { patience_ms, findings: found, pending: brief, unsettled };
+            check(self, &mut outcome);
+            let state = match &outcome {
+                it if !it.findings.is_empty() => State::Fails,
+                it if !it.pending.is_empty() => State::Pending,
+                _ if !self.unanswered.is_empty() => State::Unknown,
+                it if !it.unsettled.is_empty() => State::Unsettled,
+                _ => State::Holds,
+            };
+            let named = |finding| Finding { condition: name.to_owned(), ..finding };
+            findings.extend(outcome.findings.into_iter().map(named));
+            pending.extend(outcome.pending.into_iter().map(named));
+            conditions.push(Condition {
+                name: name.to_owned(),
+                says: says.to_owned(),
+                state,
+                notes: outcome.unsettled,
+            });
+        }
+        // The worst first, then the newest.
+        findings.sort_by_key(|finding| (finding.severity, finding.for_ms.unwrap_or(u64::MAX)));
+        (self.findings, self.pending, self.conditions) = (findings, pending, conditions);
+    }
+
+    /// Why no further node should be stopped now, each as a code and a sentence. A lapse counts however brief it is.
+    pub(crate) fn hazards(&self) -> Vec<(&'static str, String)> {
+        let unprotected = messages::unprotected(self);
+        let found = self.findings.iter().chain(&self.pending).chain(&unprotected).filter_map(|finding| {
+            let code = UNSAFE.into_iter().find(|kind| *kind == finding.kind)?;
+            Some((code, format!("{} {}", finding.what, finding.says)))
+        });
+        found.chain(self.unanswered.iter().map(|sentence| ("unanswered", sentence.clone()))).collect()
+    }
+
+    /// The nodes whose figures are here.
+    fn answering(&self) -> impl Iterator<Item = &NodeRow> {
+        self.nodes.iter().filter(|node| node.has_answered())
+    }
+
+    /// The members that are down or stopped.
+    fn absent(&self) -> impl Iterator<Item = &NodeRow> {
+        self.nodes.iter().filter(|node| node.state == "down").chain(&self.stopped)
+    }
+
+    fn age(&self, node: &NodeRow) -> u64 {
+        self.now_ms.saturating_sub(node.since_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,98 @@
+//! The conditions that are about messages: none is lost, out of reach or short of a copy.
+
+use std::collections::BTreeSet;
+
+use bruit_wire::human::counted;
+
+use super::Outcome;
+use crate::watch::{
+    findings::{Finding, Severity},
+    incidents::DAMAGED,
+    snapshot::{NodeRow, Snapshot},
+};
+
+pub(super) fn accounted(mesh: &Snapshot, outcome: &mut Outcome) {
+    outcome.findings.extend(incidents(mesh).filter(|finding| finding.kind != DAMAGED));
+    let mut seen = BTreeSet::from_iter(outcome.findings.iter().map(|finding| finding.at.clone()));
+    let sought = mesh.nodes.iter().filter_map(|node| node.lapses.as_ref()).flat_map(|it| &it.sought);
+    outcome.pending.extend(sought.filter(|finding| seen.insert(finding.at.clone())).cloned());
+}
+
+pub(super) fn intact(mesh: &Snapshot, outcome: &mut Outcome) {
+    outcome.findings.extend(incidents(mesh).filter(|finding| finding.kind == DAMAGED));
+    outcome.lacks(mesh, |node| node.lapses.is_none());
+}
+
+/// What has not been dismissed, each once. Several nodes may know of it.
+fn incidents(mesh: &Snapshot) -> impl Iterator<Item = Finding> {
+    let mut seen = BTreeSet::new();
+    let all = mesh.nodes.iter().filter_map(|node| node.lapses.as_ref()).flat_map(|it| &it.incidents);
+    all.filter(move |finding| seen.insert((finding.kind == DAMAGED, &finding.at))).cloned()
+}
+
+pub(super) fn served(mesh: &Snapshot, outcome: &mut Outcome) {
+    let mut named = BTreeSet::new();
+    for node in mesh.absent().filter(|node| node.is_unserved || node.lost > 0) {
+        let says = match node.lost {
+            0 => "is away, and no node serves the messages that it may have.".to_owned(),
+            lost => format!("last had {} that no node serves.", counted(lost, "unread message")),
+        };
+        outcome.lapse(node.finding(Severity::Bad, "unserved", says, Some(mesh.age(node))));
+        named.insert(&node.id);
+    }
+    for node in mesh.answering() {
+        let idle = node.lapses.iter().flat_map(|lapses| &lapses.unserved);
+        for copies in idle.filter(|copies| !named.contains(&copies.owner)) {
+            let messages = counted(copies.lapse.messages, "unread message");
+            let says = format!("keeps {messages} of {} that no node serves.", copies.host);
+            outcome.lapse(node.finding(Severity::Bad, "unserved", says, Some(copies.lapse.for_ms)));
+        }
+    }
+}
+
+pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.answering() {
+        let lapse = match &node.lapses {
+            Some(lapses) => lapses.at_risk.map(|lapse| (lapse.messages, Some(lapse.for_ms))),
+            // Earlier releases do not say since when.
+            None => Some((node.copies.at_risk, None)).filter(|(messages, _)| *messages > 0),
+        };
+        if let Some((messages, for_ms)) = lapse {
+            let says = format!("has {} with too few copies.", counted(messages, "unread message"));
+            let finding = node.finding(Severity::Warn, "at_risk", says, for_ms);
+            outcome.lapse(Finding { messages: Some(messages), ..finding });
+        }
+    }
+}
+
+pub(super) fn spread(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.answering() {
+        if let Some(lapse) = node.lapses.as_ref().and_then(|lapses| lapses.one_zone) {
+            let messages = counted(lapse.messages, "unread message");
+            let says = format!("has {messages} whose copies are all in zone {}.", node.zone);
+            outcome.lapse(node.finding(Severity::Warn, "one_zone", says, Some(lapse.for_ms)));
+        }
+    }
+    if mesh.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone) {
+        outcome.lacks(mesh, |node| node.lapses.is_none());
+    }
+}
+
+/// The nodes that lack a replica which they could have. Nothing is wrong with that while they have no messages, but they may
+/// get some at any moment.
+pub(super) fn unprotected(mesh: &Snapshot) -> Vec<Finding> {
+    let answering = BTreeSet::from_iter(mesh.answering().map(|node| node.id.as_str()));
+    let keepers = mesh.answering().filter(|node| node.keeps_copies).count();
+    // If the node went now, such a witness would report a loss.
+    let lapses = mesh.answering().filter_map(|node| node.lapses.as_ref());
+    let doubted = BTreeSet::from_iter(lapses.flat_map(|lapses| &lapses.doubted));
+    let lacks = |node: &&NodeRow| {
+        let wanted = node.copies.wanted.saturating_sub(1).min(keepers - usize::from(node.keeps_copies));
+        let complete = node.copies.holders.iter().filter(|replica| replica.complete);
+        complete.filter(|replica| answering.contains(&*replica.node.to_string())).count() < wanted
+            || doubted.contains(&node.id)
+    };
+    let lacking = mesh.answering().filter(|node| node.takes_messages && !node.draining).filter(lacks);
+    let says = "waits for a replica to catch up.";
+    lacking.map(|node| node.finding(Severity::Warn, "unprotected", says.to_owned(), None)).collect()
+}

@@ -1,0 +1,131 @@
+//! The conditions that are about nodes.
+
+use std::collections::BTreeMap;
+
+use bruit_wire::human::{bytes, count, span};
+
+use super::Outcome;
+use crate::watch::{
+    findings::Severity,
+    report::Guards,
+    snapshot::{NodeRow, Snapshot},
+};
+
+/// Clocks may be this far apart; an answer takes up to a second.
+const SKEW_MS: u64 = 2_000;
+/// Two versions are usual while a mesh is upgraded.
+pub(super) const UPGRADE_MS: u64 = 86_400_000;
+
+/// A sentence for each live node without figures.
+pub(super) fn unanswered(mesh: &Snapshot) -> Vec<String> {
+    let silent = mesh.nodes.iter().filter(|node| !node.has_answered() && node.state != "down");
+    let sentence = |node: &NodeRow| {
+        let NodeRow { host, why, quic, .. } = node;
+        // Gossip and questions take different ports, and a firewall may know only the first.
+        match node.state == "alive" && why.starts_with("did not answer") {
+            true => format!("{host} {why}. If it runs, check that UDP {quic} (--mesh-address) is open."),
+            false => format!("{host} {why}."),
+        }
+    };
+    silent.map(sentence).collect()
+}
+
+pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.absent() {
+        let served = serving(mesh, &node.id)
+            .map(|(host, messages)| format!(" {host} hands out its {} unread messages.", count(messages)));
+        let (served, age) = (served.unwrap_or_default(), Some(mesh.age(node)));
+        if node.state == "down" {
+            outcome.findings.push(node.finding(Severity::Bad, "down", format!("is down.{served}"), age));
+        } else {
+            let says = format!("has left and not returned.{served}");
+            outcome.lapse(node.finding(Severity::Warn, "stopped", says, age));
+        }
+    }
+    for node in mesh.answering().filter(|node| node.figures.is_seeking) {
+        let says = "reaches none of the nodes that it is to join. Its log names them.".to_owned();
+        outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(node.figures.uptime_s * 1000)));
+    }
+}
+
+/// The replica that serves an absent node, and how many messages it has. If there are several, the one with most.
+fn serving<'a>(mesh: &'a Snapshot, id: &str) -> Option<(&'a str, u64)> {
+    let owners = mesh.nodes.iter().flat_map(|node| node.copies.owners.iter().map(move |owner| (node, owner)));
+    let served = owners.filter(|(_, owner)| owner.handed_out && owner.messages > 0);
+    let served = served.filter(|(_, owner)| owner.node.to_string() == id);
+    served.map(|(node, owner)| (node.host.as_str(), owner.messages)).max_by_key(|(_, messages)| *messages)
+}
+
+pub(super) fn disks(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.answering() {
+        if let Some(why) = &node.figures.disk_fault {
+            let says = format!("cannot write: {why}.");
+            outcome.findings.push(node.finding(Severity::Bad, "disk_stuck", says, None));
+        }
+    }
+    outcome.lacks(mesh, |node| node.lapses.is_none());
+}
+
+pub(super) fn accepting(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.answering() {
+        let figures = &node.figures;
+        if let Some(why) = &figures.refusing {
+            let says = format!("refuses publishes: {why}.");
+            outcome.findings.push(node.finding(Severity::Bad, "refusing", says, None));
+        } else if let Some(free) = figures.free_bytes.filter(|free| *free / 2 < figures.min_free_bytes) {
+            let least = bytes(figures.min_free_bytes);
+            let says = format!("has {} left on its disk. It refuses publishes below {least}.", bytes(free));
+            outcome.findings.push(node.finding(Severity::Warn, "disk_low", says, None));
+        }
+    }
+}
+
+pub(super) fn clocks(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.answering() {
+        let apart = mesh.now_ms.abs_diff(node.figures.now_ms);
+        if node.figures.now_ms > 0 && apart > SKEW_MS {
+            let way = if node.figures.now_ms > mesh.now_ms { "ahead of" } else { "behind" };
+            let says = format!(
+                "has a clock {} {way} this node's. Delayed messages come early or late.",
+                span(apart)
+            );
+            outcome.findings.push(node.finding(Severity::Warn, "clock", says, None));
+        }
+    }
+}
+
+pub(super) fn versions(mesh: &Snapshot, outcome: &mut Outcome) {
+    let mut versions: BTreeMap<&str, Vec<&NodeRow>> = BTreeMap::new();
+    for node in mesh.answering().filter(|node| !node.version.is_empty()) {
+        versions.entry(&node.version).or_default().push(node);
+    }
+    let Some((usual, _)) = versions.iter().max_by_key(|(_, nodes)| nodes.len()) else { return };
+    let odd = versions.values().flatten().find(|node| node.version != *usual);
+    let youngest = mesh.nodes.iter().map(|node| mesh.age(node)).min().filter(|age| *age > UPGRADE_MS);
+    if let Some(node) = odd.filter(|_| youngest.is_some()) {
+        let says = format!("runs version {}, most others {usual}.", node.version);
+        outcome.findings.push(node.finding(Severity::Warn, "version", says, youngest));
+    }
+}
+
+/// Any node reaches the whole mesh, so one that is open undoes the guards of all others.
+pub(super) fn guards(mesh: &Snapshot, outcome: &mut Outcome) {
+    type Way = (fn(Guards) -> Option<bool>, &'static str);
+    let ways: [Way; 3] = [
+        (|guards| guards.clients, "lets any client publish and consume"),
+        (|guards| guards.changes, "lets anybody change the mesh over HTTP"),
+        (|guards| guards.reads, "lets anybody read the mesh's figures over HTTP"),
+    ];
+    let has = |node: &NodeRow, (guard, _): &Way| node.figures.guards.and_then(guard);
+    let guarded = ways.map(|way| Some((way, mesh.answering().find(|node| has(node, &way) == Some(true))?)));
+    for node in mesh.answering() {
+        let open = guarded.iter().flatten().find(|(way, _)| has(node, way) == Some(false));
+        if let Some(((_, lets), other)) = open {
+            let says = format!("{lets}, while {} asks for a token.", other.host);
+            outcome.findings.push(node.finding(Severity::Warn, "unguarded", says, None));
+        }
+    }
+    if guarded.iter().any(Option::is_some) {
+        outcome.lacks(mesh, |node| node.figures.guards.is_none());
+    }
+}

@@ -1,0 +1,284 @@
+//! The conditions that are about queues: they are read in time, and have no new dead letters.
+
+use bruit_config::Alarms;
+use bruit_wire::human::{count, rate, span};
+
+use super::Outcome;
+use crate::watch::{
+    findings::{Finding, Severity},
+    report::DeadLetters,
+    rows::{ChannelRow, ClientRow, TopicRow, Trouble},
+    snapshot::Snapshot,
+};
+
+/// A consumer is slow if it holds a message for longer than this, and ten times longer than the others.
+const SLOW_MS: u64 = 1_000;
+
+/// The nodes that have not run long enough to know whether queues are read in time, or else such consumers.
+pub(super) fn unsettled(mesh: &Snapshot, alarms: &Alarms) -> Vec<String> {
+    let young = mesh.answering().filter(|node| node.figures.uptime_s < alarms.settled.as_secs());
+    let mut unsettled: Vec<String> = young.map(|node| node.host.clone()).collect();
+    if unsettled.is_empty() {
+        for topic in &mesh.topics {
+            let new = topic.channels.iter().filter(|row| row.unsettled);
+            unsettled.extend(new.map(|row| format!("the consumers of {}/{}", topic.topic, row.channel)));
+        }
+    }
+    unsettled
+}
+
+pub(super) fn consumed(mesh: &Snapshot, outcome: &mut Outcome) {
+    outcome.findings.extend(mesh.topics.iter().flat_map(of_topic));
+    if !mesh.unsettled.is_empty() {
+        outcome.unsettled.push(format!("{} started just now", mesh.unsettled.join(", ")));
+    }
+}
+
+pub(super) fn dead_letters(mesh: &Snapshot, outcome: &mut Outcome) {
+    outcome.findings.extend(mesh.letters.iter().filter(|dead| dead.count > dead.before).map(of_dead_letters));
+}
+
+/// Only dead letters from the last hour are a finding.
+fn of_dead_letters(dead: &DeadLetters) -> Finding {
+    let DeadLetters { topic, channel, count: all, before, .. } = dead;
+    let noun = if *all == 1 { "dead letter" } else { "dead letters" };
+    let new = if *before > 0 { format!(", {} of them new", count(all - before)) } else { String::new() };
+    Finding {
+        severity: Severity::Warn,
+        kind: "dead_letters".to_owned(),
+        at: vec!["letters".to_owned(), topic.clone(), channel.clone()],
+        what: format!("{topic} / {channel}"),
+        says: format!("has {} {noun}{new}.", count(*all)),
+        ..Finding::default()
+    }
+}
+
+fn of_topic(topic: &TopicRow) -> Vec<Finding> {
+    let finding = |channel: Option<&str>, trouble, says, for_ms| Finding {
+        severity: Severity::Warn,
+        kind: Trouble::name(trouble).to_owned(),
+        trouble: Some(trouble),
+        at: ["topics", &topic.topic].into_iter().chain(channel).map(str::to_owned).collect(),
+        what: [&*topic.topic].into_iter().chain(channel).collect::<Vec<_>>().join(" / "),
+        says,
+        for_ms,
+        ..Finding::default()
+    };
+    let TopicRow { trouble: outside, depth, oldest_ms, .. } = *topic;
+    let outside = outside
+        .map(|trouble| finding(None, trouble, format!("has no channel. {}", waiting(depth)), oldest_ms));
+    let inside = topic.channels.iter().filter_map(|row| {
+        let trouble = row.trouble?;
+        let (says, for_ms) = match trouble {
+            Trouble::Unread => {
+                (format!("has no consumer. {}", waiting(row.depth)), row.idle_ms.or(row.oldest_ms))
+            }
+            Trouble::Failing => (failing(row), row.oldest_ms),
+            Trouble::Behind => (behind(topic, row), row.oldest_ms),
+        };
+        Some(finding(Some(&row.channel), trouble, says, for_ms))
+    });
+    outside.into_iter().chain(inside).collect()
+}
+
+fn failing(row: &ChannelRow) -> String {
+    let culprit = row.clients().iter().find(|client| client.fails).map(ClientRow::name);
+    if row.finished_lately == 0 {
+        let who = culprit.map_or_else(
+            || "Its consumers fail every message and finish none".to_owned(),
+            |name| format!("{name} requeues every message and finishes none"),
+        );
+        return format!("falls behind. {who}.");
+    }
+    let share = row.failed_lately * 100 / (row.failed_lately + row.finished_lately);
+    let deferred = match row.deferred {
+        0 => String::new(),
+        1 => " 1 message is deferred.".to_owned(),
+        deferred => format!(" {} messages are deferred.", count(deferred)),
+    };
+    format!("gets {share} % of its messages back from {}.{deferred}", culprit.unwrap_or("its consumers"))
+}
+
+fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
+    let why = culprit(channel.clients()).unwrap_or_else(|| match channel.out_per_s {
+        0.0 => "Its consumers finish nothing.".to_owned(),
+        out => format!("{} messages come and {} go each second.", rate(topic.published_per_s), rate(out)),
+    });
+    format!("falls behind. {why}")
+}
+
+impl ClientRow {
+    /// The client id, or else the address.
+    fn name(&self) -> &str {
+        if self.id.is_empty() { &self.address } else { &self.id }
+    }
+}
+
+/// The consumer that holds a channel up.
+fn culprit(clients: &[ClientRow]) -> Option<String> {
+    let takes = |client: &ClientRow| client.takes_ms.unwrap_or(u64::MAX);
+    let slowest = clients.iter().max_by_key(|client| takes(client)).filter(|client| client.in_flight > 0)?;
+    let name = slowest.name();
+    let Some(slow) = slowest.takes_ms else {
+        let held = match slowest.in_flight {
+            1 => "a message".to_owned(),
+            held => format!("{} messages", count(held)),
+        };
+        return Some(format!("{name} holds {held} and finishes none."));
+    };
+    let others = clients.iter().filter(|client| !std::ptr::eq(*client, slowest)).map(takes).max();
+    match others {
+        Some(others) if slow > SLOW_MS && slow > 10 * others.max(1) => {
+            Some(format!("{name} takes {} for a message, the others up to {}.", span(slow), span(others)))
+        }
+        None if slow > SLOW_MS => Some(format!("{name} takes {} for a message.", span(slow))),
+        _ => None,
+    }
+}
+
+fn waiting(messages: u64) -> String {
+    if messages == 1 { "1 message waits.".to_owned() } else { format!("{} messages wait.", count(messages)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::watch::{rows::ChannelDetail, snapshot::NodeRow};
+
+    fn told(snapshot: &Snapshot) -> Vec<String> {
+        let mut snapshot = snapshot.clone();
+        snapshot.diagnose(&Alarms::default());
+        snapshot.findings.into_iter().map(|finding| format!("{} {}", finding.what, finding.says)).collect()
+    }
+
+    fn falling() -> ChannelRow {
+        ChannelRow {
+            channel: "invoices".into(),
+            depth: 5_000,
+            in_flight: 10,
+            out_per_s: 20.0,
+            oldest_ms: Some(90_000),
+            idle_ms: Some(0),
+            served_ms: Some(90_000),
+            change_per_s: Some(25.0),
+            finished_lately: 6_000,
+            ..ChannelRow::default()
+        }
+    }
+
+    fn read_by(row: ChannelRow, clients: Vec<ClientRow>) -> ChannelRow {
+        ChannelRow { detail: Some(ChannelDetail { clients, ..ChannelDetail::default() }), ..row }
+    }
+
+    fn with(channel: ChannelRow) -> Snapshot {
+        let topic = TopicRow {
+            topic: "orders".into(),
+            published_per_s: 45.0,
+            channel_count: 1,
+            channels: vec![channel],
+            ..TopicRow::default()
+        };
+        Snapshot { topics: vec![topic], ..Snapshot::default() }
+    }
+
+    #[test]
+    fn a_mesh_that_is_well_has_no_findings() {
+        assert!(told(&Snapshot::default()).is_empty());
+        assert!(told(&with(ChannelRow::default())).is_empty());
+        let mut paused = falling();
+        paused.paused = true;
+        assert!(told(&with(paused)).is_empty());
+    }
+
+    #[test]
+    fn a_channel_that_falls_behind_names_the_consumer_that_holds_it_up() {
+        assert_eq!(
+            told(&with(falling())),
+            ["orders / invoices falls behind. 45 messages come and 20 go each second."]
+        );
+        let client =
+            |id: &str, takes_ms| ClientRow { id: id.into(), in_flight: 5, takes_ms, ..ClientRow::default() };
+        let clients = vec![client("a", Some(67)), client("b", Some(8_100))];
+        let slow = told(&with(read_by(falling(), clients)));
+        assert_eq!(
+            slow,
+            ["orders / invoices falls behind. b takes 8.1 s for a message, the others up to 67 ms."]
+        );
+        let stuck = told(&with(read_by(falling(), vec![client("a", None)])));
+        assert_eq!(stuck, ["orders / invoices falls behind. a holds 5 messages and finishes none."]);
+    }
+
+    #[test]
+    fn consumers_that_fail_are_named_with_the_part_that_comes_back() {
+        let failing = |finished_lately, deferred, clients: &[&str]| {
+            let row = ChannelRow { failed_lately: 792, finished_lately, deferred, ..falling() };
+            let client = |id: &&str| ClientRow { id: (*id).to_owned(), fails: true, ..ClientRow::default() };
+            told(&with(read_by(row, clients.iter().map(client).collect())))
+        };
+        for (told, says) in [
+            (
+                failing(2_376, 792, &["a"]),
+                "gets 25 % of its messages back from a. 792 messages are deferred.",
+            ),
+            (failing(2_376, 0, &[]), "gets 25 % of its messages back from its consumers."),
+            (failing(0, 1, &["a"]), "falls behind. a requeues every message and finishes none."),
+            (failing(0, 1, &[]), "falls behind. Its consumers fail every message and finish none."),
+        ] {
+            assert_eq!(told, [format!("orders / invoices {says}")]);
+        }
+    }
+
+    #[test]
+    fn queues_that_nobody_reads_are_named_with_what_waits() {
+        let row = ChannelRow { idle_ms: None, oldest_ms: Some(1_200_000), ..falling() };
+        let mut mesh = with(row);
+        assert_eq!(told(&mesh), ["orders / invoices has no consumer. 5,000 messages wait."]);
+        let topic = &mut mesh.topics[0];
+        topic.channels.clear();
+        (topic.channel_count, topic.depth, topic.oldest_ms) = (0, 1, Some(1_200_000));
+        assert_eq!(told(&mesh), ["orders has no channel. 1 message waits."]);
+    }
+
+    #[test]
+    fn nodes_that_have_just_started_are_named_as_not_knowing_yet() {
+        let mut mesh =
+            Snapshot { nodes: vec![NodeRow::default(), NodeRow::default()], ..Snapshot::default() };
+        mesh.nodes[0].figures.uptime_s = 60;
+        mesh.nodes[1].host = "h2".into();
+        mesh.diagnose(&Alarms::default());
+        assert_eq!((mesh.findings.len(), mesh.unsettled), (0, vec!["h2".to_owned()]));
+    }
+
+    #[test]
+    fn dead_letters_are_told_while_they_are_new() {
+        let letters = |count, before| DeadLetters {
+            topic: "orders".into(),
+            channel: "mail".into(),
+            count,
+            before,
+            ..DeadLetters::default()
+        };
+        let told = |letters| told(&Snapshot { letters: vec![letters], ..Snapshot::default() });
+        assert_eq!(told(letters(312, 0)), ["orders / mail has 312 dead letters."]);
+        assert_eq!(told(letters(2, 1)), ["orders / mail has 2 dead letters, 1 of them new."]);
+        assert!(told(letters(312, 312)).is_empty());
+    }
+
+    #[test]
+    fn a_young_node_adds_doubt_about_its_own_part_only() {
+        let young = ChannelRow { depth: 1, idle_ms: Some(3_000), is_young: true, ..ChannelRow::default() };
+        let unread = ChannelRow { idle_ms: None, oldest_ms: Some(1_200_000), ..falling() };
+        let sum = |parts: &[&ChannelRow]| {
+            let mut sum = ChannelRow { channel: "invoices".into(), ..parts[0].clone() };
+            parts[1..].iter().for_each(|part| sum.add((*part).clone()));
+            told(&with(sum)).concat()
+        };
+        let empty = ChannelRow::default();
+        for parts in [[&young, &empty, &unread], [&unread, &young, &empty], [&empty, &young, &unread]] {
+            assert!(sum(&parts).contains("has no consumer. 5,001 messages wait"));
+        }
+        let restarted = ChannelRow { oldest_ms: Some(1_200_000), ..young.clone() };
+        assert_eq!(sum(&[&empty, &restarted]), "", "its consumers may be reconnecting");
+        assert!(sum(&[&young, &falling()]).contains("falls behind"));
+    }
+}

@@ -1,0 +1,125 @@
+use bruit_gossip::NodeId;
+use bruit_replication::{Owner, ReplicaReport};
+
+use super::{nodes::UPGRADE_MS, *};
+use crate::watch::report::{Guards, Lapse, Lapses};
+
+const NOW: u64 = 2 * UPGRADE_MS;
+
+/// A node that is well, and has a complete replica on node 1 or 2.
+fn node(number: u64) -> NodeRow {
+    let (id, host) = (NodeId::new(number).to_string(), format!("h{number}"));
+    let mut node = NodeRow { id, host, state: "alive".into(), since_ms: NOW, ..NodeRow::default() };
+    (node.takes_messages, node.keeps_copies, node.lapses) = (true, true, Some(Lapses::default()));
+    (node.figures.uptime_s, node.copies.wanted) = (3600, 2);
+    let replica = NodeId::new(if number == 1 { 2 } else { 1 });
+    node.copies.holders.push(ReplicaReport { node: replica, host: String::new(), complete: true });
+    node
+}
+
+fn absent(state: &str, for_ms: u64) -> NodeRow {
+    NodeRow { state: state.into(), why: "is away".into(), since_ms: NOW - for_ms, lapses: None, ..node(3) }
+}
+
+fn checked(change: impl FnOnce(&mut Snapshot)) -> Snapshot {
+    let mut mesh = Snapshot { now_ms: NOW, nodes: vec![node(1), node(2)], ..Snapshot::default() };
+    change(&mut mesh);
+    mesh.diagnose(&Alarms::default());
+    mesh
+}
+
+fn told(mesh: &Snapshot) -> Vec<String> {
+    mesh.findings.iter().map(|finding| format!("{} {}", finding.what, finding.says)).collect()
+}
+
+fn broken(mesh: &Snapshot) -> Vec<(&str, State)> {
+    mesh.conditions.iter().filter(|it| it.state != State::Holds).map(|it| (&*it.name, it.state)).collect()
+}
+
+fn codes(mesh: &Snapshot) -> Vec<&'static str> {
+    mesh.hazards().into_iter().map(|(code, _)| code).collect()
+}
+
+#[test]
+fn every_condition_holds_in_a_mesh_that_is_well() {
+    let mesh = checked(|_| {});
+    assert_eq!((mesh.conditions.len(), broken(&mesh), codes(&mesh)), (CONDITIONS.len(), vec![], vec![]));
+}
+
+#[test]
+fn nothing_is_said_to_hold_while_a_node_has_not_answered() {
+    let mesh = checked(|mesh| {
+        mesh.nodes.push(NodeRow { why: "did not answer".into(), quic: "10.0.0.3:4161".into(), ..node(3) })
+    });
+    assert!(mesh.conditions.iter().all(|condition| condition.state == State::Unknown));
+    assert!(mesh.unanswered[0].contains("UDP 10.0.0.3:4161"));
+    assert_eq!(codes(&mesh), ["unanswered"]);
+}
+
+#[test]
+fn a_lapse_is_unsafe_at_once_and_a_finding_when_it_lasts() {
+    for (for_ms, state) in [(59_000, State::Pending), (60_000, State::Fails)] {
+        let lapse = Some(Lapse { messages: 50, for_ms });
+        let mesh = checked(|mesh| {
+            mesh.nodes[0].lapses = Some(Lapses { at_risk: lapse, ..Lapses::default() });
+            mesh.nodes[1].lapses = Some(Lapses { one_zone: lapse, ..Lapses::default() });
+            mesh.stopped.push(NodeRow { is_unserved: true, ..absent("left", for_ms) });
+        });
+        assert_eq!(broken(&mesh), ["nodes", "served", "copies", "zones"].map(|name| (name, state)));
+        assert_eq!(codes(&mesh).len(), 4);
+    }
+}
+
+#[test]
+fn an_earlier_release_is_taken_at_its_word_and_not_beyond() {
+    let mesh = checked(|mesh| (mesh.nodes[1].lapses, mesh.nodes[1].copies.at_risk) = (None, 7));
+    assert_eq!(told(&mesh), ["h2 has 7 unread messages with too few copies."]);
+    assert!(broken(&mesh).contains(&("disks", State::Unsettled)));
+}
+
+#[test]
+fn a_node_without_messages_still_needs_its_replica_before_another_stops() {
+    let mesh = checked(|mesh| mesh.nodes[0].copies.holders[0].complete = false);
+    assert_eq!((broken(&mesh), codes(&mesh)), (vec![], vec!["unprotected"]));
+    assert!(codes(&checked(|mesh| mesh.nodes.truncate(1))).is_empty(), "it has nobody to wait for");
+}
+
+#[test]
+fn a_node_that_is_down_comes_first_with_who_serves_its_messages() {
+    let mesh = checked(|mesh| {
+        for (node, messages) in mesh.nodes.iter_mut().zip([5, 4_113]) {
+            node.copies.owners.push(Owner {
+                node: NodeId::new(3),
+                host: "h3".into(),
+                messages,
+                handed_out: true,
+            });
+        }
+        (mesh.nodes[0].figures.free_bytes, mesh.nodes[0].figures.min_free_bytes) =
+            (Some(900_000_000), 512_000_000);
+        mesh.nodes.push(NodeRow { lost: 1_204, ..absent("down", 60_000) });
+    });
+    let expected = [
+        "h3 is down. h2 hands out its 4,113 unread messages.",
+        "h3 last had 1,204 unread messages that no node serves.",
+        "h1 has 900 MB left on its disk. It refuses publishes below 512 MB.",
+    ];
+    assert_eq!(told(&mesh), expected);
+}
+
+#[test]
+fn a_node_is_open_only_beside_one_that_guards_the_same_way_in() {
+    let told = |one, other| {
+        told(&checked(|mesh| {
+            (mesh.nodes[0].figures.guards, mesh.nodes[1].figures.guards) = (Some(one), Some(other))
+        }))
+    };
+    let all =
+        |is_guarded| Guards { clients: Some(is_guarded), changes: Some(is_guarded), reads: Some(is_guarded) };
+    assert!(told(all(false), all(false)).is_empty() && told(all(true), Guards::default()).is_empty());
+    let lookup = Guards { clients: None, ..all(false) };
+    assert_eq!(
+        told(all(true), lookup),
+        ["h2 lets anybody change the mesh over HTTP, while h1 asks for a token."]
+    );
+}

@@ -1,0 +1,87 @@
+//! What is amiss with the messages of this node, and since when. The [conditions](super::conditions) judge it.
+
+use std::{collections::BTreeMap, mem};
+
+use bruit_broker::{EVENTS, millis};
+use bruit_gossip::{Member, NodeId, View};
+use bruit_replication::ReplicationReport;
+use tokio::time::Instant;
+
+use super::{
+    Watch,
+    members::keeps_copies,
+    report::{Lapse, Lapses, Unserved},
+    rows::TopicRow,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    AtRisk,
+    OneZone,
+    Unserved(NodeId),
+}
+
+/// Since when each lapse has been found at every look.
+pub(super) type Onsets = BTreeMap<Kind, Instant>;
+
+impl Watch {
+    /// The lapses that follow from this node's `own` topics, all `topics` that it serves, and its `copies`.
+    pub(super) fn lapses(&self, own: &[TopicRow], topics: &[TopicRow], copies: &ReplicationReport) -> Lapses {
+        let (view, mut onsets) = (self.mesh.view(), self.onsets.lock());
+        let before = mem::take(&mut *onsets);
+        let mut lapse = |kind, messages: u64| {
+            (messages > 0).then(|| {
+                let since =
+                    onsets.entry(kind).or_insert(before.get(&kind).copied().unwrap_or_else(Instant::now));
+                Lapse { messages, for_ms: millis(since.elapsed()) }
+            })
+        };
+
+        // The event about a lapse would keep it up.
+        let events = topics.iter().find(|row| row.topic == EVENTS).map_or(0, TopicRow::unfinished);
+        // A node that has never had company is expected to keep its messages alone. One that has retired has given them away.
+        let is_exempt = self.replication.is_alone() || self.has_retired(&view);
+        let at_risk = if is_exempt { 0 } else { copies.at_risk.saturating_sub(events) };
+        let copied = own.iter().filter(|row| row.copied && row.topic != EVENTS).map(TopicRow::unfinished);
+        let in_one_zone = if at_risk == 0 && is_in_one_zone(&view, copies) { copied.sum() } else { 0 };
+
+        let is_orphan = |owner| !view.serves_itself(owner) && view.failover_nodes(owner).next().is_none();
+        let idle = copies.owners.iter().filter(|owner| !owner.handed_out && is_orphan(owner.node));
+        let unserved = idle.filter(|_| !self.mesh.has_left()).filter_map(|owner| {
+            let lapse = lapse(Kind::Unserved(owner.node), owner.messages)?;
+            Some(Unserved { owner: owner.node.to_string(), host: self.events.name(Some(owner.node)), lapse })
+        });
+        let unserved = unserved.collect();
+        let owners = self.broker.replica_owners().into_iter().map(NodeId::new);
+        Lapses {
+            at_risk: lapse(Kind::AtRisk, at_risk),
+            one_zone: lapse(Kind::OneZone, in_one_zone),
+            unserved,
+            incidents: self.incidents.lock().findings(self.now_ms()),
+            sought: self.vanished.lock().findings(),
+            doubted: self.doubted(),
+            kept: owners.filter(|owner| !view.serves_itself(*owner)).collect(),
+        }
+    }
+
+    /// Whether this node was drained and has left.
+    pub(crate) fn has_retired(&self, view: &View) -> bool {
+        let about = view.member(view.me()).and_then(|me| me.about.as_ref());
+        self.mesh.has_left() && about.is_some_and(|about| about.draining)
+    }
+}
+
+/// Whether all complete replicas share this node's zone, while another zone of its region has a node that keeps copies.
+fn is_in_one_zone(view: &View, copies: &ReplicationReport) -> bool {
+    fn place(member: &Member) -> Option<(&str, &str)> {
+        member.about.as_ref().map(|about| (&*about.topology_region, &*about.topology_zone))
+    }
+    let Some((region, zone)) = view.member(view.me()).and_then(place) else { return false };
+    let complete = copies.holders.iter().filter(|replica| replica.complete);
+    let places = Vec::from_iter(complete.filter_map(|replica| place(view.member(replica.node)?)));
+    let mut keepers = view.members().iter().filter(|member| keeps_copies(view, member)).filter_map(place);
+    !places.is_empty()
+        && !zone.is_empty()
+        && places.iter().all(|place| *place == (region, zone))
+        && keepers.any(|other| other.0 == region && other.1 != zone && !other.1.is_empty())
+}

@@ -1,0 +1,57 @@
+//! What gossip tells about the members, as rows for a snapshot.
+
+use bruit_gossip::{Member, MemberState, NodeId, View};
+use bruit_wire::TopicName;
+
+use super::{Watch, snapshot::NodeRow};
+
+impl Watch {
+    /// All members that have not retired, without figures.
+    pub(crate) fn member_rows(&self, view: &View) -> Vec<NodeRow> {
+        let rows = view.members().iter().filter_map(|member| {
+            let (id, row) = (member.peer.id, NodeRow::of(member));
+            let why = match member.state {
+                _ if id == view.me() => "",
+                MemberState::Left if self.mesh.was_written_off(id) && row.draining => return None,
+                MemberState::Left => "has left",
+                MemberState::Down => "is down",
+                MemberState::Alive | MemberState::Suspect => "",
+            };
+            let is_unserved = !why.is_empty() && {
+                let has_replica = view.orphaned_replicas(id).next().is_some();
+                self.topics_of(view, id)
+                    .iter()
+                    .any(|name| !(has_replica && self.broker.replicates(name.as_str())))
+            };
+            Some(NodeRow {
+                why: why.to_owned(),
+                is_unserved,
+                keeps_copies: keeps_copies(view, member),
+                ..row
+            })
+        });
+        rows.collect()
+    }
+
+    /// The topics in which a member was last known to keep messages of users.
+    pub(super) fn topics_of(&self, view: &View, id: NodeId) -> Vec<TopicName> {
+        let mut topics = match view.member(id).is_some_and(Member::is_live) {
+            true => view.holdings(id).into_iter().map(|holding| holding.topic).collect(),
+            false => Vec::from_iter(view.topics().into_iter().filter(|name| view.missed(id, name.as_str()))),
+        };
+        topics.retain(|name| self.is_promised(name.as_str()));
+        topics
+    }
+
+    /// Whether a topic has messages of users that are meant to outlast their node's process.
+    pub(super) fn is_promised(&self, topic: &str) -> bool {
+        !topic.ends_with("#ephemeral") && !self.broker.is_reserved(topic)
+    }
+}
+
+/// Whether a member is willing and able to be a replica.
+pub(super) fn keeps_copies(view: &View, member: &Member) -> bool {
+    member.is_live()
+        && member.about.as_ref().is_some_and(|about| about.tcp_port != 0 && !about.draining)
+        && view.storage(member.peer.id).is_none_or(|disk| disk.holds_copies && !disk.has_failed)
+}

@@ -1,0 +1,269 @@
+//! Accounts for the members that vanish without having retired: an empty node has taken their address, a user has had them
+//! forgotten, or they were down for a day.
+//!
+//! Every node notices that, and they take turns in the order of the ring. The first asks all others who has copies and what
+//! the member last held, and records a loss. Those after it find the record.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bruit_access::http_client::escaped;
+use bruit_cluster::ask::{NORMAL, Question, Who};
+use bruit_gossip::{Member, MemberState, NodeId, View};
+use bruit_replication::Owner;
+use bruit_wire::human::{counted, grouped};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Watch,
+    findings::Finding,
+    incidents::{DAMAGED, LOST, MISSING},
+    report::{Holding, NodeReport, ReportQuery},
+};
+use crate::events::event::{Event, Level};
+
+/// The time between the turns of two nodes.
+const TURN: Duration = Duration::from_millis(500);
+/// How long a search is repeated while some node does not answer, and at which intervals.
+const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Vanished {
+    /// The view before the latest one.
+    view: Option<Arc<View>>,
+    cases: BTreeMap<NodeId, Case>,
+}
+
+#[derive(Clone)]
+struct Case {
+    host: String,
+    /// How it went, as the rest of a sentence.
+    fate: &'static str,
+    is_forgotten: bool,
+    /// Whether it had topics, and whether some of them are not replicated.
+    had_topics: bool,
+    had_uncopied_topics: bool,
+    opened: Instant,
+    due: Instant,
+}
+
+impl Vanished {
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let with_topics = self.cases.iter().filter(|(_, case)| case.had_topics);
+        let findings = with_topics.map(|(id, case)| Finding {
+            kind: MISSING.to_owned(),
+            at: vec!["mesh".to_owned(), id.to_string()],
+            what: case.host.clone(),
+            says: format!("{}. The mesh is looking for its messages.", case.fate),
+            ..Finding::default()
+        });
+        findings.collect()
+    }
+}
+
+impl Watch {
+    /// Open a case for each member that is no longer in `view`.
+    pub(super) fn note_vanished(&self, view: &Arc<View>) {
+        let before = self.vanished.lock().view.replace(Arc::clone(view));
+        let Some(before) = before.filter(|_| !self.mesh.has_left()) else { return };
+        for member in before.members().iter().filter(|member| view.member(member.peer.id).is_none()) {
+            let id = member.peer.id;
+            let is_forgotten = self.mesh.was_written_off(id);
+            let was_draining = member.about.as_ref().is_some_and(|about| about.draining);
+            if was_draining && is_forgotten && member.state != MemberState::Down {
+                continue;
+            }
+            let heir = view.members().iter().find(|other| other.peer.gossip == member.peer.gossip);
+            let fate = match heir {
+                _ if is_forgotten => "was removed from the mesh",
+                Some(heir) if before.member(heir.peer.id).is_none() => "was replaced by an empty node",
+                Some(_) => "has lost its address to another node",
+                None => "has not come back",
+            };
+            let distance = |other: NodeId| id.bits().wrapping_sub(other.bits());
+            let is_earlier =
+                |other: &&Member| other.is_live() && distance(other.peer.id) < distance(view.me());
+            let turn = view.members().iter().filter(is_earlier).count() as u32 + 1;
+            let (topics, now) = (self.topics_of(&before, id), Instant::now());
+            let case = Case {
+                host: self.events.name_of(member).replace(' ', "_"),
+                fate,
+                is_forgotten,
+                had_topics: !topics.is_empty(),
+                had_uncopied_topics: topics.iter().any(|name| !self.broker.replicates(name.as_str())),
+                opened: now,
+                due: now + TURN * turn,
+            };
+            self.vanished.lock().cases.insert(id, case);
+            *self.active.lock() = None;
+        }
+    }
+
+    /// Close each case when its turn has come.
+    pub(super) async fn follow_vanished(&self) {
+        loop {
+            let shown = self.mesh.views_shown();
+            self.note_vanished(&self.mesh.view());
+            let first = self
+                .vanished
+                .lock()
+                .cases
+                .iter()
+                .min_by_key(|(_, case)| case.due)
+                .map(|(id, case)| (*id, case.clone()));
+            match first {
+                None => self.mesh.view_after(shown).await,
+                Some((_, case)) if case.due > Instant::now() => sleep(TURN / 5).await,
+                Some((id, case)) => {
+                    let is_closed = self.account_for(id, &case).await;
+                    let cases = &mut self.vanished.lock().cases;
+                    match is_closed {
+                        true => cases.remove(&id),
+                        false => cases.insert(id, Case { due: Instant::now() + RETRY, ..case }),
+                    };
+                }
+            }
+        }
+    }
+
+    /// Whether this node has yet to account for a member that has vanished.
+    pub(super) fn is_sought(&self, id: NodeId) -> bool {
+        self.vanished.lock().cases.contains_key(&id)
+    }
+
+    /// Find out what has become of a member's messages, and record what is lost. Return false to try again later.
+    async fn account_for(&self, id: NodeId, case: &Case) -> bool {
+        let view = self.mesh.view();
+        let is_announced = |owner| view.orphaned_replicas(owner).next().is_some();
+        // Only its neighbours know more than gossip does, so the others need not ask when gossip finds no fault.
+        let seems_well = !case.had_topics || (is_announced(id) && !case.had_uncopied_topics);
+        if view.member(id).is_some() || (seems_well && self.holdings().iter().all(|it| it.node != id)) {
+            return true;
+        }
+
+        let wanted = ReportQuery { sums: true, fresh: true, ..ReportQuery::default() };
+        let query = &format!("wish={}", escaped(serde_json::to_string(&wanted).unwrap_or_default()));
+        let question = Question { method: "GET", path: "/ui/data", query, timeout: NORMAL };
+        let answers = self.mesh.ask::<NodeReport>(Who::All, question).await;
+        let mut reports = Vec::from_iter(answers.nodes.into_iter().map(|answer| answer.value));
+        reports.push(self.report(&wanted).await);
+        let lapses = || reports.iter().filter_map(|report| report.lapses.as_ref());
+        let is_recorded = |owner: NodeId| {
+            let mut incidents = lapses().flat_map(|lapses| &lapses.incidents);
+            incidents.any(|finding| finding.kind != DAMAGED && finding.at.last() == Some(&owner.to_string()))
+        };
+        let is_kept = |owner| {
+            is_announced(owner)
+                || lapses().any(|lapses| lapses.kept.contains(&owner))
+                || reports.iter().flat_map(|report| &report.copies.owners).any(|it| it.node == owner)
+        };
+
+        let holdings = reports.iter().flat_map(|report| &report.holdings).filter(|it| it.node == id);
+        let holding = holdings.min_by_key(|holding| holding.as_of_ms);
+        // An owner that is still a member has its own disk, or may come back with it.
+        let orphans = holding.iter().flat_map(|holding| &holding.owners);
+        let orphans = orphans.filter(|owner| view.member(owner.node).is_none() && !is_kept(owner.node));
+        let mut losses = Vec::from_iter(orphans.map(|owner| (owner.node, loss_of_orphan(case, owner))));
+        let exposed = holding.filter(|_| losses.is_empty()).map_or(0, |holding| holding.exposed);
+        losses.extend(loss(case, holding, is_kept(id), exposed).map(|loss| (id, loss)));
+        losses.retain(|(owner, _)| !is_recorded(*owner));
+        if !losses.is_empty() && !answers.missing.is_empty() && case.opened.elapsed() < PATIENCE {
+            return false;
+        }
+
+        let is_whole = answers.missing.is_empty() && view.members().iter().all(Member::is_live);
+        for (owner, Loss { text, messages, may_turn_up }) in losses {
+            let (finding, text) = match may_turn_up && !is_whole {
+                true => (MISSING, format!("{text}, unless a node that is away has copies")),
+                false => (LOST, text),
+            };
+            let event = Event::new("messages_lost", Level::Error, text);
+            self.record_incident(Event {
+                finding: finding.to_owned(),
+                subject: owner.to_string(),
+                messages,
+                ..event
+            });
+        }
+        true
+    }
+}
+
+struct Loss {
+    text: String,
+    messages: Option<u64>,
+    /// Whether a replica that has not been heard may have all of it.
+    may_turn_up: bool,
+}
+
+/// What is lost of a member's own messages, given what it last held and whether some node `is_kept` as its replica.
+/// It may also have had the only copy of `exposed` messages of others.
+fn loss(case: &Case, holding: Option<&Holding>, is_kept: bool, exposed: u64) -> Option<Loss> {
+    let messages = holding.map(|holding| exposed + if is_kept { holding.uncopied } else { holding.unread });
+    let is_exposed = case.had_uncopied_topics || (case.had_topics && !is_kept);
+    let what = match messages {
+        Some(messages @ 1..) if is_kept || exposed > 0 => {
+            format!(
+                "When last asked, it had {} that may have had no copy",
+                counted(messages, "unread message")
+            )
+        }
+        Some(messages @ 1..) => {
+            format!(
+                "Its messages are gone, {} of them unread when it was last asked",
+                grouped(messages as f64)
+            )
+        }
+        // It may have taken some in the seconds since. Whoever has had it forgotten has accepted that.
+        Some(0) if is_exposed && !case.is_forgotten => {
+            "It last had none unread, but any later messages are gone".to_owned()
+        }
+        None if is_exposed => "Nobody knows how many unread messages it had, and they are gone".to_owned(),
+        _ => return None,
+    };
+    let may_turn_up =
+        !is_kept && !case.had_uncopied_topics && holding.is_none_or(|it| it.uncopied + exposed == 0);
+    Some(Loss { text: format!("{} {}. {what}", case.host, case.fate), messages, may_turn_up })
+}
+
+/// The loss of an owner that had vanished before, and whose last replica the member was.
+fn loss_of_orphan(case: &Case, Owner { node, host, messages, .. }: &Owner) -> Loss {
+    let name = if host.is_empty() { node.to_string() } else { host.replace(' ', "_") };
+    let unread = counted(*messages, "unread message");
+    let text = format!("{name} had left {unread} with {}, which {}. They are gone", case.host, case.fate);
+    Loss { text, messages: Some(*messages), may_turn_up: true }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_what_no_replica_can_have() {
+        let (host, now) = ("h".to_owned(), Instant::now());
+        let (is_forgotten, had_topics, had_uncopied_topics) = (false, true, false);
+        let case =
+            Case { host, fate: "went", is_forgotten, had_topics, had_uncopied_topics, opened: now, due: now };
+        let lost = |case: &Case, held: Option<(u64, u64, u64)>, is_kept| {
+            let holding = held.map(|(unread, uncopied, exposed)| Holding {
+                node: NodeId::new(1),
+                as_of_ms: 0,
+                unread,
+                uncopied,
+                owners: Vec::new(),
+                exposed,
+            });
+            let exposed = held.map_or(0, |(.., exposed)| exposed);
+            loss(case, holding.as_ref(), is_kept, exposed).map(|loss| loss.messages)
+        };
+        assert_eq!([lost(&case, Some((500, 0, 0)), true), lost(&case, None, true)], [None, None]);
+        assert_eq!(lost(&case, Some((500, 0, 0)), false), Some(Some(500)));
+        assert_eq!(lost(&case, Some((500, 20, 3)), true), Some(Some(23)));
+        assert_eq!(
+            [lost(&case, Some((0, 0, 0)), false), lost(&case, None, false)],
+            [Some(Some(0)), Some(None)]
+        );
+        assert_eq!(lost(&Case { is_forgotten: true, ..case.clone() }, Some((0, 0, 0)), false), None);
+        assert_eq!(lost(&Case { had_topics: false, ..case }, None, false), None);
+    }
+}

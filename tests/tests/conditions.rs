@@ -1,0 +1,305 @@
+//! "Nothing is wrong" is a list of conditions that were checked, and a rollout can wait for it.
+
+use std::{fs, time::Duration};
+
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{Ended, bruit},
+    load, wait,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    cli_mesh::asked,
+    copies::{copies, copying, destroy, fill, wait_until_safe},
+    data_directory::damage,
+    events::{events, wait_for, wait_until_written},
+    health,
+};
+
+fn impatient() -> Options {
+    Options::new().arg("--warn-after=0s")
+}
+
+/// Wait until `bruit doctor` ends with `code` and says `text`.
+fn doctor_says(node: &Node, code: i32, text: &str) -> Ended {
+    let mut last = None;
+    wait::until(&format!("doctor exits with {code} and says {text:?}"), || {
+        let ended = last.insert(asked(node, &["doctor", "-o", "table"]));
+        ended.code == Some(code) && ended.stdout.contains(text)
+    });
+    last.expect("it was asked")
+}
+
+fn wait_for_metric(node: &Node, condition: &str, fails: u8) {
+    let line = format!("\nbruit_condition_fails{{condition=\"{condition}\"}} {fails}\n");
+    wait::until(&line, || node.http().get("/metrics").text().contains(&line));
+}
+
+fn wait_until_rollout_may_go_on(node: &Node) {
+    let ended = asked(node, &["health", "safe", "--wait", "--timeout=50s"]);
+    assert_eq!((ended.code, ended.stdout.as_str()), (Some(0), "ok\n"), "{ended:?}");
+}
+
+/// Start a node whose disk is gone at its old gossip address.
+fn replace(mesh: &mut Mesh, place: usize, seed: usize) {
+    let address = mesh[place].gossip_address();
+    destroy(&mut mesh[place]);
+    mesh[place].start_again_with(format!("--gossip-address={address}"));
+    mesh[place].http().post_ok(&format!("/mesh/join?peer={}", mesh[seed].gossip_address()), "");
+    mesh.wait_until_whole();
+}
+
+/// Pause a node at a moment at which its `neighbour` knows enough of its backlog to say `text`.
+fn stop_once_known(node: &Node, neighbour: &Node, text: &str) {
+    let id = node.id();
+    wait::until(text, || {
+        wait::pause(Duration::from_secs(3));
+        node.signal("STOP");
+        let is_known = doctor_says(neighbour, 5, "is down").stdout.contains(text);
+        if !is_known {
+            node.signal("CONT");
+            neighbour.wait_for_state(&id, "alive");
+        }
+        is_known
+    });
+}
+
+#[test]
+fn messages_on_one_disk_and_a_node_that_has_left_are_named_until_it_is_back() {
+    let mut mesh = copying(2, &impatient());
+    fill(&mesh[0], "t", 50);
+    doctor_says(&mesh[0], 0, "Nothing is wrong: 2 nodes");
+    let list: Value = serde_json::from_str(&asked(&mesh[0], &["doctor", "-v", "-o", "json"]).stdout).unwrap();
+    assert_eq!((&list["conditions"][3]["name"], &list["findings"]), (&json!("copies"), &json!([])));
+
+    mesh[1].terminate();
+    doctor_says(&mesh[0], 5, "has 50 unread messages with too few copies.");
+    doctor_says(&mesh[0], 5, "has left and not returned.");
+    let list = asked(&mesh[0], &["doctor", "-v", "-o", "table"]).stdout;
+    assert!(list.lines().any(|line| line.starts_with("copies") && line.contains("FAILS")), "{list}");
+    ["copies", "nodes"].iter().for_each(|condition| wait_for_metric(&mesh[0], condition, 1));
+    let refused = asked(&mesh[0], &["health", "safe", "--wait", "--timeout=1ms"]);
+    assert!(refused.code == Some(5) && refused.stdout.contains("too few copies"), "{refused:?}");
+
+    mesh[1].start_again();
+    wait_until_rollout_may_go_on(&mesh[0]);
+    doctor_says(&mesh[1], 0, "Nothing is wrong");
+    wait_for_metric(&mesh[0], "copies", 0);
+}
+
+#[test]
+fn what_is_recent_or_unanswered_is_neither_wrong_nor_well() {
+    let mut mesh = copying(2, &Options::new().arg("--warn-after=30m").arg("--gossip-profile=wan"));
+    fill(&mesh[0], "t", 1);
+    mesh[1].signal("STOP");
+    // It is down in the end, and that is a finding.
+    let partial = asked(&mesh[0], &["doctor", "-o", "table"]);
+    let is_partial =
+        partial.code == Some(4) && partial.stdout.contains("This answer is partial: 1 node of 2");
+    assert!(is_partial || partial.stdout.contains("is down"), "{partial:?}");
+    mesh[1].signal("CONT");
+    wait_until_rollout_may_go_on(&mesh[0]);
+
+    mesh[1].terminate();
+    let recent = doctor_says(&mesh[0], 4, "has 1 unread message with too few copies.");
+    assert!(!recent.stdout.contains("Nothing is wrong"), "{recent:?}");
+    health::wait_for(&mesh[0], "safe", &["stopped", "at_risk"]);
+    wait_for_metric(&mesh[0], "copies", 0);
+}
+
+#[test]
+fn a_node_that_reaches_no_seed_is_named() {
+    let seed = Node::start();
+    seed.signal("STOP");
+    let node = impatient().join(&seed).start();
+    doctor_says(&node, 5, "reaches none of the nodes that it is to join");
+    seed.signal("CONT");
+    doctor_says(&node, 0, "Nothing is wrong: 2 nodes");
+}
+
+#[test]
+fn a_loss_is_an_error_and_stays_over_a_restart_until_it_is_dismissed() {
+    let mut mesh = Mesh::start_with(2, &impatient().arg("--copies=1"));
+    fill(&mesh[1], "t", 500);
+    mesh[0].wait_for_producers("t", &[mesh[1].tcp_address().port()].into());
+    let id = mesh[1].id();
+    stop_once_known(&mesh[1], &mesh[0], "last had 500 unread messages that no node serves");
+    replace(&mut mesh, 1, 0);
+
+    let loss = wait_for(&mesh[0], "messages_lost");
+    assert_eq!(
+        [&loss["level"], &loss["messages"], &loss["subject"]],
+        [&json!("error"), &json!(500), &json!(id)]
+    );
+    doctor_says(&mesh[1], 5, "was replaced by an empty node. Its messages are gone, 500 of them unread");
+    health::wait_for(&mesh[1], "safe", &["lost"]);
+    wait_until_written(&mesh[0], "messages_lost");
+    mesh[0].restart();
+    doctor_says(&mesh[0], 5, &format!("bruit doctor --dismiss {id}"));
+    wait_for_metric(&mesh[0], "accounted", 1);
+
+    mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
+    doctor_says(&mesh[1], 5, "was replaced");
+    assert_eq!(asked(&mesh[1], &["doctor", "--dismiss", "nobody"]).code, Some(3));
+    assert_eq!(asked(&mesh[1], &["doctor", "--dismiss", &id]).code, Some(0));
+    doctor_says(&mesh[1], 0, "Nothing is wrong");
+    wait_until_written(&mesh[0], "was dismissed");
+    mesh[0].restart();
+    doctor_says(&mesh[0], 0, "Nothing is wrong");
+}
+
+#[test]
+fn a_rollout_that_waits_replaces_every_disk_without_a_loss_or_an_alarm() {
+    let mut mesh = copying(3, &impatient());
+    let bodies = fill(&mesh[0], "t", 100);
+    for place in 0..3 {
+        let other = (place + 1) % 3;
+        wait_until_rollout_may_go_on(&mesh[other]);
+        replace(&mut mesh, place, other);
+    }
+    wait_until_rollout_may_go_on(&mesh[0]);
+    assert_eq!(events(&mesh[0], "messages_lost"), [] as [Value; 0]);
+    crate::copies::finish_all(&mut mesh[0].consumer("t", "c", 100), bodies);
+}
+
+#[test]
+fn what_a_replica_was_the_last_to_have_is_lost_with_it() {
+    let mut mesh = copying(2, &impatient());
+    mesh.push(impatient().arg("--hold-copies=false").join(&mesh[0]).start());
+    mesh.wait_until_whole();
+    fill(&mesh[0], "t", 70);
+    wait_until_safe(&mesh[0]);
+    let (owner, replica) = (mesh[0].id(), mesh[1].id());
+    let forget = |mesh: &mut Mesh, place: usize, id: &str| {
+        destroy(&mut mesh[place]);
+        mesh[2].wait_for_state(id, "down");
+        mesh[2].http().post_ok(&format!("/mesh/forget?node={id}"), "");
+    };
+    forget(&mut mesh, 0, &owner);
+    doctor_says(&mesh[2], 5, "has 70 unread messages with too few copies");
+    stop_once_known(&mesh[1], &mesh[2], "last had 70 unread messages");
+    forget(&mut mesh, 1, &replica);
+    doctor_says(&mesh[2], 5, "had left 70 unread messages with");
+    doctor_says(&mesh[2], 5, &format!("--dismiss {owner}"));
+}
+
+#[test]
+fn damage_is_a_finding_and_a_restore_is_an_event() {
+    let mut node = impatient().arg("--segment-size=64KiB").start();
+    node.consumer("t", "c", 0).settle();
+    let mut producer = node.client();
+    (0..500).for_each(|number| producer.publish("t", load::body(&format!("m-{number}"))));
+    let backup = tempfile::tempdir().unwrap();
+    let copy = |command, node: &Node| {
+        let (backup, data) = (backup.path().to_str().unwrap(), node.data_path().to_str().unwrap());
+        assert_eq!(bruit(&[command, backup, "--data-path", data]).code, Some(0));
+    };
+    copy("backup", &node);
+    node.kill();
+    damage(&node);
+    node.start_again();
+    load::drain(&mut node.consumer("t", "c", 2500), wait::QUIET);
+    assert_eq!(wait_for(&node, "journal_damaged")["level"], "error");
+    doctor_says(&node, 5, "on its disk. Messages in them are lost unless they have a copy.");
+    assert_eq!(asked(&node, &["doctor", "--dismiss", &node.id()]).code, Some(0));
+
+    destroy(&mut node);
+    copy("restore", &node);
+    node.start_again();
+    wait_for(&node, "node_restored");
+    wait::until("it is said only once", || !node.data_path().join("restored").exists());
+}
+
+#[test]
+fn a_node_whose_directory_is_removed_acknowledges_nothing_more() {
+    let (busy, idle) = (Node::start(), Node::start());
+    busy.client().publish("t", "before");
+    idle.client().publish("t", "before");
+    for node in [&busy, &idle] {
+        wait::until("the directory is gone", || fs::remove_dir_all(node.data_path()).is_ok());
+    }
+    assert_ne!(busy.http().post("/pub?topic=t", "after").status, 200);
+    health::wait_for(&idle, "ready", &["refusing"]);
+    doctor_says(&idle, 5, "was removed while the node ran; restart the node");
+    fs::create_dir(busy.data_path()).unwrap();
+    wait::pause(wait::QUIET);
+    assert_ne!(busy.http().post("/pub?topic=t", "still not").status, 200);
+}
+
+#[test]
+fn an_open_node_in_a_guarded_mesh_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let tokens = directory.path().join("tokens");
+    fs::write(&tokens, "[[tokens]]\ntoken = \"x\"\nscopes = [\"admin\"]\n").unwrap();
+    let guarded = impatient()
+        .arg(format!("--auth-tokens-file={}", tokens.display()))
+        .arg("--http-auth=changes")
+        .start();
+    doctor_says(&guarded, 0, "Nothing is wrong");
+    let open = impatient().join(&guarded).start();
+    doctor_says(&guarded, 5, "lets any client publish and consume, while");
+    wait_for_metric(&open, "guards", 1);
+}
+
+#[test]
+fn a_new_node_hides_no_unread_channel_of_the_others() {
+    let old = impatient().arg("--warn-unread=3s").start();
+    fill(&old, "t", 100);
+    doctor_says(&old, 5, "has no consumer. 100 messages wait.");
+    let new = Options::new().arg("--warn-after=30m").join(&old).start();
+    new.wait_for_channel_name("t", "c");
+    new.client().publish("t", "one more");
+    let mut said = String::new();
+    wait::until("both parts are counted", || {
+        said = old.http().get("/ui/data?rows=5&sort=both&fresh=1&again=1").text();
+        said.contains(r#""depth":101"#)
+    });
+    assert!(said.contains("has no consumer. 101 messages wait."), "{said}");
+}
+
+#[test]
+fn a_channel_is_not_said_to_have_caught_up_when_its_consumer_has_gone() {
+    let node = impatient().start();
+    fill(&node, "t", 10);
+    let mut consumer = node.consumer("t", "c", 1);
+    let id = consumer.message().id;
+    consumer.requeue(&id, 600_000);
+    assert_eq!(wait_for(&node, "finding_began")["finding"], "failing");
+    drop(consumer);
+    // Another finding shows that the node has looked again.
+    node.wait_for("t", "c", "client_count", 0);
+    node.http().post_ok("/channel/create?topic=t&channel=c.dead", "");
+    node.http().post_ok("/messages/give?topic=t&channel=c.dead&from=first", "");
+    wait_for(&node, "dead+letters");
+    assert_eq!(events(&node, "finding_ended"), [] as [Value; 0]);
+}
+
+#[test]
+fn dead_letters_keep_their_number_and_age_when_their_node_retires() {
+    let mesh = copying(2, &impatient());
+    mesh[0].http().post_ok("/policies/set?pattern=t/c&key=max-attempts&value=1", "");
+    fill(&mesh[0], "t", 1);
+    wait::pause(Duration::from_secs(2));
+    let published = wait::Stopwatch::start();
+    mesh[0].client().publish("t", "fails");
+    let mut consumer = mesh[0].consumer("t", "c", 1);
+    consumer.finish_messages(1);
+    let id = consumer.message().id;
+    consumer.requeue(&id, 0);
+    doctor_says(&mesh[0], 5, "has 1 dead letter.");
+    wait_until_safe(&mesh[0]);
+    assert_eq!(asked(&mesh[0], &["drain", "--wait"]).code, Some(0));
+    wait::until("the replica serves it", || copies(&mesh[1])["owners"][0]["handed_out"] == true);
+
+    for node in mesh.iter() {
+        doctor_says(node, 5, "has 1 dead letter.");
+        let overview = node.http().get("/ui/data?rows=5&sort=both&fresh=1&again=1").json();
+        let last = overview["sums"]["waited"].as_array().and_then(|points| points.last());
+        assert_eq!(last, Some(&overview["sums"]["waiting"]), "the chart ends with the figure above it");
+        let queues = node.http().get("/mesh/queues?topic=t").json();
+        let dead = &queues["topics"][0]["channels"][1];
+        assert_eq!(dead["depth"], 1, "{queues}");
+        assert!(dead["oldest_ms"].as_u64() <= Some(published.elapsed().as_millis() as u64 + 100), "{queues}");
+    }
+}
