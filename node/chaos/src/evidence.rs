@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::json::{list, number};
+use crate::json::{list, number, text};
 
 /// How long a node may go on serving an absent owner that has nothing left.
 pub(crate) const FORGET_MS: u64 = 5 * 60_000;
@@ -26,6 +26,33 @@ pub(crate) struct Evidence {
     pub(crate) protection: Vec<(u64, usize, bool)>,
     /// By server and owner: from when until when an absent owner without messages was served.
     pub(crate) idle_owners: BTreeMap<(usize, String), (u64, u64)>,
+    pub(crate) verdicts: Vec<Verdict>,
+}
+
+/// What `bruit doctor` has said at a node.
+pub(crate) struct Verdict {
+    pub(crate) at: u64,
+    pub(crate) node: usize,
+    /// The conditions that fail, each with its first finding, and those that will if that lasts.
+    pub(crate) failing: BTreeMap<String, String>,
+    pub(crate) pending: BTreeMap<String, String>,
+    /// Whether a live node has not answered.
+    pub(crate) is_partial: bool,
+}
+
+impl Verdict {
+    pub(crate) fn of(at: u64, node: usize, answer: &Value) -> Self {
+        let by_condition = |key: &str| {
+            let sentence = |it: &Value| format!("{} {}", text(&it["what"]), text(&it["says"]));
+            list(&answer[key])
+                .iter()
+                .rev()
+                .map(|it| (text(&it["condition"]).to_owned(), sentence(it)))
+                .collect()
+        };
+        let is_partial = !list(&answer["unanswered"]).is_empty();
+        Self { at, node, failing: by_condition("findings"), pending: by_condition("pending"), is_partial }
+    }
 }
 
 /// What the clients have just seen. Messages are named by the fingerprints of their bodies.

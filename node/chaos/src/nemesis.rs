@@ -129,6 +129,9 @@ impl Nemesis {
         let (board, plan, began) = (&self.board, &self.board.plan, Instant::now());
         board.ledger.lock().began = Some(board.env.wall_ms());
         board.spawn(Observer::new(board).watch());
+        if plan.is_audited {
+            board.spawn(Observer::new(board).consult());
+        }
         let consumers = plan.consumers.iter().flat_map(|group| {
             (1..=group.count)
                 .map(|number| Consumer { name: format!("{} {number}", group.name), ..group.clone() })

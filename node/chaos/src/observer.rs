@@ -18,9 +18,10 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
+    audit::INTERVAL_MS,
     binary,
     board::{Addresses, Board},
-    evidence::Takeover,
+    evidence::{Takeover, Verdict},
     fault::Kind,
     json::{list, number, text},
     ledger::{Backlog, Ledger},
@@ -40,6 +41,7 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a producer waits for the node beside it to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 const COPIES: &str = "/mesh/copies?nodes=here";
+const DOCTOR: &str = "/ui/data?rows=10&sort=both&again=1&fresh=1";
 const BOUNDS: Bounds = Bounds { connect: JOIN_TIMEOUT, answer: JOIN_TIMEOUT, body_max: 256 << 20 };
 
 pub(crate) struct Observer {
@@ -114,6 +116,22 @@ impl Observer {
                 reports.insert(self.board.plan.nodes[node].0.as_str(), copies);
             }
             ledger.on_one_disk.push((now, on_one_disk(&reports)));
+        }
+    }
+
+    /// Record what `bruit doctor` says, at one node after the other.
+    pub(crate) async fn consult(self) {
+        let interval = Duration::from_millis(INTERVAL_MS);
+        for turn in 0.. {
+            sleep(interval).await;
+            let running = Vec::from_iter(self.board.now.lock().running.clone());
+            let Some((node, process)) = running.get(turn % running.len().max(1)) else { continue };
+            let asked = self.board.clock();
+            if let Ok(Ok(answer)) = timeout(interval, self.ask(Method::GET, process.http, DOCTOR)).await
+                && let Some(evidence) = &mut self.board.ledger.lock().evidence
+            {
+                evidence.verdicts.push(Verdict::of(asked, *node, &answer));
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use super::{
     schedule::{Schedule, before},
 };
 use crate::{
-    evidence::{FORGET_MS, Refusal, Takeover, Unanswered},
+    evidence::{FORGET_MS, Refusal, Takeover, Unanswered, Verdict},
     fault::{Fault, Kind},
     ledger::Delivered,
     ledger::Outage,
@@ -32,6 +32,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
     refusals(schedule, found);
     takeovers(schedule, found);
     idle_owners(schedule, found);
+    false_alarms(schedule, found);
     for queue in &schedule.plan.channels {
         removals(schedule, queue, found);
         answers(schedule, queue, found);
@@ -62,6 +63,37 @@ fn protection(schedule: &Schedule<'_>, found: &mut Violations) {
             let (name, time) = (schedule.name(node), span(PROTECT_MS));
             let text = format!("{name} has lacked copies for {time}, although enough nodes are well");
             return found.add(Check::Protected, at, text);
+        }
+    }
+}
+
+/// `bruit doctor` names only what has a cause.
+fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
+    let (plan, nodes) = (schedule.plan, || 0..schedule.plan.nodes.len());
+    for Verdict { at, node, failing, pending, .. } in &schedule.evidence.verdicts {
+        let (ever, lately) = (0..=at + MOMENT_MS, at.saturating_sub(PROTECT_MS)..=at + MOMENT_MS);
+        let has_happened = |kinds: &[Kind]| schedule.any(&ever, |fault| kinds.contains(&fault.kind));
+        let is_calm = schedule.is_calm(*ever.end());
+        let is_supplied = |node| {
+            schedule.is_well(node, &lately)
+                && plan.disk_of(node).is_none()
+                && schedule.candidates(node, &lately).count() >= plan.config_of(node).copies.others()
+        };
+        let is_at_rest =
+            is_calm && *at >= PROTECT_MS && schedule.is_steady(&lately) && nodes().all(is_supplied);
+
+        for (condition, sentence) in failing.iter().chain(pending.iter().filter(|_| is_at_rest)) {
+            let has_cause = match condition.as_str() {
+                "accounted" => has_happened(&[Kind::Destroy, Kind::Restore, Kind::Clone]),
+                "records" | "disks" | "clocks" => !is_calm,
+                "nodes" | "served" | "copies" | "zones" | "publishes" => !is_at_rest,
+                // A plan's own consumers may be slow or fail, and its nodes may differ.
+                _ => true,
+            };
+            if !has_cause {
+                let text = format!("doctor at {} says without a cause: {sentence}", schedule.name(*node));
+                return found.add(Check::FalseAlarm, *at, text);
+            }
         }
     }
 }

@@ -3,6 +3,8 @@
 //! Whatever looks wrong has to look so for a while before it counts: the nodes need time to notice a fault, and a change
 //! may reach two disks at different moments.
 
+mod told;
+
 use std::collections::BTreeMap;
 
 use bruit_wire::human::{counted, span};
@@ -228,6 +230,13 @@ impl DiskAudit {
                     short.entry((check, sighting.holders.clone())).or_insert((0, text)).0 += 1;
                 } else {
                     found.add(check, now, text);
+                }
+            }
+            if let Some(check) = sighting.to_tell() {
+                let since =
+                    *wrong_since.entry(check).or_insert(*message.wrong_since.get(&check).unwrap_or(&now));
+                if let Some(text) = sighting.is_untold(check, since) {
+                    found.add(check, now, format!("{} {text}", sighting.subject()));
                 }
             }
             message.wrong_since = wrong_since;

@@ -46,6 +46,14 @@ pub(crate) enum Check {
     Ids,
     /// A node stops serving an absent owner that has nothing left.
     Forgotten,
+    /// `bruit doctor` says that messages are lost.
+    ToldLost,
+    /// It says that they lack a copy.
+    ToldAtRisk,
+    /// It says that no running node has them.
+    ToldUnserved,
+    /// It names nothing that has no cause.
+    FalseAlarm,
     /// A calm mesh gives no `OK` on one disk.
     CalmCopies,
     /// A calm mesh refuses nothing.
@@ -73,6 +81,10 @@ impl Check {
             Self::Removed => "removed",
             Self::Ids => "ids",
             Self::Forgotten => "forgotten",
+            Self::ToldLost => "told_lost",
+            Self::ToldAtRisk => "told_at_risk",
+            Self::ToldUnserved => "told_unserved",
+            Self::FalseAlarm => "false_alarm",
             Self::CalmCopies => "calm_copies",
             Self::CalmRefusals => "calm_refusals",
             Self::CalmTakeovers => "calm_takeovers",

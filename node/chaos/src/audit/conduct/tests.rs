@@ -160,3 +160,14 @@ fn no_fault_excuses_two_messages_with_one_id() {
     };
     assert_eq!(audit("9s kill n1", reuse), [[Check::Ids], [Check::Ids]]);
 }
+
+#[test]
+fn doctor_names_a_loss_or_a_missing_copy_only_after_a_fault_that_may_cause_it() {
+    for (condition, fault) in [("accounted", "10s destroy n2 for 1s"), ("copies", "50s restart n2 for 20s")] {
+        let alarm = |scene: &mut Scene| {
+            let answer = serde_json::json!({"findings": [{"condition": condition}]});
+            scene.evidence().verdicts.push(Verdict::of(60_000, 0, &answer));
+        };
+        assert_eq!(audit(fault, alarm), [vec![Check::FalseAlarm], vec![]]);
+    }
+}

@@ -241,3 +241,23 @@ fn a_delivery_between_two_oks_of_one_body_counts_unless_it_was_finished() {
     assert_eq!(checks(vec![delivered()]), []);
     assert_eq!(checks(vec![delivered(), finished()]), [Check::Served]);
 }
+
+#[test]
+fn doctor_has_to_name_the_right_condition_once_warn_after_has_passed() {
+    let judged = |faults: &str, copies, failing: &str| {
+        let mut scene = Scene::audited(&format!("faults = ['0s disconnect billing', {faults}]"));
+        let answer = serde_json::json!({"findings": [{"condition": failing}]});
+        scene.evidence().verdicts.push(crate::evidence::Verdict::of(120_000, 2, &answer));
+        // These disks lack the message before the fault, too.
+        let failed = audit_in(scene, Fixed(copies, OPEN), 1, vec![]).into_iter();
+        Vec::from_iter(failed.filter(|check| *check != Check::Stored))
+    };
+    for (faults, copies, condition, check) in [
+        ("", ONE, "copies", Check::ToldAtRisk),
+        ("'23s destroy n1 for 1s'", [Copy::Absent; 3], "accounted", Check::ToldLost),
+        ("'23s kill n1 for 5m', '23s kill n2 for 5m'", TWO, "served", Check::ToldUnserved),
+    ] {
+        assert_eq!(judged(faults, copies, condition), []);
+        assert_eq!(judged(faults, copies, "nodes"), [check]);
+    }
+}
