@@ -237,9 +237,15 @@ fn an_open_node_in_a_guarded_mesh_is_named() {
         .arg("--http-auth=changes")
         .start();
     doctor_says(&guarded, 0, "Nothing is wrong");
-    let open = impatient().join(&guarded).start();
+    let mut open = impatient().join(&guarded).start();
     doctor_says(&guarded, 5, "lets any client publish and consume, while");
     wait_for_metric(&open, "guards", 1);
+    open.terminate();
+    open.start_again_with(format!("--auth-tokens-file={}", tokens.display()));
+    doctor_says(&guarded, 5, "lets anybody change the mesh over HTTP, while");
+    let lenient =
+        impatient().arg(format!("--auth-tokens-file={}", tokens.display())).arg("--auth-optional=all");
+    doctor_says(&lenient.join(&guarded).start(), 5, "lets any client publish and consume, while");
 }
 
 #[test]

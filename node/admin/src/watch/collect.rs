@@ -6,7 +6,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use bruit_access::auth::HttpGuard;
+use bruit_access::auth::{HttpGuard, Optional};
 use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis, source_channel};
 use bruit_config::Role;
 use bruit_replication::ReplicationReport;
@@ -141,10 +141,13 @@ impl Watch {
         let (auth, view) = (&self.config.auth, self.mesh.view());
         let has_http =
             view.member(view.me()).and_then(|me| me.about.as_ref()).is_some_and(|it| it.http_port != 0);
+        // Tokens that are optional keep nobody out.
+        let http = if auth.optional == Optional::Off { auth.http } else { HttpGuard::Off };
         Guards {
-            clients: (self.config.role == Role::Node).then(|| auth.is_enabled()),
-            changes: has_http.then_some(auth.http != HttpGuard::Off),
-            reads: has_http.then_some(auth.http == HttpGuard::All),
+            clients: (self.config.role == Role::Node)
+                .then(|| auth.is_enabled() && auth.optional != Optional::All),
+            changes: has_http.then_some(http != HttpGuard::Off),
+            reads: has_http.then_some(http == HttpGuard::All),
         }
     }
 

@@ -22,7 +22,8 @@ pub(super) fn unanswered(mesh: &Snapshot) -> Vec<String> {
     let sentence = |node: &NodeRow| {
         let NodeRow { host, why, quic, .. } = node;
         // Gossip and questions take different ports, and a firewall may know only the first.
-        match node.state == "alive" && why.starts_with("did not answer") {
+        // The first release answers that it does not know the question.
+        match node.state == "alive" && why.starts_with("did not answer") && !why.contains("does not know") {
             true => format!("{host} {why}. If it runs, check that UDP {quic} (--mesh-address) is open."),
             false => format!("{host} {why}."),
         }
