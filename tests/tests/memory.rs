@@ -97,7 +97,6 @@ fn publishes_are_refused_while_consumers_hold_too_much_of_ephemeral_topics() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the publishers run at the same time")]
 fn publishers_are_slowed_down_to_what_fits_the_memory() {
     const EACH: usize = 300;
     let mesh = Mesh::start_with(2, &Options::new().variable("BRUIT_MAX_MEMORY", "128MiB".to_owned()));
