@@ -31,7 +31,9 @@ impl Connection {
         self.need = None;
         while !self.ending && !self.upgrade.holds_reading() {
             let waits = self.is_backed_up() || self.authorization.is_asking();
-            if waits || self.broker.commits().throttle(&self.client.signal) {
+            // A consumer's answers take no room, and must not stand in line with publishers.
+            let only_consumes = self.subscription.is_some() && self.topic.is_none();
+            if waits || (!only_consumes && self.broker.commits().throttle(&self.client.signal)) {
                 self.blocked = at < bytes.len();
                 break;
             }
