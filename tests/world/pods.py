@@ -36,7 +36,7 @@ class Hook(Case):
         hasty.says("stopping, although")
         self.assertEqual(hasty.wait(TIMEOUT), 0)
         self.hook(node, 0, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
-        self.hook(self.node(), 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
+        self.hook(self.node(data="well"), 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
         self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("waiting: ")
 
     def test_a_scale_down_drains_a_node_that_requires_tls(self) -> None:
