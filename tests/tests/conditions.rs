@@ -159,7 +159,9 @@ fn a_rollout_that_waits_replaces_every_disk_without_a_loss_or_an_alarm() {
         replace(&mut mesh, place, other);
     }
     wait_until_rollout_may_go_on(&mesh[0]);
-    assert_eq!(events(&mesh[0], "messages_lost"), [] as [Value; 0]);
+    for kind in ["messages_lost", "node_retired"] {
+        assert_eq!(events(&mesh[0], kind), [] as [Value; 0]);
+    }
     crate::copies::finish_all(&mut mesh[0].consumer("t", "c", 100), bodies);
 }
 

@@ -70,7 +70,8 @@ impl Membership {
             if now.is_none() {
                 self.retired.insert(*id, watch.events.name_of(known));
             }
-            if let Some((kind, level, what)) = change(known, now, now_ms) {
+            if let Some((kind, level, what)) = change(known, now, now_ms, || watch.mesh.was_written_off(*id))
+            {
                 let event = Event::new(kind, level, format!("{} {what}", watch.events.name_of(known)));
                 events.push((*id, Event { at_ms: now_ms, subject: id.to_string(), ..event }));
             }
@@ -130,12 +131,19 @@ fn with_stranded(watch: &Watch, subject: NodeId, mut event: Event) -> Event {
 }
 
 /// What has happened to a member. `now` is `None` once the mesh has dropped it.
-fn change(before: &Member, now: Option<&Member>, now_ms: u64) -> Option<(&'static str, Level, String)> {
+fn change(
+    before: &Member,
+    now: Option<&Member>,
+    now_ms: u64,
+    is_written_off: impl Fn() -> bool,
+) -> Option<(&'static str, Level, String)> {
     let lasted = now_ms.saturating_sub(before.since_ms);
     // A node may say that it leaves just before it says that this is for good.
     let is_leaving = before.is_live() || (before.state == MemberState::Left && lasted < 1000);
     Some(match now {
-        None if is_leaving => ("node_retired", Level::Info, "was retired".to_owned()),
+        None if is_leaving && is_written_off() => ("node_retired", Level::Info, "was retired".to_owned()),
+        // Another node has taken its address before anybody missed it.
+        None if before.is_live() => ("node_down", Level::Error, "went down".to_owned()),
         Some(now) if now.is_live() != before.is_live() => match now.state {
             MemberState::Down => ("node_down", Level::Error, "went down".to_owned()),
             MemberState::Left => ("node_stopped", Level::Info, "stopped".to_owned()),
