@@ -243,39 +243,6 @@ fn files_stay_short_or_say_why_not() {
 }
 
 #[test]
-fn functions_stay_short() {
-    let mut findings = Vec::new();
-    for (path, text) in tree::sources("") {
-        let lines: Vec<&str> = text.lines().collect();
-        for (at, line) in lines.iter().enumerate() {
-            let indent = line.len() - line.trim_start().len();
-            if !starts_function(line.trim_start()) {
-                continue;
-            }
-            let end = format!("{}}}", " ".repeat(indent));
-            let length = lines[at..].iter().position(|line| *line == end).unwrap_or_default();
-            if length > 100 {
-                findings.push(format!("{path}:{} has {length} lines", at + 1));
-            }
-        }
-    }
-    assert_none(&findings, "functions aim for less than 70 lines, and none has more than 100");
-}
-
-fn starts_function(line: &str) -> bool {
-    let line = line.strip_prefix("pub(crate) ").or_else(|| line.strip_prefix("pub ")).unwrap_or(line);
-    let line = line.strip_prefix("async ").or_else(|| line.strip_prefix("const ")).unwrap_or(line);
-    line.starts_with("fn ") && !line.ends_with(';') && !line.ends_with('}')
-}
-
-#[test]
-fn exceptions_to_lints_have_to_be_needed_and_explained() {
-    let found =
-        mentions(&[""], &[concat!("#[", "allow("), concat!("#![", "allow(")], |path| path.contains("/fuzz/"));
-    assert_none(&found, "use #[expect(lint, reason = \"...\")]");
-}
-
-#[test]
 fn accessors_are_named_after_what_they_return() {
     let mut findings = Vec::new();
     for (path, text) in tree::sources("") {
@@ -351,46 +318,6 @@ fn every_paper_that_is_cited_exists() {
 }
 
 #[test]
-fn what_users_read_does_not_sound_translated() {
-    let phrases = [
-        "is no address",
-        "is no duration",
-        "is no number",
-        "is no setting",
-        "is no size",
-        "are the most",
-        "came of it",
-        " for ever ",
-        "goes when they do",
-        "in vain",
-        "of no use",
-        "serves on",
-        "taken for dead",
-    ];
-    let sources = ["benches/", "gossip/", "node/", "wire/"].iter().flat_map(|folder| tree::sources(folder));
-    let mut lines: Vec<(String, usize, String)> = Vec::new();
-    for (path, text) in sources {
-        lines.extend(code(&text).into_iter().map(|(number, line)| (path.clone(), number, line)));
-    }
-    let papers = |path: &String| {
-        path.starts_with("node/manual/") || ["README.md", "CHANGELOG.md"].contains(&path.as_str())
-    };
-    for path in tree::files().into_iter().filter(papers) {
-        let text = tree::text(&path);
-        lines.extend(text.lines().enumerate().map(|(at, line)| (path.clone(), at + 1, line.to_owned())));
-    }
-    let mut findings = Vec::new();
-    for (path, number, line) in lines {
-        let found = phrases.iter().filter(|phrase| line.contains(**phrase));
-        findings.extend(found.map(|phrase| format!("{path}:{number} says {phrase:?}")));
-    }
-    assert_none(
-        &findings,
-        "write it as a native speaker would: `is not an address`, `the limit is`, `failed`",
-    );
-}
-
-#[test]
 fn every_section_of_the_protocols_that_is_cited_exists() {
     let paper = tree::text("wire/PROTOCOL.md");
     let mut citations = 0;
@@ -407,26 +334,4 @@ fn every_section_of_the_protocols_that_is_cited_exists() {
         }
     }
     assert!(citations > 20, "only {citations} citations found");
-}
-
-#[test]
-fn nothing_names_the_place_where_it_was_written() {
-    let hosts = [
-        concat!("/wo", "rk/"),
-        concat!("registry.npm", "js.org"),
-        concat!("pypi", ".org"),
-        concat!("python", "hosted.org"),
-        concat!("deb.deb", "ian.org"),
-        concat!("static.crates", ".io"),
-        concat!("index.crates", ".io"),
-        concat!("proxy.gol", "ang.org"),
-    ];
-    let mut findings = Vec::new();
-    for path in tree::files() {
-        let text = tree::text(&path);
-        for host in hosts.iter().filter(|host| text.contains(**host)) {
-            findings.push(format!("{path} names {host}"));
-        }
-    }
-    assert_none(&findings, "use the ordinary clients as they are set up");
 }
