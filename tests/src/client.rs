@@ -305,10 +305,15 @@ impl Client {
         }
     }
 
-    /// Expect nothing but heartbeats for [`QUIET`].
+    /// Expect nothing but heartbeats for [`QUIET`], on a connection that stays open.
     pub fn expect_silence(&mut self) {
-        if let Some(message) = self.message_within(QUIET) {
-            panic!("a message came although none should: {message:?}");
+        loop {
+            match self.next(QUIET) {
+                Next::Frame(frame) if is_heartbeat(&frame) => self.send(b"NOP\n"),
+                Next::Frame(frame) => panic!("{frame:?} came although nothing should"),
+                Next::Closed => panic!("the node has closed a connection that should only be silent"),
+                Next::Nothing => return,
+            }
         }
     }
 

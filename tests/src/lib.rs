@@ -14,6 +14,7 @@
 //! - [`datagrams`]: datagrams from outside the mesh.
 //! - [`classic`]: stand-ins for NSQ's nsqd and nsqlookupd.
 //! - [`mod@libraries`]: third-party client libraries.
+//! - [`needs`]: skipping a test for lack of a program or a right.
 //! - [`imports`]: which modules import which.
 //! - [`tree`]: the repository as files, for the tests that guard its structure.
 //!
@@ -32,6 +33,7 @@ mod layers;
 mod libraries;
 pub mod load;
 pub mod mesh;
+pub mod needs;
 mod node;
 pub mod tree;
 pub mod wait;

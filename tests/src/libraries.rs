@@ -8,10 +8,8 @@ use std::{
 
 use crate::{command::run, tree};
 
-/// Install the libraries below the target directory if they are missing, and return their path.
-///
-/// # Panics
-/// When one that is not optional cannot be installed: a test that skips itself proves nothing.
+/// Install the libraries below the target directory if they are missing, and return their path. A test asks
+/// [`lacks`](crate::needs::lacks) first, for they may need packages that only root can install.
 pub fn libraries() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| {

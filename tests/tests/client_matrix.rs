@@ -3,7 +3,14 @@
 
 use std::{fmt::Write as _, path::Path, process::Command, time::Duration};
 
-use bruit_tests::{Node, certificates::Authority, command::run, libraries, tree, wait};
+use bruit_tests::{
+    Node,
+    certificates::Authority,
+    command::run,
+    libraries,
+    needs::{Need, lacks, skip},
+    tree, wait,
+};
 
 /// The columns: the layers between a client and its socket, and finding the node by a lookup.
 const TRANSPORTS: [&str; 7] = ["plain", "lookup", "tls", "snappy", "deflate", "tls+snappy", "tls+deflate"];
@@ -123,6 +130,9 @@ fn consumes_over(node: &Node, topic: &str, transport: &str) -> bool {
 
 #[test]
 fn every_client_does_over_every_transport_what_it_can() {
+    if lacks(&[Need::Python, Need::JavaScript]) {
+        return;
+    }
     let installed = libraries();
     let target = installed.parent().expect("they lie in the target directory");
     let authority = Authority::new("authority");
@@ -140,6 +150,9 @@ fn every_client_does_over_every_transport_what_it_can() {
     println!("{table}");
     std::fs::write(target.join("client-matrix.txt"), &table).expect("the table can be written");
     assert!(!rows.iter().flatten().any(|cell| matches!(cell, Cell::Failed(_))), "\n{table}");
+    for library in &LIBRARIES {
+        library.missing(installed).inspect(|why| skip(&format!("{} is left out: {why}", library.name)));
+    }
 }
 
 enum Cell {

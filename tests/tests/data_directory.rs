@@ -3,14 +3,14 @@
 use std::{
     collections::BTreeSet,
     fs::{self, OpenOptions},
-    io::{self, Write},
+    io::Write,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
 };
 
-use bruit_tests::{FrameKind, Node, Options, command, command::bruit, load, texts, tree, wait};
+use bruit_tests::{FrameKind, Node, Options, command, command::bruit, load, needs::skip, texts, tree, wait};
 
 /// A separate file system in memory, unmounted when dropped.
 struct Mount {
@@ -28,8 +28,7 @@ impl Mount {
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
-        // The test harness would capture the output of `eprintln!`.
-        let _ = writeln!(io::stderr(), "SKIPPED a test that needs a file system of its own: mount: {why}");
+        skip(&format!("it needs root to mount a file system: {}", why.lines().next().unwrap_or_default()));
         None
     }
 

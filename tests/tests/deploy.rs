@@ -5,6 +5,7 @@ use std::{env, fs, path::PathBuf, process::Command, sync::LazyLock};
 use bruit_tests::{
     Node, binary,
     command::{Ended, bruit, run},
+    needs::skip,
     tree,
 };
 use serde_json::{Value, json};
@@ -42,6 +43,12 @@ fn check(line: &str, name: &str, content: &str) -> String {
     stdout + &stderr
 }
 
+/// Whether the running test is skipped for lack of one of these programs.
+fn lacks(programs: &[&str]) -> bool {
+    let is_missing = |program: &&&str| shell(&format!("command -v {program}"), "unused", "").code != Some(0);
+    programs.iter().find(is_missing).inspect(|program| skip(&format!("it needs {program}"))).is_some()
+}
+
 /// Run a file of tests in `tests/deploy`, with the Python that can read YAML.
 fn python(file: &str) {
     let mut command = Command::new(TOOLS.join("py/bin/python"));
@@ -52,6 +59,9 @@ fn python(file: &str) {
 
 #[test]
 fn the_unit_is_valid_and_hardened() {
+    if lacks(&["systemd-analyze"]) {
+        return;
+    }
     let unit =
         tree::text(UNIT).replace("ExecStart=bruit", &format!("ExecStart={}", binary::bruit().display()));
     let complaints = check("systemd-analyze verify --man=no $1", "bruit.service", &unit);
@@ -71,6 +81,9 @@ fn the_unit_restarts_after_every_failure_and_not_after_retirement() {
 
 #[test]
 fn every_alert_fires_when_it_should() {
+    if lacks(&["promtool"]) {
+        return;
+    }
     let (alerts, tests) = (tree::text(ALERTS), tree::text("tests/deploy/alerts.yaml"));
     check("promtool check rules $1 && promtool test rules tests/deploy/alerts.yaml", "alerts.yaml", &alerts);
     for (_, name) in alerts.lines().filter_map(|line| line.split_once("- alert: ")) {
@@ -80,6 +93,9 @@ fn every_alert_fires_when_it_should() {
 
 #[test]
 fn every_query_of_the_dashboard_is_valid() {
+    if lacks(&["promtool"]) {
+        return;
+    }
     let dashboard: Value =
         serde_json::from_str(&tree::text(DASHBOARD).replace("$__rate_interval", "1m")).unwrap();
     let targets =
@@ -112,16 +128,11 @@ fn alerts_and_dashboard_use_only_metrics_that_a_node_exports() {
     }
 }
 
-/// Debian does not package helm, so a contributor may not have it. In CI, its installation fails instead.
-fn lacks_helm() -> bool {
-    shell("command -v helm", "unused", "").code != Some(0)
-}
-
 const RENDER: &str = "helm template queue node/deploy/chart --values $1";
 
 #[test]
 fn the_chart_fits_the_schema_of_kubernetes_and_the_flags_of_a_node() {
-    if lacks_helm() {
+    if lacks(&["helm", "kubernetes-validate"]) {
         return;
     }
     let mut all = String::new();
@@ -155,14 +166,16 @@ fn the_chart_fits_the_schema_of_kubernetes_and_the_flags_of_a_node() {
 
 #[test]
 fn the_chart_keeps_nodes_reachable_and_meshes_whole_and_apart() {
-    if !lacks_helm() {
+    if !lacks(&["helm", "kubernetes-validate"]) {
         python("chart.py");
     }
 }
 
 #[test]
 fn the_packages_follow_the_rules_of_their_formats() {
-    python("formats.py");
+    if !lacks(&["dpkg-deb", "kubernetes-validate"]) {
+        python("formats.py");
+    }
 }
 
 #[test]
@@ -175,6 +188,9 @@ fn the_image_takes_the_commands_of_nsqs_image() {
 
 #[test]
 fn new_directories_are_synced_into_their_parents() {
+    if lacks(&["strace"]) {
+        return;
+    }
     // The node ends right after it has opened its directory, since it cannot read this certificate.
     let node = format!(
         "{} --data-path $1.d/a/b --tcp-address 127.0.0.1:0 --gossip-address= --tls-cert $1 --tls-key $1",
@@ -189,7 +205,7 @@ fn new_directories_are_synced_into_their_parents() {
 
 #[test]
 fn the_chart_explains_wrong_values() {
-    if lacks_helm() {
+    if lacks(&["helm"]) {
         return;
     }
     for (values, advice) in [("mode: cluster", "mode must be"), ("mode: sidecar", "app.podSpec.containers")] {

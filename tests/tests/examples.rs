@@ -9,7 +9,9 @@ use std::{
 use bruit_tests::{
     Node, binary,
     command::{bruit, run},
-    libraries, tree, wait,
+    libraries,
+    needs::{Need, lacks},
+    tree, wait,
 };
 
 /// The code block in `language` that contains `text`, and the output shown below it.
@@ -74,6 +76,9 @@ fn the_first_command_of_readme_shows_a_mesh() {
 
 #[test]
 fn five_minutes_with_readme_go_as_it_says() {
+    if lacks(&[Need::Program("curl")]) {
+        return;
+    }
     let directory = tempfile::tempdir().expect("a directory can be made");
     let mut node = Node::start();
     let (publish, _) = example("README.md", "sh", "curl -d 'hello'");
@@ -120,6 +125,9 @@ impl Drop for Example {
 
 #[test]
 fn the_clients_of_readme_and_manual_consume() {
+    if lacks(&[Need::Python, Need::JavaScript]) {
+        return;
+    }
     for (paper, language) in [("README.md", "python"), ("node/manual/consuming.md", "js")] {
         let node = Node::start();
         let _client = Example::start(paper, language, "mail", &node);
@@ -133,6 +141,9 @@ fn the_clients_of_readme_and_manual_consume() {
 
 #[test]
 fn the_producers_of_the_manual_publish() {
+    if lacks(&[Need::Python, Need::JavaScript]) {
+        return;
+    }
     for language in ["python", "js"] {
         let node = Node::start();
         let _client = Example::start("node/manual/consuming.md", language, "Writer", &node);
@@ -144,6 +155,9 @@ fn the_producers_of_the_manual_publish() {
 
 #[test]
 fn a_message_that_always_fails_is_put_aside_as_the_manual_shows() {
+    if lacks(&[Need::Python]) {
+        return;
+    }
     let node = Node::start();
     node.client().publish("orders", "poison");
     let mut failing = node.consumer("orders", "mail", 1);

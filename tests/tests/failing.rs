@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use bruit_tests::{Mesh, Node, libraries};
+use bruit_tests::{
+    Mesh, Node, libraries,
+    needs::{Need, lacks},
+};
 
 use crate::story::Worker;
 
@@ -33,6 +36,9 @@ fn a_message_on_which_consumers_hang_holds_up_no_others() {
 
 #[test]
 fn clients_that_always_fail_at_one_message_of_each_node_finish_the_others() {
+    if lacks(&[Need::Python, Need::JavaScript]) {
+        return;
+    }
     let mesh = Mesh::start(2);
     for node in mesh.iter() {
         node.http().post_ok("/topic/create?topic=t", "");

@@ -7,7 +7,11 @@ use std::{
     process::{Child, Command},
 };
 
-use bruit_tests::{Mesh, Node, libraries, tree, wait};
+use bruit_tests::{
+    Mesh, Node, libraries,
+    needs::{Need, lacks},
+    tree, wait,
+};
 use serde_json::Value;
 
 use crate::history::said;
@@ -49,6 +53,9 @@ impl Drop for Worker {
 
 #[test]
 fn a_consumer_is_mended_and_gets_what_it_failed_on_and_the_last_hour_once_more() {
+    if lacks(&[Need::Python, Need::JavaScript]) {
+        return;
+    }
     let mesh = Mesh::start(3);
     said(&mesh[0], &["policy", "set", "orders/*", "max-attempts=3"]);
     said(&mesh[0], &["policy", "set", "orders", "keep=7d"]);

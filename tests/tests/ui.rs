@@ -8,7 +8,12 @@ use std::{
 };
 
 use bruit_tests::{
-    Http, Mesh, Node, Options, Reply, binary, command::run_in_steps, libraries, mesh::secret_file, tree, wait,
+    Http, Mesh, Node, Options, Reply, binary,
+    command::run_in_steps,
+    libraries,
+    mesh::secret_file,
+    needs::{Need, lacks},
+    tree, wait,
 };
 
 fn ask(node: &Node, method: &str, target: &str, headers: &str) -> Reply {
@@ -169,6 +174,9 @@ fn program(name: &str) -> Command {
 
 /// Run a part of `tests/ui/browser.mjs` against three nodes under load.
 fn browse_under_load(part: &str) {
+    if lacks(&[Need::Browser]) {
+        return;
+    }
     let mesh = Mesh::start(3);
     let mut load = program("load.mjs");
     load.args(mesh.iter().map(|node| node.tcp_address().to_string())).stdout(Stdio::null());
@@ -177,6 +185,9 @@ fn browse_under_load(part: &str) {
 }
 
 fn browse(part: &str, nodes: &[&Node]) {
+    if lacks(&[Need::Browser]) {
+        return;
+    }
     let mut browser = program("browser.mjs");
     browser.args([part, &nodes.last().map(|node| node.pid().to_string()).unwrap_or_default()]);
     browser.args(nodes.iter().map(|node| node.http_address().to_string()));
@@ -202,6 +213,9 @@ fn a_browser_signs_in_with_a_token() {
 
 #[test]
 fn a_new_user_breaks_a_consumer_and_mends_it_on_the_page() {
+    if lacks(&[Need::Browser]) {
+        return;
+    }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut dev = Command::new(binary::bruit());
     dev.args(["dev", "--log-level=fatal", "--data-path"]).arg(dir.path()).stdout(Stdio::piped());

@@ -2,10 +2,30 @@
 
 use std::process::Command;
 
-use bruit_tests::{binary, libraries, tree};
+use bruit_tests::{
+    binary, libraries,
+    needs::{Need, lacks},
+    tree,
+};
+
+/// What a script needs besides Python itself.
+fn needs_of(script: &str) -> &'static [Need] {
+    match script {
+        "certificates.py" => &[Need::Program("openssl")],
+        "chaos.py" => &[Need::Python, Need::JavaScript],
+        "names.py" => &[Need::Namespaces],
+        "network.py" => &[Need::Namespaces, Need::Program("curl")],
+        "nsqadmin.py" => &[Need::Browser],
+        "pods.py" => &[Need::Namespaces, Need::Program("openssl")],
+        "tools.py" => &[Need::Program("curl")],
+        _ => &[],
+    }
+}
 
 fn python(args: &[&str]) {
-    run(Command::new("python3"), args);
+    if !lacks(needs_of(args[0])) {
+        run(Command::new("python3"), args);
+    }
 }
 
 /// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests.

@@ -1,0 +1,70 @@
+//! What a test needs besides cargo, and what happens without it: the test says that it is skipped, and in CI it fails.
+
+use std::{
+    env,
+    io::{self, Write},
+    path::Path,
+    process::Command,
+    thread,
+};
+
+use crate::libraries;
+
+/// Something that only root can install or allow.
+#[derive(Debug, Clone, Copy)]
+pub enum Need {
+    /// A program on the `PATH`.
+    Program(&'static str),
+    /// The client libraries for Python.
+    Python,
+    /// Node.js and its client libraries.
+    JavaScript,
+    /// Chromium, and what drives it.
+    Browser,
+    /// Network namespaces, and `ip` to connect them.
+    Namespaces,
+}
+
+impl Need {
+    /// What is missing, if anything.
+    fn missing(self) -> Option<&'static str> {
+        let is_installed = |path: &str| libraries().join(path).exists();
+        let (is_there, name) = match self {
+            Self::Program(name) => (is_on_path(name), name),
+            Self::Python => (is_installed("py/bin/pip"), "python3-venv"),
+            Self::JavaScript => (is_on_path("node") && is_installed("js/node_modules"), "nodejs and npm"),
+            Self::Browser => {
+                let has_programs = is_on_path("chromium") && is_on_path("node");
+                (has_programs && is_installed("ui/node_modules"), "chromium, nodejs and npm")
+            }
+            Self::Namespaces => (is_on_path("ip") && may_unshare(), "iproute2 and user namespaces"),
+        };
+        (!is_there).then_some(name)
+    }
+}
+
+fn is_on_path(program: &str) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut folders =
+        env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(|it| Path::new(it).to_owned()));
+    folders.any(|folder| folder.join(program).is_file())
+}
+
+fn may_unshare() -> bool {
+    let unshare = Command::new("unshare").args(["--map-root-user", "--net", "--mount", "true"]).output();
+    unshare.is_ok_and(|ended| ended.status.success())
+}
+
+/// Whether the running test has to return at once. It has been [skipped](skip) then.
+pub fn lacks(needs: &[Need]) -> bool {
+    let missing = needs.iter().find_map(|need| need.missing());
+    missing.inspect(|what| skip(&format!("it needs {what}"))).is_some()
+}
+
+/// Say that the running test, or a part of it, is left out. `tests/run` lists these lines at its end.
+pub fn skip(why: &str) {
+    assert!(env::var_os("CI").is_none_or(|value| value.is_empty()), "CI skips no test, but {why}");
+    let test = thread::current();
+    // The test harness would capture the output of `eprintln!`.
+    let _ = writeln!(io::stderr(), "SKIPPED {}: {why}", test.name().unwrap_or("a test"));
+}
