@@ -10,12 +10,7 @@ use std::{
 use bruit_wire::nsq;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    alongside,
-    errands::{Acknowledged, Errands},
-    retry,
-    sums::Sums,
-};
+use super::{alongside, errands::Errands, requests::Acknowledged, retry, sums::Sums};
 use crate::{
     body::{self, Key},
     check::Finding,

@@ -5,11 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{
-    alongside,
-    errands::{Acknowledged, Errands},
-    list,
-};
+use super::{alongside, errands::Errands, list, requests::Acknowledged};
 use crate::{body, check::Finding, dice::Dice};
 
 /// The channel that the node's messages are for.
