@@ -1,4 +1,4 @@
-//! Classic nsqds that register at a node in protocol V1 (reference, section 7.1).
+//! Classic nsqds that register at a node in protocol V1 (PROTOCOL.md, "Registration").
 
 use std::collections::BTreeSet;
 

@@ -24,7 +24,7 @@ const ANSWERS_MAX: usize = 128 * 1024 * 1024;
 /// Links to other nodes, and as many from other nodes.
 const LINKS_MAX: usize = 16_384;
 
-/// Bounds on what clients may send and hold (NSQ reference, sections 2.8 and 10.1).
+/// Bounds on what clients may send and hold.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// Largest message body, bytes. A larger one is refused with `E_BAD_MESSAGE`.

@@ -1,7 +1,7 @@
 //! `bruit key`: make the secret of a cluster, or change it while the cluster runs.
 //!
 //! No secret goes over HTTP in the clear, and a node obeys only a client that knows a secret of the cluster: see
-//! `mesh::keys`.
+//! `bruit_cluster::keys`.
 
 use std::{path::Path, process::ExitCode};
 

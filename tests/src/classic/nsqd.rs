@@ -197,8 +197,7 @@ impl Session<'_> {
         }
     }
 
-    /// Channels that the lookups know, without the ephemeral ones. A new topic starts with them (reference,
-    /// section 4).
+    /// Channels that the lookups know, without the ephemeral ones. A new topic starts with them.
     fn known_channels(&self, topic: &str) -> Vec<String> {
         let registrations = self.registrations.lock().expect("no daemon panics");
         let lookups: Vec<SocketAddr> = registrations.iter().filter_map(|known| known.http).collect();

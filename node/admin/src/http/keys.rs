@@ -1,4 +1,4 @@
-//! `/mesh/keys`: the cluster's keys, for clients that prove they know one. `mesh::keys` describes how.
+//! `/mesh/keys`: the cluster's keys, for clients that prove they know one. `bruit_cluster::keys` describes how.
 
 use bruit_cluster::keys::Refusal;
 use http::StatusCode;

@@ -1,5 +1,4 @@
-//! How a client introduces itself to a node: IDENTIFY, then the agreed layers, then AUTH (NSQ reference, sections
-//! 2.8 to 2.10).
+//! How a client introduces itself to a node: IDENTIFY, then the agreed layers, then AUTH (PROTOCOL.md, "IDENTIFY").
 
 use std::{io, time::Duration};
 
