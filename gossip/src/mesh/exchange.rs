@@ -329,7 +329,7 @@ impl Mesh {
             }
         }
         for member in doubts.iter().take(DOUBTS_MAX) {
-            self.doubt_death(now, from, member.id());
+            self.verify_death(now, from, member.id());
         }
     }
 

@@ -1,4 +1,14 @@
 //! Joining, leaving, and healing after a partition.
+//!
+//! SWIM never revives an identity that it has marked down. A node that is wrongly marked down, or that rejoins after it has
+//! left, therefore takes a new [identity](Peer) with the same id:
+//!
+//! | what has happened | the new identity has |
+//! |---|---|
+//! | peers have marked this identity down, or the node has left | the next `renewal` |
+//! | peers remember a later identity at this address | a `generation` above that one |
+//!
+//! A *hello* is foca's announcement. Its receiver answers with the members that it knows.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -24,20 +34,21 @@ const GOODBYES: usize = 5;
 /// Maximum distance between a node's generation and the one that it outranks.
 const OUTRANKED_BY: u64 = 1 << 20;
 
-/// Minimum interval between two lives of a node. It doubles with each life that follows soon, up to `RENEWALS_MAX`
-/// times.
+/// Minimum interval between two new identities. It doubles with each one in a streak, up to `DOUBLINGS_MAX` times.
 const RENEWAL_APART: Duration = Duration::from_millis(200);
-const RENEWALS_MAX: u32 = 6;
-const RENEWALS_FORGOTTEN: Duration = Duration::from_secs(60);
+const DOUBLINGS_MAX: u32 = 6;
+/// After this long without a new identity, a streak is over.
+const STREAK_ENDS: Duration = Duration::from_secs(60);
 
 impl Mesh {
+    /// Say hello to an address, and again a few times until it answers.
     pub(super) fn join(&mut self, now: Now, address: SocketAddr) {
         let address = plain(address);
         if address == self.me.gossip || address.port() == 0 || address.ip().is_unspecified() {
             return;
         }
         if self.left {
-            self.come_back(now);
+            self.rejoin(now);
         }
         if self.is_active_at(address) {
             return;
@@ -50,6 +61,7 @@ impl Mesh {
         self.timers.set_no_later(Due::Join, now.elapsed + HELLO_AGAIN);
     }
 
+    /// Repeat the hellos that have got no answer, at growing intervals.
     pub(super) fn join_again(&mut self, now: Now) {
         let pending: Vec<_> = std::mem::take(&mut self.joins).into_iter().collect();
         for (address, times) in pending {
@@ -68,6 +80,7 @@ impl Mesh {
         self.roster.at(address).is_some_and(|entry| entry.is_active())
     }
 
+    /// Say hello to the node that is known at an address, or else to whoever is there.
     pub(super) fn hello_to(&mut self, now: Now, address: SocketAddr) {
         let somebody = Peer { id: SOMEBODY, generation: 0, renewal: 0, gossip: address, mesh_port: 0 };
         let peer = self.roster.at(address).map_or(somebody, |entry| entry.peer);
@@ -82,16 +95,21 @@ impl Mesh {
         self.settle(now);
     }
 
+    /// Tell the members that this node leaves on purpose, and stop gossiping.
     pub(super) fn leave(&mut self, now: Now) {
         if self.left {
             return;
         }
+
+        // SWIM alone would only say that the node is down. The news goes out at once, since no later packet will carry it.
         self.tell(NewsId::Left(self.me.id), Item::Left(self.me).to_bytes());
         if let Err(error) = self.foca.leave_cluster(&mut self.effects) {
             self.refuse_foca(&error);
         }
         self.settle(now);
         self.gossip_news(GOODBYES);
+
+        // Only the sweep goes on, which forgets old entries.
         self.left = true;
         self.eager = false;
         self.news.clear();
@@ -104,8 +122,8 @@ impl Mesh {
         self.timers.set(Due::Sweep, now.elapsed + super::SWEEP);
     }
 
-    /// Begin the next life of a node that has left.
-    fn come_back(&mut self, now: Now) {
+    /// Take a new identity after leaving.
+    fn rejoin(&mut self, now: Now) {
         let Some(me) = self.me.renew() else { return };
         self.left = false;
         self.change_identity(now, me);
@@ -124,18 +142,20 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Handle a peer's message that it believes the node at this address to be dead, or to be another node.
-    pub(super) fn taken_for_dead(&mut self, now: Now, from: SocketAddr, peer: &Peer) {
+    /// Answer a peer that has marked `peer` down, which it takes for the node at this address.
+    pub(super) fn refute_death(&mut self, now: Now, from: SocketAddr, peer: &Peer) {
         if peer.gossip != self.me.gossip {
             return;
         }
+
         let before = self.me;
         if *peer == self.me {
             self.hear_about_me(now, 0, State::Down);
-        } else if peer.win_addr_conflict(&self.me) && self.renewals.take(now.elapsed) {
+        } else if peer.win_addr_conflict(&self.me) && self.renewals.try_renew(now.elapsed) {
             self.outrank(now, peer);
         }
-        // If both nodes believed each other dead, each must learn of the other's next life.
+
+        // If both nodes have marked each other down, each has to learn the other's new identity.
         if self.me != before || before.win_addr_conflict(peer) {
             self.hello_to(now, plain(from));
         }
@@ -160,7 +180,7 @@ impl Mesh {
         self.outputs.push_back(Output::Event(Event::Revived(me)));
     }
 
-    /// Say hello to a member that is believed dead: it may only have been cut off.
+    /// Say hello to a random member that is marked down: it may only have been cut off.
     pub(super) fn heal(&mut self, now: Now) {
         let me = self.me.id;
         let lost = self
@@ -170,21 +190,26 @@ impl Mesh {
         let Some(peer) = lost.choose(&mut self.rng).map(|entry| entry.peer) else { return };
         let jitter = self.rng.random_range(0.8..1.2);
         self.timers.set(Due::Heal, now.elapsed + self.heal_interval(now).mul_f64(jitter));
+
+        // A member that is alive at another address is not worth calling at its old one.
         let moved = self.roster.best(peer.id).is_some_and(|best| best.peer != peer && best.is_active());
         if !moved {
             self.hello(now, peer);
         }
     }
 
+    /// The longer ago the last member went down, the less often it is called.
     pub(super) fn heal_interval(&self, now: Now) -> Duration {
         let age = now.elapsed.saturating_sub(self.last_death);
         (age / 10).clamp(HEAL_FIRST, HEAL_LATER)
     }
 
-    /// Handle a peer's claim that a member is dead, while this node believes it alive. Tell the member, so that it
-    /// can begin another life, and look at it. The peer counts as an accuser: otherwise a node that was not heard
-    /// for a while would be alone with its suspicion, long after the others.
-    pub(super) fn doubt_death(&mut self, now: Now, by: NodeId, peer: &Peer) {
+    /// Check the claim of the node `by` that a member is down, which is alive for all that this node knows. Tell the member, so
+    /// that it can take a new identity, and probe it.
+    ///
+    /// The claim counts as a confirmed suspicion. Otherwise a node that was cut off for a while would have to wait out a whole
+    /// suspicion of its own, long after the others have marked the member down.
+    pub(super) fn verify_death(&mut self, now: Now, by: NodeId, peer: &Peer) {
         self.send(peer.gossip, crate::packet::revive(peer));
         if let Some(entry) = self.roster.exactly(peer).copied() {
             self.hear_suspicion(now, peer, entry.incarnation, Some(by));
@@ -193,28 +218,30 @@ impl Mesh {
     }
 }
 
-/// Limits how often this node begins another life. Two nodes with the same id kill each other as often as this
-/// allows.
+/// Limits how often this node takes a new identity. Two nodes with the same id would otherwise displace each other without
+/// pause.
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
     last: Option<Duration>,
-    row: u32,
+    /// New identities in close succession.
+    streak: u32,
 }
 
 impl Renewals {
-    pub(super) fn take(&mut self, now: Duration) -> bool {
+    /// Return whether the node may take a new identity now, and count it if so.
+    pub(super) fn try_renew(&mut self, now: Duration) -> bool {
         let Some(last) = self.last else {
             self.last = Some(now);
             return true;
         };
         let since = now.saturating_sub(last);
-        if since > RENEWALS_FORGOTTEN {
-            self.row = 0;
+        if since > STREAK_ENDS {
+            self.streak = 0;
         }
-        if since < RENEWAL_APART * (1 << self.row) {
+        if since < RENEWAL_APART * (1 << self.streak) {
             return false;
         }
-        self.row = (self.row + 1).min(RENEWALS_MAX);
+        self.streak = (self.streak + 1).min(DOUBLINGS_MAX);
         self.last = Some(now);
         true
     }

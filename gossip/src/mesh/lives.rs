@@ -53,7 +53,7 @@ impl Mesh {
         let Some((generation, _)) = theirs.knows(self.me.id) else { return };
         let is_later = self.me.generation < generation && generation < GENERATION_MAX;
         let has_clone = self.roster.of(self.me.id).any(|entry| entry.is_active() && entry.peer != self.me);
-        if is_later && !has_clone && self.renewals.take(now.elapsed) {
+        if is_later && !has_clone && self.renewals.try_renew(now.elapsed) {
             self.outrank(now, &Peer { generation, ..self.me });
         }
     }

@@ -113,7 +113,7 @@ impl Mesh {
                 self.look_answered(now, nonce, &peer, incarnation);
             }
             Some(Datagram::Looked { .. }) => self.refuse("sealed by somebody else"),
-            Some(Datagram::Revive(peer)) => self.taken_for_dead(now, from, &peer),
+            Some(Datagram::Revive(peer)) => self.refute_death(now, from, &peer),
             Some(Datagram::Outlived { node, generation, sealed }) if node == self.me.id => {
                 self.outlive(now, from, generation, sealed);
             }
@@ -203,7 +203,7 @@ impl Mesh {
         if state == State::Alive || (state == State::Suspect && incarnation < self.incarnation) {
             return;
         }
-        if state == State::Down && !self.renewals.take(now.elapsed) {
+        if state == State::Down && !self.renewals.try_renew(now.elapsed) {
             return;
         }
         if state == State::Suspect {

@@ -63,55 +63,75 @@ pub(crate) fn run_with(
     test: Option<Test<'_>>,
 ) -> Result<Outcome> {
     let panics = PanicWatch::new();
+
+    // With a paused clock, tokio jumps to the next timer whenever all tasks wait.
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let _context = runtime.enter();
-    LocalSet::new().block_on(&runtime, async {
-        let world = World::new();
-        let started = timeout(OVERTIME, start(plan, seed, &world)).await.unwrap_or_else(|late| Err(late.into()));
-        let (nemesis, disks) = started.context("the simulated mesh does not come up")?;
-        let mut inspection = Inspection::new(SimHost::new(&world, "the audit", Dice::new(seed), None).env(), &disks);
-        world.begin_plan();
-        let (nemesis, mut guard) = (Rc::new(nemesis), Guard { world: &world, panics: &panics, disks, fullest: (0, 0) });
-        let trouble = select! {
-            biased;
-            trouble = guard.watch(plan) => Some(trouble),
-            never = nemesis.audit(&mut inspection).then(|()| pending()) => never,
-            played = play(plan, seed, &nemesis, &world, test) => played.err().map(|error| Trouble::Failed(format!("{error:#}"))),
-        };
-        let mut report = nemesis.report("", false);
-        if let Some(trouble) = guard.panic().or(trouble) {
-            // What else went wrong follows from this.
-            (report.findings, report.failed) = (vec![trouble.describe(&report, test.is_some())], vec!["run"]);
-        }
-        let (used, node) = guard.fullest;
-        report.set_fullest_disk(&plan.nodes[node].0, used * plan.disk_scale(), plan.disk_of(node));
-        if plan.messages() > RATE_MAX * plan.nodes.len() as u64 * plan.length.as_secs().max(1) {
-            report.notes.push("CPU is not simulated, and a node may not manage this rate: bruit help sizing".to_owned());
-        }
-        Ok(Outcome { report, story: explain.and_then(|subject| nemesis.explain(subject)) })
-    })
+    LocalSet::new().block_on(&runtime, simulate(plan, seed, explain, test, &panics))
 }
 
+async fn simulate(
+    plan: &Plan,
+    seed: u64,
+    explain: Option<&str>,
+    test: Option<Test<'_>>,
+    panics: &PanicWatch,
+) -> Result<Outcome> {
+    let world = World::new();
+    let started = timeout(OVERTIME, start(plan, seed, &world)).await.unwrap_or_else(|late| Err(late.into()));
+    let (nemesis, disks) = started.context("the simulated mesh does not come up")?;
+    let nemesis = Rc::new(nemesis);
+    let auditor = SimHost::new(&world, "the audit", Dice::new(seed), None).env();
+    let mut inspection = Inspection::new(auditor, &disks);
+    world.begin_plan();
+
+    // The run lasts until the plan is played out, unless the guard ends it. The audit only reads along.
+    let mut guard = Guard { world: &world, panics, disks, fullest: Usage::default() };
+    let trouble = select! {
+        biased;
+        trouble = guard.watch(plan) => Some(trouble),
+        never = nemesis.audit(&mut inspection).then(|()| pending()) => never,
+        played = play(plan, seed, &nemesis, &world, test) => played.err().map(Trouble::from),
+    };
+
+    let mut report = nemesis.report("", false);
+    if let Some(trouble) = guard.panic().or(trouble) {
+        // What else went wrong follows from this.
+        report.findings = vec![trouble.describe(&report, test.is_some())];
+        report.failed = vec!["run"];
+    }
+    let Usage { bytes, node } = guard.fullest;
+    report.set_fullest_disk(&plan.nodes[node].0, bytes * plan.disk_scale(), plan.disk_of(node));
+    if plan.messages() > RATE_MAX * plan.nodes.len() as u64 * plan.length.as_secs().max(1) {
+        let note = "CPU is not simulated, and a node may not manage this rate: bruit help sizing";
+        report.notes.push(note.to_owned());
+    }
+    Ok(Outcome { report, story: explain.and_then(|subject| nemesis.explain(subject)) })
+}
+
+/// Start the nodes and clients. Return them with the nodes' disks, in the order of the plan.
 async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, Vec<SimDisk>)> {
-    let (dice, scale, mut disks) = (Dice::new(seed), plan.disk_scale(), Vec::new());
-    let mut nemesis =
-        Nemesis::new(plan.clone(), seed, SimHost::new(world, "a client", dice.fork(0), None).env());
+    // Each host draws from dice of its own, so that one more node does not change what the others do.
+    let dice = Dice::new(seed);
+    let clients = SimHost::new(world, "a client", dice.fork(0), None).env();
+    let mut nemesis = Nemesis::new(plan.clone(), seed, clients);
+
+    let scale = plan.disk_scale();
+    let mut disks = Vec::new();
     for (config, position) in plan.configs().zip(1_u16..) {
-        let host = SimHost::new(
-            world,
-            &config.hostname,
-            dice.fork(position.into()),
-            plan.disk_of(disks.len()).map(|size| size / scale),
-        );
+        let disk_size = plan.disk_of(disks.len()).map(|size| size / scale);
+        let host = SimHost::new(world, &config.hostname, dice.fork(position.into()), disk_size);
         disks.push(host.disk.clone());
         nemesis.add(place(config, position, scale), Box::new(host)).await?;
     }
     nemesis.prepare().await?;
+
     // Each seed's faults meet the nodes' timers in another phase.
     sleep(dice.fork(u64::MAX).millis(0, 1000)).await;
     Ok((nemesis, disks))
 }
 
+/// Run the faults and the user's test side by side, and then let the mesh settle.
 async fn play(
     plan: &Plan,
     seed: u64,
@@ -119,14 +139,20 @@ async fn play(
     world: &Arc<World>,
     test: Option<Test<'_>>,
 ) -> Result<()> {
-    let ((_kept, never), (end, ended)) = (exit::channel(), exit::channel());
-    let faults = async { nemesis.run(None, &never, |_| {}).await.map(|()| end.tell()) };
+    // Nobody presses Ctrl-C in a simulation. Dropping the sender would count as that.
+    let (_interrupt, interrupted) = exit::channel();
+    let (end_faults, faults_ended) = exit::channel();
+    let faults = async { nemesis.run(None, &interrupted, |_| {}).await.map(|()| end_faults.tell()) };
+
     let test = async {
         let Some(test) = test else { return Ok(()) };
-        let (mesh, began) = (Mesh::new(nemesis, world, ended), Instant::now());
+        let mesh = Mesh::new(nemesis, world, faults_ended);
+        let began = Instant::now();
         let running =
             catch_unwind(AssertUnwindSafe(|| test(mesh.clone()))).ok().context("the test has panicked")?;
         mesh.spawn("the test", running).await?;
+
+        // Such a test would pass whatever the faults do.
         let has_met_faults = plan.schedule(seed).first().is_none_or(|first| first.at <= began.elapsed());
         ensure!(
             has_met_faults,
@@ -134,8 +160,9 @@ async fn play(
         );
         Ok(())
     };
+
     try_join!(biased; faults, test)?;
-    nemesis.settle(&never).await
+    nemesis.settle(&interrupted).await
 }
 
 /// Ends a run that panics, outgrows the memory, or would never end.
@@ -143,16 +170,32 @@ struct Guard<'a> {
     world: &'a World,
     panics: &'a PanicWatch,
     disks: Vec<SimDisk>,
-    /// The most bytes that a disk has held, and its position.
-    fullest: (u64, usize),
+    /// The most that any disk has held.
+    fullest: Usage,
 }
 
+/// How many bytes a node's disk holds. The larger one compares as greater.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Usage {
+    bytes: u64,
+    /// The node's position in the plan.
+    node: usize,
+}
+
+/// Why a run has ended early.
 enum Trouble {
     Failed(String),
     Panic(String),
+    /// The tasks of this host run without ever waiting.
     Spinning(Arc<str>),
     Overdue,
     TooBig,
+}
+
+impl From<anyhow::Error> for Trouble {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Failed(format!("{error:#}"))
+    }
 }
 
 impl Guard<'_> {
@@ -160,17 +203,26 @@ impl Guard<'_> {
         // A rolling restart takes its time for each node.
         let deadline = Instant::now() + plan.length * plan.nodes.len() as u32 + plan.settle + OVERTIME;
         while Instant::now() < deadline {
-            let used = Vec::from_iter(self.disks.iter().map(SimDisk::used_bytes));
-            self.fullest = used.iter().copied().zip(0..).fold(self.fullest, Ord::max);
-            let too_big = (used.iter().sum::<u64>() > STORED_MAX).then_some(Trouble::TooBig);
-            if let Some(trouble) =
-                self.panic().or(self.world.spinning.get().cloned().map(Trouble::Spinning)).or(too_big)
-            {
+            let stored = self.measure_disks();
+            let spinning = self.world.spinning.get().cloned().map(Trouble::Spinning);
+            let too_big = (stored > STORED_MAX).then_some(Trouble::TooBig);
+            if let Some(trouble) = self.panic().or(spinning).or(too_big) {
                 return trouble;
             }
             sleep(CHECK_INTERVAL).await;
         }
         Trouble::Overdue
+    }
+
+    /// Note the fullest disk, and return the bytes on all of them.
+    fn measure_disks(&mut self) -> u64 {
+        let mut stored = 0;
+        for (node, disk) in self.disks.iter().enumerate() {
+            let bytes = disk.used_bytes();
+            self.fullest = self.fullest.max(Usage { bytes, node });
+            stored += bytes;
+        }
+        stored
     }
 
     fn panic(&self) -> Option<Trouble> {

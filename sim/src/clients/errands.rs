@@ -1,5 +1,8 @@
 //! Clients with an errand: each does something once, on topics of its own, and checks the result. In the end every
 //! node is asked what it knows of the mesh.
+//!
+//! This file starts the errands and compares the answers. The errands themselves are in the files beside it, and the requests
+//! that they share in [`requests`](super::requests).
 
 use std::{
     cell::RefCell,
@@ -103,6 +106,7 @@ impl Errands {
         errand: Errand,
         dice: Dice,
     ) -> Result<(), Finding> {
+        // A deletion builds up what it deletes from the start of the run, and keeps its time itself.
         if !matches!(errand, Errand::DeleteTopic(_) | Errand::DeleteChannel(_)) {
             self.sleep_until(at).await;
         }
@@ -124,21 +128,23 @@ impl Errands {
                 self.replay_in_failover(&format!("history{number}"), nodes).await
             }
             Errand::RepeatKeys(nodes) => self.repeat_keys(&format!("keyed{number}"), nodes, dice).await,
-            Errand::Introduce(node) => {
-                let join = "/mesh/join?peer=node0:4160";
-                let faults = &self.plan.faults;
-                let burns = faults.list.iter().any(|fault| fault.kind == Kind::Destroy);
-                let forgets = burns || faults.harm_network();
-                self.post(join, node).await?;
-                if forgets {
-                    // A node remembers whom it has met, and that is lost with its disk.
-                    self.healed.pass().await;
-                    self.post(join, node).await?;
-                }
-                Ok(())
-            }
+            Errand::Introduce(node) => self.introduce(node).await,
             Errand::Intrude => self.publish(INTRUDER, self.plan.nodes.members).await,
         }
+    }
+
+    /// Tell a node to join the first one.
+    async fn introduce(&self, node: usize) -> Result<(), Finding> {
+        let join = "/mesh/join?peer=node0:4160";
+        self.post(join, node).await?;
+
+        // A node remembers whom it has met, but not over the loss of its disk, and a bad network may keep the two from meeting.
+        let faults = &self.plan.faults;
+        if faults.list.iter().any(|fault| fault.kind == Kind::Destroy) || faults.harm_network() {
+            self.healed.pass().await;
+            self.post(join, node).await?;
+        }
+        Ok(())
     }
 
     /// Ask all nodes until nothing is wrong with their answers, or time is up.
@@ -207,7 +213,7 @@ impl Errands {
     }
 
     /// The number of a node's current process.
-    pub(super) fn life(&self, node: usize) -> u32 {
+    pub(super) fn incarnation(&self, node: usize) -> u32 {
         self.nodes[node].recorder.incarnation()
     }
 

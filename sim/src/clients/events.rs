@@ -26,7 +26,7 @@ impl Errands {
         while written.len() < 3 {
             // A crash may take an event that is not written yet.
             self.post(&format!("/topic/create?topic={topic}"), node).await?;
-            written = self.insist("no peek", async || changes(self.host(node), topic).await).await?;
+            written = self.keep_trying("no peek", async || changes(self.host(node), topic).await).await?;
             ensure!(!self.is_late(), "I38", "node{node} records no changes");
         }
         // Nobody waits for events to be replicated, but they travel ahead of these messages.
@@ -35,9 +35,10 @@ impl Errands {
         self.until(node, "/mesh/copies?nodes=here", is_replicated).await?;
         self.lose(node, drains).await?;
         for host in self.hosts() {
-            let answer = self.insist("no events", async || get_json(host, "/events?n=10000").await).await?;
+            let answer =
+                self.keep_trying("no events", async || get_json(host, "/events?n=10000").await).await?;
             let listed: Vec<Value> = list(&answer["events"]).cloned().collect();
-            let peeked = self.insist("no peek", async || changes(host, topic).await).await?;
+            let peeked = self.keep_trying("no peek", async || changes(host, topic).await).await?;
             let has_each_once =
                 |all: &[Value]| written.iter().all(|one| all.iter().filter(|it| *it == one).count() == 1);
             let about_node = |kind: &str| {

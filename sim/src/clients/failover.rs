@@ -32,7 +32,7 @@ impl Errands {
         // Policies spread by gossip, which may take longer than this node has left.
         self.until(elsewhere, "/policies", |policies| policies.to_string().contains(topic)).await?;
         self.lose(node, dice.chance(500)).await?;
-        let figures = self.insist("no figures", async || self.figures(topic, elsewhere).await).await?;
+        let figures = self.keep_trying("no figures", async || self.figures(topic, elsewhere).await).await?;
         let received = self.receive([topic, CHANNEL], elsewhere, body::read).await?;
         let is_right =
             figures == [received.len() as u64; 4] && backlog.iter().all(|key| received.contains(key));
@@ -42,7 +42,7 @@ impl Errands {
             "{topic} had {backlog:?} waiting, showed {figures:?}, and gave {received:?}"
         );
         let promised =
-            self.insist("no replay", async || self.order_replay(topic, elsewhere, 0).await).await?;
+            self.keep_trying("no replay", async || self.order_replay(topic, elsewhere, 0).await).await?;
         let received = self.receive([topic, CHANNEL], elsewhere, body::read).await?;
         let distinct = BTreeSet::from_iter(received.iter().copied());
         let kept = &history | &backlog;
@@ -106,7 +106,7 @@ impl Errands {
             let answer = get_json(self.host(node), path).await?;
             if wanted(&answer) { Ok(()) } else { Err(io::Error::other(answer.to_string())) }
         };
-        self.insist(&format!("{} still answers {path} with", self.host(node)), ask).await
+        self.keep_trying(&format!("{} still answers {path} with", self.host(node)), ask).await
     }
 
     /// Replay everything. Return how many messages that is.
@@ -141,7 +141,7 @@ impl Errands {
         read: fn(&[u8]) -> Option<T>,
     ) -> Result<Vec<T>, Finding> {
         let mut client =
-            self.insist("cannot subscribe", async || self.subscribe(topic, channel, node).await).await?;
+            self.keep_trying("cannot subscribe", async || self.subscribe(topic, channel, node).await).await?;
         let mut received = Vec::new();
         let receiving = async {
             while let Ok(body) = client.take().await {

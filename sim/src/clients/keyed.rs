@@ -93,7 +93,7 @@ impl Errands {
                 _ => vec![vec![number]],
             };
             for numbers in commands {
-                self.insist(&what, async || self.publish_numbers(topic, &numbers, node).await).await?;
+                self.keep_trying(&what, async || self.publish_numbers(topic, &numbers, node).await).await?;
             }
             sleep(dice.millis(0, 100)).await;
         }
@@ -102,7 +102,7 @@ impl Errands {
             some => Err(io::Error::other(format!("{some} of {MESSAGES}"))),
         };
         let finished =
-            self.insist(&format!("the messages of {topic} are not all finished"), all_finished).await;
+            self.keep_trying(&format!("the messages of {topic} are not all finished"), all_finished).await;
         // A message that was added by mistake may still come.
         sleep(Duration::from_secs(1)).await;
         finished

@@ -20,14 +20,15 @@ use crate::{
     dice::Dice,
     gate::Gate,
     history::Event,
-    plan::Place,
+    plan::{Deletion, Place},
 };
 
 /// Channels that are made before their topic has any message.
 const FRESH: [&str; 2] = ["one", "two"];
 
-/// Two channels of a topic. The second one is deleted.
-const DOOMED: [&str; 2] = ["stays", "goes"];
+/// The channel that is deleted, and the one beside it that is only paused.
+const DELETED: &str = "goes";
+const PAUSED: &str = "stays";
 
 impl Errands {
     /// I11: make and fill a topic on two nodes, and delete it through any node.
@@ -35,9 +36,10 @@ impl Errands {
         &self,
         topic: &str,
         at: Duration,
-        [first, second, through]: [usize; 3],
+        Deletion { used_on: [first, second], through }: Deletion,
     ) -> Result<(), Finding> {
         self.publish(topic, first).await?;
+
         // Publish on the second node only once it knows the topic. When two nodes make a topic independently, one
         // may have a clock that is ahead, and then its topic counts as the later one.
         let knows = self.until(second, "/topics", |known| list(&known["topics"]).any(|name| name == topic));
@@ -46,6 +48,7 @@ impl Errands {
             // The node that deletes the topic has to hear of that one too, for the same reason.
             sleep(Duration::from_millis(200)).await;
         }
+
         self.sleep_until(at).await;
         if self.delete(topic, None, through).await? {
             self.truth.borrow_mut().deleted_topics.insert(topic.to_owned());
@@ -59,19 +62,19 @@ impl Errands {
         self: &Rc<Self>,
         topic: &str,
         at: Duration,
-        [first, second, through]: [usize; 3],
+        Deletion { used_on: [first, second], through }: Deletion,
         mut dice: Dice,
     ) -> Result<(), Finding> {
-        let [stays, goes] = DOOMED;
-        self.create(topic, stays, first).await?;
+        self.create(topic, PAUSED, first).await?;
+
+        // The consumers end with this errand, if not before.
         let (deleting, connecting) = (Gate::default(), Rc::new(Cell::new(0)));
-        // They end with this errand, if not before.
         let mut consumers = JoinSet::new();
         for node in [first, second] {
             let (errands, topic) = (self.clone(), topic.to_owned());
             let (connecting, deleting) = (connecting.clone(), deleting.clone());
             consumers.spawn_local(async move {
-                errands.consume_doomed(&topic, node, &connecting, &deleting).await
+                errands.consume_until_deleted(&topic, node, &connecting, &deleting).await
             });
         }
         while self.now() < at {
@@ -80,30 +83,40 @@ impl Errands {
             let _ = self.publish_once(topic, node).await;
             sleep(dice.millis(20, 400)).await;
         }
+
+        // A SUB that is on its way would create the channel again, and rightly so.
         deleting.open();
         while connecting.get() > 0 {
             sleep(Duration::from_millis(5)).await;
         }
-        if !self.delete(topic, Some(goes), through).await? {
+        if !self.delete(topic, Some(DELETED), through).await? {
             return Ok(());
         }
-        self.truth.borrow_mut().deleted_channels.insert((topic.to_owned(), goes.to_owned()));
-        // A node that knew nobody yet may have burnt together with the name.
-        self.post(&format!("/channel/create?topic={topic}&channel={stays}"), through).await?;
-        // The other one is paused everywhere, also on nodes that are away now.
-        self.post(&format!("/channel/pause?topic={topic}&channel={stays}"), through).await?;
-        self.truth.borrow_mut().paused.insert((topic.to_owned(), stays.to_owned()));
+        self.truth.borrow_mut().deleted_channels.insert((topic.to_owned(), DELETED.to_owned()));
+
+        // The only node that knew the other channel may have lost its disk, so it is created again first. The pause then has to
+        // reach every node, also those that are away now.
+        self.post(&format!("/channel/create?topic={topic}&channel={PAUSED}"), through).await?;
+        self.post(&format!("/channel/pause?topic={topic}&channel={PAUSED}"), through).await?;
+        self.truth.borrow_mut().paused.insert((topic.to_owned(), PAUSED.to_owned()));
+
         self.healed.pass().await;
-        let gone = timeout(DONE_WITHIN, consumers.join_all()).await.is_ok();
-        ensure!(gone, "I11", "{topic}/{goes} was deleted, and still has a consumer");
+        let are_disconnected = timeout(DONE_WITHIN, consumers.join_all()).await.is_ok();
+        ensure!(are_disconnected, "I11", "{topic}/{DELETED} was deleted, and still has a consumer");
         Ok(())
     }
 
-    /// Consume the doomed channel of `topic`, reconnecting until the channel is about to be deleted.
-    async fn consume_doomed(&self, topic: &str, node: usize, connecting: &Cell<usize>, deleting: &Gate) {
+    /// Consume a channel, and reconnect until it is about to be deleted. `connecting` counts the subscriptions under way.
+    async fn consume_until_deleted(
+        &self,
+        topic: &str,
+        node: usize,
+        connecting: &Cell<usize>,
+        deleting: &Gate,
+    ) {
         while !deleting.is_open() {
             connecting.update(|count| count + 1);
-            let client = self.subscribe(topic, DOOMED[1], node).await;
+            let client = self.subscribe(topic, DELETED, node).await;
             connecting.update(|count| count - 1);
             if let Ok(mut client) = client {
                 while client.take().await.is_ok() {}
@@ -118,12 +131,14 @@ impl Errands {
         while keys.len() < 5 {
             let process = self.nodes[there].recorder.incarnation();
             let what = format!("{} does not take {topic} with {FRESH:?}", self.host(there));
-            let key = self.insist(&what, async || self.publish_if_known(topic, here, there).await).await?;
+            let key =
+                self.keep_trying(&what, async || self.publish_if_known(topic, here, there).await).await?;
             // A process that started in between may not have known the channels.
             if process == self.nodes[there].recorder.incarnation() {
                 keys.insert(key);
             }
         }
+
         self.note(format!("{topic} owes {keys:?}"));
         self.truth.borrow_mut().known.insert(topic.to_owned(), FRESH.map(str::to_owned).into());
         self.healed.pass().await;
@@ -148,15 +163,16 @@ impl Errands {
     pub(super) async fn await_first(&self, topic: &str, [here, there]: [usize; 2]) -> Result<(), Finding> {
         let subscribe = async || self.subscribe(topic, "waiting", here).await;
         let what = format!("{} lets nobody subscribe to {topic}", self.host(here));
-        let mut client = self.insist(&what, subscribe).await?;
+        let mut client = self.keep_trying(&what, subscribe).await?;
         sleep(Duration::from_millis(500)).await;
         self.publish(topic, there).await?;
         let published_at = self.now();
+
         loop {
             match client.take().await {
                 Ok(Some(_)) => break,
                 Ok(None) => {}
-                Err(_) => client = self.insist(&what, subscribe).await?,
+                Err(_) => client = self.keep_trying(&what, subscribe).await?,
             }
             ensure!(
                 !self.is_late(),
@@ -179,6 +195,7 @@ impl Errands {
             }
         }
         self.sleep_until(until).await;
+
         // Also on nodes that did not confirm the pause: the answer may have been lost.
         for at in &self.staying {
             self.nodes[*at].recorder.record(Event::Paused(place, false));
@@ -187,14 +204,16 @@ impl Errands {
                     (200 | 404, _) => Ok(()),
                     (status, body) => Err(refused(status, &body)),
                 };
-            self.insist(&format!("{} does not resume {query}", self.host(*at)), resume).await?;
+            self.keep_trying(&format!("{} does not resume {query}", self.host(*at)), resume).await?;
         }
         Ok(())
     }
 
     /// Ask `node` to delete a topic, or one of its channels, until the node confirms or no node has it any more: an
-    /// answer may have been lost. Return whether the name has to stay away: what only a burnt node had may come back with its
-    /// copies, and a node may burn before it has told the others.
+    /// answer may have been lost.
+    ///
+    /// Return whether the name has to stay deleted. It need not if only a destroyed node had it, since it may come back with that
+    /// node's copies. Nor does it if `node` loses its disk before it has told the others.
     async fn delete(&self, topic: &str, channel: Option<&str>, node: usize) -> Result<bool, Finding> {
         let path = match channel {
             None => format!("/topic/delete?topic={topic}"),
@@ -205,14 +224,16 @@ impl Errands {
             (404, _) if self.is_gone(topic, channel).await? => Ok(false),
             (status, body) => Err(refused(status, &body)),
         };
-        let is_confirmed = self.insist(&format!("{} does not {path}", self.host(node)), delete).await?;
+        let is_confirmed = self.keep_trying(&format!("{} does not {path}", self.host(node)), delete).await?;
         self.note(format!("{path} done by {}", self.host(node)));
-        let has_told = if self.plan.faults.harm_network() { Duration::MAX } else { Duration::from_secs(1) };
-        Ok(is_confirmed && !self.burns_within(node, has_told))
+
+        let time_to_spread =
+            if self.plan.faults.harm_network() { Duration::MAX } else { Duration::from_secs(1) };
+        Ok(is_confirmed && !self.loses_disk_within(node, time_to_spread))
     }
 
     /// Whether a node is to lose its disk before `time` has passed.
-    fn burns_within(&self, node: usize, time: Duration) -> bool {
+    fn loses_disk_within(&self, node: usize, time: Duration) -> bool {
         let soon = self.now()..self.now().saturating_add(time);
         self.plan.faults.of_node(node).any(|fault| soon.contains(&fault.at) && fault.kind == Kind::Destroy)
     }

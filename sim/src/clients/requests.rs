@@ -35,14 +35,14 @@ impl Errands {
             (200, body) if body.is_empty() || !path.starts_with("/policies/") => Ok(()),
             (status, body) => Err(refused(status, &body)),
         };
-        self.insist(&format!("{} does not {path}", self.host(node)), post).await
+        self.keep_trying(&format!("{} does not {path}", self.host(node)), post).await
     }
 
     /// Publish a few messages to a node, each until it is acknowledged.
     pub(super) async fn publish(&self, topic: &str, node: usize) -> Result<(), Finding> {
         let what = format!("{} does not take a message for {topic}", self.host(node));
         for _ in 0..3 {
-            self.insist(&what, async || self.publish_once(topic, node).await).await?;
+            self.keep_trying(&what, async || self.publish_once(topic, node).await).await?;
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Errands {
     }
 
     /// Repeat `attempt` until it succeeds or it is too late. `what` describes the failure.
-    pub(super) async fn insist<T>(
+    pub(super) async fn keep_trying<T>(
         &self,
         what: &str,
         attempt: impl AsyncFn() -> io::Result<T>,

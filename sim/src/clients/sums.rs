@@ -18,10 +18,10 @@ impl Sums {
     /// I35: look at the channels of a topic. For each, what came less what went is the same as long as the process lives: all
     /// figures but the first count from its start.
     pub(super) async fn look(&mut self, errands: &Errands, topic: &str, node: usize) -> Result<(), Finding> {
-        let life = errands.life(node);
+        let life = errands.incarnation(node);
         let path = format!("/stats?format=json&include_clients=false&topic={topic}");
         let Ok(stats) = get_json(errands.host(node), &path).await else { return Ok(()) };
-        if life != errands.life(node) {
+        if life != errands.incarnation(node) {
             return Ok(());
         }
         if life != self.life {

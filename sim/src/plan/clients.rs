@@ -55,10 +55,10 @@ pub struct Consumer {
 /// Something that a client does once, usually on topics of its own. Numbers are nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Errand {
-    /// Make a topic on the first two nodes, and delete it through the third.
-    DeleteTopic([usize; 3]),
-    /// Consume a channel on the first two nodes, and delete it through the third.
-    DeleteChannel([usize; 3]),
+    /// Fill a topic, and delete it.
+    DeleteTopic(Deletion),
+    /// Delete a channel while it has consumers.
+    DeleteChannel(Deletion),
     /// Make channels on the first node. Messages published on the second, once it knows the channels, belong to
     /// them.
     MakeChannels([usize; 2]),
@@ -86,6 +86,15 @@ pub enum Errand {
     Introduce(usize),
     /// Publish on the stranger.
     Intrude,
+}
+
+/// The nodes that take part in a deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deletion {
+    /// Those whose clients use the topic or channel.
+    pub used_on: [usize; 2],
+    /// The one that is asked to delete it.
+    pub through: usize,
 }
 
 impl Clients {
@@ -175,8 +184,14 @@ fn errands(plan: &Plan, dice: &mut Dice) -> Vec<(Duration, Errand)> {
         let at = dice.index(nodes.len());
         let (first, other) = (nodes[at], nodes[(at + 1 + dice.index(nodes.len() - 1)) % nodes.len()]);
         let [second, third] = [(); 2].map(|()| nodes[dice.index(nodes.len())]);
-        errands.push((plan.faults.some_time(dice), Errand::DeleteTopic([first, second, third])));
-        errands.push((plan.faults.some_time(dice), Errand::DeleteChannel([first, second, third])));
+        errands.push((
+            plan.faults.some_time(dice),
+            Errand::DeleteTopic(Deletion { used_on: [first, second], through: third }),
+        ));
+        errands.push((
+            plan.faults.some_time(dice),
+            Errand::DeleteChannel(Deletion { used_on: [first, second], through: third }),
+        ));
         errands.push((dice.millis(0, 4_000), Errand::MakeChannels([first, other])));
         errands.push((dice.millis(0, 4_000), Errand::Flash(first)));
         if plan.nodes.relays {

@@ -8,7 +8,7 @@ pub mod faults;
 use std::time::Duration;
 
 pub use self::{
-    clients::{Clients, Consumer, Errand, Publisher},
+    clients::{Clients, Consumer, Deletion, Errand, Publisher},
     faults::Faults,
 };
 use crate::dice::Dice;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Scenario, copies, mesh, node};
 use crate::{
     dice::Dice,
-    plan::{Clients, Durability, Errand, Place, Plan},
+    plan::{Clients, Deletion, Durability, Errand, Place, Plan},
 };
 
 /// All regressions, oldest first.
@@ -71,14 +71,18 @@ fn short_cut(plan: &mut Plan, dice: &mut Dice) {
 
 fn delete_then_dark(plan: &mut Plan, dice: &mut Dice) {
     let at = Duration::from_secs(4);
-    plan.clients.errands = vec![(at, Errand::DeleteChannel([0, 1, 2])), (at, Errand::DeleteTopic([0, 1, 2]))];
+    plan.clients.errands = vec![
+        (at, Errand::DeleteChannel(Deletion { used_on: [0, 1], through: 2 })),
+        (at, Errand::DeleteTopic(Deletion { used_on: [0, 1], through: 2 })),
+    ];
     let (dark_at, down) = (at + dice.millis(5, 300), dice.millis(20, 1_000));
     plan.faults.add(dark_at, &format!("power-off all for {down:?}"));
 }
 
 fn slow_clock(plan: &mut Plan, dice: &mut Dice) {
     plan.faults.add(Duration::from_millis(1), "clock node2 by -9s");
-    let delete = |_| (dice.millis(1_000, 6_000), Errand::DeleteTopic([0, 1, 2]));
+    let delete =
+        |_| (dice.millis(1_000, 6_000), Errand::DeleteTopic(Deletion { used_on: [0, 1], through: 2 }));
     plan.clients.errands = (0..4).map(delete).collect();
 }
 
@@ -115,7 +119,7 @@ fn refused_pause(plan: &mut Plan, dice: &mut Dice) {
     plan.clients.errands.clear();
     for second in 2..7 {
         let at = Duration::from_secs(second);
-        plan.clients.errands.push((at, Errand::DeleteChannel([2, 2, 0])));
+        plan.clients.errands.push((at, Errand::DeleteChannel(Deletion { used_on: [2, 2], through: 0 })));
         let fails = at + dice.millis(5, 60);
         let down = dice.millis(20, 200);
         plan.faults.add(fails, "fail-disk node2 with syncs=once");

@@ -1,4 +1,4 @@
-//! Seeds that once found something. Each is run again by a test, under the name of what it found.
+//! Seeds that have found a bug. A test runs each of them again, and names the bug if it is back.
 
 /// A run that once broke an invariant.
 #[derive(Debug, Clone, Copy)]
@@ -16,37 +16,37 @@ pub struct Regression {
 /// All of them, oldest first.
 pub const REGRESSIONS: [Regression; 6] = [
     Regression {
-        was: "a node that left and came back probed nobody, and believed for ever in those who had left as well",
+        was: "a node that left and rejoined probed no member, so it never noticed that others had left too",
         scenario: "leave",
         seed: 329,
         nodes: 3,
     },
     Regression {
-        was: "a starved node suspected the dead long after all others knew, and did not count what they said",
+        was: "a node short of CPU ignored its peers' reports of a death, and suspected the member long after they had marked it down",
         scenario: "all",
         seed: 868,
         nodes: 4,
     },
     Regression {
-        was: "a clock that went back by a year took the names with it, and a delete by it was none to others",
+        was: "a node whose clock went back by a year gave its changes old stamps, so other nodes ignored its deletions",
         scenario: "clock",
         seed: 575,
         nodes: 4,
     },
     Regression {
-        was: "the same, and a deleted name was shown again",
+        was: "after a clock went back by a year, a deleted name reappeared",
         scenario: "clock",
         seed: 592,
         nodes: 7,
     },
     Regression {
-        was: "a confirmation set a timer into the past, so that the node thought itself slow and judged nobody",
+        was: "a confirmed suspicion set a timer in the past, so the node took itself for overloaded and marked no member down",
         scenario: "flood",
         seed: 72,
         nodes: 3,
     },
     Regression {
-        was: "the only two nodes that know notes had not met yet, and the checker did not wait for that",
+        was: "the checker expected notes to have spread before the only two nodes that understand them had met",
         scenario: "upgrade",
         seed: 179,
         nodes: 44,
