@@ -9,7 +9,7 @@ use axum::response::Response;
 use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NORMAL, Question, Who};
-use bruit_gossip::{Name, NodeId, Order, PAUSES_MAX};
+use bruit_gossip::{Name, NodeId, Order, PAUSES_MAX, View};
 use bruit_wire::{ChannelName, TopicName, human::grouped};
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,55 @@ pub(super) enum Action {
     /// For a topic, drops only the messages that no channel has received.
     Empty,
     Delete,
+}
+
+/// Where a request comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// A client that means the whole mesh.
+    Client,
+    /// A client that sends the request to one node after another, as nsqadmin does. The first has already forwarded it.
+    RepeatingClient,
+    /// A client that means this node alone, with `nodes=here`.
+    LocalClient,
+    /// A node that forwards its client's request.
+    Peer,
+}
+
+/// Where this node carries a request out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    ThisNode,
+    /// A forwarded deletion is also recorded in the catalogue, since the first node may die before its gossip gets out.
+    ThisNodeAndCatalogue,
+    /// This node forwards the request.
+    AllNodes,
+}
+
+impl Origin {
+    /// Tell where a request comes from, and remember it if a client may repeat it.
+    fn of(call: &Call, name: &Name, action: Action) -> Self {
+        let recent = &call.state.recent_changes;
+        if !call.is_local() {
+            return if recent.take(name, action.past()) { Self::RepeatingClient } else { Self::Client };
+        }
+        recent.note(name, action.past());
+        if call.query.first("asked_by").is_some() { Self::Peer } else { Self::LocalClient }
+    }
+}
+
+impl Reach {
+    /// `is_tombstoned` says that nsqadmin has taken this node out of the topic. It then deletes the topic on this node alone.
+    const fn of(origin: Origin, action: Action, is_tombstoned: bool) -> Self {
+        match (origin, action) {
+            (_, Action::Delete) if is_tombstoned => Self::ThisNode,
+            (Origin::Peer, Action::Delete) => Self::ThisNodeAndCatalogue,
+            (Origin::Peer | Origin::LocalClient, _) => Self::ThisNode,
+            (Origin::RepeatingClient, Action::Pause | Action::Resume) => Self::ThisNode,
+            // A repeated request to empty or delete counts anew, for messages may have come since.
+            (Origin::Client | Origin::RepeatingClient, _) => Self::AllNodes,
+        }
+    }
 }
 
 /// How many messages a change affected on each node.
@@ -105,72 +154,62 @@ async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer 
     let asked_ms = call.state.env.wall_ms();
     call.peer_query =
         format!("format=json&asked_by={}&asked_ms={asked_ms}&{}", escaped(&asked_by), call.peer_query);
-    let (state, query, is_local) = (&call.state, &call.query, call.is_local());
+
+    let state = &call.state;
     let directory = Directory::now(state).await;
     if is_given_up(&call, &name) {
         return Err(ApiError::unavailable("the request has come too late, and gossip carries it out"));
     }
-    if is_local {
-        state.recent_changes.note(&name, action.past());
-    }
-    // nsqadmin sends its request to each node, but the first one has already forwarded it.
-    let is_repeated = !is_local && state.recent_changes.take(&name, action.past());
-    let alone = match action {
-        Action::Pause | Action::Resume => is_local || is_repeated,
-        // Messages may have come since.
-        Action::Empty => is_local,
-        Action::Delete => is_local || names::is_local(state, &directory, &name.topic),
-    };
-    if action == Action::Pause && !alone && !state.mesh.has_room_to_pause(&name) {
+    let origin = Origin::of(&call, &name, action);
+    let reach = Reach::of(origin, action, names::is_local(state, &directory, &name.topic));
+    if action == Action::Pause && reach == Reach::AllNodes && !state.mesh.has_room_to_pause(&name) {
         let most = grouped(PAUSES_MAX as f64);
         return Err(ApiError::sentence(
             http::StatusCode::SERVICE_UNAVAILABLE,
             format!("{most} topics and channels are paused already: resume or delete some"),
         ));
     }
-    let mut report = if alone { Report::default() } else { others(&call, &name, action).await };
-    // Every node records the delete: the first one may die before its gossip gets out.
-    let is_of_mesh =
-        !alone || (query.first("asked_by").is_some() && !names::is_local(state, &directory, &name.topic));
-    let dropped = match action {
-        Action::Delete if is_of_mesh => delete_everywhere(state, &name, !report.done.is_empty()).await?,
+
+    // The others come first. Gossip of a deletion here could otherwise reach them before the request does.
+    let mut report = match reach {
+        Reach::AllNodes => others(&call, &name, action).await,
+        Reach::ThisNode | Reach::ThisNodeAndCatalogue => Report::default(),
+    };
+    let dropped_here = match action {
+        Action::Delete if reach != Reach::ThisNode => {
+            delete_everywhere(state, &name, !report.done.is_empty()).await?
+        }
         _ => here(state, &name, action).await?,
     };
-    if dropped.is_none() && report.done.is_empty() && action == Action::Delete && is_repeated {
-        return Ok(reply::empty());
+
+    if let Some(messages) = dropped_here {
+        report.done.insert(0, call.here(Affected { messages }));
     }
-    report.done.splice(..0, dropped.map(|messages| call.here(Affected { messages })));
     for part in report.done.iter_mut().filter(|part| part.value.messages == 0) {
         part.value.messages = counted.get(&part.at.node).copied().unwrap_or(0);
     }
-    let drops = matches!(action, Action::Empty | Action::Delete);
-    if let Some(mine) = report.done.first().filter(|_| drops && dropped.is_some()) {
-        let messages = mine.value.messages;
-        tracing::info!(
-            "{} {}: {messages} messages dropped, asked by {asked_by}",
-            action.past(),
-            shown(&name)
-        );
+    if dropped_here.is_some() && action.drops_messages() {
+        let (what, messages) = (shown(&name), report.done[0].value.messages);
+        tracing::info!("{} {what}: {messages} messages dropped, asked by {asked_by}", action.past());
+    }
+
+    if report.done.is_empty() && action == Action::Delete && origin == Origin::RepeatingClient {
+        return Ok(reply::empty());
     }
     if report.done.is_empty() && report.missing.is_empty() {
-        let (view, topic) = (directory.view(), name.topic.as_str());
-        return match name.channel {
-            // The only node with this queue may be lost. The order applies to whichever node creates it next.
-            _ if !alone && view.knows_name(&name) => Ok(reply::empty()),
-            Some(_) if view.knows(topic) => Err(CHANNEL_NOT_FOUND),
-            _ => Err(TOPIC_NOT_FOUND),
-        };
+        return answer_without_queue(directory.view(), &name, reach);
     }
-    let is_mine_alone = report.missing.is_empty() && report.done.len() == 1 && dropped.is_some();
-    let mut response = match (query.is("format", "json"), is_mine_alone) {
-        (true, _) => reply::json(&report),
-        (false, true) => reply::empty(),
-        (false, false) => reply::text(report.sentence(action)),
-    };
-    if drops {
-        response.extensions_mut().insert(Touched { messages: report.messages(), which: String::new() });
+    Ok(report.into_response(&call, action, dropped_here.is_some()))
+}
+
+/// The answer if no node has the queue.
+fn answer_without_queue(view: &View, name: &Name, reach: Reach) -> Answer {
+    // The only node with this queue may be lost. The order applies to whichever node creates it next.
+    if reach == Reach::AllNodes && view.knows_name(name) {
+        return Ok(reply::empty());
     }
-    Ok(response)
+    let is_only_channel_absent = name.channel.is_some() && view.knows(name.topic.as_str());
+    Err(if is_only_channel_absent { CHANNEL_NOT_FOUND } else { TOPIC_NOT_FOUND })
 }
 
 /// How many messages of a queue each node has before it is deleted. Gossip from the first node that deletes it may reach the
@@ -182,6 +221,7 @@ async fn count(call: &Call, name: &Name) -> BTreeMap<NodeId, u64> {
     let who = Who::Queue(&topic, name.channel.as_ref().map(ChannelName::as_str));
     let others = state.mesh.ask::<QueueReport>(who, question).await.nodes;
     let mine = call.here(state.watch.queues(Some(&topic)).await);
+
     let sum = |report: &QueueReport| {
         let outside = report.topics.iter().filter(|_| name.channel.is_none()).map(|topic| topic.depth);
         let channels = report.topics.iter().flat_map(|topic| &topic.channels);
@@ -198,8 +238,8 @@ fn is_given_up(call: &Call, name: &Name) -> bool {
     let Some(asked_ms) = call.query.number::<u64>("asked_ms").filter(|_| call.is_from_peer()) else {
         return false;
     };
-    let (mesh, age) =
-        (&call.state.mesh, Duration::from_millis(call.state.env.wall_ms().saturating_sub(asked_ms)));
+    let mesh = &call.state.mesh;
+    let age = Duration::from_millis(call.state.env.wall_ms().saturating_sub(asked_ms));
     let is_carried_out =
         || mesh.recent_removals(age).iter().any(|it| it.name == *name && it.until_ms >= asked_ms);
     age > PATIENCE_MIN && (mesh.is_catching_up() || is_carried_out())
@@ -241,6 +281,7 @@ fn apply_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, action: Action) 
             }
         });
     };
+
     let channel = topic.channel(channel.as_str())?;
     let unfinished = unfinished(&channel);
     match action {
@@ -282,8 +323,10 @@ async fn others(call: &Call, name: &Name, action: Action) -> Report {
     // A node that has always been alone must not empty what later members bring. One that still looks for its peers has some.
     let has_mesh = mesh.view().members().len() > 1 || !mesh.has_settled();
     let order = action.order(env.wall_ms()).filter(|_| action != Action::Empty || has_mesh);
+
     let who = Who::Queue(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
     let Answers::<Report> { nodes, missing } = call.ask(who, NORMAL, None).await;
+
     // Gossip reaches nodes that are away or not yet known to have the queue. It goes last, or the nodes above would have
     // nothing left to count.
     if let Some(order) = order {
@@ -310,6 +353,10 @@ impl Action {
         }
     }
 
+    const fn drops_messages(self) -> bool {
+        matches!(self, Self::Empty | Self::Delete)
+    }
+
     const fn past(self) -> &'static str {
         match self {
             Self::Pause => "paused",
@@ -330,6 +377,24 @@ impl Report {
     /// Done on this node, and no other one is concerned.
     pub(super) fn here(call: &Call, messages: u64) -> Self {
         Self { done: vec![call.here(Affected { messages })], missing: Vec::new() }
+    }
+
+    /// The answer to a change. Without `format=json` it is empty, like nsqd's, if the change concerned only this node.
+    fn into_response(self, call: &Call, action: Action, was_done_here: bool) -> Response {
+        let concerns_others = !was_done_here || self.done.len() > 1 || !self.missing.is_empty();
+        let mut response = if call.query.is("format", "json") {
+            reply::json(&self)
+        } else if concerns_others {
+            reply::text(self.sentence(action))
+        } else {
+            reply::empty()
+        };
+
+        // The audit trail says how many messages went.
+        if action.drops_messages() {
+            response.extensions_mut().insert(Touched { messages: self.messages(), which: String::new() });
+        }
+        response
     }
 
     /// The report for people: `emptied 9860 messages on h1; h4 is down for 2 min and does it when it is back`.
