@@ -133,6 +133,27 @@ fn a_channel_that_was_deleted_after_its_topic_loses_what_came_in_between() {
 }
 
 #[test]
+fn a_late_deletion_spares_the_dead_letters_that_have_died_since() {
+    let (mine, other) = (Options::new().arg("--policy=t/c: max-attempts=1").start(), Node::start());
+    let mut consumer = mine.consumer("t", "c", 2);
+    mine.client().publish_all("t", &["dies before", "dies after"]);
+    let (first, second) = (consumer.message(), consumer.message());
+    consumer.requeue(&first.id, 0);
+    mine.wait_for("t", "c.dead", "depth", 1);
+
+    make_channel(&other, "c.dead");
+    other.http().post_ok("/channel/delete?topic=t&channel=c.dead", "");
+    // Deaths are timed to 16 ms.
+    wait::pause(Duration::from_millis(20));
+    consumer.requeue(&second.id, 0);
+    mine.wait_for("t", "c.dead", "depth", 2);
+
+    mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
+    mine.wait_for("t", "c.dead", "depth", 1);
+    assert_eq!(texts(&mine.consumer("t", "c.dead", 5).finish_messages(1)), ["dies after"]);
+}
+
+#[test]
 fn a_channel_gets_what_a_node_accepted_before_it_heard_of_the_channel() {
     let (mut mesh, _) = one_has_left();
     make_channel(&mesh[1], "new");

@@ -64,7 +64,7 @@ impl Broker {
             if *is_deletion && !lasting.contains(name) {
                 topic.delete_channel(name.as_str(), channel.number());
             } else {
-                topic.empty_channel_below(&channel, end);
+                topic.empty_channel_as_of(&channel, end, *until_ms);
             }
         }
     }

@@ -284,7 +284,8 @@ impl Local {
         let is_owed = made_ms.is_some_and(|made_ms| self.lateness.owed_since(core.now(), made_ms).is_some());
 
         // A paused channel still has all its messages, and the new one must not be paused.
-        if !is_owed || name.is_ephemeral() || channel.stats().paused {
+        let is_made_again = is_owed && !name.is_ephemeral() && !channel.stats().paused;
+        if !is_made_again && !self.has_later_dead_letters(core, &name, until_ms) {
             core.broker.delete_channel(&topic, channel.name().as_str(), number);
             return tracing::info!(
                 "channel {} of topic {} was deleted in the mesh",
@@ -304,6 +305,14 @@ impl Local {
         }
         // For the mesh, it is the new instance.
         core.input(Input::Local(LocalChange { name, number, what: LocalWhat::Created }));
+    }
+
+    /// Whether messages have died into a channel since a deletion that comes late. In time, they would have made it again.
+    fn has_later_dead_letters(&self, core: &Core, name: &Name, deleted_ms: u64) -> bool {
+        let is_late = self.lateness.owed_since(core.now(), deleted_ms).is_some();
+        let topics = core.broker.topics_named(name.topic.as_str());
+        let mut channels = topics.iter().filter_map(|topic| topic.channel(name.channel.as_ref()?.as_str()));
+        is_late && channels.any(|channel| !channel.died_after(deleted_ms).is_empty())
     }
 
     /// Do what a user wanted while this node did not hear of it, in its own topic or in what an absent owner has left.

@@ -32,6 +32,14 @@ impl Channel {
         self.remove_ranges(ranges, None)
     }
 
+    /// The dead letters in this channel that have died after `time_ms`, in milliseconds since 1970.
+    pub fn died_after(&self, time_ms: u64) -> RangeSet {
+        let state = self.state.lock();
+        let is_later = |due: u64| QueuedAt::decode(due).death().is_some_and(|(_, at)| at > time_ms);
+        let since = state.queue.since();
+        since.iter().zip(since.values()).filter(|(_, due)| is_later(*due)).map(|(range, _)| range).collect()
+    }
+
     /// Make dead letters of messages that the channel is not done with, wherever in it they are.
     pub(crate) fn dead_letter(self: &Arc<Self>, dead: &DeadLetters) {
         for (cause, ranges) in dead {

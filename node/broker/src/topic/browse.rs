@@ -107,10 +107,10 @@ impl Topic {
         self.empty_below(end);
     }
 
-    /// Drop the channel's messages that were published up to `time_ms`.
-    pub async fn empty_channel_until(self: &Arc<Self>, channel: &Channel, time_ms: u64) {
+    /// Drop the messages that a channel had at `time_ms`.
+    pub async fn empty_channel_until(self: &Arc<Self>, channel: &Arc<Channel>, time_ms: u64) {
         let end = self.sequence_at(time_ms).await;
-        self.empty_channel_below(channel, end);
+        self.empty_channel_as_of(channel, end, time_ms);
     }
 }
 

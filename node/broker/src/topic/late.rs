@@ -29,6 +29,17 @@ impl Topic {
         })
     }
 
+    /// Drop what a channel had at `time_ms`, when the messages below `end` had been published. A dead letter that has died since
+    /// was in another channel then, so it stays.
+    pub(crate) fn empty_channel_as_of(self: &Arc<Self>, channel: &Arc<Channel>, end: u64, time_ms: u64) {
+        let later = channel.died_after(time_ms);
+        if later.is_empty() {
+            self.empty_channel_below(channel, end);
+        } else {
+            channel.finish_ranges(&RangeSet::from_iter([(0, end)]).difference(&later));
+        }
+    }
+
     /// Drop the messages below `end` and all channels but the `lasting` ones, as if the topic had been deleted there.
     pub(crate) fn renew(self: &Arc<Self>, end: u64, lasting: &[ChannelName]) {
         self.empty_below(end);
