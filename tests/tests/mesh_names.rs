@@ -283,3 +283,16 @@ fn a_node_that_has_started_while_its_peers_are_down_empties_their_channels_too()
     mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
     mesh[1].wait_for("t", "c", "depth", 0);
 }
+
+#[test]
+fn a_pause_that_has_found_nothing_does_not_hold_for_what_is_created_later() {
+    let node = Node::start();
+    for target in ["/topic/pause?topic=t", "/channel/pause?topic=t&channel=c"] {
+        assert_eq!(node.http().post(target, "").outcome().0, 404);
+    }
+    publish_with_channel(&node, "t", "c");
+    // The answer to this comes after the mesh has carried out its orders for the earlier names.
+    node.http().post_ok("/channel/create?topic=t&channel=later", "");
+    let paused = |stats: Option<serde_json::Value>| stats.expect("it exists")["paused"] == true;
+    assert_eq!([paused(node.topic_stats("t")), paused(node.channel_stats("t", "c"))], [false; 2]);
+}

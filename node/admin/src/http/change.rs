@@ -329,7 +329,9 @@ async fn others(call: &Call, name: &Name, action: Action) -> Report {
 
     // Gossip reaches nodes that are away or not yet known to have the queue. It goes last, or the nodes above would have
     // nothing left to count.
-    if let Some(order) = order {
+    let is_found = !nodes.is_empty() || !missing.is_empty() || mesh.view().knows_name(name);
+    // A name that nobody knows gets 404, and must not be paused once it is created. A node that seeks its mesh cannot tell.
+    if let Some(order) = order.filter(|_| is_found || !mesh.has_settled()) {
         mesh.order(name.clone(), order).await;
     }
     Report { done: nodes.into_iter().flat_map(|node| node.value.done).collect(), missing }
