@@ -7,7 +7,7 @@ import unittest
 
 from harness import BRUIT, LIBRARIES, ROOT, Case
 
-MANUAL = (ROOT / "node/manual/testing.md").read_text()
+MANUAL = (ROOT / "node/manual/chaos.md").read_text()
 ORDERS, KILL_PROGRAM, *_, EVERYTHING = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
 KILLING = ORDERS.replace('faults = "rough"', KILL_PROGRAM)
 PYNSQ = ["--", LIBRARIES / "py/bin/python", "-c", re.search(r"```python\n(.*?)```", MANUAL, re.S)[1]]

@@ -36,7 +36,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The flags of a run with faults.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Chaos testing (bruit help testing)")]
+#[command(next_help_heading = "Chaos testing (bruit help chaos)")]
 pub(super) struct ChaosArgs {
     /// Inject faults: rough (the default), mild, or those of a plan file
     #[arg(long = "chaos", id = "chaos", value_name = "PLAN", num_args = 0..=1, default_missing_value = "rough")]

@@ -55,14 +55,22 @@ const PAGES: [Page; 26] = [
     page!("settings", "Every setting with its default, and where to set it"),
     page!("limits", "What can fill up, and what happens then"),
     page!("ui", "The web page: what is wrong, and how to fix it there"),
-    page!("monitoring", "Events: what happened, who changed what, and how to page on it"),
+    page!("event-log", "Events: what happened, who changed what, and how to page on it"),
     page!("metrics", "Prometheus, statsd, and what to alert on"),
     page!("tools", "Publish, read, archive and forward from the command line"),
-    page!("testing", "Test your clients against crashes, partitions and full disks"),
+    page!("chaos", "Test your clients against crashes, partitions and full disks"),
     page!("simulating", "Predict what a lost zone does to your mesh, and test Rust code against it"),
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("troubleshooting", "Symptoms, causes, and damaged files"),
 ];
+
+/// The names that pages had in earlier releases, and those that they have now.
+const FORMER_NAMES: [(&str, &str); 2] = [("monitoring", "event-log"), ("testing", "chaos")];
+
+fn page_named(name: &str) -> Option<&'static Page> {
+    let name = FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
+    PAGES.iter().find(|page| page.name == name)
+}
 
 /// Arguments of `bruit help`.
 #[derive(Debug, Args)]
@@ -84,7 +92,7 @@ pub(super) fn contents() -> String {
 /// Standard output cannot be written.
 pub(super) fn run(args: &HelpArgs, mut root: clap::Command) -> anyhow::Result<ExitCode> {
     if let [name] = args.words.as_slice()
-        && let Some(page) = PAGES.iter().find(|page| page.name == name)
+        && let Some(page) = page_named(name)
     {
         return show(page.text);
     }
