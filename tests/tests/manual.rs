@@ -198,3 +198,32 @@ fn every_metric_is_listed_with_what_it_means() {
     let head = "| metric | type | |\n|---|---|---|\n".to_owned();
     hold("metrics", &with_last_table("metrics", [head].into_iter().chain(rows)));
 }
+
+/// The anchor that GitHub gives a heading.
+fn anchor(heading: &str) -> String {
+    let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    kept.collect::<String>().to_lowercase().replace(' ', "-")
+}
+
+#[test]
+fn every_link_between_pages_leads_to_its_heading() {
+    let mut broken = Vec::new();
+    for path in tree::files().iter().filter(|path| path.ends_with(".md")) {
+        let text = tree::text(path);
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
+            let here = tree::root().join(path);
+            let target = if file.is_empty() { here } else { here.with_file_name(file) };
+            let has_heading = |text: String| {
+                text.lines()
+                    .any(|line| line.starts_with('#') && anchor(line.trim_start_matches('#')) == wanted)
+            };
+            if !target.exists() || !(wanted.is_empty() || fs::read_to_string(&target).is_ok_and(has_heading))
+            {
+                broken.push(format!("{path}: {link}"));
+            }
+        }
+    }
+    assert_eq!(broken, [""; 0]);
+}

@@ -1,6 +1,6 @@
 //! Every HTTP endpoint: its path, the right it requires, its handler and its parameters.
 //!
-//! Whatever requires `Admin` is audited unless its row says otherwise.
+//! Whatever requires `Admin` is audited unless its row says otherwise. A test holds the manual's page `http` to this table.
 
 use super::{
     HttpState,
@@ -152,6 +152,60 @@ mod tests {
                 _ => Admin,
             };
             assert_eq!(route.right, expected, "{} {}", route.method, route.path);
+        }
+    }
+
+    /// A row of the manual's reference. What the table does not know stays as the page has it.
+    fn row(route: &Route, written_parameters: &str, text: &str) -> String {
+        let right = match route.right {
+            Anyone => "none",
+            Token => "any token",
+            Publish => "publish",
+            Consume => "consume",
+            LookUp => "consume or read",
+            Read | Screen => "read",
+            Admin => "admin",
+        };
+        let names = route
+            .parameters
+            .as_ref()
+            .map(|known| Vec::from_iter(known.iter().map(|it| format!("`{}`", it.name))));
+        let parameters = names.map_or_else(|| written_parameters.to_owned(), |names| names.join(", "));
+        format!("| `{} {}` | {right} | {parameters} | {text} |", route.method, route.path)
+            .replace("|  |", "| |")
+    }
+
+    #[test]
+    fn the_manual_has_every_endpoint_with_its_right_and_parameters() {
+        let path = &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../manual/http.md");
+        let page = std::fs::read_to_string(path).unwrap();
+        let mut routes = Vec::from_iter([nsqd(), discovery(), health(), bruit()].into_iter().flatten());
+        let name = |route: &Route| format!("`{} {}`", route.method, route.path);
+
+        let mut expected = String::new();
+        for line in page.lines() {
+            match Vec::from_iter(line.split('|').map(str::trim))[..] {
+                [_, request, _, parameters, text, _] if request.contains(" /") => {
+                    let at = routes.iter().position(|route| name(route) == request);
+                    let route = routes
+                        .remove(at.unwrap_or_else(|| panic!("{request} is no endpoint, or has two rows")));
+                    expected += &row(&route, parameters, text);
+                }
+                _ => expected += line,
+            }
+            expected.push('\n');
+        }
+        assert_eq!(
+            Vec::from_iter(routes.iter().map(name)),
+            [""; 0],
+            "these need a row in node/manual/http.md"
+        );
+
+        if std::env::var_os("UPDATE_MANUAL").is_some() {
+            return std::fs::write(path, expected).unwrap();
+        }
+        for (written, expected) in page.lines().zip(expected.lines()) {
+            assert_eq!(written, expected, "to write the rows anew: UPDATE_MANUAL=1 tests/run one manual");
         }
     }
 }

@@ -45,7 +45,7 @@ pub(super) struct Checked {
 /// A parameter, and what may be written there.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Parameter {
-    name: &'static str,
+    pub(super) name: &'static str,
     value: Value,
 }
 

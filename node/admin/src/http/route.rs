@@ -38,7 +38,7 @@ pub(super) struct Route {
     pub(super) right: Right,
     handler: Handler,
     /// `None` ignores unknown parameters, as NSQ does.
-    parameters: Option<Vec<Parameter>>,
+    pub(super) parameters: Option<Vec<Parameter>>,
     /// Parameters that it must not ignore, and cannot obey.
     refused: Vec<&'static str>,
     is_audited: bool,

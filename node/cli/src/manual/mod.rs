@@ -35,33 +35,37 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 26] = [
+const PAGES: [Page; 30] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("installing", "Packages, tarball, container image, and from source"),
+    page!("mesh", "Nodes that find each other: start, addresses and ports"),
+    page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
-    page!("history", "Replay, skip and keep messages; dead letters; policies"),
+    page!("http", "Every endpoint, with its parameters and the right that it needs"),
+    page!("policies", "Settings for topics and channels, by pattern"),
+    page!("history", "Replay, skip and keep messages; dead letters"),
     page!("routing", "Filter a channel, deliver in order, drop duplicates"),
+    page!("tools", "Publish, read, archive and forward from the command line"),
     page!("durability", "What OK promises, and what crashes and full disks do"),
-    page!("copies", "When a node is lost: who has copies, and how to retire a node"),
-    page!("mesh", "Nodes that find each other: start, addresses, retiring a host"),
+    page!("copies", "When a node is lost: who has copies, and who takes over"),
+    page!("limits", "What can fill up, and what happens then"),
+    page!("security", "Tokens, TLS, and the secret of a mesh"),
     page!("deploying", "systemd, Compose, discovery, Unix sockets, health probes, logs"),
     page!("kubernetes", "The Helm chart: StatefulSet, DaemonSet or sidecar"),
     page!("service-meshes", "Running beside Istio or Linkerd"),
     page!("sizing", "How much CPU, memory and disk a node needs"),
-    page!("backups", "Back up a running node, and restore it"),
-    page!("operating", "Moving a node, several on one machine, certificates, alerts, bug reports"),
-    page!("upgrading", "From release to release, and back"),
-    page!("security", "Tokens, TLS, and the secret of a mesh"),
     page!("settings", "Every setting with its default, and where to set it"),
-    page!("limits", "What can fill up, and what happens then"),
+    page!("operating", "Moving a node, several on one machine, certificates, bug reports"),
+    page!("retiring", "Take a node out for good, without losing a message"),
+    page!("backups", "Back up a running node, and restore it"),
+    page!("upgrading", "From release to release, and back"),
     page!("ui", "The web page: what is wrong, and how to fix it there"),
     page!("event-log", "Events: what happened, who changed what, and how to page on it"),
-    page!("metrics", "Prometheus, statsd, and what to alert on"),
-    page!("tools", "Publish, read, archive and forward from the command line"),
+    page!("metrics", "Prometheus and statsd"),
+    page!("alerts", "Rules for Prometheus, a dashboard, and what to page on"),
+    page!("troubleshooting", "Symptoms, causes, and damaged files"),
     page!("chaos", "Test your clients against crashes, partitions and full disks"),
     page!("simulating", "Predict what a lost zone does to your mesh, and test Rust code against it"),
-    page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
-    page!("troubleshooting", "Symptoms, causes, and damaged files"),
 ];
 
 /// The names that pages had in earlier releases, and those that they have now.
@@ -224,11 +228,28 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manual");
         let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name());
         let files = files.map(|name| name.into_string().unwrap());
-        let files: BTreeSet<String> = files.filter(|name| name.ends_with(".md")).collect();
+        let files: BTreeSet<String> =
+            files.filter(|name| name.ends_with(".md") && name != "README.md").collect();
         assert_eq!(files, PAGES.iter().map(|page| format!("{}.md", page.name)).collect());
         let cli = Cli::command();
         for page in &PAGES {
             assert!(cli.find_subcommand(page.name).is_none(), "{} is a command, too", page.name);
         }
+    }
+
+    #[test]
+    fn the_index_and_readme_lead_to_every_page() {
+        let index = include_str!("../../../manual/README.md");
+        for Page { name, about, .. } in &PAGES {
+            let row = format!("| [{name}]({name}.md) | {about} |\n");
+            assert!(index.contains(&row), "node/manual/README.md lacks {row}");
+            assert!(README.contains(&format!("[{name}](node/manual/{name}.md)")), "README.md lacks {name}");
+        }
+    }
+
+    #[test]
+    fn former_names_of_pages_are_still_known() {
+        let titles = ["monitoring", "testing"].map(|name| page_named(name)?.text.lines().next());
+        assert_eq!(titles, [Some("# Events"), Some("# Chaos testing")]);
     }
 }
