@@ -65,7 +65,7 @@ fn a_change_is_taken_over_and_a_mistake_is_not() {
     write(&path, &format!("{TOKENS}\n[[tokens]]\ntoken = \"new\"\nidenttiy = \"typo\"\n"));
     let mistake = format!("{}:11: unknown field `identtiy`", path.display());
     wait::until("the mistake is named with its line", || node.log().contains(&mistake));
-    assert!(node.log().contains("the tokens that were read before hold on"), "{}", node.log());
+    assert!(node.log().contains("keeping the previous tokens"), "{}", node.log());
     producer.send(command("PUB orders", b"x"));
     producer.expect_ok();
 

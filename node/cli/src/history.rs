@@ -236,7 +236,7 @@ fn moment(nanoseconds: i128, format: &str) -> String {
     time.to_zoned(TimeZone::system()).strftime(format).to_string()
 }
 
-/// Have a channel skip messages.
+/// Skip messages in a channel.
 ///
 /// # Errors
 /// As [`peek`].
@@ -274,7 +274,7 @@ pub(super) async fn drop_selected(
     report(channel, &send(http, channel, &target, selection, false).await?, "skipped", &Selection::default())
 }
 
-/// Have a channel deliver messages again.
+/// Deliver a channel's messages again.
 ///
 /// # Errors
 /// As [`peek`].

@@ -168,9 +168,9 @@ enum Command {
     Channel(change::ChannelArgs),
     /// Show messages of a topic or channel without consuming them
     Peek(history::PeekArgs),
-    /// Have a channel skip messages
+    /// Skip messages in a channel
     Skip(history::SkipArgs),
-    /// Have a channel deliver messages again
+    /// Deliver a channel's messages again
     Replay(history::ReplayArgs),
     /// List messages that failed too often, try them again, or drop them
     Dead(dead::DeadArgs),

@@ -96,7 +96,7 @@ impl Tokens {
             };
             // Log each problem once, not every second.
             if let Some(problem) = problem.as_ref().filter(|problem| said.as_ref() != Some(*problem)) {
-                tracing::error!("{}{problem}; the tokens that were read before hold on", self.path.display());
+                tracing::error!("{}{problem}; keeping the previous tokens", self.path.display());
             }
             said = problem;
         }
