@@ -207,7 +207,7 @@ impl Catalogue {
         }
     }
 
-    /// The same, and a name that exists gets a new stamp. Its instances keep theirs: an earlier deletion still takes them.
+    /// Create a name. One that exists gets a new stamp. Its instances keep theirs: an earlier deletion still takes them.
     pub(crate) fn create_again(&mut self, now: Now, name: &Name) {
         self.tick(now);
         for name in lasting_with_topic(name) {

@@ -173,7 +173,7 @@ pub enum Input<'a> {
     Deregister(NodeId),
     /// A user wants a topic or channel to exist, even if no node holds it.
     Create(Name),
-    /// The same with a new stamp even if the name exists, so that it outlives a deletion which this node has not heard of.
+    /// A user creates a name with a new stamp even if it exists, so that it outlives a deletion which this node has not heard of.
     CreateAgain(Name),
     /// A user deletes a topic with its channels, or a channel, in the whole mesh.
     Delete(Name),

@@ -30,7 +30,7 @@ pub struct Nemesis {
     state: NodeStatus,
     /// How the process is to end when its disk freezes, and for how long.
     at_freeze: Option<(Kind, Duration)>,
-    /// The same for each of the next recoveries, with the disk operation at which it freezes.
+    /// How the process is to end in each of the next recoveries, with the disk operation at which it freezes.
     in_recovery: VecDeque<(Kind, Duration, u64)>,
     /// Bits to flip as soon as no process is running.
     flips: u64,

@@ -316,7 +316,7 @@ impl Node {
         self.start_again();
     }
 
-    /// The same with several arguments.
+    /// Start again with several more arguments.
     pub fn start_again_with_all(&mut self, args: &[&str]) {
         self.options = args.iter().fold(self.options.clone(), |options, arg| options.arg(*arg));
         self.start_again();

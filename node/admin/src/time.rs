@@ -82,7 +82,7 @@ pub(crate) fn shown(ms: u64, zone: &TimeZone) -> String {
     at_zone(ms, zone).strftime(format).to_string()
 }
 
-/// The same for programs: `2026-12-22T23:45:00+01:00`.
+/// A time for programs: `2026-12-22T23:45:00+01:00`.
 pub(crate) fn exact(ms: u64, zone: &TimeZone) -> String {
     at_zone(ms, zone).strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string()
 }

@@ -57,7 +57,7 @@ pub(super) struct PublishArgs {
 pub(super) enum Pace {
     /// As fast as acknowledgements arrive.
     Pipelined,
-    /// The same until this time, however many messages that makes.
+    /// As fast as acknowledgements arrive until this time, however many messages that makes.
     Until(Instant),
     /// So many messages a second from `start` on, however slow the server is. Acknowledgements are read only every
     /// `answer_pause`, which saves CPU if they are not timed.

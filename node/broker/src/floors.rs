@@ -22,7 +22,7 @@ const DELETED_MAX: usize = 16_384;
 pub(crate) struct Floors {
     /// Above the numbers of all deleted topics that were journalled. The journal keeps this number.
     journalled: u64,
-    /// The same for those that were deleted before this start, or that `deleted` has no room for.
+    /// Above the numbers of the topics that were deleted before this start, or that `deleted` has no room for.
     at_start: u64,
     /// No journalled message gets a lower number since this start.
     this_start: u64,

@@ -67,7 +67,7 @@ pub struct Broker {
     pub(super) fetched_back: AtomicU64,
     /// The oldest segment in which topics may keep what everybody is done with.
     pub(super) history_from: AtomicU64,
-    /// The same for history that this node only keeps for others.
+    /// The oldest segment in which replicas may keep history.
     pub(super) replica_history_from: AtomicU64,
     /// For served topics: the number behind the history that has expired or given way here.
     pub(super) history_given_up: Mutex<BTreeMap<TopicKey, u64>>,
@@ -209,7 +209,7 @@ impl Broker {
         self.topic_or_new(name, false)
     }
 
-    /// The same. The new topic `is_restored` if it is made for messages that other nodes had.
+    /// Find a topic, or create it. The new topic `is_restored` if it is made for messages that other nodes had.
     pub(super) fn topic_or_new(&self, name: &TopicName, is_restored: bool) -> Result<Arc<Topic>, Refused> {
         if let Some(topic) = self.topic(name.as_str()) {
             return Ok(topic);
@@ -252,7 +252,7 @@ impl Broker {
         self.delete_topic_within(name, number, Reach::EarlierLives)
     }
 
-    /// The same for a deletion that may not `reach` the messages which the disk has lost.
+    /// Delete a topic. The deletion may not `reach` the messages which the disk has lost.
     pub(super) fn delete_topic_within(&self, name: &str, number: u64, reach: Reach) -> Option<Ticket> {
         let mut floors = self.floors.lock();
         let topic = self.topics.remove(name, number)?;

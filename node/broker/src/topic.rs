@@ -74,7 +74,7 @@ struct Core {
     deleted: bool,
     /// The number of the latest change.
     change: u64,
-    /// The same when a replay or redrive was last ordered.
+    /// The number of the change that last ordered a replay or redrive.
     redelivered_at: u64,
     /// What consumers have finished at other nodes, on channels that this node has lost or not heard of yet.
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,
@@ -334,7 +334,7 @@ impl Topic {
         self.empty_below(u64::MAX)
     }
 
-    /// The same for messages with numbers below `end`.
+    /// Drop the messages with numbers below `end` that no channel sees yet.
     pub(super) fn empty_below(self: &Arc<Self>, end: u64) -> Ticket {
         let mut core = self.core.lock();
         let mut tail = self.tail.lock();
@@ -355,7 +355,7 @@ impl Topic {
         self.empty_channel_below(channel, u64::MAX)
     }
 
-    /// The same for messages with numbers below `end`.
+    /// Drop a channel's messages with numbers below `end`.
     pub(super) fn empty_channel_below(self: &Arc<Self>, channel: &Channel, end: u64) -> Ticket {
         let mut core = self.core.lock();
         let end = self.tail.lock().mark().min(end);

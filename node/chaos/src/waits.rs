@@ -4,7 +4,7 @@ use std::ops::Range;
 
 /// A recovery that holds for this long is worth telling, even if the same fault brings the trouble back.
 const LASTING_MS: u64 = 30_000;
-/// The same, if a fault has ended meanwhile, which may bring trouble of its own.
+/// A shorter recovery counts if a fault has ended meanwhile, since that may bring trouble of its own.
 const LASTING_TO_AN_END_MS: u64 = 5000;
 
 /// When each message was published and when its wait ended, in order.

@@ -138,7 +138,7 @@ impl SelectorArgs {
         selection.map_err(anyhow::Error::msg)
     }
 
-    /// The same for `peek`, where an empty id or text is harmless and ignored.
+    /// Read the selection for `peek`, where an empty id or text is harmless and ignored.
     fn read_for_peek(&self) -> anyhow::Result<Selection> {
         let mut given = self.clone();
         given.id.retain(|id| !id.is_empty());

@@ -142,7 +142,7 @@ impl Queues {
         self.unread_here_of(self.topics.iter())
     }
 
-    /// The same in the topics of which a replica has all its messages, or in the others.
+    /// What is unread here in the topics of which a replica has all its messages, or in the others.
     pub(super) fn unread_here_if_copied(&self, is_copied: bool) -> Unread {
         let copied = |row: &TopicRow| {
             row.nodes.iter().any(|part| Some(part.at.node) == self.node && part.value.copied)

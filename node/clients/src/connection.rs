@@ -52,7 +52,7 @@ const BEGUN_MAX: usize = 64 * 1024;
 const READS_PER_TURN: usize = 4;
 /// No messages are taken while this many bytes wait for the socket.
 const OUTPUT_MAX: usize = 512 * 1024;
-/// The same limit while all clients together have too much output waiting. At least one message is taken when
+/// The limit on a client's output while all clients together have too much output waiting. At least one message is taken when
 /// nothing waits.
 const OUTPUT_TIGHT: usize = 16 * 1024;
 /// No commands are read while this many bytes wait for the socket: the client does not read its answers.

@@ -46,7 +46,7 @@ pub enum Who<'a> {
     All,
     /// Nodes that have this topic, or this channel of it. Those that are away are reported as missing.
     Queue(&'a str, Option<&'a str>),
-    /// The same, and nodes that may serve the queue for an absent owner. An owner that is served is not missing.
+    /// Nodes that have this queue, or may serve it for an absent owner. An owner that is served is not missing.
     Messages(&'a str, Option<&'a str>),
     Only(&'a [NodeId]),
 }

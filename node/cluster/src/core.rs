@@ -117,7 +117,7 @@ impl Saves {
         timeout(SAVE_TIMEOUT, self.saved.reaches(self.urge())).await.is_ok()
     }
 
-    /// The same, but give up as soon as a write fails.
+    /// Wait until the names are saved, but give up as soon as a write fails.
     pub(super) async fn settled_at_first_try(&self) -> bool {
         let target = self.urge();
         let _ = timeout(SAVE_TIMEOUT, self.tried.reaches(target)).await;

@@ -24,7 +24,7 @@ const PROMPT_MS: u64 = 1000;
 pub(super) struct Lateness {
     /// Since when the node may lack names, in milliseconds since 1970, if it has a mesh whose names it has yet to get.
     waiting_since: Option<u64>,
-    /// The same, if it has never had them.
+    /// Since when the node has been looking for its mesh, if it has never had its names.
     new_since: Option<u64>,
     /// Until when what arrives may be old, and since when it may have been missed.
     catching_up: Option<(Duration, u64)>,

@@ -14,7 +14,7 @@ use super::{ranges::RangeSet, record::Span};
 const ADJACENT_MAX: u32 = 1024 * 1024;
 /// Longest stretch if records of other topics lie in between, bytes.
 const SPARSE_MAX: u32 = 256 * 1024;
-/// The same for messages of the past, which few will ask for, and bytes of messages that share an entry then.
+/// Longest stretch for messages of the past, which few will ask for, and bytes of messages that share an entry then.
 const PAST_MAX: (u32, u64) = (10 * 1024 * 1024, 512 * 1024);
 /// The fewest numbers that a start leaves out. A narrower gap comes from damage or a failed write.
 pub const LEFT_OUT: u64 = 1 << 24;

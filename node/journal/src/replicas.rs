@@ -90,7 +90,7 @@ impl Replicas {
         self.keys_between(name, None, count)
     }
 
-    /// The same, of those before `end`.
+    /// Up to `count` keys after `name` and before `end`.
     pub fn keys_between(&self, name: &str, end: Option<&str>, count: usize) -> Vec<TopicKey> {
         let after = (Bound::Excluded(name), end.map_or(Bound::Unbounded, Bound::Excluded));
         let mut keys: Vec<&str> =

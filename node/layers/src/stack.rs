@@ -10,7 +10,7 @@ use tokio::io::ReadBuf;
 
 /// While this many bytes wait for the socket, the stack takes no more to send.
 const OUT_MAX: usize = 256 * 1024;
-/// The same while a handshake has not ended.
+/// Most bytes that the stack holds back until a handshake has ended.
 const HELD_MAX: usize = 64 * 1024;
 /// Plain bytes of a full TLS record.
 const RECORD: usize = 16 * 1024;

@@ -82,7 +82,7 @@ pub enum Setting {
     Mesh,
     /// Several nodes, with consumers on a few of them, which get the messages of all.
     Relay,
-    /// The same, and nodes acknowledge only what two of them have synced.
+    /// Like `Relay`, and nodes acknowledge only what two of them have synced.
     Copies,
 }
 

@@ -22,7 +22,7 @@ pub enum Release {
     /// The version that is compiled in, among nodes that all have it.
     #[default]
     Current,
-    /// The same among nodes of other releases.
+    /// The version that is compiled in, among nodes of other releases.
     Upgraded,
     /// A later version, which says things that the current one does not know.
     Next,

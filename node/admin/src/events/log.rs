@@ -68,7 +68,7 @@ impl EventLog {
         }
     }
 
-    /// The same by id, or for this node.
+    /// The name of the node with this id, or of this node.
     pub(crate) fn name(&self, id: Option<NodeId>) -> String {
         let id = id.unwrap_or(self.mesh.node_id());
         self.mesh.view().member(id).map_or_else(|| id.to_string(), |member| self.name_of(member))

@@ -260,7 +260,7 @@ async fn here(state: &HttpState, name: &Name, action: Action) -> Result<Option<u
     Ok(dropped)
 }
 
-/// The same in one topic: this node's own, or what an absent owner has left.
+/// Carry out the action in one topic: this node's own, or what an absent owner has left.
 fn apply_in(state: &HttpState, topic: &Arc<Topic>, name: &Name, action: Action) -> Option<u64> {
     let pauses = action == Action::Pause;
     let Some(channel) = &name.channel else {

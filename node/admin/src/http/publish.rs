@@ -111,7 +111,7 @@ fn with_delay_limit(error: ApiError, limits: &Limits) -> ApiError {
     error.because(format!("defer is in milliseconds, at most {most} (--max-defer-timeout)"))
 }
 
-/// The same for sizes.
+/// Name the limit on sizes that a request has exceeded.
 fn with_size_limit(error: ApiError, limits: &Limits) -> ApiError {
     let message = format!("a message may have {} bytes (--max-msg-size)", limits.max_msg_size);
     let hint = match &*error.code {

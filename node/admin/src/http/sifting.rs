@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const READ_MAX: usize = 16 << 20;
 /// Most waiting messages of one channel to look at, and most bytes.
 const WAITING_MAX: (usize, usize) = (20_000, 4 << 20);
-/// The same for the latest messages of one topic.
+/// Most of a topic's latest messages to look at, and most bytes.
 const LATEST_MAX: (u64, usize) = (1000, 4 << 20);
 
 /// Messages that a change of policies takes out of a queue.

@@ -20,7 +20,7 @@ use super::{
 struct NodePage {
     messages: Vec<At<Message>>,
     next: u64,
-    /// The same for absent owners that the node serves.
+    /// The next sequence number of each absent owner that the node serves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     served: Vec<(NodeId, u64)>,
     skipped: u64,

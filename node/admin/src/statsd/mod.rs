@@ -27,7 +27,7 @@ const REST: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest payload that fits the smallest MTU of IPv6. The socket does not fragment, and drops larger ones silently.
 const REMOTE_PACKET_MAX: usize = 1232;
-/// The same on loopback.
+/// Largest payload on loopback.
 const LOCAL_PACKET_MAX: usize = 65_000;
 
 /// Send the figures to statsd, if there is one, until the node stops. Call this before clients are served.

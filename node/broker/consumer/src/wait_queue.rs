@@ -35,14 +35,14 @@ pub enum WaitState {
     Free,
     /// The consumer is queued, and is woken when there are messages.
     Waiting,
-    /// The same, while messages are being read back from the journal.
+    /// The consumer is queued, and messages are being read back from the journal.
     Reading,
     /// The channel has woken the consumer, which has not looked yet.
     Woken,
     /// The consumer has no room, and is told of messages that no other consumer takes. It is not queued, because
     /// two consumers without room would keep calling each other.
     Watching,
-    /// The same, while preferred consumers take the messages. The consumer checks now and then whether they still
+    /// The consumer only watches, while preferred consumers take the messages. The consumer checks now and then whether they still
     /// do.
     Parked,
 }

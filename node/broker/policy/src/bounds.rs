@@ -26,7 +26,7 @@ impl Bounds {
         self.expire.is_none() && self.max_depth.is_none()
     }
 
-    /// The same for a channel that can have no dead letters.
+    /// These bounds for a channel that can have no dead letters.
     pub fn without_dead_letters(self) -> Self {
         let without = |(limit, then)| (limit, if then == Then::Dead { Then::Drop } else { then });
         Self { expire: self.expire.map(without), max_depth: self.max_depth.map(without) }

@@ -78,7 +78,7 @@ impl Queue {
         Leaving { held, edge }
     }
 
-    /// The same for a message that only this channel holds.
+    /// Whether a message that only this channel holds has expired.
     fn is_kept_too_long(&self, sequence: u64) -> bool {
         let frame = self.kept.as_ref().and_then(|kept| kept.frame(sequence));
         frame.is_some_and(|frame| stamp(frame) < self.lowest_stamp)

@@ -15,7 +15,7 @@ use crate::{
 pub(crate) struct Pace {
     /// Node time in ms.
     pub(crate) now: u64,
-    /// The same by the wall clock: see `QueuedAt`.
+    /// The time now by the wall clock: see `QueuedAt`.
     pub(crate) since: u64,
     /// Messages to deliver at once, and the time between two such parts, ms.
     pub(crate) at_once: u64,
@@ -159,7 +159,7 @@ impl Queue {
         }
     }
 
-    /// The same for messages that were found damaged after they had reached the channel. Those that it still holds stay
+    /// Deliver messages that were found damaged after they had reached the channel. Those that it still holds stay
     /// where they are, and can be read again.
     pub(crate) fn repair(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>, tail: &Tail) {
         let mut dropped = RangeSet::from_iter([(run.span.first, run.span.end())]);
@@ -223,7 +223,7 @@ impl Queue {
         self.redeliver_at(&parts);
     }
 
-    /// The same for ranges that each have a due time: by the wall clock, and in node time unless it has passed.
+    /// Redeliver ranges that each have a due time: by the wall clock, and in node time unless it has passed.
     pub(crate) fn redeliver_at(&mut self, parts: &[(u64, u64, u64, Option<u64>)]) {
         for &(first, end, due, at) in parts {
             self.redeliveries.total += end - first;

@@ -67,7 +67,7 @@ impl Redeliveries {
         self.since.at(sequence)
     }
 
-    /// The same for a range of messages, which is split where they differ.
+    /// When a range of messages was queued for redelivery. It is split where they differ.
     pub(super) fn sinces(&self, first: u64, end: u64) -> Vec<(u64, u64, Option<u64>)> {
         self.since.parts(first, end)
     }

@@ -49,7 +49,7 @@ pub struct ChannelDescription {
     pub(crate) removed: RangeSet,
     /// What is left of replays and redrives that began during a failover, with due times.
     pub(crate) redeliveries: RangeMap<u64>,
-    /// The same for those that the owner began.
+    /// What is left of the replays and redrives that the owner began.
     pub(crate) inherited: RangeMap<u64>,
 }
 

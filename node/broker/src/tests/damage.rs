@@ -34,7 +34,7 @@ async fn rot(node: &Fixture) {
     rot_first(node, "rotten").await;
 }
 
-/// The same in the first record that has this `text`.
+/// Damage the first record that has this `text`.
 async fn rot_first(node: &Fixture, text: &str) {
     node.publish(&node.topic("filler"), &[&"x".repeat(20_000)]).await;
     let paths = fs::read_dir(node.dir.path()).unwrap().map(|entry| entry.unwrap().path());

@@ -94,7 +94,7 @@ impl Fixture {
         self.copied(Numbering::default()).await
     }
 
-    /// The same with a gap in its numbers, as a node in a mesh leaves.
+    /// Start another broker from a copy of this disk, with a gap in its numbers, as a node in a mesh leaves.
     async fn copied(&self, numbering: Numbering) -> Self {
         self.broker.settled(self.broker.barrier()).await.unwrap();
         let dir = tempfile::tempdir().unwrap();

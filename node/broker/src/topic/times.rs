@@ -112,7 +112,7 @@ impl Topic {
 }
 
 impl Tail {
-    /// The same as [`Topic::came_before`] for a topic in memory.
+    /// What [`Topic::came_before`] answers, for a topic in memory.
     pub(crate) fn came_before(&self, first: u64, time_ms: u64, now: u64) -> u64 {
         let stamps = self.in_memory().flat_map(|(span, frames)| stamps(span.first, frames));
         end_of_old(first, stamps, time_ms, now)

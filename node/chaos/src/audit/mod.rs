@@ -28,7 +28,7 @@ pub(crate) enum Check {
     Stored,
     /// It is on as many disks as was asked, or reported at risk.
     Copies,
-    /// The same, where a copy exists but is damaged.
+    /// A message with a damaged copy is on enough other disks, or reported at risk.
     Damage,
     /// No disk says that it is finished.
     Finished,

@@ -14,7 +14,7 @@ use crate::{
 const SILENCE: Duration = Duration::from_millis(400);
 /// For how long publishers wait for some node to answer. The outbox limits the wait of each one.
 const ANSWER: Duration = Duration::from_secs(1);
-/// The same for the handshake that follows.
+/// For how long publishers wait for the handshake, once a node has answered.
 const HANDSHAKE: Duration = Duration::from_secs(2);
 /// How long a node has to be a member before copies move to it for its rank.
 const ESTABLISHED: Duration = Duration::from_secs(60);
@@ -178,7 +178,7 @@ impl Control {
         }
     }
 
-    /// The same, with the further nodes that a drain tries while no replica takes all history.
+    /// How many full replicas to plan: those wanted, and the further nodes that a drain tries while no replica takes all history.
     fn width(&self, owner: NodeId) -> usize {
         let finals = self.streams_of(owner).filter(|(_, stream)| stream.cargo[&owner] == Share::Full);
         let finals: Vec<Comparison> =

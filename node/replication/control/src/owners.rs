@@ -22,7 +22,7 @@ const INBOUND_MAX: usize = 256;
 
 /// How long an owner is away before its messages are served by another node. Most restarts are faster.
 const FAILOVER_DELAY: Duration = Duration::from_secs(5);
-/// The same if its process is known to be dead. A paused or unreachable one gets the full delay.
+/// The delay if its process is known to be dead. A paused or unreachable one gets the full delay.
 const KILLED_DELAY: Duration = Duration::from_millis(1500);
 /// How much longer a replica waits if it knows of one that comes first. That one will open a stream to it.
 const SECOND_IN_LINE: Duration = Duration::from_secs(2);

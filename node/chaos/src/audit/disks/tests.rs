@@ -35,7 +35,7 @@ fn audit(plan: &str, disks: Fixed, at_risk: u64, news: Vec<News>) -> Vec<Check> 
     audit_in(Scene::audited(plan), disks, at_risk, news)
 }
 
-/// The same after what has happened in a `scene` until the publish, which comes at ten seconds.
+/// Audit the disks after what has happened in a `scene` until the publish, which comes at ten seconds.
 fn audit_in(mut scene: Scene, mut disks: Fixed, at_risk: u64, news: Vec<News>) -> Vec<Check> {
     let (mut audit, mut found) = (DiskAudit::default(), Violations::default());
     scene.now = 10_000;
