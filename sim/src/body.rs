@@ -11,7 +11,6 @@ const MAGIC: [u8; 8] = *b"bruitsim";
 const LEN_MIN: usize = 24;
 
 /// Return the body of message `key`: `len` bytes, but no fewer than the check needs.
-#[must_use]
 pub fn write(key: Key, len: usize) -> Vec<u8> {
     let mut body = vec![0; len.max(LEN_MIN)];
     let check_at = body.len() - 8;
@@ -24,7 +23,6 @@ pub fn write(key: Key, len: usize) -> Vec<u8> {
 }
 
 /// Return the key of an undamaged body, else `None`.
-#[must_use]
 pub fn read(body: &[u8]) -> Option<Key> {
     let (content, check) = body.split_last_chunk::<8>()?;
     if u64::from_le_bytes(*check) != digest(content) {
@@ -34,7 +32,6 @@ pub fn read(body: &[u8]) -> Option<Key> {
 }
 
 /// Return the keys of all bodies that begin somewhere in `bytes`, damaged or not.
-#[must_use]
 pub fn keys_in(bytes: &[u8]) -> Vec<Key> {
     let starts = (0..bytes.len()).filter(|&at| bytes[at..].starts_with(&MAGIC));
     starts.filter_map(|at| key_after_magic(&bytes[at..])).collect()

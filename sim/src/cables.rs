@@ -28,7 +28,6 @@ pub struct Cables {
 
 impl Cables {
     /// Return a nemesis with the network's part of the `faults`.
-    #[must_use]
     pub fn new(ether: Ether, nodes: Vec<IpAddr>, faults: &Faults) -> Self {
         let plan = faults.of_network().cloned().collect();
         Self { ether, nodes, plan, in_force: Vec::new(), ends_at: faults.end, healed: false }
@@ -61,7 +60,6 @@ impl Cables {
     }
 
     /// Whether everything is healed for good.
-    #[must_use]
     pub fn are_healed(&self) -> bool {
         self.healed
     }

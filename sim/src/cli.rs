@@ -57,7 +57,6 @@ struct RunArgs {
 }
 
 /// Run the command line of this process.
-#[must_use]
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Run(args) => run_command(&args),

@@ -95,13 +95,11 @@ impl Client {
     }
 
     /// Return the message timeout that the node granted.
-    #[must_use]
     pub fn granted_msg_timeout(&self) -> Duration {
         self.granted_msg_timeout
     }
 
     /// Return how long the client waits for an answer.
-    #[must_use]
     pub fn time_limit(&self) -> Duration {
         self.time_limit
     }

@@ -32,7 +32,6 @@ pub struct Smallest {
 }
 
 /// Find the fewest faults with which the run of `failed` still breaks its first invariant. `None` if it breaks none.
-#[must_use]
 pub fn shrink(failed: &Verdict, scenario: &Scenario, software: fn(Process) -> Life) -> Option<Smallest> {
     let invariant = failed.findings.first()?.invariant;
     let whole = plan_of(failed.seed, scenario);
@@ -71,7 +70,6 @@ impl fmt::Display for Smallest {
 }
 
 /// List what happened to a message, and to the nodes since it was published. `None` if it never was.
-#[must_use]
 pub fn story(history: &[Record], message: Key) -> Option<String> {
     // The connections that hold the message, each with its id.
     let (mut commands, mut holders, mut story) = (BTreeSet::new(), BTreeMap::new(), String::new());

@@ -16,7 +16,6 @@ impl Gate {
     }
 
     /// Whether it is open.
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.0.now() > 0
     }

@@ -131,7 +131,6 @@ pub struct Counts {
 
 impl Counts {
     /// Return the number of unfinished messages.
-    #[must_use]
     pub fn total(self) -> u64 {
         self.depth + self.in_flight + self.deferred
     }
@@ -172,13 +171,11 @@ struct Events {
 
 impl Recorder {
     /// Return the recorder of the first node, with an empty history. Events also go into `trace`.
-    #[must_use]
     pub fn new(trace: Trace) -> Self {
         Self { trace, node: 0, label: "".into(), state: Arc::default() }
     }
 
     /// Return the recorder of another node, called `label` in the trace.
-    #[must_use]
     pub fn of(&self, node: usize, label: &str) -> Self {
         Self { node, label: format!("{label} ").into(), ..self.clone() }
     }
@@ -196,25 +193,21 @@ impl Recorder {
     }
 
     /// Return the trace that all events go into.
-    #[must_use]
     pub fn trace(&self) -> &Trace {
         &self.trace
     }
 
     /// Return the simulated time.
-    #[must_use]
     pub fn now(&self) -> Duration {
         self.trace.clock().now()
     }
 
     /// Return the number of the node's current process, from 1.
-    #[must_use]
     pub fn incarnation(&self) -> u32 {
         self.state.lock().incarnations.get(&self.node).copied().unwrap_or(0)
     }
 
     /// Return a key that no message has yet.
-    #[must_use]
     pub fn new_key(&self) -> Key {
         let mut state = self.state.lock();
         state.keys += 1;
@@ -222,7 +215,6 @@ impl Recorder {
     }
 
     /// Return a number that no command has yet.
-    #[must_use]
     pub fn new_op(&self) -> Op {
         let mut state = self.state.lock();
         state.ops += 1;
@@ -230,7 +222,6 @@ impl Recorder {
     }
 
     /// Return a number that no connection has yet.
-    #[must_use]
     pub fn new_conn(&self) -> Conn {
         let mut state = self.state.lock();
         state.conns += 1;
@@ -238,7 +229,6 @@ impl Recorder {
     }
 
     /// Take all records so far, of all nodes, oldest first. The history is empty afterwards.
-    #[must_use]
     pub fn take(&self) -> Vec<Record> {
         std::mem::take(&mut self.state.lock().records)
     }

@@ -72,7 +72,6 @@ const UP_AGAIN_WITHIN: Duration = Duration::from_secs(30);
 
 impl Nemesis {
     /// Return a nemesis that carries out `faults`, and ends all of them at `ends_at`.
-    #[must_use]
     pub fn new<'a>(
         node: Node,
         dice: Dice,
@@ -113,13 +112,11 @@ impl Nemesis {
     }
 
     /// Return the node that it attacks.
-    #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
     }
 
     /// Return the gate that opens when the node serves after the last fault.
-    #[must_use]
     pub fn healed(&self) -> &Gate {
         &self.healed
     }
@@ -144,7 +141,6 @@ impl Nemesis {
     }
 
     /// Whether the node has not come up again although nothing has hindered it for long.
-    #[must_use]
     pub fn despairs(&self) -> bool {
         !self.healed.is_open() && self.node.recorder.now() > self.ends_at + UP_AGAIN_WITHIN
     }

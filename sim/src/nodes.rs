@@ -45,7 +45,6 @@ pub(crate) struct Status {
 
 impl Node {
     /// Return turmoil's name for its host.
-    #[must_use]
     pub fn name(&self) -> &str {
         self.machine.host()
     }

@@ -22,7 +22,6 @@ pub enum Hit {
 }
 
 /// Return what the bit at `offset` of a file with this content belongs to.
-#[must_use]
 pub fn hit(path: &Path, content: &[u8], offset: usize) -> Hit {
     let is_segment = path.extension().is_some_and(|extension| extension == SEGMENT);
     let Some(stamp) = content.get(24..32).filter(|_| is_segment && offset >= FRONT) else {
@@ -38,7 +37,6 @@ pub fn hit(path: &Path, content: &[u8], offset: usize) -> Hit {
 }
 
 /// Whether a file is a checkpoint.
-#[must_use]
 pub fn is_checkpoint(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "checkpoint")
 }

@@ -34,13 +34,11 @@ const LONGEST: Duration = Duration::from_secs(240);
 const LATENCY: Duration = Duration::from_millis(1);
 
 /// Run `seed` through `scenario`. With `print`, every event goes to standard output.
-#[must_use]
 pub fn run(seed: u64, scenario: &Scenario, print: bool) -> Verdict {
     run_software(seed, scenario, print, bruit)
 }
 
 /// As [`run`], with other software in place of the node. The simulator's own tests use a faulty one.
-#[must_use]
 pub fn run_software(seed: u64, scenario: &Scenario, print: bool, software: fn(Process) -> Life) -> Verdict {
     run_plan(seed, scenario.name, plan_of(seed, scenario), print, software)
 }
@@ -51,7 +49,6 @@ pub(crate) fn plan_of(seed: u64, scenario: &Scenario) -> Plan {
 }
 
 /// Run `plan`. `seed` decides what the plan leaves open.
-#[must_use]
 pub fn run_plan(
     seed: u64,
     name: &'static str,

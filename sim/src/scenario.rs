@@ -106,14 +106,12 @@ const fn copies(name: &'static str, about: &'static str, draw: Draw) -> Scenario
 
 impl Scenario {
     /// Return the scenario called `name`.
-    #[must_use]
     pub fn find(name: &str) -> Option<Self> {
         SCENARIOS.into_iter().chain(REGRESSIONS).find(|scenario| scenario.name == name)
     }
 
     /// Return the scenarios to take in turn for a name on the command line: `node`, `mesh`, `relay`, `every`, or
     /// the name of one scenario.
-    #[must_use]
     pub fn named(name: &str) -> Vec<Self> {
         let of = |setting| SCENARIOS.into_iter().filter(move |scenario| scenario.setting == setting);
         match name {
@@ -132,7 +130,6 @@ impl Scenario {
     }
 
     /// Draw a plan from `dice`.
-    #[must_use]
     pub fn plan(&self, dice: &mut Dice) -> Plan {
         let mut plan = Plan::new(self.setting, &mut dice.fork(1));
         (self.draw)(&mut plan, dice);

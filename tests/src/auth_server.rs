@@ -48,16 +48,11 @@ impl std::fmt::Debug for Shared {
 
 impl AuthServer {
     /// Start a server that gives `answer`.
-    ///
-    /// # Panics
-    /// When no port is free.
-    #[must_use]
     pub fn start(answer: Answer) -> Self {
         Self::begin(answer, None)
     }
 
     /// Start an HTTPS server with this certificate.
-    #[must_use]
     pub fn start_secure(answer: Answer, certified: &Certified) -> Self {
         Self::begin(answer, Some(certified.server()))
     }
@@ -87,30 +82,21 @@ impl AuthServer {
     }
 
     /// Start a server that allows all of `permissions` (as JSON texts) on every topic and channel for an hour.
-    #[must_use]
     pub fn allowing(permissions: &str) -> Self {
         Self::start(Answer::Json(allowing(3600, permissions)))
     }
 
     /// The address as `host:port`.
-    #[must_use]
     pub fn address(&self) -> String {
         self.address.to_string()
     }
 
     /// Give another answer from now on.
-    ///
-    /// # Panics
-    /// When a thread of the server has panicked.
     pub fn answer(&self, answer: Answer) {
         *self.shared.answer.lock().expect("no holder panics") = answer;
     }
 
     /// Head and body of every request so far.
-    ///
-    /// # Panics
-    /// When a thread of the server has panicked.
-    #[must_use]
     pub fn requests(&self) -> Vec<String> {
         self.shared.requests.lock().expect("no holder panics").clone()
     }
@@ -125,7 +111,6 @@ impl Drop for AuthServer {
 }
 
 /// A reply that allows `permissions` on every topic and channel for `ttl` seconds.
-#[must_use]
 pub fn allowing(ttl: u64, permissions: &str) -> String {
     format!(
         r#"{{"ttl":{ttl},"identity":"me","identity_url":"http://u","authorizations":[{{"topic":".*","channels":[".*"],"permissions":[{permissions}]}}]}}"#

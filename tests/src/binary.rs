@@ -7,9 +7,6 @@ use std::{
 };
 
 /// The `bruit` binary: `BRUIT_BIN` if set (`tests/run` sets it), else a fresh build in the profile of this test.
-///
-/// # Panics
-/// When it cannot be built.
 pub fn bruit() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| match std::env::var_os("BRUIT_BIN") {
@@ -19,9 +16,6 @@ pub fn bruit() -> &'static Path {
 }
 
 /// A link to the binary in `dir`, called `name`.
-///
-/// # Panics
-/// When it cannot be made.
 pub fn linked(name: &str, dir: &Path) -> PathBuf {
     let link = dir.join(name);
     if !link.exists() {

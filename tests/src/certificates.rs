@@ -38,7 +38,6 @@ pub struct Certified {
 
 impl Certified {
     /// Options for a node that shows this certificate, with HTTPS on a free port.
-    #[must_use]
     pub fn options(&self) -> Options {
         let Self { cert_file, key_file, .. } = self;
         Options::new()
@@ -48,7 +47,6 @@ impl Certified {
     }
 
     /// The same certificate with the key of `thief`.
-    #[must_use]
     pub fn stolen_by(self, thief: Self) -> Self {
         Self { key: thief.key, ..self }
     }
@@ -60,10 +58,6 @@ impl Certified {
     }
 
     /// TLS configuration of a server that shows this certificate.
-    ///
-    /// # Panics
-    /// Never: the certificate is valid.
-    #[must_use]
     pub fn server(&self) -> Arc<ServerConfig> {
         let crypto = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ServerConfig::builder_with_provider(crypto).with_safe_default_protocol_versions();
@@ -75,10 +69,6 @@ impl Certified {
 
 impl Authority {
     /// Make an authority.
-    ///
-    /// # Panics
-    /// When a file cannot be written, like everything here.
-    #[must_use]
     pub fn new(name: &str) -> Self {
         let key = KeyPair::generate().expect("a key can be made");
         let mut params = CertificateParams::default();
@@ -92,22 +82,16 @@ impl Authority {
     }
 
     /// File with the authority's own certificate in PEM.
-    #[must_use]
     pub fn file(&self) -> PathBuf {
         self.directory.path().join("ca.pem")
     }
 
     /// Make a certificate that is valid for a node on this machine and for a client.
-    #[must_use]
     pub fn certify(&self, name: &str) -> Certified {
         self.certify_for(name, &["127.0.0.1", "localhost"])
     }
 
     /// Like [`certify`](Self::certify), for a node at `hosts`, which are addresses or DNS names.
-    ///
-    /// # Panics
-    /// When one of them is neither.
-    #[must_use]
     pub fn certify_for(&self, name: &str, hosts: &[&str]) -> Certified {
         let key = KeyPair::generate().expect("a key can be made");
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
@@ -125,7 +109,6 @@ impl Authority {
     }
 
     /// Make a certificate of X.509 version 1, as `openssl x509 -req` does by default.
-    #[must_use]
     pub fn certify_of_version_1(&self, name: &str) -> Certified {
         let certified = self.certify(name);
         let certificate = version_1(&certified.certificate, self.issuer.key());
@@ -135,19 +118,16 @@ impl Authority {
     }
 
     /// Options for a node with a new certificate, and HTTPS on a free port.
-    #[must_use]
     pub fn options(&self) -> Options {
         self.certify("node").options()
     }
 
     /// TLS configuration of a client that trusts this authority and shows `certified`, if any.
-    #[must_use]
     pub fn client(&self, certified: Option<&Certified>) -> Arc<ClientConfig> {
         self.client_of(rustls::ALL_VERSIONS, certified)
     }
 
     /// Like [`client`](Self::client), with only some versions of TLS.
-    #[must_use]
     pub fn client_of(
         &self,
         versions: &[&'static SupportedProtocolVersion],
@@ -166,10 +146,6 @@ impl Authority {
 }
 
 /// TLS configuration of a client that trusts any node and shows `certified`.
-///
-/// # Panics
-/// Never: the versions exist.
-#[must_use]
 pub fn trusting_client(
     versions: &[&'static SupportedProtocolVersion],
     certified: &Certified,

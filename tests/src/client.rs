@@ -60,7 +60,6 @@ pub struct Message {
 
 impl Message {
     /// The body as text.
-    #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -79,10 +78,6 @@ const FRAME_MAX: usize = 64 << 20;
 
 impl Client {
     /// Connect without sending anything.
-    ///
-    /// # Panics
-    /// When the node cannot be reached.
-    #[must_use]
     pub fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
         stream.set_nodelay(true).expect("a socket option");
@@ -91,9 +86,6 @@ impl Client {
     }
 
     /// Send bytes as they are.
-    ///
-    /// # Panics
-    /// When the connection is gone.
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.try_send(bytes).expect("the node takes what is sent");
     }
@@ -170,15 +162,11 @@ impl Client {
     }
 
     /// The node's certificate, if there was a handshake.
-    #[must_use]
     pub fn certificate(&self) -> Option<Vec<u8>> {
         self.layers.certificate()
     }
 
     /// Return the unread input, at least `count` bytes, as it came over the socket.
-    ///
-    /// # Panics
-    /// When the node closes first.
     pub fn raw_bytes(&mut self, count: usize) -> Vec<u8> {
         self.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
         let (mut bytes, mut chunk) = (std::mem::take(&mut self.input), [0; 64 << 10]);
@@ -224,9 +212,6 @@ impl Client {
     }
 
     /// Return the next frame, heartbeats included.
-    ///
-    /// # Panics
-    /// When none comes, or the connection ends first.
     pub fn raw_frame(&mut self) -> Frame {
         match self.next(TIMEOUT) {
             Next::Frame(frame) => frame,
@@ -457,7 +442,6 @@ enum Next {
 }
 
 /// Bodies of messages, sorted because their order is not guaranteed.
-#[must_use]
 pub fn texts(messages: &[Message]) -> Vec<String> {
     let mut texts: Vec<String> = messages.iter().map(Message::text).collect();
     texts.sort();
@@ -465,7 +449,6 @@ pub fn texts(messages: &[Message]) -> Vec<String> {
 }
 
 /// A frame as sent over the socket: size, type, body.
-#[must_use]
 pub fn frame_bytes(kind: FrameKind, body: &str) -> Vec<u8> {
     let mut bytes = length(body.len() + 4).to_vec();
     bytes.extend_from_slice(&[0, 0, 0, kind as u8]);
@@ -474,7 +457,6 @@ pub fn frame_bytes(kind: FrameKind, body: &str) -> Vec<u8> {
 }
 
 /// A command with a body: its line, the body's length, the body.
-#[must_use]
 pub fn command(line: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = format!("{line}\n").into_bytes();
     bytes.extend_from_slice(&length(body.len()));
@@ -483,7 +465,6 @@ pub fn command(line: &str, body: &[u8]) -> Vec<u8> {
 }
 
 /// An MPUB command.
-#[must_use]
 pub fn multi_publish<B: AsRef<[u8]>>(topic: &str, bodies: &[B]) -> Vec<u8> {
     let mut body = length(bodies.len()).to_vec();
     for message in bodies {

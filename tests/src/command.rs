@@ -28,16 +28,11 @@ pub struct Ended {
 }
 
 /// Run `bruit` to its end, with an empty standard input.
-#[must_use]
 pub fn bruit(args: &[&str]) -> Ended {
     bruit_with(args, &[], b"")
 }
 
 /// Run `bruit` to its end, with environment variables and a standard input.
-///
-/// # Panics
-/// When it does not end.
-#[must_use]
 pub fn bruit_with(args: &[&str], environment: &[(&str, &str)], stdin: &[u8]) -> Ended {
     let mut command = Command::new(binary::bruit());
     command.args(args).envs(environment.iter().copied()).env("NO_COLOR", "1");
@@ -46,10 +41,6 @@ pub fn bruit_with(args: &[&str], environment: &[(&str, &str)], stdin: &[u8]) -> 
 }
 
 /// Start `bruit` with a standard input. [`Running::end`] waits for it.
-///
-/// # Panics
-/// When it cannot be started.
-#[must_use]
 pub fn bruit_started(args: &[&str], stdin: &[u8]) -> Running {
     let mut command = Command::new(binary::bruit());
     command.args(args).env("NO_COLOR", "1");
@@ -66,19 +57,12 @@ pub struct Running {
 
 impl Running {
     /// Send a signal by name.
-    ///
-    /// # Panics
-    /// When it cannot be sent.
     pub fn signal(&self, name: &str) {
         let status = Command::new("sh").args(["-c", &format!("kill -{name} {}", self.child.id())]).status();
         assert!(status.expect("sh can be started").success(), "cannot send SIG{name}");
     }
 
     /// Wait for the command to end.
-    ///
-    /// # Panics
-    /// When it does not end.
-    #[must_use]
     pub fn end(self) -> Ended {
         self.end_within(Limit::Whole)
     }
@@ -91,20 +75,12 @@ impl Running {
 }
 
 /// Run any command to its end.
-///
-/// # Panics
-/// When it cannot be started, or does not end.
-#[must_use]
 pub fn run(command: Command, stdin: &[u8]) -> Ended {
     start(command, stdin).end()
 }
 
 /// Run a command that prints a line after each of its steps. On a busy machine the steps add up to any length, so the
 /// time limit applies to each by itself.
-///
-/// # Panics
-/// When it cannot be started, or a step does not end.
-#[must_use]
 pub fn run_in_steps(command: Command) -> Ended {
     start(command, b"").end_within(Limit::EachStep)
 }

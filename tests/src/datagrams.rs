@@ -20,10 +20,6 @@ pub struct Stranger {
 
 impl Stranger {
     /// Open a socket on loopback.
-    ///
-    /// # Panics
-    /// When no port is free.
-    #[must_use]
     pub fn new() -> Self {
         let socket = UdpSocket::bind(("127.0.0.1", 0)).expect("a free port");
         socket.set_nonblocking(true).expect("a socket option");
@@ -31,18 +27,11 @@ impl Stranger {
     }
 
     /// The socket's address.
-    ///
-    /// # Panics
-    /// Never, for an open socket.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.socket.local_addr().expect("a bound socket has an address")
     }
 
     /// Send one datagram.
-    ///
-    /// # Panics
-    /// When the system refuses.
     pub fn send(&self, to: SocketAddr, bytes: &[u8]) {
         // An error may stem from an earlier datagram, for instance one to a closed port: try again.
         let mut outcome = self.socket.send_to(bytes, to);
@@ -57,7 +46,6 @@ impl Stranger {
 
     /// Forward datagrams between two nodes until `condition` holds. `other` must know `one` by this socket's
     /// address. Return the datagrams sent to `one`.
-    #[must_use]
     pub fn relay(
         &self,
         one: SocketAddr,

@@ -28,25 +28,21 @@ pub struct Reply {
 
 impl Http {
     /// Send requests to the node with this HTTP address.
-    #[must_use]
     pub fn new(address: SocketAddr) -> Self {
         Self { address }
     }
 
     /// Send a GET request.
-    #[must_use]
     pub fn get(&self, target: &str) -> Reply {
         self.request("GET", target, b"")
     }
 
     /// Send a POST request.
-    #[must_use]
     pub fn post(&self, target: &str, body: impl AsRef<[u8]>) -> Reply {
         self.request("POST", target, body.as_ref())
     }
 
     /// Send a PUT request.
-    #[must_use]
     pub fn put(&self, target: &str, body: impl AsRef<[u8]>) -> Reply {
         self.request("PUT", target, body.as_ref())
     }
@@ -58,7 +54,6 @@ impl Http {
     }
 
     /// Send a request with any method and a body of known length.
-    #[must_use]
     pub fn request(&self, method: &str, target: &str, body: &[u8]) -> Reply {
         let mut request = format!(
             "{method} {target} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
@@ -71,10 +66,6 @@ impl Http {
     }
 
     /// Send bytes as they are and read one answer.
-    ///
-    /// # Panics
-    /// When no complete answer comes.
-    #[must_use]
     pub fn exchange(&self, request: &[u8]) -> Reply {
         let mut stream = self.connect();
         // The node may answer and close before it has read a body that it refuses.
@@ -83,10 +74,6 @@ impl Http {
     }
 
     /// Send the beginning of a request and nothing more; return everything that comes until the node closes.
-    ///
-    /// # Panics
-    /// When the node does not close.
-    #[must_use]
     pub fn send_and_stall(&self, request: &[u8]) -> Vec<u8> {
         let mut stream = self.connect();
         stream.write_all(request).expect("the node takes the beginning of a request");
@@ -99,7 +86,6 @@ impl Http {
     }
 
     /// Send bytes to a node that may close before it has read all of them; return everything that comes back.
-    #[must_use]
     pub fn send_and_end(&self, request: &[u8]) -> Vec<u8> {
         let mut stream = self.connect();
         let _ = stream.write_all(request);
@@ -110,7 +96,6 @@ impl Http {
     }
 
     /// Open a connection for several requests.
-    #[must_use]
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).expect("the node listens for HTTP");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
@@ -121,37 +106,27 @@ impl Http {
 
 impl Reply {
     /// The value of a header, by its name in lower case.
-    #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.as_str())
     }
 
     /// The body as text.
-    #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
     /// The body as JSON.
-    ///
-    /// # Panics
-    /// When it is not JSON.
-    #[must_use]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
     /// Status and text together, which is what most tests compare.
-    #[must_use]
     pub fn outcome(&self) -> (u16, String) {
         (self.status, self.text())
     }
 }
 
 /// Read one answer from a connection.
-///
-/// # Panics
-/// When the connection ends inside the answer.
 pub fn read_reply(stream: &mut impl Read) -> Reply {
     let mut input = Vec::new();
     let head_end = loop {

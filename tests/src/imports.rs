@@ -13,7 +13,6 @@ pub struct Modules(BTreeMap<Module, String>);
 
 impl Modules {
     /// Read the crate whose sources are in `folder`, following its `mod` lines.
-    #[must_use]
     pub fn of(folder: &str) -> Self {
         let mut modules = Self(BTreeMap::new());
         modules.add(folder, Vec::new(), "lib.rs");
@@ -37,7 +36,6 @@ impl Modules {
     }
 
     /// Every pair of a module and another module that its code names.
-    #[must_use]
     pub fn imports(&self) -> BTreeSet<(Module, Module)> {
         let named = self.0.iter().flat_map(|(module, code)| {
             let named = paths(code).into_iter().map(|path| self.resolve(module, &path));
@@ -67,7 +65,6 @@ impl Modules {
 }
 
 /// Imports that form a cycle between sibling modules. A module and its descendants may import each other.
-#[must_use]
 pub fn circles(imports: &BTreeSet<(Module, Module)>) -> Vec<String> {
     let mut arrows = BTreeSet::new();
     for (from, to) in imports {

@@ -34,7 +34,6 @@ impl Journal {
 
 /// Publish single messages and batches to `topic` until `stop` is set or the connection breaks, waiting for each
 /// acknowledgement. Every body is `key:filler`.
-#[must_use]
 pub fn publish_until(address: SocketAddr, topic: &str, name: &str, stop: &AtomicBool) -> Journal {
     let mut journal = Journal::default();
     let Ok(mut stream) = TcpStream::connect(address) else { return journal };
@@ -63,17 +62,12 @@ pub fn publish_until(address: SocketAddr, topic: &str, name: &str, stop: &Atomic
 }
 
 /// The body for a key. Its length depends on the key, and every byte can be checked.
-#[must_use]
 pub fn body(key: &str) -> String {
     let filler = 20 + key.bytes().map(usize::from).sum::<usize>() % 300;
     format!("{key}:{}", "abcdefghij".repeat(filler / 10))
 }
 
 /// Check that a delivered body is the published one, byte for byte, and return its key.
-///
-/// # Panics
-/// When it is not.
-#[must_use]
 pub fn key_of(message: &Message) -> String {
     let text = message.text();
     let key = text.split(':').next().unwrap_or_default().to_owned();
@@ -94,9 +88,6 @@ pub fn drain(client: &mut Client, idle: Duration) -> BTreeMap<String, usize> {
 
 /// Check that every acknowledged message was delivered, that no unknown one was, and that every batch came whole
 /// or not at all.
-///
-/// # Panics
-/// When one of these does not hold.
 pub fn check(journal: &Journal, delivered: &BTreeMap<String, usize>) {
     let lost: Vec<&String> =
         journal.acknowledged.iter().filter(|key| !delivered.contains_key(*key)).collect();

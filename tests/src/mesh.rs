@@ -19,19 +19,16 @@ pub struct Mesh {
 
 impl Mesh {
     /// Start `count` nodes and wait until each sees all others.
-    #[must_use]
     pub fn start(count: usize) -> Self {
         Self::start_with(count, &Options::new())
     }
 
     /// Like [`start`](Self::start), for tests of a node's absence: no replica takes its place, however long it is away.
-    #[must_use]
     pub fn without_failover(count: usize) -> Self {
         Self::start_with(count, &Options::new().arg("--copies=1"))
     }
 
     /// Like [`start`](Self::start), with `options` for every node.
-    #[must_use]
     pub fn start_with(count: usize, options: &Options) -> Self {
         let mut mesh = Self { nodes: vec![options.clone().start()] };
         for _ in 1..count {
@@ -60,7 +57,6 @@ impl Mesh {
     }
 
     /// Wait until all nodes give the same answer to a GET, and return it.
-    #[must_use]
     pub fn agreement(&self, target: &str) -> Reply {
         let mut answer = None;
         wait::until(&format!("all nodes agree on {target}"), || {
@@ -96,19 +92,16 @@ impl IndexMut<usize> for Mesh {
 
 impl Options {
     /// Join a running node.
-    #[must_use]
     pub fn join(self, seed: &Node) -> Self {
         self.join_address(seed.gossip_address())
     }
 
     /// Join the node at an address.
-    #[must_use]
     pub fn join_address(self, seed: SocketAddr) -> Self {
         self.arg(format!("--join={seed}"))
     }
 
     /// Read the cluster's secret from a file.
-    #[must_use]
     pub fn secret(self, file: &Path) -> Self {
         self.arg(format!("--cluster-secret-file={}", file.display()))
     }
@@ -116,7 +109,6 @@ impl Options {
 
 impl Node {
     /// The rows of `GET /mesh/members`.
-    #[must_use]
     pub fn member_rows(&self) -> Vec<Value> {
         let reply = self.http().get("/mesh/members");
         assert_eq!(reply.status, 200, "{reply:?}");
@@ -124,27 +116,23 @@ impl Node {
     }
 
     /// This node's own id.
-    #[must_use]
     pub fn id(&self) -> String {
         let reply = self.http().get("/mesh/members").json();
         reply["node"].as_str().unwrap_or_else(|| panic!("a node has an id: {reply}")).to_owned()
     }
 
     /// The state of every member that this node remembers, by id.
-    #[must_use]
     pub fn members(&self) -> BTreeMap<String, String> {
         let text = |row: &Value, key: &str| row[key].as_str().unwrap_or_default().to_owned();
         self.member_rows().iter().map(|row| (text(row, "id"), text(row, "state"))).collect()
     }
 
     /// Ids of the nodes that this node considers alive, itself included.
-    #[must_use]
     pub fn alive(&self) -> BTreeSet<String> {
         self.members().into_iter().filter(|(_, state)| state == "alive").map(|(id, _)| id).collect()
     }
 
     /// Address for QUIC connections from other nodes.
-    #[must_use]
     pub fn mesh_address(&self) -> SocketAddr {
         let rows = self.member_rows();
         let own = rows.iter().find(|row| row["self"] == true).expect("a node is a member of its mesh");
@@ -152,19 +140,16 @@ impl Node {
     }
 
     /// `GET /mesh/stats`.
-    #[must_use]
     pub fn mesh_stats(&self) -> Value {
         self.http().get("/mesh/stats").json()
     }
 
     /// How many datagrams were dropped for `reason`.
-    #[must_use]
     pub fn dropped(&self, reason: &str) -> u64 {
         self.mesh_stats()["dropped_packets"][reason].as_u64().unwrap_or_default()
     }
 
     /// TCP ports that `GET /lookup` names for a topic, or `None` if the topic is unknown.
-    #[must_use]
     pub fn producers(&self, topic: &str) -> Option<BTreeSet<u16>> {
         let reply = self.http().get(&format!("/lookup?topic={}", topic.replace('#', "%23")));
         if reply.status == 404 {
@@ -189,13 +174,11 @@ impl Node {
     }
 
     /// `GET /topics`.
-    #[must_use]
     pub fn topic_names(&self) -> BTreeSet<String> {
         names(&self.http().get("/topics").json()["topics"])
     }
 
     /// `GET /channels` of a topic.
-    #[must_use]
     pub fn channel_names(&self, topic: &str) -> BTreeSet<String> {
         names(&self.http().get(&format!("/channels?topic={topic}")).json()["channels"])
     }
@@ -206,7 +189,6 @@ impl Node {
     }
 
     /// The links in `/stats` through which this node gets a channel's messages from other nodes.
-    #[must_use]
     pub fn links(&self, topic: &str, channel: &str) -> Vec<Value> {
         let stats = self.channel_stats(topic, channel);
         let links = stats.as_ref().and_then(|stats| stats["relays"].as_array());
@@ -265,7 +247,6 @@ impl Node {
 
 /// Write a file with a cluster secret that repeats one hexadecimal digit. Dropping the returned directory deletes
 /// it.
-#[must_use]
 pub fn secret_file(digit: char) -> (tempfile::TempDir, PathBuf) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("secret");

@@ -47,58 +47,47 @@ fn gossip_port() -> u32 {
 
 impl Options {
     /// The defaults.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Let the node choose what to tell clients.
-    #[must_use]
     pub const fn without_broadcast_address(mut self) -> Self {
         self.chooses_address = true;
         self
     }
 
     /// Add an argument such as `--msg-timeout=1s`. It replaces an earlier one of the same name.
-    #[must_use]
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());
         self
     }
 
     /// Set an environment variable.
-    #[must_use]
     pub fn variable(mut self, name: &'static str, value: String) -> Self {
         self.variables.push((name, value));
         self
     }
 
     /// Start the binary through a link called `name`, with the given arguments and no others.
-    #[must_use]
     pub fn program(mut self, name: &str) -> Self {
         self.program = Some(name.to_owned());
         self
     }
 
     /// Keep the data in `path`, which outlives the node, instead of a temporary directory.
-    #[must_use]
     pub fn data_path(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_path = Some(path.into());
         self
     }
 
     /// Limit the process to `count` open files and sockets.
-    #[must_use]
     pub fn open_files_max(mut self, count: u32) -> Self {
         self.open_files_max = Some(count);
         self
     }
 
     /// Start the node and wait until it serves.
-    ///
-    /// # Panics
-    /// When it exits or does not start to serve.
-    #[must_use]
     pub fn start(self) -> Node {
         let temporary = self.data_path.is_none().then(|| tempfile::tempdir().expect("a temporary directory"));
         let data_path = self
@@ -112,10 +101,6 @@ impl Options {
     }
 
     /// Start a node that must refuse to run; return its exit status and its log.
-    ///
-    /// # Panics
-    /// When it serves instead, or does not exit by itself. The node is killed then, too.
-    #[must_use]
     pub fn start_refused(self) -> (ExitStatus, String) {
         let data_path = self.data_path.clone().expect("name the directory that makes it refuse");
         let mut process = Process::spawn(&self, &data_path);
@@ -161,37 +146,26 @@ pub struct Node {
 
 impl Node {
     /// Start a node with the default [`Options`].
-    #[must_use]
     pub fn start() -> Self {
         Options::new().start()
     }
 
     /// Address for clients.
-    #[must_use]
     pub fn tcp_address(&self) -> SocketAddr {
         self.process.tcp.expect("a started node has said where it listens")
     }
 
     /// Address for HTTP.
-    #[must_use]
     pub fn http_address(&self) -> SocketAddr {
         self.process.http.expect("a started node has said where it listens")
     }
 
     /// Address for HTTPS.
-    ///
-    /// # Panics
-    /// When the node does not serve HTTPS.
-    #[must_use]
     pub fn https_address(&self) -> SocketAddr {
         address_after(&self.log(), "HTTPS: listening on ").expect("a node with a certificate has said so")
     }
 
     /// Address for gossip from other nodes.
-    ///
-    /// # Panics
-    /// When the node is not part of a mesh.
-    #[must_use]
     pub fn gossip_address(&self) -> SocketAddr {
         // The log is read line by line, and this one comes after those that a start waits for.
         let address = || address_after(&self.log(), "gossip: listening on ");
@@ -200,27 +174,18 @@ impl Node {
     }
 
     /// The extra port that serves only nsqlookupd's HTTP API.
-    ///
-    /// # Panics
-    /// When the node has none.
-    #[must_use]
     pub fn lookupd(&self) -> Http {
         let address = address_after(&self.log(), "lookup: nsqlookupd's HTTP on ");
         Http::new(address.expect("a node with such a port has said where it listens"))
     }
 
     /// Address where classic nsqds register.
-    ///
-    /// # Panics
-    /// When the node has no registry.
-    #[must_use]
     pub fn registry_address(&self) -> SocketAddr {
         let address = address_after(&self.log(), "lookup: nsqd registers on ");
         address.expect("a node with a registry has said where it listens")
     }
 
     /// Connect and send the magic.
-    #[must_use]
     pub fn client(&self) -> Client {
         let mut client = Client::connect(self.tcp_address());
         client.send(b"  V2");
@@ -228,13 +193,11 @@ impl Node {
     }
 
     /// Connect without sending anything.
-    #[must_use]
     pub fn silent_client(&self) -> Client {
         Client::connect(self.tcp_address())
     }
 
     /// Connect a consumer of `channel` with RDY `ready`.
-    #[must_use]
     pub fn consumer(&self, topic: &str, channel: &str, ready: u64) -> Client {
         let mut client = self.client();
         client.subscribe(topic, channel);
@@ -243,25 +206,21 @@ impl Node {
     }
 
     /// Requests to the node's HTTP address.
-    #[must_use]
     pub fn http(&self) -> Http {
         Http::new(self.http_address())
     }
 
     /// The node's data directory.
-    #[must_use]
     pub fn data_path(&self) -> &Path {
         &self.data_path
     }
 
     /// The process id.
-    #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.child.id()
     }
 
     /// Everything that the node has written to standard error since its last start.
-    #[must_use]
     pub fn log(&self) -> String {
         self.process.log()
     }
@@ -273,7 +232,6 @@ impl Node {
     }
 
     /// Whether the process is still running.
-    #[must_use]
     pub fn is_running(&mut self) -> bool {
         self.process.child.try_wait().expect("the child can be waited for").is_none()
     }
@@ -284,9 +242,6 @@ impl Node {
     }
 
     /// Send SIGTERM and wait for the exit.
-    ///
-    /// # Panics
-    /// When the node does not exit.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.process.wait_for_exit()
@@ -353,7 +308,6 @@ impl Node {
     }
 
     /// `/stats?format=json` of one channel, or `None` while it does not exist.
-    #[must_use]
     pub fn channel_stats(&self, topic: &str, channel: &str) -> Option<serde_json::Value> {
         let stats = self.topic_stats(topic)?;
         let channels = stats["channels"].as_array()?;
@@ -361,7 +315,6 @@ impl Node {
     }
 
     /// `/stats?format=json` of one topic, or `None` while it does not exist.
-    #[must_use]
     pub fn topic_stats(&self, topic: &str) -> Option<serde_json::Value> {
         let target = format!("/stats?format=json&topic={}", topic.replace('#', "%23"));
         let stats = self.http().get(&target).json();

@@ -3,17 +3,12 @@
 use std::{path::Path, process::Command};
 
 /// The root directory of the repository.
-#[must_use]
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the repository")
 }
 
 /// Every file in the repository that git tracks or does not ignore. Sorted, relative to the root, with forward
 /// slashes.
-///
-/// # Panics
-/// When git fails.
-#[must_use]
 pub fn files() -> Vec<String> {
     let mut git = Command::new("git");
     git.args(["ls-files", "--cached", "--others", "--exclude-standard", "-z"]).current_dir(root());
@@ -28,14 +23,12 @@ pub fn files() -> Vec<String> {
 }
 
 /// The `.rs` files below `folder` (`""` for all), with their text.
-#[must_use]
 pub fn sources(folder: &str) -> Vec<(String, String)> {
     let wanted = |path: &String| path.starts_with(folder) && path.ends_with(".rs");
     files().into_iter().filter(wanted).map(|path| (path.clone(), text(&path))).collect()
 }
 
 /// The lines of a source that are compiled into the product, with their numbers; tests and comments are left out.
-#[must_use]
 pub fn code(text: &str) -> Vec<(usize, String)> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let mut code = Vec::new();
@@ -53,10 +46,6 @@ pub fn code(text: &str) -> Vec<(usize, String)> {
 }
 
 /// The text of a file, by its path relative to the root. Bytes that are not UTF-8 become replacement characters.
-///
-/// # Panics
-/// When it cannot be read.
-#[must_use]
 pub fn text(path: &str) -> String {
     let bytes = std::fs::read(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
     String::from_utf8_lossy(&bytes).into_owned()

@@ -11,9 +11,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const QUIET: Duration = Duration::from_millis(300);
 
 /// Wait until `condition` holds.
-///
-/// # Panics
-/// When it does not hold within [`TIMEOUT`]. The message names it by `what`.
 pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Stopwatch::start();
     while !condition() {
@@ -34,13 +31,11 @@ pub struct Stopwatch(Instant);
 
 impl Stopwatch {
     /// Start now.
-    #[must_use]
     pub fn start() -> Self {
         Self(Instant::now())
     }
 
     /// Time since the start.
-    #[must_use]
     pub fn elapsed(self) -> Duration {
         self.0.elapsed()
     }

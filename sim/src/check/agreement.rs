@@ -29,7 +29,6 @@ pub struct Truth {
 
 /// Return what is wrong once the mesh has had time to recover from the faults, whatever clients do meanwhile.
 /// `snapshots` holds the answers by node.
-#[must_use]
 pub fn soon(truth: &Truth, snapshots: &BTreeMap<String, Snapshot>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, snapshot) in snapshots {
@@ -54,7 +53,6 @@ pub fn soon(truth: &Truth, snapshots: &BTreeMap<String, Snapshot>) -> Vec<Findin
 }
 
 /// Return what is wrong when nothing has changed for a while. The answers must be the same everywhere, and true.
-#[must_use]
 pub fn at_rest(truth: &Truth, snapshots: &BTreeMap<String, Snapshot>) -> Vec<Finding> {
     let mut findings = soon(truth, snapshots);
     if let Some((first, rest)) = snapshots.iter().collect::<Vec<_>>().split_first() {

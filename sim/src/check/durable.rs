@@ -29,7 +29,6 @@ pub(super) fn check(ledger: &Ledger<'_>) -> Vec<Finding> {
 }
 
 /// Enter what the clients of a run saw into the ledger of the users' plan that stands for it.
-#[must_use]
 pub fn record(ledger: &Ledger<'_>, plan: bruit_chaos::Plan) -> Recording {
     let mut recording = Recording::new(plan);
     record_publishes(ledger, &mut recording);

@@ -167,7 +167,6 @@ fn fails_over(cut: &Cut, time: Duration) -> bool {
 
 impl<'p> Ledger<'p> {
     /// Sort `records`, which are in order of time.
-    #[must_use]
     pub fn new(plan: &'p Plan, records: &[Record]) -> Self {
         let mut ledger = Self {
             plan,
@@ -197,13 +196,11 @@ impl<'p> Ledger<'p> {
     }
 
     /// Return the command that published `key`, if any did.
-    #[must_use]
     pub fn published_by(&self, key: Key) -> Option<&Operation> {
         self.ops.get(self.op_of.get(&key)?)
     }
 
     /// Return the set of messages that were delivered on each channel.
-    #[must_use]
     pub fn delivered_keys(&self) -> BTreeMap<Place, BTreeSet<Key>> {
         let mut keys: BTreeMap<Place, BTreeSet<Key>> = BTreeMap::new();
         for delivery in &self.deliveries {
@@ -213,14 +210,12 @@ impl<'p> Ledger<'p> {
     }
 
     /// Whether a channel existed for the messages of `operation`.
-    #[must_use]
     pub fn exists(&self, place: Place, operation: &Operation) -> bool {
         self.lives[operation.owner].knows(place, operation.incarnation, operation.sent_at)
     }
 
     /// Whether nothing can have broken the link between two nodes from `from` to `until`. If they are the same
     /// node, whether it lived throughout.
-    #[must_use]
     pub fn held_together(&self, one: usize, other: usize, from: Duration, until: Duration) -> bool {
         self.lives[one].lived(from, until)
             && self.lives[other].lived(from, until)
@@ -228,14 +223,12 @@ impl<'p> Ledger<'p> {
     }
 
     /// Whether any two nodes may have lost touch from `from` to `until`.
-    #[must_use]
     pub fn was_cut(&self, from: Duration, until: Duration) -> bool {
         self.cuts.iter().any(|cut| cut.since <= until && cut.until + AFTERMATH >= from)
     }
 
     /// Whether the link between just these two nodes held from `from` to `until`. Unlike
     /// [`held_together`](Self::held_together), this ignores cuts between others, which may only make a third node take over.
-    #[must_use]
     pub fn stayed_linked(&self, one: usize, other: usize, from: Duration, until: Duration) -> bool {
         let parts = |fault: &Fault| match fault.detail {
             Detail::Datagrams { lost, damaged, .. } => lost + damaged >= HEAVY_LOSS,
@@ -251,7 +244,6 @@ impl<'p> Ledger<'p> {
 
     /// Whether a delivery came from a node that kept copies for its owner, and nothing can have happened to that node, or
     /// to the consumer's, until `until`.
-    #[must_use]
     pub fn has_failed_over(&self, delivery: &Delivery, until: Duration) -> bool {
         let mut others = (0..self.lives.len()).filter(|node| *node != delivery.owner);
         self.lives[delivery.owner].was_away(delivery.at)
@@ -263,7 +255,6 @@ impl<'p> Ledger<'p> {
     /// owner depends on the owner's process alone. A consumer elsewhere also depends on its own node, and on the
     /// link. Those who serve the messages of a lost disk may take them back at any time, to serve more. And the
     /// owner may hear from another node that consumers have finished the message before.
-    #[must_use]
     pub fn lasted(&self, delivery: &Delivery, until: Duration) -> bool {
         if self.lives.len() > 1 && self.was_finished(delivery) {
             return false;
@@ -302,7 +293,6 @@ impl<'p> Ledger<'p> {
     /// Whether `again` may be a copy that was on its way before `first`: the link was lost or time was up, and the
     /// owner gave the message to another consumer before the relay noticed. The owner has counted one more attempt
     /// since.
-    #[must_use]
     pub fn is_stale(&self, first: &Delivery, again: &Delivery) -> bool {
         again.attempts < first.attempts
             && again.node != first.owner
@@ -311,7 +301,6 @@ impl<'p> Ledger<'p> {
 
     /// Whether `again` may come from a node that was cut off from the owner for so long that it serves the owner's messages,
     /// since before it heard that this one was finished `at` that time.
-    #[must_use]
     pub fn missed_a_finish(&self, at: Duration, again: &Delivery) -> bool {
         again.node != again.owner
             && self
@@ -321,7 +310,6 @@ impl<'p> Ledger<'p> {
     }
 
     /// Whether a replica may have served a message that was published at `sent_at`.
-    #[must_use]
     pub fn may_come_from_replica(&self, delivery: &Delivery, sent_at: Duration) -> bool {
         let owner = &self.lives[delivery.owner];
         owner.may_be_failed_over(delivery.at)

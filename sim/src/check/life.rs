@@ -69,13 +69,11 @@ struct Sighting {
 impl Life {
     /// Whether messages that are sent to `process` at `time` belong to the channel: `process` was seen to know the
     /// channel, or an earlier process held it, and that was kept.
-    #[must_use]
     pub fn knows(&self, place: Place, process: u32, time: Duration) -> bool {
         self.has(place, process, time, |sighting| sighting.known_at)
     }
 
     /// As [`knows`](Self::knows), but `process` must hold the channel, not only know it.
-    #[must_use]
     pub fn holds(&self, place: Place, process: u32, time: Duration) -> bool {
         self.has(place, process, time, |sighting| sighting.held_at)
     }
@@ -99,7 +97,6 @@ impl Life {
     }
 
     /// Whether what `process` knew at `time` was kept for the next process.
-    #[must_use]
     pub fn was_kept(&self, process: u32, time: Duration) -> bool {
         let stopped = |&(at, other, down): &(Duration, u32, Down)| {
             other == process && down == Down::Stopped && at >= time
@@ -108,20 +105,17 @@ impl Life {
     }
 
     /// Whether a process of the node ran at `time`.
-    #[must_use]
     pub fn ran(&self, time: Duration) -> bool {
         self.turns.iter().rfind(|(at, _)| *at <= time).is_none_or(|(_, runs)| *runs)
     }
 
     /// Whether the node has been gone for so long at `time` that others may serve its messages.
-    #[must_use]
     pub fn was_away(&self, time: Duration) -> bool {
         let before = time.saturating_sub(FAILOVER);
         !self.ran(before) && !self.ups.iter().any(|up| (before..=time).contains(up))
     }
 
     /// Whether others may serve the node's messages at `time` because it has been away, even if it is back.
-    #[must_use]
     pub fn may_be_failed_over(&self, time: Duration) -> bool {
         let just_before = |up: &Duration| up.saturating_sub(Duration::from_millis(1));
         let mut recent = self.ups.iter().filter(|up| **up <= time && time < **up + RETURNING);
@@ -129,31 +123,26 @@ impl Life {
     }
 
     /// How many milliseconds its wall clock was ahead at `time`.
-    #[must_use]
     pub fn skew(&self, time: Duration) -> i64 {
         self.jumps.iter().filter(|(at, _)| *at <= time).map(|(_, millis)| millis).sum()
     }
 
     /// How many disks the node had lost when `process` began.
-    #[must_use]
     pub fn disks_before(&self, process: u32) -> usize {
         self.burnt.iter().filter(|(_, last)| *last < process).count()
     }
 
     /// Whether power was lost at or after `time`, and with it anything that was only written.
-    #[must_use]
     pub fn power_went_after(&self, time: Duration) -> bool {
         self.downs.iter().any(|(at, _, down)| *down == Down::Power && *at >= time)
     }
 
     /// Whether `process` lived until `time`.
-    #[must_use]
     pub fn lasted(&self, process: u32, time: Duration) -> bool {
         !self.downs.iter().any(|(at, other, _)| *other == process && *at < time)
     }
 
     /// Whether one process, and its links, lived from `from` to `until`.
-    #[must_use]
     pub fn lived(&self, from: Duration, until: Duration) -> bool {
         let from = from.saturating_sub(WAY);
         !self.downs.iter().any(|(at, _, down)| {

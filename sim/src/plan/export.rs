@@ -16,7 +16,6 @@ const TAIL: Duration = Duration::from_secs(1);
 const BREATH: Duration = Duration::from_millis(50);
 
 /// Return the nodes and the topics of `plan`, which is enough to judge losses.
-#[must_use]
 pub fn outline(plan: &Plan) -> bruit_chaos::Plan {
     parsed(&(nodes(plan) + &topics(plan)), "")
 }
@@ -25,14 +24,12 @@ pub fn outline(plan: &Plan) -> bruit_chaos::Plan {
 ///
 /// # Panics
 /// It is not a valid plan, which is a bug here.
-#[must_use]
 pub fn parsed(text: &str, name: &str) -> bruit_chaos::Plan {
     bruit_chaos::Plan::parse(text, Path::new(name), Mode::Test)
         .unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
 /// Return the text of a plan file that comes close to the run of `seed`, which had this `history`.
-#[must_use]
 pub fn to_toml(plan: &Plan, seed: u64, history: &[Record]) -> String {
     let (faults, length) = faults(plan);
     let lines = String::from_iter(faults.iter().map(|fault| format!("    {:?},\n", fault.line())));

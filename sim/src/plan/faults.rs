@@ -114,13 +114,11 @@ impl Faults {
     }
 
     /// Whether anything happens to the network.
-    #[must_use]
     pub fn harm_network(&self) -> bool {
         self.of_network().next().is_some()
     }
 
     /// Return when a connection between any two of the `nodes` was cut, or the weather was bad, in order of time.
-    #[must_use]
     pub fn cuts(&self, nodes: &Nodes) -> Vec<Cut> {
         let begun = self.of_network().filter(|fault| fault.at < self.end);
         let cuts = begun.map(|fault| Cut { since: fault.at, until: fault.end().min(self.end) });

@@ -128,7 +128,6 @@ pub struct Place {
 
 impl Plan {
     /// Draw a plan without faults.
-    #[must_use]
     pub fn new(setting: Setting, dice: &mut Dice) -> Self {
         let nodes = Nodes::new(setting, dice);
         let faults = Faults::none(nodes.members, dice);
@@ -144,7 +143,6 @@ impl Plan {
     ///
     /// # Panics
     /// When `index` is not from this plan.
-    #[must_use]
     pub fn topic(&self, index: usize) -> &Topic {
         &self.topics[index]
     }
@@ -153,13 +151,11 @@ impl Plan {
     ///
     /// # Panics
     /// When `place` is not from this plan.
-    #[must_use]
     pub fn channel(&self, place: Place) -> &Channel {
         &self.topics[place.topic].channels[place.channel]
     }
 
     /// Return the name of a channel with its topic's, for findings.
-    #[must_use]
     pub fn name(&self, place: Place) -> String {
         format!("{}/{}", self.topic(place.topic).name, self.channel(place).name)
     }
@@ -178,7 +174,6 @@ impl Plan {
     }
 
     /// Whether a channel's messages are promised to be kept.
-    #[must_use]
     pub fn is_kept(&self, place: Place) -> bool {
         self.topic(place.topic).durability != Durability::Memory && !self.channel(place).ephemeral
     }
@@ -209,20 +204,17 @@ impl Nodes {
     }
 
     /// Return turmoil's names for the hosts of all nodes, the stranger's last.
-    #[must_use]
     pub fn names(&self) -> Vec<String> {
         let members = (0..self.members).map(|at| format!("node{at}"));
         members.chain(self.stranger.map(|_| "stranger".to_owned())).collect()
     }
 
     /// Return the members that stay. Clients use only these.
-    #[must_use]
     pub fn staying(&self) -> Vec<usize> {
         (0..self.members).filter(|at| self.gone != Some(*at)).collect()
     }
 
     /// Return the first node of the second half, for a mesh that starts in two halves.
-    #[must_use]
     pub fn half(&self) -> usize {
         self.members / 2
     }

@@ -9,7 +9,6 @@ use bruit_sweep::Finding;
 use super::{first, guard::was_deleted, host::Host, net::HostId, software::Software, world::World};
 
 /// Return everything that is wrong now, by I11, I12, I13 and I14 of `INVARIANTS.md`.
-#[must_use]
 pub fn check<S: Software>(world: &World<S>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let truth = Truth::new(world);
@@ -31,14 +30,12 @@ pub struct Truth {
 
 impl Truth {
     /// Return the truth as it is now.
-    #[must_use]
     pub fn new<S: Software>(world: &World<S>) -> Self {
         let entry = |host: &Host<S>| (host.node, (life(host), host.holds.keys().cloned().collect()));
         Self { live: world.live().map(entry).collect() }
     }
 
     /// Whether a view shows all live nodes, and no others, as alive.
-    #[must_use]
     pub fn members_agree(&self, view: &View) -> bool {
         self.wrong_member(view).is_none()
     }
@@ -82,7 +79,6 @@ impl Truth {
 }
 
 /// Return what is wrong with a node's view of the members and of what they hold.
-#[must_use]
 pub fn disagreement<S>(truth: &Truth, host: &Host<S>) -> Option<Finding> {
     let view = &host.process.as_ref()?.view;
     let finding = |invariant, text: String| Finding::new(invariant, format!("host {} {text}", host.id));

@@ -39,7 +39,6 @@ pub struct Sample {
 
 impl Sample {
     /// Start this many nodes within 50 ms, all with the same node as their seed.
-    #[must_use]
     pub fn new(seed: u64, nodes: usize, weather: Weather) -> Self {
         let dice = Dice::new(seed).fork(77);
         let mut world = World::new(&dice, nodes, weather, false);
@@ -56,7 +55,6 @@ impl Sample {
     }
 
     /// As [`new`](Self::new), but wait until all nodes know each other and have nothing left to say.
-    #[must_use]
     pub fn settled(seed: u64, nodes: usize, weather: Weather) -> Self {
         let mut sample = Self::new(seed, nodes, weather);
         let _ = sample.joined();

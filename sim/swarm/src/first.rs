@@ -18,7 +18,6 @@ const ITEM_MAX: u16 = 420;
 const BUCKETS: usize = 256;
 
 /// Return how many bytes of a datagram are read, or `None` if any part of it is refused.
-#[must_use]
 pub fn datagram(bytes: &[u8]) -> Option<usize> {
     let rest = &mut &*bytes;
     let [1, kind] = read::<[u8; 2]>(rest)? else { return None };
@@ -47,7 +46,6 @@ pub fn datagram(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Return how many bytes of a leg of an exchange are read, or `None` if any part of it is refused.
-#[must_use]
 pub fn leg(bytes: &[u8]) -> Option<usize> {
     let rest = &mut &*bytes;
     let [1, number] = read::<[u8; 2]>(rest)? else { return None };

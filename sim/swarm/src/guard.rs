@@ -31,7 +31,6 @@ impl Guard {
 }
 
 /// Whether a view knows that this name was deleted.
-#[must_use]
 pub fn was_deleted(view: &View, name: &Name) -> bool {
     match &name.channel {
         None => view.was_deleted(name.topic.as_str()),

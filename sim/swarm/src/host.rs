@@ -158,7 +158,6 @@ pub enum Request {
 
 impl<S> Host<S> {
     /// Return a host with an empty disk.
-    #[must_use]
     pub fn new(id: HostId, seeds: Vec<SocketAddr>) -> Self {
         Self {
             id,
@@ -180,7 +179,6 @@ impl<S> Host<S> {
     }
 
     /// Return the identity of its node in the current life.
-    #[must_use]
     pub fn peer(&self) -> Peer {
         Peer {
             id: self.node,
@@ -192,7 +190,6 @@ impl<S> Host<S> {
     }
 
     /// Return what its node says about itself.
-    #[must_use]
     pub fn about(&self) -> About {
         About {
             broadcast_addresses: vec![gossip_address(self.id).ip().to_string()],
@@ -209,7 +206,6 @@ impl<S> Host<S> {
     }
 
     /// Whether its node is a live member of the mesh.
-    #[must_use]
     pub fn is_member(&self) -> bool {
         self.process.as_ref().is_some_and(|process| !process.has_left)
     }
@@ -251,7 +247,6 @@ impl<S> Host<S> {
     }
 
     /// Return what a start finds in the journal.
-    #[must_use]
     pub fn recover(&self) -> Vec<LocalChange> {
         let change = |(name, number): (&Name, &u64)| LocalChange {
             name: name.clone(),
@@ -283,7 +278,6 @@ impl<S> Host<S> {
 
 impl<S> Process<S> {
     /// Return a process that starts at `born`.
-    #[must_use]
     pub fn new(life: u64, mesh: S, node: NodeId, born: Duration) -> Self {
         Self {
             life,
@@ -330,7 +324,6 @@ impl<S> Process<S> {
 }
 
 /// Return both clocks of a process at `at`.
-#[must_use]
 pub fn now(at: Duration, born: Duration, wall_error: i64) -> Now {
     let wall =
         i64::try_from(at.as_millis()).unwrap_or(i64::MAX).saturating_add(EPOCH_MS).saturating_add(wall_error);

@@ -25,14 +25,12 @@ const HEADERS: u64 = 28;
 pub const SIDES: usize = 4;
 
 /// Return the address at which `host` takes datagrams.
-#[must_use]
 pub fn gossip_address(host: HostId) -> SocketAddr {
     let [_, high, middle, low] = u32::try_from(host + 1).unwrap_or(u32::MAX).to_be_bytes();
     SocketAddr::from((Ipv4Addr::new(10, high, middle, low), GOSSIP_PORT))
 }
 
 /// Return the host at this address, even if it does not exist.
-#[must_use]
 pub fn host_at(address: IpAddr) -> Option<HostId> {
     let IpAddr::V4(address) = address else { return None };
     let [net, high, middle, low] = address.octets();
@@ -69,7 +67,6 @@ impl Weather {
     pub const CALM: Self = Self { distance: Distance::Lan, loss: 0, twice: 0, late: 0 };
 
     /// Return the same weather with this much loss, per thousand.
-    #[must_use]
     pub const fn with_loss(self, loss: u64) -> Self {
         Self { loss, ..self }
     }
@@ -97,7 +94,6 @@ pub struct Net {
 
 impl Net {
     /// Return a network in which every host reaches every other.
-    #[must_use]
     pub const fn new(dice: Dice, weather: Weather) -> Self {
         Self { dice, weather, sides: Vec::new(), cut: [[false; SIDES]; SIDES], sent: Vec::new() }
     }
@@ -122,20 +118,17 @@ impl Net {
     }
 
     /// Whether any side is cut off from another.
-    #[must_use]
     pub fn is_cut(&self) -> bool {
         self.cut.iter().flatten().any(|cut| *cut)
     }
 
     /// Whether packets from `from` reach `to`.
-    #[must_use]
     pub fn reaches(&self, from: HostId, to: HostId) -> bool {
         let side = |host| self.sides.get(host).copied().unwrap_or(0);
         !self.cut[side(from)][side(to)]
     }
 
     /// Whether two hosts reach each other.
-    #[must_use]
     pub fn connects(&self, a: HostId, b: HostId) -> bool {
         self.reaches(a, b) && self.reaches(b, a)
     }
@@ -190,7 +183,6 @@ impl Net {
     }
 
     /// Return what `host` has sent so far.
-    #[must_use]
     pub fn sent(&self, host: HostId) -> Sent {
         self.sent.get(host).copied().unwrap_or_default()
     }

@@ -31,7 +31,6 @@ impl Kind {
 
 impl Poison {
     /// Return a poison of this kind. `dice` decide the details.
-    #[must_use]
     pub const fn new(kind: Kind, dice: Dice) -> Self {
         Self { dice, kind }
     }

@@ -30,7 +30,6 @@ pub enum Release {
 
 impl Release {
     /// Return the version as nodes report it.
-    #[must_use]
     pub const fn version(self) -> &'static str {
         match self {
             Self::First => "0.0.1",
@@ -41,7 +40,6 @@ impl Release {
     }
 
     /// Return the generation of a node that starts, and whose last one was `before`, or 0 if it is new.
-    #[must_use]
     pub fn generation(self, before: u64, wall_ms: u64) -> u64 {
         let next = before + 1;
         match self {

@@ -42,7 +42,6 @@ pub struct Verdict {
 }
 
 /// Return how many nodes a seed has by default.
-#[must_use]
 pub fn usual_nodes(seed: u64) -> usize {
     let mut dice = Dice::new(seed).fork(9);
     let most = if dice.chance(200) { 60 } else { 16 };
@@ -50,13 +49,11 @@ pub fn usual_nodes(seed: u64) -> usize {
 }
 
 /// Run `seed` through `scenario`. With `print`, every event goes to standard output.
-#[must_use]
 pub fn run(seed: u64, scenario: &Scenario, nodes: usize, print: bool) -> Verdict {
     run_software::<Versions>(seed, scenario, nodes, print)
 }
 
 /// As [`run`], with other software on the hosts. The simulator's own tests use a faulty one.
-#[must_use]
 pub fn run_software<S: Software>(seed: u64, scenario: &Scenario, nodes: usize, print: bool) -> Verdict {
     let dice = Dice::new(seed);
     let mut plan_dice = dice.fork(4);

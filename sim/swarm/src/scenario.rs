@@ -96,13 +96,11 @@ const fn lenient(name: &'static str, about: &'static str, draw: fn(&mut Plan<'_>
 
 impl Scenario {
     /// Return the scenario called `name`.
-    #[must_use]
     pub fn find(name: &str) -> Option<Self> {
         SCENARIOS.into_iter().find(|scenario| scenario.name == name)
     }
 
     /// Draw a plan for this many nodes.
-    #[must_use]
     pub fn plan<'d>(&self, dice: &'d mut Dice, nodes: usize) -> Plan<'d> {
         // Larger swarms take longer to settle.
         let begin = 8_000 + nodes as u64 * 10;
@@ -204,7 +202,6 @@ impl Plan<'_> {
 /// # Panics
 ///
 /// When the name is not valid.
-#[must_use]
 pub fn name(topic: &str, channel: Option<&str>) -> Name {
     let parsed = TopicName::new(topic).and_then(|topic| match channel {
         None => Ok(Name::topic(topic)),

@@ -33,7 +33,6 @@ pub enum ReleaseSealer {
 
 impl ReleaseSealer {
     /// Create the sealer for a starting node. Return `None` if all nodes run the same version: skipping encryption saves time.
-    #[must_use]
     pub fn new(release: Release, me: &Peer, salt: u32) -> Option<Self> {
         let bits = match release {
             Release::First => 28,
@@ -93,7 +92,6 @@ pub struct LegacySealer {
 
 impl LegacySealer {
     /// Create the sealer of a release whose generations are `bits` wide.
-    #[must_use]
     pub fn new(bits: u32, secret: [u8; 32], cluster: &'static str, me: &Peer, salt: u32) -> Self {
         let generation_max = (1 << bits) - 1;
         let (generation, heard) = (me.generation.min(generation_max), BTreeMap::new());

@@ -68,7 +68,6 @@ enum Event {
 
 impl<S: Software> World<S> {
     /// Return a swarm of `nodes` hosts without processes. `dice` decide everything that is not given.
-    #[must_use]
     pub fn new(dice: &Dice, nodes: usize, weather: Weather, print: bool) -> Self {
         let seeds = (0..nodes.min(3)).map(gossip_address).collect::<Vec<_>>();
         let hosts: Vec<Host<S>> = (0..nodes).map(|host| Host::new(host, seeds.clone())).collect();
@@ -91,13 +90,11 @@ impl<S: Software> World<S> {
     }
 
     /// Return the time since the simulation began.
-    #[must_use]
     pub const fn now(&self) -> Duration {
         self.now
     }
 
     /// Return the trace of what happened.
-    #[must_use]
     pub const fn trace(&self) -> &Trace {
         &self.trace
     }
@@ -450,7 +447,6 @@ impl<S: Software> World<S> {
     }
 
     /// Return the host on which a node runs, or the first one if two do.
-    #[must_use]
     pub fn host_with(&self, node: NodeId) -> Option<&Host<S>> {
         self.hosts.get(*self.homes.get(&node)?)
     }

@@ -36,19 +36,11 @@ struct State {
 
 impl Lookupd {
     /// Start on free ports.
-    ///
-    /// # Panics
-    /// When no port is free.
-    #[must_use]
     pub fn start() -> Self {
         Self::start_at(([127, 0, 0, 1], 0).into())
     }
 
     /// Start on free ports, except that registrations are taken at `address`.
-    ///
-    /// # Panics
-    /// When the address is taken.
-    #[must_use]
     pub fn start_at(address: SocketAddr) -> Self {
         let tcp = TcpListener::bind(address).expect("a port for registrations");
         let http = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -64,13 +56,11 @@ impl Lookupd {
     }
 
     /// Address for registrations.
-    #[must_use]
     pub fn tcp_address(&self) -> SocketAddr {
         self.tcp
     }
 
     /// Address for HTTP.
-    #[must_use]
     pub fn http_address(&self) -> SocketAddr {
         self.http
     }
@@ -83,7 +73,6 @@ impl Lookupd {
     }
 
     /// TCP ports of the producers that registered this name; "" for no channel.
-    #[must_use]
     pub fn producers(&self, topic: &str, channel: &str) -> Vec<u16> {
         let state = lock(&self.state);
         let wanted = (topic.to_owned(), channel.to_owned());
@@ -92,13 +81,11 @@ impl Lookupd {
     }
 
     /// The IDENTIFY bodies of all producers.
-    #[must_use]
     pub fn descriptions(&self) -> Vec<Value> {
         lock(&self.state).producers.values().map(|(about, _)| about.clone()).collect()
     }
 
     /// How many PINGs have arrived.
-    #[must_use]
     pub fn pings(&self) -> u64 {
         lock(&self.state).pings
     }

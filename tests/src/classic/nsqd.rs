@@ -48,10 +48,6 @@ struct Held {
 
 impl Nsqd {
     /// Start an nsqd that registers with `lookups`.
-    ///
-    /// # Panics
-    /// When no port is free, or a lookup refuses.
-    #[must_use]
     pub fn start(lookups: &[SocketAddr]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("a bound address");
@@ -77,13 +73,11 @@ impl Nsqd {
     }
 
     /// Address for clients.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// How many messages of a channel are unfinished.
-    #[must_use]
     pub fn unfinished(&self, topic: &str, channel: &str) -> usize {
         let state = lock(&self.state);
         let topic = state.topics.get(topic);

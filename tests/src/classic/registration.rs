@@ -19,10 +19,6 @@ pub struct Registration {
 
 impl Registration {
     /// Connect without sending anything.
-    ///
-    /// # Panics
-    /// When nothing listens at `address`.
-    #[must_use]
     pub fn silent(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
         stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
@@ -31,7 +27,6 @@ impl Registration {
     }
 
     /// Connect and send the magic.
-    #[must_use]
     pub fn connect(address: SocketAddr) -> Self {
         let mut registration = Self::silent(address);
         registration.send(b"  V1");
@@ -39,7 +34,6 @@ impl Registration {
     }
 
     /// Connect as an nsqd that clients reach at `broadcast_address`:`tcp_port`, with HTTP one port higher.
-    #[must_use]
     pub fn identified(address: SocketAddr, broadcast_address: &str, tcp_port: u16) -> Self {
         let mut registration = Self::connect(address);
         let answer = registration.identify(&json!({
@@ -54,9 +48,6 @@ impl Registration {
     }
 
     /// Send IDENTIFY and return the answer.
-    ///
-    /// # Panics
-    /// When the lookup refuses it.
     pub fn identify(&mut self, body: &Value) -> Value {
         let body = body.to_string();
         self.send([b"IDENTIFY\n", &(body.len() as u32).to_be_bytes()[..], body.as_bytes()].concat());
@@ -71,9 +62,6 @@ impl Registration {
     }
 
     /// Send bytes as they are.
-    ///
-    /// # Panics
-    /// When the connection is gone.
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.stream.write_all(bytes.as_ref()).expect("the lookup takes what is sent");
     }
@@ -84,9 +72,6 @@ impl Registration {
     }
 
     /// Return the next answer.
-    ///
-    /// # Panics
-    /// When none comes.
     pub fn answer(&mut self) -> String {
         self.answer_or_end().expect("the lookup answers")
     }
