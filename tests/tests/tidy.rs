@@ -141,9 +141,10 @@ const ORDERED: [&str; 6] =
 
 #[test]
 fn modules_do_not_import_in_circles() {
-    for folder in crates().iter().filter(|it| {
-        it.starts_with("node") && !["node/bench", "node/cli", "node/settings"].contains(&it.as_str())
-    }) {
+    for folder in crates()
+        .iter()
+        .filter(|it| it.starts_with("node") && !["node/bench", "node/settings"].contains(&it.as_str()))
+    {
         let imports = Modules::of(&format!("{folder}/src")).imports();
         let found = circles(&imports);
         assert_none(&found, &format!("in {folder}, move what these modules share below both of them"));

@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use clap_complete::Shell;
 
-use super::table;
+use super::terminal::table;
 
 /// Arguments of `bruit generate`.
 #[derive(Debug, Args)]

@@ -1,61 +1,22 @@
 //! The command line: read arguments, call the library, report the result.
 //!
-//! A node is `bruit serve`, or plain `bruit`. The other commands are clients of a node.
+//! A node is `bruit serve`, or plain `bruit`. Commands are grouped by what they work on: [`daemon`], [`tools`], [`operate`] and
+//! [`offline`]. They share [`client`] to reach nodes, and [`terminal`] to reach the user.
 
 mod argv;
-mod backup;
-mod change;
 mod classic;
 mod client;
-mod config;
-mod consent;
-mod consumer;
-mod copies;
-mod dead;
-mod debug;
-mod definitions;
-mod descriptors;
-mod dev;
-mod doctor;
-mod drain;
-mod events;
+mod daemon;
 #[cfg(test)]
 mod fake_node;
 mod generate;
-mod health;
-mod history;
-mod http;
-mod join;
-mod journal;
-mod key;
-mod lines;
-mod live_plan;
-mod lookup;
 mod manual;
-mod members;
-mod node;
-mod nsqadmin;
-mod policy;
-mod pre_stop;
-mod publish;
-mod queue_name;
-mod queues;
+mod offline;
+mod operate;
 mod runtime;
-mod serve;
-mod simulate;
-mod stat;
 mod system;
-mod systemd;
-mod table;
-mod tail;
 mod terminal;
-mod to_file;
-mod to_http;
-mod to_mesh;
-mod topics;
-mod unauthorized;
-mod upstreams;
-mod usage;
+mod tools;
 mod version;
 
 use std::{ffi::OsString, io, process::ExitCode};
@@ -66,37 +27,21 @@ use bruit_settings::text;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::{
-    client::AccessArgs,
+    client::{AccessArgs, node},
+    daemon::{config, dev, nsqadmin, serve, simulate},
+    offline::{backup, journal},
+    operate::{
+        change, dead, debug, definitions, doctor, drain, events, health, history, join, key, lookup, members,
+        policy, pre_stop, topics, unauthorized, usage,
+    },
     runtime::{block_on, block_on_with_worker},
     settings::Persona,
+    terminal::{
+        escapes,
+        exit::{FAILED, Stop, USAGE},
+    },
+    tools::{publish, stat, tail, to_file, to_http, to_mesh},
 };
-
-/// Exit code of a failed command.
-const FAILED: u8 = 1;
-/// Exit code for wrong usage or settings.
-const USAGE: u8 = 2;
-/// Exit code when the requested item does not exist.
-const NOT_FOUND: u8 = 3;
-/// Exit code of a command that was only partly done.
-const IN_PART: u8 = 4;
-/// Exit code when something was checked and is unhealthy.
-const UNHEALTHY: u8 = 5;
-
-/// Ends a command with this exit code. The command has already said why.
-#[derive(Debug, PartialEq, thiserror::Error)]
-#[error("the command stopped early")]
-struct Stop(ExitCode);
-
-/// Say why a command cannot go on, and return the error that ends it with `code`.
-fn stop(code: u8, why: impl std::fmt::Display) -> anyhow::Error {
-    eprintln!("bruit: {why}");
-    Stop(code.into()).into()
-}
-
-/// Success, or "partly done" if any node is missing.
-fn exit_code(missing: impl IntoIterator) -> ExitCode {
-    if missing.into_iter().next().is_none() { ExitCode::SUCCESS } else { ExitCode::from(IN_PART) }
-}
 
 /// A message queue that speaks NSQ and keeps every message it acknowledged
 #[derive(Debug, Parser)]
@@ -308,7 +253,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Dev(args) => dev::run(&args),
         Command::Simulate(args) => simulate::run(&args),
         Command::Pub(args) => block_on(publish::run(&args)),
-        Command::Tail(args) => block_on_with_worker(tail::tail(&args, &mut terminal::guarded(io::stdout()))),
+        Command::Tail(args) => block_on_with_worker(tail::tail(&args, &mut escapes::guarded(io::stdout()))),
         Command::ToFile(args) => block_on_with_worker(to_file::run(&args)),
         Command::ToHttp(args) => block_on_with_worker(to_http::run(&args)),
         Command::ToMesh(args) => block_on_with_worker(to_mesh::run(&args)),

@@ -1,12 +1,18 @@
-//! A small NSQ client for the command line: one connection, driven by one task.
+//! How commands reach nodes. This file is a small NSQ client: one connection, driven by one task. [`http`] asks nodes over HTTP.
 //!
 //! The caller puts commands into [`Client::out`], waits in [`Client::progress`], which moves bytes both ways, and
 //! takes replies with [`Client::take`]. A caller with much to write therefore still reads, and neither side can
 //! block the other. Heartbeats are answered on the way.
 
 mod access;
+pub(crate) mod copies;
+pub(crate) mod http;
 mod introduction;
+pub(crate) mod node;
 mod options;
+pub(crate) mod queue_name;
+pub(crate) mod queues;
+pub(crate) mod show;
 mod token;
 
 use std::{

@@ -14,7 +14,7 @@ use std::{
 use anyhow::anyhow;
 use clap::Args;
 
-use super::{USAGE, table};
+use super::terminal::{exit::USAGE, table};
 
 /// Widest layout; longer lines are hard to read.
 const WIDTH_MAX: usize = 100;

@@ -1,0 +1,210 @@
+//! `bruit dev --chaos`: run a plan of faults against the user's program, and report how it coped.
+
+use std::{
+    ffi::OsString,
+    hash::{BuildHasher, RandomState},
+    os::unix::process::ExitStatusExt,
+    path::{Path, PathBuf},
+    process::{Command, ExitCode, ExitStatus},
+    time::Duration,
+};
+
+use anyhow::Result;
+use bruit_chaos::{Mode, Nemesis, Plan, Ports, Program, Report};
+use bruit_env::exit;
+use bruit_wire::{
+    human::{count, counted, span},
+    show_duration,
+};
+use clap::Args;
+use tokio::{select, sync::oneshot, time::sleep};
+
+use super::{
+    DevArgs,
+    nodes::{self, DataRoot},
+    work_log::WorkLog,
+};
+use crate::{
+    daemon::simulate,
+    settings::SettingsError,
+    terminal::{
+        exit::UNHEALTHY,
+        table::{self, Table},
+    },
+};
+
+/// How long the program may take to connect.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The flags of a run with faults.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Chaos testing (bruit help chaos)")]
+pub(super) struct ChaosArgs {
+    /// Inject faults: rough (the default), mild, or those of a plan file
+    #[arg(long = "chaos", id = "chaos", value_name = "PLAN", num_args = 0..=1, default_missing_value = "rough")]
+    pub(super) plan: Option<PathBuf>,
+    /// Draw the same faults as an earlier run
+    #[arg(long, value_name = "N", requires = "chaos")]
+    seed: Option<u64>,
+    /// TCP port of the first node; its HTTP port and those of the other nodes follow
+    #[arg(long, requires = "chaos", value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    port: Option<u16>,
+    /// Also write the report as JSON, or as .html, .md or .xml (JUnit); may be repeated
+    #[arg(long, value_name = "FILE", requires = "chaos")]
+    report: Vec<PathBuf>,
+    /// Your program. It finds the first node in NSQD_TCP_ADDRESS and NSQLOOKUPD_HTTP_ADDRESS
+    #[arg(last = true, requires = "chaos")]
+    command: Vec<OsString>,
+}
+
+/// Run the plan at `path`.
+///
+/// # Errors
+/// The plan is invalid, or the nodes or the program cannot be started.
+pub(super) async fn run(
+    args: &DevArgs,
+    path: &Path,
+    root: &DataRoot,
+    signal: oneshot::Receiver<()>,
+) -> Result<ExitCode> {
+    let plan = Plan::load(
+        path,
+        Mode::Real { nodes: args.nodes.into(), has_program: !args.chaos.command.is_empty() },
+    )?;
+    if plan.destroys_data() && args.data_path.is_some() {
+        return Err(SettingsError(vec![format!(
+            "{} destroys a data directory: leave out --data-path",
+            plan.name
+        )])
+        .into());
+    }
+    let seed = args.chaos.seed.or(plan.seed).unwrap_or_else(|| RandomState::new().hash_one(0) % 1_000_000);
+    let configs = plan.configs().zip(1..).map(|(planned, number)| {
+        let mut config = nodes::on_loopback(planned.clone(), root.of_node(number), None);
+        (config.hostname, config.mesh.profile) = (planned.hostname, planned.mesh.profile);
+        config
+    });
+    let (nemesis, ports) = bruit_chaos::start(&plan, seed, configs.collect(), args.chaos.port).await?;
+    say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
+    let (length, msg_timeout) = (show_duration(plan.length), show_duration(plan.config.limits.msg_timeout));
+    say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
+    let outcome = async {
+        nemesis.prepare().await?;
+        exercise(args, &plan, &nemesis, &ports, signal).await
+    };
+    let outcome = outcome.await;
+    nemesis.stop().await?;
+    let (mut report, status) = outcome?;
+    let code = status.and_then(failure);
+    show(&report, code);
+    if let Some(code) = code {
+        report.fail("program", &format!("the program exited with code {code}"));
+    }
+    simulate::save(&plan, &report, &args.chaos.report)?;
+    Ok(code.unwrap_or(if report.findings.is_empty() { 0 } else { UNHEALTHY }).into())
+}
+
+/// Run the program through the faults. Return the report, and how the program exited.
+async fn exercise(
+    args: &DevArgs,
+    plan: &Plan,
+    nemesis: &Nemesis,
+    ports: &[Ports],
+    signal: oneshot::Receiver<()>,
+) -> Result<(Report, Option<ExitStatus>)> {
+    let done = WorkLog::new()?;
+    let program = start_program(&args.chaos.command, ports, done.path())?;
+    let (cut, cut_short) = exit::channel();
+    let mut exited = false;
+    let watch = async {
+        exited = select! {
+            biased;
+            _ = signal => false,
+            Some(()) = async { program.as_ref()?.exited().await; Some(()) } => true,
+        };
+        cut.tell();
+        std::future::pending().await
+    };
+    let play = async {
+        select! {
+            biased;
+            () = cut_short.told() => {}
+            () = nemesis.first_client() => {}
+            () = async {}, if program.is_none() && plan.has_consumers() => {}
+            () = sleep(START_TIMEOUT), if program.is_some() => {}
+        }
+        nemesis.run(program.as_ref(), &cut_short, say).await?;
+        let was_cut = cut_short.is_told();
+        if program.is_none() && !args.once {
+            say("the faults are over; Ctrl-C ends the mesh and shows the report");
+            cut_short.told().await;
+        }
+        if !cut_short.is_told() {
+            say(&format!("the faults are over; up to {} to finish what is left", show_duration(plan.settle)));
+            nemesis.examiner().awaited().iter().for_each(|line| say(line));
+        }
+        nemesis.settle(&cut_short).await?;
+        nemesis.examiner().examine(&cut_short, say).await;
+        anyhow::Ok(was_cut)
+    };
+    let was_cut = select! {
+        biased;
+        played = play => played?,
+        never = watch => never,
+    };
+    let status = async { program.as_ref()?.terminate().await }.await;
+    if done.was_opened() {
+        nemesis.examiner().note_opened_log();
+    }
+    Ok((nemesis.report(&done.read()?, exited && was_cut), status))
+}
+
+fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Option<Program>> {
+    let (tcp, http) =
+        (Vec::from_iter(ports.iter().map(|node| node.tcp.to_string())), ports[0].http.to_string());
+    say(&format!("NSQD_TCP_ADDRESS={} NSQLOOKUPD_HTTP_ADDRESS={http}", tcp[0]));
+    let [name, arguments @ ..] = words else { return Ok(None) };
+    let mut command = Command::new(name);
+    command.args(arguments).env("NSQD_TCP_ADDRESS", &tcp[0]).env("NSQD_TCP_ADDRESSES", tcp.join(","));
+    command
+        .env("NSQLOOKUPD_HTTP_ADDRESS", &http)
+        .env("NSQD_HTTP_ADDRESS", &http)
+        .env("CHAOS_DONE_FILE", done);
+    Program::new(command).map(Some)
+}
+
+/// The exit code of a program that failed. Ending on SIGTERM is not a failure.
+fn failure(status: ExitStatus) -> Option<u8> {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal))?;
+    u8::try_from(code).ok().filter(|code| ![0, 143].contains(code))
+}
+
+fn show(report: &Report, code: Option<u8>) {
+    let mut table = Table::new(&["CHANNEL", "PUBLISHED", "FINISHED", "REPEATED", "DEAD", "LEFT"]);
+    for (name, it) in &report.channels {
+        let [published, finished, repeated, dead, left] =
+            [it.published, it.finished, it.repeated, it.dead, it.left].map(count);
+        table.row([name.clone(), published, finished, repeated, dead, left]);
+    }
+    say(&format!(
+        "\n{}refused publishes: {}; longest wait: {}",
+        table.render(),
+        count(report.refused),
+        span(report.longest_wait_ms)
+    ));
+    say(&format!(
+        "on one disk only: {}; caught up after: {}",
+        count(report.on_one_disk),
+        span(report.caught_up_ms)
+    ));
+    report.notes.iter().chain(&report.findings).for_each(|line| say(line));
+    match code {
+        Some(code) => say(&format!("failed: the program exited with code {code}")),
+        None => say(if report.findings.is_empty() { "passed" } else { "failed" }),
+    }
+}
+
+fn say(line: &str) {
+    // A closed pipe must not end the run: the exit code and the report's file still count.
+    let _ = table::print(&format!("{line}\n"));
+}

@@ -1,0 +1,236 @@
+//! The nodes of `bruit dev`. Each runs on its own thread, as it would in its own process.
+
+use std::{
+    fmt,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread::{self, JoinHandle},
+};
+
+use anyhow::{Context, anyhow};
+use bruit_broker::Limits;
+use bruit_env::{Env, Net, exit, exit::Exit, exit::Exiting, real};
+use bruit_gossip::Profile;
+use bruit_journal::JournalConfig;
+use bruit_node::{Config, LogControl, MeshConfig, Ready, RunError};
+use bruit_wire::Endpoint;
+use tokio::{
+    runtime::{Builder, Handle},
+    sync::{mpsc, oneshot},
+};
+
+use crate::version;
+
+/// Size of a journal file, bytes: small, since there are many nodes and one disk.
+const SEGMENT_SIZE: u64 = 4 << 20;
+/// Disk space to keep free, bytes.
+const FREE_DISK: u64 = 16 << 20;
+
+/// Where the nodes keep their data.
+pub(super) struct DataRoot {
+    path: PathBuf,
+    /// Deletes the directory and its contents when dropped.
+    temporary: Option<tempfile::TempDir>,
+}
+
+impl DataRoot {
+    /// Use the directory `kept`, or a temporary one.
+    ///
+    /// # Errors
+    /// The temporary directory cannot be created.
+    pub(super) fn new(kept: Option<&Path>) -> anyhow::Result<Self> {
+        if let Some(path) = kept {
+            return Ok(Self { path: path.to_owned(), temporary: None });
+        }
+        let temporary = tempfile::Builder::new().prefix("bruit-dev-").tempdir();
+        let temporary =
+            temporary.context("cannot create a temporary directory; choose one with --data-path")?;
+        Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) })
+    }
+
+    pub(super) fn of_node(&self, number: u16) -> PathBuf {
+        self.path.join(format!("node-{number}"))
+    }
+}
+
+impl fmt::Display for DataRoot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let until = if self.temporary.is_some() { ", deleted when they stop" } else { "" };
+        write!(f, "data in {}{until}", self.path.display())
+    }
+}
+
+/// Running nodes.
+pub(super) struct Nodes {
+    ready: Vec<Ready>,
+    threads: Vec<JoinHandle<()>>,
+    stop: Exit,
+    ended: mpsc::UnboundedReceiver<Ended>,
+}
+
+/// A node's number, and why it ended.
+type Ended = (u16, anyhow::Result<()>);
+
+impl Nodes {
+    /// Start `count` nodes; all but the first join the first.
+    ///
+    /// # Errors
+    /// Why a node could not start. The others have stopped by then.
+    pub(super) async fn start(
+        count: u16,
+        root: &DataRoot,
+        limits: Limits,
+        net: &Arc<dyn Net>,
+        set_level: &Arc<dyn Fn(&str) -> bool + Send + Sync>,
+        background: Handle,
+    ) -> anyhow::Result<Self> {
+        let (sender, ended) = mpsc::unbounded_channel();
+        let (stop, stopping) = exit::channel();
+        let mut nodes = Self { ready: Vec::new(), threads: Vec::new(), stop, ended };
+        for number in 1..=count {
+            let seed = nodes.ready.first().and_then(|first| first.mesh.as_ref()).map(|mesh| mesh.gossip);
+            let mut config = on_loopback(Config::default(), root.of_node(number), seed);
+            config.limits = limits.clone();
+            let (level, set) = ("warn".to_owned(), Arc::clone(set_level));
+            config.log = LogControl { level, set, ..LogControl::default() };
+            let (greet, greeted) = oneshot::channel();
+            let (sender, background, stopping) = (sender.clone(), background.clone(), stopping.clone());
+            let net = Arc::clone(net);
+            let thread = thread::Builder::new().name(format!("bruit-node-{number}")).spawn(move || {
+                let outcome = run_node(config, net, background, stopping, greet);
+                // The receiver is gone if the process is about to end.
+                let _ = sender.send((number, outcome));
+            });
+            nodes.threads.push(thread.context("cannot start a thread")?);
+            match greeted.await {
+                Ok(ready) => nodes.ready.push(ready),
+                // The node has ended before it was ready; its outcome says why.
+                Err(_) => {
+                    let why = nodes.died().await;
+                    nodes.stop().await;
+                    return Err(why);
+                }
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// What the nodes reported when they were ready, in order.
+    pub(super) fn ready(&self) -> &[Ready] {
+        &self.ready
+    }
+
+    /// Wait until a node ends without being told to, and return why.
+    pub(super) async fn died(&mut self) -> anyhow::Error {
+        match self.ended.recv().await {
+            Some((number, Err(error))) => error.context(format!("node {number}")),
+            Some((number, Ok(()))) => anyhow!("node {number} has ended"),
+            None => anyhow!("all nodes have ended"),
+        }
+    }
+
+    /// Stop the nodes, and wait until they have ended.
+    pub(super) async fn stop(mut self) {
+        self.stop.tell();
+        // This ends when the last thread has dropped its sender; no thread waits for this one.
+        self.ended.close();
+        while self.ended.recv().await.is_some() {}
+        for thread in self.threads {
+            // A thread that panicked has already reported it.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Run a node on this thread until it ends.
+fn run_node(
+    config: Config,
+    net: Arc<dyn Net>,
+    background: Handle,
+    stopping: Exiting,
+    greet: oneshot::Sender<Ready>,
+) -> anyhow::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
+    let env = Env { net, ..real::env(runtime.handle().clone(), background) };
+    let ready = |ready: &Ready| drop(greet.send(ready.clone()));
+    let outcome: Result<(), RunError> =
+        runtime.block_on(bruit_node::run(config, env, stopping.told(), ready));
+    Ok(outcome?)
+}
+
+/// Make `base` the settings of a small node on free ports of this machine.
+pub(super) fn on_loopback(base: Config, data_path: PathBuf, seed: Option<SocketAddr>) -> Config {
+    let free = SocketAddr::from(([127, 0, 0, 1], 0));
+    Config {
+        tcp_address: free,
+        http_address: Some(free),
+        data_path,
+        broadcast_addresses: vec!["127.0.0.1".to_owned()],
+        hostname: rustix::system::uname().nodename().to_string_lossy().replace(char::is_control, ""),
+        journal: JournalConfig { segment_size: SEGMENT_SIZE, min_free_bytes: FREE_DISK, ..base.journal },
+        mesh: MeshConfig {
+            gossip_address: Some(free),
+            mesh_address: free,
+            cluster_name: "bruit-dev".to_owned(),
+            join: seed.into_iter().map(Endpoint::from).collect(),
+            profile: Profile::Local,
+            version: version::announced(),
+            ..MeshConfig::default()
+        },
+        ..base
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use bruit_wire::nsq;
+
+    use super::{super::super::serve, *};
+    use crate::client::{Client, Introduction, Reply};
+
+    async fn connect(node: &Ready) -> Client {
+        Client::connect(&node.tcp_address.into(), &Introduction::new("test")).await.unwrap()
+    }
+
+    /// Consume one message of the first node through a link, then leave.
+    async fn visit(node: &Ready, topic: &str, visitors: &AtomicU32) {
+        let mut client = connect(node).await;
+        nsq::put_subscribe(client.out(), topic, "c");
+        nsq::put_ready(client.out(), 1);
+        assert_eq!(client.next().await.unwrap(), Reply::Ok);
+        assert!(matches!(client.next().await.unwrap(), Reply::Message(_)));
+        assert_eq!(visitors.fetch_add(1, Ordering::Relaxed), 0, "more links were open than may be");
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        visitors.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// With one link allowed, one node needs two links, and the owner is asked for three.
+    #[test]
+    fn links_beyond_the_limit_are_opened_when_others_are_gone() {
+        let background = serve::background().unwrap();
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let root = DataRoot::new(None).unwrap();
+            let limits = Limits { max_links: 1, ..Limits::default() };
+            let log: Arc<dyn Fn(&str) -> bool + Send + Sync> = Arc::new(|_| true);
+            let nodes = Nodes::start(3, &root, limits, &real::net(None), &log, background.handle().clone())
+                .await
+                .unwrap();
+            let mut producer = connect(&nodes.ready()[0]).await;
+            for topic in ["a", "b", "c"] {
+                nsq::put_publish(producer.out(), topic, b"x");
+                assert_eq!(producer.next().await.unwrap(), Reply::Ok);
+            }
+            let (visitors, ready) = (AtomicU32::new(0), nodes.ready());
+            tokio::join!(
+                visit(&ready[1], "a", &visitors),
+                visit(&ready[1], "b", &visitors),
+                visit(&ready[2], "c", &visitors),
+            );
+            nodes.stop().await;
+        });
+    }
+}

@@ -1,0 +1,97 @@
+//! `bruit health`: ask one of a node's probes, where there is no curl, or wait until it succeeds.
+
+use std::{process::ExitCode, time::Duration};
+
+use bruit_wire::parse_duration;
+use clap::Args;
+use serde::Deserialize;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    client::{http::Http, node::NodeArgs},
+    terminal::{exit::UNHEALTHY, table},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a wait says what it is waiting for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Arguments of `bruit health`.
+#[derive(Debug, Args)]
+#[command(after_help = "Exit codes: 0 healthy, 1 the node does not answer, 5 the probe fails.")]
+pub(crate) struct HealthArgs {
+    /// live: the process answers; startup: it has found its mesh; ready: it also takes publishes; safe: any one node of the
+    /// mesh can be stopped or lost now
+    #[arg(default_value = "ready", value_parser = ["live", "startup", "ready", "safe"])]
+    probe: String,
+    /// Ask again until the probe succeeds, also while the node does not answer
+    #[arg(long)]
+    wait: bool,
+    /// Wait no longer than this
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "wait")]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// Why a probe fails.
+#[derive(Deserialize)]
+pub(crate) struct Reason {
+    pub(crate) code: String,
+    pub(crate) message: String,
+}
+
+/// Print `ok`, or why the probe fails.
+///
+/// # Errors
+/// The node cannot be reached, or has no such probe.
+pub(crate) async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
+    let timeout = if args.wait { args.timeout } else { Some(Duration::ZERO) };
+    let reasons = wait(&args.node.http(), &args.probe, timeout, |_| true).await?;
+    if reasons.is_empty() {
+        return table::print("ok\n");
+    }
+    for reason in reasons {
+        table::print(&format!("{}\n", table::printable(&reason.message)))?;
+    }
+    Ok(ExitCode::from(UNHEALTHY))
+}
+
+/// Ask a probe until it gives no reason that `counts`, and return those that are left after `timeout`.
+///
+/// # Errors
+/// The node refuses the question, or cannot be reached in the end.
+pub(crate) async fn wait(
+    http: &Http,
+    probe: &str,
+    timeout: Option<Duration>,
+    counts: impl Fn(&Reason) -> bool,
+) -> anyhow::Result<Vec<Reason>> {
+    #[derive(Deserialize)]
+    struct Verdict {
+        reasons: Vec<Reason>,
+    }
+    let (began, mut reported) = (Instant::now(), Instant::now());
+    loop {
+        let outcome = match http.get(&format!("/health/{probe}")).await {
+            Ok(answer) => {
+                let verdict: Verdict = serde_json::from_slice(&answer.body).map_err(|_| answer.refusal())?;
+                Ok(Vec::from_iter(verdict.reasons.into_iter().filter(&counts)))
+            }
+            Err(error) => Err(error),
+        };
+        let awaited = match &outcome {
+            Ok(reasons) => reasons.first().map(|reason| reason.message.clone()),
+            Err(error) => Some(error.to_string()),
+        };
+        let Some(awaited) = awaited.filter(|_| timeout.is_none_or(|timeout| began.elapsed() < timeout))
+        else {
+            return outcome;
+        };
+        if reported.elapsed() >= REPORT_INTERVAL {
+            eprintln!("waiting: {}", table::printable(&awaited));
+            reported = Instant::now();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

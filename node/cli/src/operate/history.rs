@@ -1,0 +1,367 @@
+//! `bruit peek`, `skip` and `replay`: look at messages, have a channel skip them, or have it deliver them again, on every
+//! node of the mesh.
+
+mod search;
+
+use std::{collections::BTreeSet, process::ExitCode};
+
+use bruit_access::http_client::escaped;
+use bruit_admin::{
+    http::{MESSAGES_MAX, Message, Messages, Outcome, Report},
+    selection::{Selection, SelectionInput},
+};
+use bruit_cluster::ask::{At, Missing};
+use bruit_wire::human::counted;
+use clap::Args;
+use jiff::{Timestamp, tz::TimeZone};
+use serde_json::Value;
+
+use self::search::{Part, Search};
+use crate::{
+    client::{
+        http::{self, Http},
+        node::NodeArgs,
+        queue_name::QueueName,
+        queues,
+        show::ShowArgs,
+    },
+    system::wall_ms,
+    terminal::{
+        consent,
+        table::{self, Table, local_time},
+    },
+};
+
+/// Characters of a body in a table.
+const BODY_SHOWN: usize = 80;
+
+/// Which messages are meant.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SelectorArgs {
+    /// Published at this time or later: -2h, 10:15, "yesterday 10:15", 2026-12-10T10:15, first
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    from: Option<String>,
+    /// Published before this time
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// With this id; may be repeated
+    #[arg(long, value_name = "ID")]
+    id: Vec<String>,
+    /// With this text in the body
+    #[arg(long, value_name = "TEXT")]
+    contains: Option<String>,
+}
+
+/// Arguments of `bruit peek`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Nothing is taken from any consumer, and looking does not count as a delivery. Of a channel, `peek` \
+    shows what it is not done with; `--state done` shows what it is done with and the topic still has.\n\n\
+    Exit codes: 0 done, 3 unknown name, 4 some nodes did not respond, or the search could not go on."
+)]
+pub(crate) struct PeekArgs {
+    /// The topic, or one of its channels: TOPIC/CHANNEL
+    queue: QueueName,
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Only messages that are waiting, deferred, in-flight or done
+    #[arg(long)]
+    state: Option<String>,
+    /// How many messages to show
+    #[arg(short = 'n', long, default_value_t = 20)]
+    count: usize,
+    #[command(flatten)]
+    show: ShowArgs,
+}
+
+/// Arguments of `bruit skip`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Messages in flight are not skipped. `bruit replay` brings skipped messages back for as long as the \
+    topic has them.\n\n\
+    Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name, 4 some nodes did not respond."
+)]
+pub(crate) struct SkipArgs {
+    /// The channel: TOPIC/CHANNEL
+    #[arg(value_parser = QueueName::parse_channel)]
+    channel: QueueName,
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Only count the messages
+    #[arg(long)]
+    dry_run: bool,
+    /// Skip without asking
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// Arguments of `bruit replay`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Redelivers messages that the channel has finished, interleaved with new ones. Without the \
+    policy `keep`, a topic retains finished messages only briefly.\n\n\
+    Exit codes: 0 done, 3 unknown name, 4 some nodes did not respond."
+)]
+pub(crate) struct ReplayArgs {
+    /// The channel: TOPIC/CHANNEL
+    #[arg(value_parser = QueueName::parse_channel)]
+    channel: QueueName,
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Deliver at most this many a second on each node, such as 50/s
+    #[arg(long, value_name = "N", value_parser = rate)]
+    rate: Option<u64>,
+    /// Create the channel if it does not exist
+    #[arg(long)]
+    create: bool,
+    /// Only count the messages
+    #[arg(long)]
+    dry_run: bool,
+    /// Accepted as `skip` takes it; nothing is asked here
+    #[arg(long = "yes", hide_short_help = true)]
+    _yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+pub(crate) fn rate(text: &str) -> Result<u64, String> {
+    let rate = text.strip_suffix("/s").unwrap_or(text).parse().ok().filter(|rate| *rate > 0);
+    rate.ok_or_else(|| "write a number of messages a second, such as 50 or 50/s".to_owned())
+}
+
+impl SelectorArgs {
+    /// Parse the selection for a command that changes messages.
+    ///
+    /// # Errors
+    /// A part is wrong or empty.
+    pub(crate) fn read(&self) -> anyhow::Result<Selection> {
+        let Self { from, to, id, contains } = self.clone();
+        let id = (!id.is_empty()).then(|| id.join(","));
+        let selection = SelectionInput { from, to, id, contains }.read(wall_ms(), &TimeZone::system());
+        selection.map_err(anyhow::Error::msg)
+    }
+
+    /// Read the selection for `peek`, where an empty id or text is harmless and ignored.
+    fn read_for_peek(&self) -> anyhow::Result<Selection> {
+        let mut given = self.clone();
+        given.id.retain(|id| !id.is_empty());
+        given.contains.take_if(|text| text.is_empty());
+        given.read()
+    }
+}
+
+/// Show messages.
+///
+/// # Errors
+/// The node cannot be reached, or refuses.
+pub(crate) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
+    let http = args.show.node.http();
+    let mut rest = args.selector.read_for_peek()?;
+    let mut target = format!("/messages?{}&n={}", args.queue.query(), args.count);
+    args.state.iter().for_each(|state| target.push_str(&format!("&state={}", escaped(state))));
+    let (mut document, mut search) = (Value::Null, Search::default());
+    loop {
+        let part = http.json_if_known(&format!("{target}{}", rest.query())).await?;
+        let part = queues::known(&http, &args.queue, part).await?;
+        let Messages { missing, next_ms, gone, .. } = http::read(&part, "shows its messages")?;
+        let last_ms = merge(&mut document, part, args.count);
+        let next_ms = next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
+        if !search.goes_on(&mut rest, Part { missing, next_ms, gone }) {
+            break;
+        }
+    }
+    if let Some(document) = document.as_object_mut() {
+        document.remove("next_ms");
+        document.extend(search.stuck_ms.map(|ms| ("next_ms".to_owned(), ms.into())));
+        document.insert("missing".to_owned(), serde_json::to_value(&search.missing)?);
+    }
+    let found: Messages = http::read(&document, "shows its messages")?;
+    args.show.print(&document, |wide| shown(&found.messages, wide))?;
+    if args.count > MESSAGES_MAX && found.messages.len() >= MESSAGES_MAX {
+        eprintln!(
+            "bruit: there may be more: a node shows {MESSAGES_MAX} messages at a time, and --from goes on"
+        );
+    }
+    Ok(search.end(&args.queue))
+}
+
+/// Add the messages of an answer to those of the first one, and keep the `count` oldest. If there are so many, return when the
+/// last of them was published.
+fn merge(document: &mut Value, mut part: Value, count: usize) -> Option<u64> {
+    let mut messages = Vec::new();
+    for list in [document.get_mut("messages"), part.get_mut("messages")] {
+        messages.append(list.and_then(Value::as_array_mut).unwrap_or(&mut Vec::new()));
+    }
+    // Nodes stop at different times, so the parts overlap.
+    let mut seen = BTreeSet::new();
+    messages.retain(|message| seen.insert((message["timestamp"].as_u64(), message["id"].to_string())));
+    messages.sort_by_key(|message| message["timestamp"].as_u64());
+    messages.truncate(count);
+    let last =
+        messages.last().filter(|_| messages.len() == count).and_then(|last| last["timestamp"].as_u64());
+    if document.is_null() {
+        *document = part;
+    }
+    document.as_object_mut()?.insert("messages".to_owned(), messages.into());
+    last.map(|nanoseconds| nanoseconds / 1_000_000)
+}
+
+fn shown(messages: &[At<Message>], whole: bool) -> String {
+    let mut table = Table::new(&["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY"]);
+    for At { at, value: message } in messages {
+        let time = moment(message.timestamp.into(), "%F %T%.3f");
+        let state = match (&message.died, message.died_ms) {
+            (Some(why), Some(at)) => format!("{why} {}", local_time(at)),
+            _ => {
+                let due = message
+                    .due_ms
+                    .map(|due| format!(" until {}", moment(due.saturating_mul(1_000_000).into(), "%F %T")));
+                message.state.clone().unwrap_or_default() + &due.unwrap_or_default()
+            }
+        };
+        let body = message.body.clone().or_else(|| message.body_base64.clone()).unwrap_or_default();
+        let shown: String = body.chars().take(if whole { usize::MAX } else { BODY_SHOWN }).collect();
+        let more = if shown.len() < body.len() { "..." } else { "" };
+        table.row([
+            time,
+            message.id.clone(),
+            state,
+            message.attempts.to_string(),
+            at.to_string(),
+            format!("{shown}{more}"),
+        ]);
+    }
+    table.render()
+}
+
+fn moment(nanoseconds: i128, format: &str) -> String {
+    let time = Timestamp::from_nanosecond(nanoseconds).unwrap_or_default();
+    time.to_zoned(TimeZone::system()).strftime(format).to_string()
+}
+
+/// Skip messages in a channel.
+///
+/// # Errors
+/// As [`peek`].
+pub(crate) async fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
+    let selection = args.selector.read()?;
+    if selection.is_everything() {
+        anyhow::bail!(
+            "say which messages to skip, for example `--to now`; `bruit channel empty {}` drops everything",
+            args.channel.to_string().replace('/', " ")
+        );
+    }
+    let http = args.node.http();
+    drop_selected(&http, &args.channel, &selection, args.dry_run, args.yes).await
+}
+
+/// Drop messages of a channel, after saying how many and since when. `yes` answers the question in advance.
+///
+/// # Errors
+/// As [`peek`].
+pub(crate) async fn drop_selected(
+    http: &Http,
+    channel: &QueueName,
+    selection: &Selection,
+    dry_run: bool,
+    yes: bool,
+) -> anyhow::Result<ExitCode> {
+    let target = format!("/messages/finish?{}", channel.query());
+    let (counted, search) = send(http, channel, &target, selection, true).await?;
+    let messages = summary(&counted, channel, selection);
+    if dry_run {
+        table::print(&format!("{messages} would be skipped\n"))?;
+        return Ok(search.end(channel));
+    }
+    consent::obtain(&format!("{messages} will be skipped"), yes)?;
+    report(channel, &send(http, channel, &target, selection, false).await?, "skipped", &Selection::default())
+}
+
+/// Deliver a channel's messages again.
+///
+/// # Errors
+/// As [`peek`].
+pub(crate) async fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
+    let more = if args.create { "&create=true" } else { "" };
+    let http = args.node.http();
+    redeliver(&http, &args.channel, &args.selector.read()?, args.rate, args.dry_run, more).await
+}
+
+/// Have a channel deliver messages. `more` are further parameters.
+///
+/// # Errors
+/// As [`peek`].
+pub(crate) async fn redeliver(
+    http: &Http,
+    channel: &QueueName,
+    selection: &Selection,
+    rate: Option<u64>,
+    dry_run: bool,
+    more: &str,
+) -> anyhow::Result<ExitCode> {
+    let done = if dry_run { "would deliver" } else { "delivering" };
+    let target = format!("/messages/give?{}&rate={}{more}", channel.query(), rate.unwrap_or(0));
+    report(channel, &send(http, channel, &target, selection, dry_run).await?, done, selection)
+}
+
+/// Repeat a request until it has covered the whole selection.
+async fn send(
+    http: &Http,
+    queue: &QueueName,
+    target: &str,
+    selection: &Selection,
+    is_dry: bool,
+) -> anyhow::Result<(Report, Search)> {
+    let post = async |selection: &Selection, is_dry| -> anyhow::Result<Outcome> {
+        let dry = if is_dry { "&dry=true" } else { "" };
+        let answer = http.post(&format!("{target}{dry}{}", selection.query()), b"").await?;
+        http::read(&queues::known(http, queue, answer.json_if_known()?).await?, "did it, but reports it")
+    };
+    let (mut whole, mut search, mut rest) = (Report::default(), Search::default(), selection.clone());
+    loop {
+        // Each node stops a search for a text at another time. So that no message is counted or delivered twice, a dry run
+        // finds out how far all of them get, and the request ends there.
+        let trial = if rest.contains.is_some() { Some(post(&rest, true).await?) } else { None };
+        let end = trial.as_ref().and_then(|trial| trial.next_ms).filter(|end| Some(*end) > rest.from_ms);
+        let Outcome { report, next_ms, gone, .. } = match trial.filter(|_| is_dry && end.is_none()) {
+            Some(trial) => trial,
+            None => post(&Selection { to_ms: end.or(rest.to_ms), ..rest.clone() }, is_dry).await?,
+        };
+        whole.done.extend(report.done);
+        if !search.goes_on(&mut rest, Part { missing: report.missing, next_ms: next_ms.or(end), gone }) {
+            return Ok((whole, search));
+        }
+    }
+}
+
+fn report(
+    channel: &QueueName,
+    (report, search): &(Report, Search),
+    done: &str,
+    selection: &Selection,
+) -> anyhow::Result<ExitCode> {
+    let mut sentence = format!("{done} {}", summary(report, channel, selection));
+    for Missing { at: node, .. } in &search.missing {
+        sentence.push_str(&format!("; {node} did not respond, so its part is missing"));
+    }
+    table::print(&format!("{sentence}\n"))?;
+    Ok(search.end(channel))
+}
+
+/// `3 messages of orders/billing published before 2026-12-22 23:45 +01:00`
+fn summary(report: &Report, channel: &QueueName, selection: &Selection) -> String {
+    format!("{} of {channel}{}", counted(report.messages(), "message"), selection.period(&TimeZone::system()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_a_number_a_second() {
+        assert_eq!((rate("50/s"), rate("7")), (Ok(50), Ok(7)));
+        assert!(["0", "", "/s", "5/m"].into_iter().all(|text| rate(text).is_err()));
+    }
+}

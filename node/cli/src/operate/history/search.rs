@@ -1,0 +1,79 @@
+//! Following a selection through several answers, and saying what they leave out.
+
+use std::{
+    io::{self, IsTerminal},
+    process::ExitCode,
+};
+
+use bruit_admin::{http::Gone, selection::Selection};
+use bruit_cluster::ask::Missing;
+use jiff::{Timestamp, tz::TimeZone};
+
+use crate::{
+    client::queue_name::QueueName,
+    terminal::{
+        exit::{IN_PART, exit_code},
+        table,
+    },
+};
+
+/// What one answer leaves out.
+pub(super) struct Part {
+    pub(super) missing: Vec<Missing>,
+    pub(super) next_ms: Option<u64>,
+    pub(super) gone: Option<Gone>,
+}
+
+/// What all answers to a selection leave out. Nodes look through a part of their messages at a time.
+#[derive(Default)]
+pub(super) struct Search {
+    pub(super) missing: Vec<Missing>,
+    pub(super) gone: Option<Gone>,
+    /// Where it has got no further.
+    pub(super) stuck_ms: Option<u64>,
+}
+
+impl Search {
+    /// Take note of an answer. If more has to be asked, make `rest` select that.
+    pub(super) fn goes_on(&mut self, rest: &mut Selection, Part { missing, next_ms, gone }: Part) -> bool {
+        self.missing.retain(|known| missing.iter().all(|new| new.at.node != known.at.node));
+        self.missing.extend(missing);
+        self.gone = self.gone.take().max(gone);
+        let Some(next) = next_ms else { return false };
+        if rest.from_ms.is_some_and(|from| next <= from) {
+            self.stuck_ms = Some(next);
+            return false;
+        }
+        if io::stderr().is_terminal() {
+            eprintln!("bruit: searched up to {}", second(next));
+        }
+        rest.from_ms = Some(next);
+        true
+    }
+
+    /// Say what is left out, and return the exit code.
+    pub(super) fn end(&self, queue: &QueueName) -> ExitCode {
+        if let Some(Gone { before_ms, why }) = &self.gone {
+            let (topic, before) = (&queue.topic, second(*before_ms));
+            eprintln!(
+                "bruit: {topic} no longer has all messages from before {before}: {}",
+                table::printable(why)
+            );
+        }
+        let Some(stuck) = self.stuck_ms else { return exit_code(&self.missing) };
+        eprintln!(
+            "bruit: stopped at {}, where too much has the same time; --from {} goes on after it",
+            second(stuck),
+            stuck.saturating_add(1)
+        );
+        IN_PART.into()
+    }
+}
+
+fn second(ms: u64) -> String {
+    Timestamp::from_millisecond(ms as i64)
+        .unwrap_or_default()
+        .to_zoned(TimeZone::system())
+        .strftime("%F %T")
+        .to_string()
+}

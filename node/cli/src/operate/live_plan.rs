@@ -1,0 +1,268 @@
+//! `bruit export --plan`: the nodes, settings and load of a running mesh, as the parts of a plan.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use bruit_access::http_client::escaped;
+use bruit_chaos::json::{list, number, text};
+use bruit_wire::{human::span, show_size};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::client::http::Http;
+
+/// How often, and how far apart, consumers are asked whether they are at work.
+const SAMPLES: usize = 30;
+const PAUSE: Duration = Duration::from_millis(67);
+/// Above this share of the samples, being at work says nothing about how much more a consumer could do.
+const NEVER_IDLE: f64 = 0.9;
+/// A simulation bundles messages only as far as its quietest producer allows. One with this share of the load is no hindrance.
+const QUIETEST_SHARE: f64 = 1.0 / 3000.0;
+/// The settings that a plan takes over. They decide how a node behaves under faults, and none of them is a secret.
+const SETTINGS: [&str; 16] = [
+    "copies",
+    "copies-synced",
+    "durability",
+    "finish-delay",
+    "gossip-profile",
+    "max-body-size",
+    "max-msg-size",
+    "max-msg-timeout",
+    "min-free-disk",
+    "msg-timeout",
+    "policy",
+    "relay",
+    "segment-size",
+    "topic-copies",
+    "topic-durability",
+    "when-alone",
+];
+
+/// The names that a plan has used. Nodes, zones, channels and clients share them.
+struct Names(BTreeSet<String>);
+
+/// What is published to one topic.
+struct Load {
+    topic: String,
+    per_second: f64,
+    size: u64,
+}
+
+/// What the consumers of one channel were seen to do.
+#[derive(Default)]
+struct Consumers {
+    count: u64,
+    ready: u64,
+    /// Seconds, summed over all of them: for how long they were watched, and for how long they held any message.
+    watched: f64,
+    busy: f64,
+    /// Seconds, summed over the messages that they held.
+    held: f64,
+    finished: u64,
+}
+
+/// Write a plan around the `definitions` of a mesh, which has these `channels` in each topic.
+///
+/// # Errors
+/// The node cannot be reached, or refuses.
+pub(crate) async fn plan(
+    http: &Http,
+    channels: &BTreeMap<&str, &BTreeSet<String>>,
+    definitions: &str,
+) -> Result<String> {
+    let mut names = Names(["all", "any", "consumers", "producers", "program"].map(str::to_owned).into());
+    names.0.extend(channels.values().copied().flatten().cloned());
+    let mesh = http.json("/ui/data?trips=1&again=1").await?;
+    let mut plan = nodes(list(&mesh["nodes"]), &mut names)? + &hosts(list(&mesh["nodes"]));
+    plan += &format!("\n{}\n{definitions}", settings(&http.json("/mesh/settings").await?));
+    let (before, began) = (http.json("/mesh/queues").await?, Instant::now());
+    let consumers = watch_consumers(http).await?;
+    let mut loads = Vec::new();
+    for earlier in list(&before["topics"]) {
+        let topic = text(&earlier["topic"]);
+        if channels.contains_key(topic) && topic != bruit_broker::EVENTS {
+            let now =
+                http.json(&format!("/ui/data?range=1d&again=1&fresh=1&topic={}", escaped(topic))).await?;
+            loads.extend(load(earlier, &now["topics"][0], began.elapsed()));
+        }
+    }
+    plan += &producers(&loads, &mut names);
+    for ((topic, channel), consumers) in consumers {
+        let Consumers { count, ready, .. } = consumers;
+        if count > 0 && channels.get(topic.as_str()).is_some_and(|it| it.contains(&channel)) {
+            let (takes, remark) = consumers.takes();
+            let takes = format!("{:.2}ms", takes * 1000.0);
+            let (name, count, ready) =
+                (names.claim(&format!("{topic}-{channel}")), count.min(1000), ready.clamp(1, 2500));
+            plan += &format!(
+                "\n[consumers.{name}]\nchannel = \"{topic}/{channel}\"\ncount = {count}\ntakes = {takes:?}  # {remark}\nready = {ready}\n"
+            );
+        }
+    }
+    Ok(plan)
+}
+
+/// A first question to ask, and the nodes by zone.
+fn nodes(nodes: &[Value], names: &mut Names) -> Result<String> {
+    let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for node in nodes {
+        zones.entry(text(&node["zone"])).or_default().push(names.claim(text(&node["host"])));
+    }
+    let (mut table, mut victim) = (String::new(), None);
+    for (zone, members) in &zones {
+        let name = if zones.len() == 1 { "all".to_owned() } else { names.claim(zone) };
+        table += &format!("{name} = {members:?}\n");
+        victim = Some(if zones.len() == 1 { members[0].clone() } else { name });
+    }
+    let victim = victim.context("the mesh reports no nodes")?;
+    Ok(format!(
+        "# Ask your own question in the next three lines: bruit help simulating\nlength = \"5m\"\n\
+         faults = [\"1m power-off {victim} for 1m\"]\nexpect = {{ refused = 0 }}\n\n[nodes]\n{table}"
+    ))
+}
+
+/// The least free space on any disk, and half the median round trip between zones.
+fn hosts(nodes: &[Value]) -> String {
+    let mut table = "\n[hosts]\nsync = \"1ms\"  # not measured\n".to_owned();
+    if let Some(free) = nodes.iter().filter_map(|node| node["figures"]["free_bytes"].as_u64()).min() {
+        table += &format!("disk = {:?}\n", show_size(free >> 20 << 20));
+    }
+    let pairs = nodes.iter().flat_map(|one| nodes.iter().map(move |other| (one, other)));
+    let apart = pairs.filter(|(one, other)| one["zone"] != other["zone"]);
+    let mut trips =
+        Vec::from_iter(apart.filter_map(|(one, other)| one["trips"][text(&other["id"])].as_u64()));
+    trips.sort_unstable();
+    if let Some(micros) = trips.get(trips.len() / 2) {
+        table += &format!("distance = \"{}ms\"\n", micros.div_ceil(2000).min(1000));
+    }
+    table
+}
+
+fn settings(all: &Value) -> String {
+    let mut table = "[settings]\n".to_owned();
+    for name in SETTINGS {
+        // `bruit dev --chaos` has other defaults for these two.
+        let matters = all[name]["origin"] != "default" || ["msg-timeout", "gossip-profile"].contains(&name);
+        if let Some(value) = all[name]["value"].as_str().filter(|_| matters) {
+            table += &format!("{} = {}\n", name.replace('-', "_"), toml::Value::from(value));
+        }
+    }
+    table
+}
+
+/// The load of a topic, at the rate of its busiest five minutes of the last day, or at the present one if that is higher.
+fn load(earlier: &Value, topic: &Value, between: Duration) -> Option<Load> {
+    let messages = number(&topic["message_count"]);
+    let size = number(&topic["message_bytes"]).checked_div(messages)?.min(1 << 20);
+    let present = messages.saturating_sub(number(&earlier["message_count"])) as f64 / between.as_secs_f64();
+    let per_second = list(&topic["published"]).iter().filter_map(Value::as_f64).fold(present, f64::max);
+    Some(Load { topic: text(&topic["topic"]).to_owned(), per_second, size })
+}
+
+fn producers(loads: &[Load], names: &mut Names) -> String {
+    let total: f64 = loads.iter().map(|load| load.per_second).sum();
+    let least = (total * QUIETEST_SHARE).clamp(1.0 / 60.0, 1.0);
+    let mut tables = String::new();
+    for Load { topic, per_second, size } in loads {
+        let rate = match per_second.max(least) {
+            rate if rate < 10.0 => format!("{:.0}/m", rate * 60.0),
+            rate => format!("{rate:.0}/s"),
+        };
+        let remark = if *per_second < least { "  # rounded up" } else { "" };
+        let name = names.claim(topic);
+        tables +=
+            &format!("\n[producers.{name}]\ntopic = {topic:?}\nrate = {rate:?}{remark}\nsize = {size}\n");
+    }
+    tables
+}
+
+/// Sample the consumers of each topic and channel.
+async fn watch_consumers(http: &Http) -> Result<BTreeMap<(String, String), Consumers>> {
+    let mut channels: BTreeMap<_, Consumers> = BTreeMap::new();
+    let mut seen = BTreeMap::new();
+    for _ in 0..SAMPLES {
+        sleep(PAUSE).await;
+        let (mesh, now) = (http.json("/ui/data?clients=1&again=1&fresh=1").await?, Instant::now());
+        channels.values_mut().for_each(|consumers| consumers.count = 0);
+        for client in list(&mesh["clients"]) {
+            let [topic, channel, node, address] =
+                ["topic", "channel", "at", "address"].map(|key| text(&client[key]).to_owned());
+            let (consumers, finished) =
+                (channels.entry((topic, channel)).or_default(), number(&client["finished"]));
+            consumers.count += 1;
+            consumers.ready = consumers.ready.max(number(&client["ready"]));
+            if let Some((then, before)) = seen.insert((node, address), (now, finished)) {
+                consumers.finished = consumers.finished.saturating_add(finished.saturating_sub(before));
+                let (seconds, in_flight) = ((now - then).as_secs_f64(), number(&client["in_flight"]));
+                consumers.watched += seconds;
+                consumers.busy += if in_flight == 0 { 0.0 } else { seconds };
+                consumers.held += seconds * in_flight as f64;
+            }
+        }
+    }
+    Ok(channels)
+}
+
+impl Consumers {
+    /// The seconds that a message takes one of them, and how sure that is. A plan's consumer works on one message at a
+    /// time, so one that works on many is described as that many times quicker.
+    fn takes(&self) -> (f64, String) {
+        if self.finished == 0 {
+            return (self.busy, "they finished nothing just now: fill this in".to_owned());
+        }
+        let finished = self.finished as f64;
+        if self.busy <= self.watched * NEVER_IDLE {
+            return (self.busy / finished, "estimated from a short sample".to_owned());
+        }
+
+        // Never idle, and yet with room for more: they keep up, by working on several at once.
+        let (at_once, ready) = (self.held / self.busy, self.ready as f64);
+        if (2.0..ready / 2.0).contains(&at_once) {
+            let each = self.held / finished;
+            let remark = format!(
+                "check this: each holds {at_once:.0} messages for {}, and is assumed to manage {ready} at once",
+                span((each * 1000.0) as u64)
+            );
+            return (each / ready, remark);
+        }
+        (self.busy / finished, "check this: they were never idle, so they may be quicker".to_owned())
+    }
+}
+
+impl Names {
+    /// Take a free name that resembles `wanted`, and needs no quotes in TOML.
+    fn claim(&mut self, wanted: &str) -> String {
+        let plain =
+            wanted.chars().take(56).map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' });
+        let stem = if wanted.is_empty() { "unnamed".to_owned() } else { plain.collect() };
+        let mut choices = [stem.clone()].into_iter().chain((2..).map(|number| format!("{stem}-{number}")));
+        choices.find(|name| self.0.insert(name.clone())).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_consumer_that_is_never_idle_and_has_room_is_taken_to_work_on_many_at_once() {
+        let takes =
+            |busy, held| Consumers { count: 1, ready: 100, watched: 2.0, busy, held, finished: 80 }.takes();
+        let (half_idle, concurrent, swamped) = (takes(1.0, 1.5), takes(2.0, 24.0), takes(2.0, 200.0));
+        assert_eq!([half_idle.0, concurrent.0, swamped.0], [0.0125, 0.003, 0.025]);
+        assert!(concurrent.1.contains("12 messages for 300 ms") && swamped.1.contains("never idle"));
+    }
+
+    #[test]
+    fn a_quiet_topic_keeps_its_rate_unless_that_would_keep_a_busy_one_from_being_bundled() {
+        let write = |rates: [f64; 2]| {
+            let loads = rates.map(|per_second| Load { topic: "t".to_owned(), per_second, size: 1 });
+            producers(&loads, &mut Names(BTreeSet::new()))
+        };
+        assert!(write([0.1, 50.0]).contains("rate = \"6/m\"\n"));
+        assert!(write([0.1, 12_000.0]).contains("rate = \"60/m\"  # rounded up\n"));
+    }
+}

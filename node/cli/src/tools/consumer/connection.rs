@@ -1,0 +1,139 @@
+//! One subscription at one node.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{anyhow, bail};
+use bruit_wire::{ChannelName, Endpoint, TopicName, nsq};
+use tokio::{
+    select,
+    sync::mpsc,
+    time::{Instant, timeout},
+};
+
+use super::{
+    Answer, Message,
+    pace::{Pace, READY_MAX},
+};
+use crate::client::{Client, Delivery, Introduction, Reply};
+
+/// Factor by which unanswered messages may exceed the requested number. A message that times out no longer counts
+/// at the node, but counts here until it is answered.
+const OVERRUN_FACTOR: u64 = 4;
+/// How long to wait for the node to confirm the end of the subscription.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// What all connections of a consumer share.
+#[derive(Debug, Clone)]
+pub(super) struct Shared {
+    pub(super) channel: ChannelName,
+    pub(super) introduction: Introduction,
+    pub(super) messages: mpsc::UnboundedSender<Message>,
+    pub(super) pace: Arc<Pace>,
+}
+
+/// A connection's entry in [`Pace`], removed on drop.
+struct PaceEntry<'a> {
+    pace: &'a Pace,
+    number: u64,
+}
+
+impl Drop for PaceEntry<'_> {
+    fn drop(&mut self) {
+        self.pace.leave(self.number);
+    }
+}
+
+/// Consume `topic` from the node at `address` until the connection ends.
+///
+/// # Errors
+/// Why the connection ended.
+pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) -> anyhow::Result<()> {
+    let mut client = Client::connect(address, &shared.introduction).await?;
+    nsq::put_subscribe(client.out(), topic.as_str(), shared.channel.as_str());
+    match client.next().await? {
+        Reply::Ok => {}
+        Reply::Error(text) => bail!("the node refuses the subscription: {text}"),
+        other => bail!("the node answers the subscription with {other:?}"),
+    }
+    let (answers, mut answered) = mpsc::unbounded_channel();
+    let pace = &shared.pace;
+    let place = PaceEntry { pace, number: pace.join() };
+    let (mut ready, mut in_flight, mut most) = (0, 0_u64, 0);
+    let mut follow = |client: &mut Client, most: &mut u64| {
+        let share = pace.share(place.number).min(READY_MAX);
+        if share != ready {
+            nsq::put_ready(client.out(), share);
+            // Messages that were allowed before may still arrive.
+            *most = (*most).max(ready).max(share);
+            ready = share;
+        }
+    };
+    loop {
+        let seen = pace.changes();
+        follow(&mut client, &mut most);
+        let answer_by = Instant::now() + client.msg_timeout / 2;
+        while let Some(reply) = client.take()? {
+            match reply {
+                Reply::Message(Delivery { id, attempts, .. }) if pace.retries.gives_up(attempts) => {
+                    let shown = id.escape_ascii();
+                    eprintln!(
+                        "bruit: message {shown} of {topic} is dropped at attempt {attempts}, as max_attempts says"
+                    );
+                    nsq::put_finish(client.out(), &id);
+                }
+                Reply::Message(Delivery { id, attempts, body }) => {
+                    in_flight += 1;
+                    if in_flight > OVERRUN_FACTOR * most {
+                        bail!("the node delivers more than was asked for");
+                    }
+                    let (topic, answers, pace) = (topic.clone(), answers.clone(), Arc::clone(pace));
+                    let message = Message { topic, body, answer_by, id, attempts, answers, pace };
+                    if shared.messages.send(message).is_err() {
+                        return close(client, answered).await;
+                    }
+                }
+                // The message timed out, and another consumer has it.
+                Reply::Error(text) if is_harmless(&text) => eprintln!("bruit: {address}: {text}"),
+                Reply::Error(text) => bail!("the node reports {text}"),
+                Reply::Ok | Reply::CloseWait => bail!("the node sent an unexpected response: {reply:?}"),
+            }
+        }
+        select! {
+            biased;
+            Some(answer) = answered.recv() => {
+                // Lower RDY before finishing a message, or the node would deliver too much.
+                follow(&mut client, &mut most);
+                put(&mut client, answer, &mut in_flight);
+                while let Ok(answer) = answered.try_recv() {
+                    put(&mut client, answer, &mut in_flight);
+                }
+            }
+            () = pace.changed_after(seen) => {}
+            () = shared.messages.closed() => return close(client, answered).await,
+            moved = client.progress() => moved?,
+        }
+    }
+}
+
+/// Send the pending answers, and wait until the node has seen them. Unanswered messages go back.
+async fn close(mut client: Client, mut answered: mpsc::UnboundedReceiver<Answer>) -> anyhow::Result<()> {
+    while let Ok(answer) = answered.try_recv() {
+        put(&mut client, answer, &mut 0);
+    }
+    let grace = timeout(GRACE_PERIOD, client.close());
+    grace.await.map_err(|_| anyhow!("the node does not confirm that the messages are finished"))?
+}
+
+fn put(client: &mut Client, answer: Answer, in_flight: &mut u64) {
+    match answer {
+        Answer::Finish(id) => nsq::put_finish(client.out(), &id),
+        Answer::Requeue(id, delay) => {
+            nsq::put_requeue(client.out(), &id, u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+        }
+    }
+    *in_flight = in_flight.saturating_sub(1);
+}
+
+fn is_harmless(text: &str) -> bool {
+    ["E_FIN_FAILED", "E_REQ_FAILED", "E_TOUCH_FAILED"].iter().any(|code| text.starts_with(code))
+}

@@ -1,0 +1,545 @@
+//! `bruit pub`: publish messages or lines, and keep track of which ones are acknowledged.
+
+mod input;
+
+use std::{
+    collections::VecDeque,
+    ffi::OsString,
+    io::{self, Write},
+    num::NonZeroUsize,
+    path::PathBuf,
+    pin::pin,
+    process::ExitCode,
+    time::Duration,
+};
+
+use anyhow::{Context, anyhow};
+use bruit_wire::{Encoding, Endpoint, TopicName, nsq, parse_duration};
+use clap::Args;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tokio::{select, sync::mpsc, time::Instant};
+
+use self::input::Input;
+use super::lines::{Chunk, Format, TooLong};
+use crate::client::{self, Client, Introduction, Options, Reply, node::NodeArgs};
+
+/// Most unacknowledged messages in flight.
+const WINDOW: usize = 4096;
+/// Largest content of one MPUB, bytes: well below the 5 MiB that a node accepts by default.
+const BATCH_SIZE: usize = 1 << 20;
+/// No further commands are created while this many bytes are unsent.
+const UNSENT_MAX: usize = 1 << 20;
+/// Furthest that `--rate` may fall behind and still catch up at once.
+const CATCH_UP: Duration = Duration::from_millis(100);
+/// Exit code after SIGINT, by the shell's rule.
+const INTERRUPTED: u8 = 130;
+
+/// Arguments of `bruit pub`.
+#[derive(Debug, Args)]
+#[command(after_help = "bruit pub orders hello          one message\n\
+    bruit pub orders < lines.txt    each line is a message; empty lines are skipped\n\n\
+    The number of acknowledged messages is printed at the end. If some were not acknowledged, the exit code is \
+    1 and the error names the first line of them, so that --skip can continue from there.")]
+pub(crate) struct PublishArgs {
+    /// The topic; created if missing
+    #[arg(required_unless_present = "named_topic")]
+    topic: Option<TopicName>,
+    /// The messages. Without any, or with - alone, the lines of standard input are published
+    #[arg(value_name = "MESSAGE", conflicts_with = "file")]
+    messages: Vec<OsString>,
+    /// The topic, as with to_nsq
+    #[arg(long = "topic", value_name = "TOPIC", conflicts_with = "topic", hide_short_help = true)]
+    named_topic: Option<TopicName>,
+    /// Publish the lines of this file
+    #[arg(long)]
+    file: Option<PathBuf>,
+    /// Skip the first N lines, to continue a publish that was interrupted
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skip: u64,
+    /// Messages a second; 0 is as fast as possible, which is also what happens without --rate
+    #[arg(long, value_name = "N", value_parser = rate)]
+    rate: Option<f64>,
+    /// Deliver the messages after this time, such as 30s or 10m; at most the node's --max-defer-timeout
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    defer: Option<Duration>,
+    /// Most messages in one MPUB, which is stored completely or not at all; 1 sends a PUB for each
+    #[arg(long, value_name = "N", default_value = "200", hide_short_help = true)]
+    batch: NonZeroUsize,
+    /// The byte that ends a message, instead of a newline with or without \r before it
+    #[arg(long, value_name = "BYTE", value_parser = delimiter, hide_short_help = true)]
+    delimiter: Option<u8>,
+    #[command(flatten)]
+    node: NodeArgs,
+    /// A node or an nsqd to publish to, by its port for clients
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_parser = client::address,
+        hide_short_help = true,
+        conflicts_with = "node"
+    )]
+    nsqd_tcp_address: Option<Endpoint>,
+    /// An option of NSQ's client library, such as snappy,true or auth_secret,SECRET
+    #[arg(long, value_name = "OPTION,VALUE", hide_short_help = true)]
+    producer_opt: Vec<String>,
+    /// Keep every byte of a line, as to_nsq does
+    #[arg(long, hide = true)]
+    classic: bool,
+}
+
+fn delimiter(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        [byte] => Ok(*byte),
+        _ => Err("write a single byte".to_owned()),
+    }
+}
+
+fn rate(text: &str) -> Result<f64, String> {
+    let rate: f64 = text.parse().map_err(|_| "write a number of messages a second".to_owned())?;
+    if rate >= 0.0 && rate.is_finite() { Ok(rate) } else { Err("write a number of 0 or more".to_owned()) }
+}
+
+/// Publish until the input ends or an error occurs.
+///
+/// # Errors
+/// What went wrong, and how to continue.
+pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
+    let input = match (&args.messages[..], &args.file) {
+        ([], None) => Input::standard(),
+        ([], Some(path)) if path.as_os_str() == "-" => Input::standard(),
+        ([], Some(path)) => Input::file(path)?,
+        ([only], _) if only == "-" => Input::standard(),
+        (messages, _) => Input::arguments(messages, args.skip)?,
+    };
+    let topic = args.topic.as_ref().or(args.named_topic.as_ref()).context("name a topic")?;
+    let options = Options::of_producer(&args.producer_opt)?;
+    let introduction = Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION"))).with(&options)?;
+    let address = match &args.nsqd_tcp_address {
+        Some(address) => address.clone(),
+        None => args.node.tcp_address().await?,
+    };
+    let client = Client::connect(&address, &introduction).await?;
+    let (name, size, chunks) = (input.name.clone(), input.size, input.read(args.format()));
+
+    let defer_ms = args.defer.map_or(0, bruit_broker::millis);
+    let mut publisher = Publisher {
+        client,
+        topic: topic.clone(),
+        // The protocol has no command that defers several messages.
+        batch: if defer_ms > 0 { 1 } else { args.batch.get() },
+        defer_ms,
+        pace: args.rate.filter(|rate| *rate > 0.0).map(|rate| Pace::new(rate, Instant::now())),
+        chunk: Chunk::default(),
+        source: name,
+        failure: None,
+        sent: VecDeque::new(),
+        in_flight: 0,
+        acknowledged: 0,
+        through: args.skip,
+        bar: progress_bar(size),
+    };
+    let outcome = select! {
+        biased;
+        interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| INTERRUPTED).map_err(anyhow::Error::from),
+        outcome = publisher.run(chunks) => outcome.map(|()| 0),
+    };
+    publisher.bar.finish_and_clear();
+    // Whether anybody reads the count must not affect the exit code: a script would publish all of it again.
+    let _ = writeln!(io::stdout(), "{} acknowledged", publisher.acknowledged);
+    publisher.tell_changes();
+    match outcome {
+        Ok(0) => {
+            if let Some(source) = publisher.source.filter(|_| publisher.acknowledged == 0) {
+                let after = if args.skip > 0 { format!(" after line {}", args.skip) } else { String::new() };
+                eprintln!("bruit: nothing was published: {source} has no line with text in it{after}");
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Ok(code) => {
+            eprintln!("bruit: interrupted{}", publisher.how_to_go_on("; "));
+            Ok(ExitCode::from(code))
+        }
+        Err(error) => Err(anyhow!("{error:#}{}", publisher.how_to_go_on("\n"))),
+    }
+}
+
+impl PublishArgs {
+    fn format(&self) -> Format {
+        Format {
+            delimiter: self.delimiter.unwrap_or(b'\n'),
+            is_text: self.delimiter.is_none() && !self.classic,
+            skip: self.skip,
+        }
+    }
+}
+
+fn progress_bar(size: Option<u64>) -> ProgressBar {
+    let template = match size {
+        Some(_) => "{wide_bar} {bytes}/{total_bytes} {msg}, {eta} left",
+        None => "{spinner} {msg} in {elapsed}",
+    };
+    let bar = ProgressBar::with_draw_target(size, ProgressDrawTarget::stderr());
+    // The templates are fixed; if one were wrong, a plain bar would do.
+    match ProgressStyle::with_template(template) {
+        Ok(style) => bar.with_style(style),
+        Err(_) => bar,
+    }
+}
+
+struct Publisher {
+    client: Client,
+    topic: TopicName,
+    batch: usize,
+    defer_ms: u64,
+    pace: Option<Pace>,
+    /// Lines that are read but not sent, and what was noticed about all lines so far.
+    chunk: Chunk,
+    /// Where the lines come from; `None` if the messages are arguments.
+    source: Option<String>,
+    /// Why the lines cannot be read to their end.
+    failure: Option<io::Error>,
+    /// Unanswered commands, oldest first.
+    sent: VecDeque<Sent>,
+    /// Messages in `sent`.
+    in_flight: usize,
+    acknowledged: u64,
+    /// Every line up to this one is acknowledged, empty, or skipped.
+    through: u64,
+    bar: ProgressBar,
+}
+
+struct Sent {
+    messages: usize,
+    size: usize,
+    /// The last line in the command.
+    through: u64,
+}
+
+impl Publisher {
+    /// Publish all chunks, and return when the last one is acknowledged. May be dropped at any time.
+    async fn run(&mut self, mut chunks: mpsc::Receiver<io::Result<Chunk>>) -> anyhow::Result<()> {
+        let mut ended = false;
+        loop {
+            self.take_answers()?;
+            if ended && self.chunk.is_empty() && self.sent.is_empty() {
+                return self.end();
+            }
+            let due = self.send();
+            let mut due = pin!(tokio::time::sleep_until(due.unwrap_or_else(Instant::now)));
+            let (wants_lines, is_paced) = (!ended && self.chunk.is_empty(), !self.chunk.is_empty());
+            select! {
+                biased;
+                chunk = chunks.recv(), if wants_lines => match chunk {
+                    Some(Ok(mut chunk)) => {
+                        chunk.follow(&self.chunk);
+                        self.chunk = chunk;
+                    }
+                    Some(Err(error)) => (self.failure, ended) = (Some(error), true),
+                    None => ended = true,
+                },
+                () = &mut due, if is_paced && self.has_room() && self.pace.is_some() => {}
+                moved = self.client.progress() => moved?,
+            }
+        }
+    }
+
+    /// End when everything that could be read is acknowledged.
+    fn end(&mut self) -> anyhow::Result<()> {
+        let Some(failure) = self.failure.take() else { return Ok(()) };
+        if let Some(TooLong { line }) = failure.get_ref().and_then(|error| error.downcast_ref()) {
+            self.through = *line;
+        }
+        Err(failure).context("cannot read on")
+    }
+
+    /// Say how the messages differ from the lines that they were.
+    fn tell_changes(&self) {
+        let source = self.source.as_deref().unwrap_or_default();
+        let keeps = "; --delimiter $'\\n' keeps every byte";
+        match self.chunk.mark {
+            Some(Encoding::Utf16 { .. }) => {
+                eprintln!("bruit: {source} is in UTF-16; its messages are in UTF-8")
+            }
+            Some(Encoding::Utf8) => {
+                eprintln!("bruit: {source} begins with a byte-order mark, which is left out{keeps}")
+            }
+            None => {}
+        }
+        if self.chunk.was_joined {
+            eprintln!("bruit: byte-order marks at the start of later lines of {source} are left out{keeps}");
+        }
+        if let Some((line, byte)) = self.chunk.odd {
+            let what = match byte {
+                0 => "a NUL byte: if it is UTF-16 without a byte-order mark, save it as UTF-8",
+                _ => "a \\r without \\n: if that ends its lines, add --delimiter $'\\r'",
+            };
+            eprintln!("bruit: {source} is published as it is, but line {line} has {what}");
+        }
+        if let Some(foreign) = self.chunk.foreign {
+            eprintln!("bruit: {source} is published as it is, but {foreign}");
+        }
+        if self.chunk.was_stripped {
+            eprintln!(
+                "bruit: the lines of {source} end in \\r\\n, as on Windows; the \\r is left out{keeps}"
+            );
+        }
+    }
+
+    fn take_answers(&mut self) -> anyhow::Result<()> {
+        while let Some(reply) = self.client.take()? {
+            let oldest = self.sent.pop_front();
+            match (reply, oldest) {
+                (Reply::Ok, Some(sent)) => {
+                    self.in_flight -= sent.messages;
+                    self.acknowledged += sent.messages as u64;
+                    self.through = sent.through;
+                    self.bar.inc(sent.size as u64);
+                    self.bar.set_message(format!("{} acknowledged", self.acknowledged));
+                }
+                (Reply::Error(text), Some(sent)) => {
+                    let unit = if self.source.is_some() { "line" } else { "message" };
+                    let is_its_fault = text.starts_with("E_BAD_MESSAGE") || text.starts_with("E_BAD_BODY");
+                    if sent.messages > 1 {
+                        let hint = if is_its_fault { "; --batch 1 shows which" } else { "" };
+                        return Err(anyhow!(
+                            "the node refuses a {unit} up to {unit} {}: {text}{hint}",
+                            sent.through
+                        ));
+                    }
+                    if is_its_fault {
+                        // The node would refuse it again.
+                        self.through = sent.through;
+                    }
+                    let is_too_late = self.defer_ms > 0 && text.starts_with("E_INVALID DPUB");
+                    let hint = if is_too_late {
+                        "; that is in ms, and the node's --max-defer-timeout raises it"
+                    } else {
+                        ""
+                    };
+                    return Err(anyhow!("the node refuses {unit} {}: {text}{hint}", sent.through));
+                }
+                (Reply::Error(text), None) => return Err(anyhow!("the node reports {text}")),
+                (other, _) => return Err(anyhow!("the node answers a publish with {other:?}")),
+            }
+        }
+        Ok(())
+    }
+
+    fn has_room(&self) -> bool {
+        self.in_flight < WINDOW && self.client.unsent() < UNSENT_MAX
+    }
+
+    /// Put as many lines into commands as may be in flight. If the pace is the limit, return when it allows the
+    /// next line.
+    fn send(&mut self) -> Option<Instant> {
+        while !self.chunk.is_empty() && self.has_room() {
+            let mut count = self.batch.min(WINDOW - self.in_flight);
+            if let Some(pace) = &mut self.pace {
+                let now = Instant::now();
+                count = count.min(pace.allows(now));
+                if count == 0 {
+                    return Some(pace.next);
+                }
+            }
+            let (messages, size) = self.put(count);
+            if let Some(pace) = &mut self.pace {
+                pace.spend(messages);
+            }
+            self.in_flight += messages;
+            self.sent.push_back(Sent { messages, size, through: self.chunk.remove(messages) });
+        }
+        None
+    }
+
+    /// Put at most `count` lines into one command, and return their number and their bytes.
+    fn put(&mut self, count: usize) -> (usize, usize) {
+        let (topic, out) = (self.topic.as_str(), self.client.out());
+        let bodies = self.chunk.peek(count, BATCH_SIZE);
+        let messages = bodies.len();
+        let size = bodies.clone().map(|body| body.len() + 1).sum();
+        match bodies.clone().next() {
+            Some(body) if self.defer_ms > 0 => nsq::put_deferred_publish(out, topic, self.defer_ms, body),
+            Some(body) if messages == 1 => nsq::put_publish(out, topic, body),
+            _ => nsq::put_multi_publish(out, topic, bodies),
+        }
+        (messages, size)
+    }
+
+    /// After `separator`, say which line to continue from. Arguments are few enough to be given again.
+    fn how_to_go_on(&self, separator: &str) -> String {
+        if self.source.is_none() {
+            return String::new();
+        }
+        format!(
+            "{separator}line {} is the first that was not acknowledged: go on with --skip {} (lines after it that were on \
+             their way may have been stored, and would be twice)",
+            self.through + 1,
+            self.through
+        )
+    }
+}
+
+/// Spreads messages evenly over time.
+struct Pace {
+    interval: Duration,
+    /// When the next message is due.
+    next: Instant,
+}
+
+impl Pace {
+    fn new(rate: f64, now: Instant) -> Self {
+        // One message a day is slow enough for any use.
+        let interval = Duration::from_secs_f64((1.0 / rate).min(86_400.0)).max(Duration::from_nanos(1));
+        Self { interval, next: now }
+    }
+
+    /// How many messages may be sent now.
+    fn allows(&mut self, now: Instant) -> usize {
+        let Some(late) = now.checked_duration_since(self.next) else { return 0 };
+        if late > CATCH_UP {
+            self.next = now - CATCH_UP;
+        }
+        let late = late.min(CATCH_UP);
+        usize::try_from(late.as_nanos() / self.interval.as_nanos()).unwrap_or(usize::MAX - 1) + 1
+    }
+
+    fn spend(&mut self, messages: usize) {
+        self.next += self.interval.saturating_mul(u32::try_from(messages).unwrap_or(u32::MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bruit_wire::nsq::OK_FRAME;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::fake_node::FakeNode;
+
+    fn args(node: &FakeNode, file: &tempfile::NamedTempFile, flags: &[&str]) -> PublishArgs {
+        parsed(node, &[&["--file", file.path().to_str().unwrap()], flags].concat())
+    }
+
+    fn parsed(node: &FakeNode, flags: &[&str]) -> PublishArgs {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            args: PublishArgs,
+        }
+        let address = node.address.to_string();
+        let fixed = ["pub", "t", "--nsqd-tcp-address", &address];
+        let line: Line = clap::Parser::try_parse_from(fixed.iter().chain(flags)).unwrap();
+        line.args
+    }
+
+    fn file(content: &str) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), content).unwrap();
+        file
+    }
+
+    #[tokio::test]
+    async fn many_lines_travel_as_batches_and_few_by_themselves() {
+        let node = FakeNode::start().await;
+        let file = file("a\n\nb\nc\n");
+        let args = args(&node, &file, &["--batch", "2"]);
+        let served = async {
+            let mut stream = node.accept().await;
+            let expected = b"MPUB t\n\0\0\0\x0e\0\0\0\x02\0\0\0\x01a\0\0\0\x01bPUB t\n\0\0\0\x01c";
+            let mut received = vec![0; expected.len()];
+            stream.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, expected);
+            stream.write_all(&[OK_FRAME, OK_FRAME].concat()).await.unwrap();
+            stream
+        };
+        let (code, _) = tokio::join!(run(&args), served);
+        assert_eq!(code.unwrap(), ExitCode::SUCCESS);
+    }
+
+    #[tokio::test]
+    async fn arguments_are_messages_as_they_are() {
+        let node = FakeNode::start().await;
+        let args = parsed(&node, &["one\r\n", "-"]);
+        let served = async {
+            let mut stream = node.accept().await;
+            let expected = b"MPUB t\n\0\0\0\x12\0\0\0\x02\0\0\0\x05one\r\n\0\0\0\x01-";
+            let mut received = vec![0; expected.len()];
+            stream.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, expected);
+            let mut refusal = Vec::new();
+            nsq::put_frame(&mut refusal, nsq::FrameType::Error, b"E_BAD_TOPIC no");
+            stream.write_all(&refusal).await.unwrap();
+            stream
+        };
+        let (outcome, _) = tokio::join!(run(&args), served);
+        let error = outcome.unwrap_err().to_string();
+        assert_eq!(error, "the node refuses a message up to message 2: E_BAD_TOPIC no");
+        let empty = run(&parsed(&node, &["a", ""])).await.unwrap_err().to_string();
+        assert!(empty.starts_with("message 2 is empty"), "{empty}");
+    }
+
+    #[tokio::test]
+    async fn a_lost_connection_names_the_line_to_go_on_from() {
+        let node = FakeNode::start().await;
+        let file = file("a\n\nb\nc\nd\n");
+        let args = args(&node, &file, &["--batch=1", "--skip=1"]);
+        let served = async {
+            let mut stream = node.accept().await;
+            let mut received = vec![0; 3 * b"PUB t\n\0\0\0\x01b".len()];
+            stream.read_exact(&mut received).await.unwrap();
+            assert!(received.starts_with(b"PUB t\n\0\0\0\x01b"), "line 1 is skipped");
+            stream.write_all(&OK_FRAME).await.unwrap();
+        };
+        let (outcome, ()) = tokio::join!(run(&args), served);
+        let error = outcome.unwrap_err().to_string();
+        assert!(error.contains("is lost: the node closed it"), "{error}");
+        assert!(error.contains("line 4 is the first that was not acknowledged"), "{error}");
+        assert!(error.contains("--skip 3"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_refusal_names_the_line_and_the_reason_and_where_to_go_on() {
+        let file = file("a\nb\n");
+        // The node would refuse the same message again, but not any message.
+        for (refusal, skip) in [("E_PUB_FAILED disk full", 1), ("E_BAD_MESSAGE PUB message too big 1 > 0", 2)]
+        {
+            let node = FakeNode::start().await;
+            let args = args(&node, &file, &["--batch=1"]);
+            let served = async {
+                let mut stream = node.accept().await;
+                let mut received = vec![0; 2 * b"PUB t\n\0\0\0\x01a".len()];
+                stream.read_exact(&mut received).await.unwrap();
+                let mut answers = OK_FRAME.to_vec();
+                nsq::put_frame(&mut answers, nsq::FrameType::Error, refusal.as_bytes());
+                stream.write_all(&answers).await.unwrap();
+                stream
+            };
+            let (outcome, _) = tokio::join!(run(&args), served);
+            let error = outcome.unwrap_err().to_string();
+            assert!(error.contains(&format!("the node refuses line 2: {refusal}")), "{error}");
+            assert!(error.contains(&format!("go on with --skip {skip}")), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_pace_is_even_and_catches_up_on_little() {
+        let start = Instant::now();
+        let mut pace = Pace::new(100.0, start);
+        assert_eq!(pace.allows(start), 1);
+        pace.spend(1);
+        assert_eq!(pace.allows(start), 0);
+        assert_eq!(pace.allows(start + Duration::from_millis(9)), 0);
+        assert_eq!(pace.allows(start + Duration::from_millis(35)), 3);
+        pace.spend(3);
+        assert_eq!(pace.allows(start + Duration::from_millis(39)), 0);
+        assert_eq!(pace.allows(start + Duration::from_secs(60)), 11, "a pause is not made up for");
+    }
+
+    #[test]
+    fn rates_are_numbers_that_time_allows() {
+        assert_eq!((rate("2.5"), rate("0")), (Ok(2.5), Ok(0.0)));
+        for text in ["-1", "inf", "NaN", "x"] {
+            assert!(rate(text).is_err(), "{text}");
+        }
+    }
+}

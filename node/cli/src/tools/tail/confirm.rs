@@ -1,0 +1,68 @@
+//! What others have in a channel that is about to be consumed: its consumers, and the messages that wait in it.
+
+use bruit_wire::{ChannelName, TopicName, human::counted};
+
+use super::TailArgs;
+use crate::{
+    client::{
+        http::Http,
+        queue_name::QueueName,
+        queues::{self, Queues},
+    },
+    terminal::consent,
+};
+
+/// Tell the user who else uses the channel and what waits in it, and ask whether to go on if there is a terminal.
+///
+/// # Errors
+/// As [`consent::obtain`].
+pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> anyhow::Result<()> {
+    let mut stakes = Vec::new();
+    for topic in args.topics() {
+        match queues::document_of(http, topic).await {
+            Ok(Some(document)) => stakes.extend(stakes_of(Queues::read(&document)?, topic, channel)),
+            // It may be a typing error, and it may be a topic that this command creates.
+            Ok(None) => drop(queues::known::<()>(http, &QueueName::new(topic, None), None).await),
+            // An nsqd cannot answer this, and is consumed from without a question.
+            Err(_) => {}
+        }
+    }
+    if stakes.is_empty() {
+        return Ok(());
+    }
+    let consequence =
+        format!("{}. Messages printed here are finished, and nobody else gets them", stakes.join(", "));
+    consent::obtain(&consequence, args.yes || !consent::can_ask())
+}
+
+/// The consumers and waiting messages of a channel, in words. `None` if it has neither.
+fn stakes_of(mut queues: Queues, topic: &TopicName, channel: &ChannelName) -> Option<String> {
+    queues.keep(topic.as_str(), Some(channel.as_str()));
+    let load = queues.topics.first()?.channels.first()?;
+    let figures = [(load.consumers, "consumer"), (load.depth + load.deferred, "waiting message")];
+    let words = figures.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| counted(count, what));
+    let words: Vec<String> = words.collect();
+    (!words.is_empty()).then(|| format!("{topic}/{channel} has {}", words.join(" and ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consumers_and_waiting_messages_are_at_stake() {
+        let mut document = queues::example();
+        let stakes = |document: &serde_json::Value, channel: &str| {
+            let (topic, channel) = (TopicName::new("orders").unwrap(), ChannelName::new(channel).unwrap());
+            stakes_of(Queues::read(document).unwrap(), &topic, &channel)
+        };
+        let expected = "orders/billing has 2 consumers and 1,099 waiting messages";
+        assert_eq!(stakes(&document, "billing").as_deref(), Some(expected));
+        assert_eq!(stakes(&document, "new"), None);
+        let billing = &mut document["topics"][0]["channels"][0];
+        (billing["consumers"], billing["depth"]) = (0.into(), 1.into());
+        assert_eq!(stakes(&document, "billing").as_deref(), Some("orders/billing has 1 waiting message"));
+        document["topics"][0]["channels"][0]["depth"] = 0.into();
+        assert_eq!(stakes(&document, "billing"), None, "it is idle");
+    }
+}

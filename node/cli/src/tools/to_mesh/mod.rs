@@ -1,0 +1,115 @@
+//! `bruit to-mesh`: publish the messages of topics to other nodes, and finish each message only once a node has
+//! acknowledged it.
+
+mod destination;
+mod filter;
+
+use std::{process::ExitCode, sync::Arc, time::Duration};
+
+use anyhow::bail;
+use bruit_wire::{ChannelName, Endpoint, TopicName};
+use clap::Args;
+
+use self::{
+    destination::Destination,
+    filter::{Filter, Verdict},
+};
+use super::{
+    consumer::{Behaviour, Consumer, FromArgs, Message, Targets, forward},
+    upstreams::{Mode, Upstreams},
+};
+use crate::client::{self, Introduction, Options};
+
+/// Arguments of `bruit to-mesh`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A message is finished once a destination has acknowledged it. Otherwise it is delivered \
+    again, and the command slows down for a while.\nA node that you name as the source gives only the messages \
+    that it holds itself. --lookupd-http-address reads from all nodes of a mesh except the destinations.\nAt the \
+    destination, every channel of the topic gets the messages.\nSIGTERM and SIGINT end the command once \
+    everything sent is acknowledged."
+)]
+pub(crate) struct ToMeshArgs {
+    /// The topic; may be repeated
+    #[arg(long = "topic", value_name = "TOPIC", required = true)]
+    topics: Vec<TopicName>,
+    /// The channel
+    #[arg(long, value_name = "NAME", default_value = "nsq_to_nsq")]
+    channel: ChannelName,
+    /// Topic to publish to; by default the same one
+    #[arg(long, value_name = "TOPIC")]
+    destination_topic: Option<TopicName>,
+    /// A node to publish to; may be given several times
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true, value_parser = client::address)]
+    destination_nsqd_tcp_address: Vec<Endpoint>,
+    /// Which of several nodes gets a message
+    #[arg(long, value_enum, default_value = "hostpool", hide_short_help = true)]
+    mode: Mode,
+    #[command(flatten)]
+    filter: Filter,
+    /// Report progress after every N messages; 0 means never
+    #[arg(long, value_name = "N", default_value_t = 250, hide_short_help = true)]
+    status_every: u64,
+    /// An option of NSQ's client library for the connections to the destinations
+    #[arg(long, value_name = "OPTION,VALUE", hide_short_help = true)]
+    producer_opt: Vec<String>,
+    #[command(flatten)]
+    from: FromArgs,
+}
+
+/// Publish messages until a signal arrives.
+///
+/// # Errors
+/// Invalid flags.
+pub(crate) async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
+    if args.mode == Mode::Multicast {
+        bail!(
+            "--mode multicast would publish a message again where one node of several fails: choose another"
+        );
+    }
+    let introduction = Introduction::new(concat!("nsq_to_nsq/", env!("CARGO_PKG_VERSION")));
+    let introduction = introduction.with(&Options::of_producer(&args.producer_opt)?)?;
+    let destinations = args.destination_nsqd_tcp_address.iter();
+    let destinations: Vec<Destination> =
+        destinations.map(|address| Destination::start(address, &introduction)).collect();
+    let publisher = Arc::new(Publisher {
+        upstreams: Upstreams::new(args.mode, destinations.len()),
+        destinations,
+        filter: args.filter.clone(),
+        topic: args.destination_topic.clone(),
+        requeued_for: args.from.requeue_delay()?,
+    });
+    let targets = Targets::new(&args.destination_nsqd_tcp_address, args.destination_topic.as_ref());
+    let from = args.from.clone().towards(targets);
+    let consumer = Consumer::start(&from, &args.channel, "nsq_to_nsq", Behaviour::SERVICE).await?;
+    let publish = |message| Arc::clone(&publisher).publish(message);
+    // Take as many messages as the nodes deliver.
+    forward(consumer, &args.topics, usize::MAX, args.status_every, publish).await
+}
+
+/// The destinations, and the choice of messages for them.
+struct Publisher {
+    destinations: Vec<Destination>,
+    upstreams: Upstreams,
+    filter: Filter,
+    topic: Option<TopicName>,
+    requeued_for: Duration,
+}
+
+impl Publisher {
+    /// Publish a message to its destination, then finish or requeue it.
+    async fn publish(self: Arc<Self>, message: Message) {
+        let body = match self.filter.judge(&message.body) {
+            Verdict::Pass(body) => body,
+            Verdict::Drop => return message.finish(),
+            Verdict::Retry => return message.requeue(self.requeued_for),
+        };
+        let topic = self.topic.as_ref().unwrap_or(&message.topic).clone();
+        let publish = |place: usize| self.destinations[place].publish(topic.clone(), body.clone());
+        if self.upstreams.deliver(publish).await {
+            message.finish()
+        } else {
+            message.requeue(self.requeued_for)
+        }
+    }
+}
