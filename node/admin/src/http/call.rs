@@ -23,10 +23,10 @@ use super::{
 
 /// Marks a request that came from another node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct FromPeer;
+pub(crate) struct FromPeer;
 
 /// A request with its parsed query and the node's state.
-pub(super) struct Call {
+pub(crate) struct Call {
     pub(super) state: HttpState,
     pub(super) query: Query,
     pub(super) request: Parts,

@@ -4,14 +4,15 @@
 
 use super::{
     HttpState,
-    change::{self, Action},
-    dismiss, events,
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
-    history, info, keys, lookup, mesh, names, nodes, options,
+    handlers::{
+        change::{self, Action},
+        dismiss, events, history, info, keys, lookup, mesh, names, nodes, options, ping, policies, probes,
+        publish, queues, stats, tail, unauthorized, usage,
+    },
     parameters::{Parameter, flag, number, optional_number, text},
-    ping, policies, probes, publish, queues,
     route::{App, Route, get, post, put},
-    stats, tail, ui, unauthorized, usage,
+    ui,
 };
 
 /// The parameters that select messages.

@@ -11,49 +11,25 @@
 mod audit;
 mod body;
 mod call;
-mod change;
 mod cookie;
-mod directory;
-mod dismiss;
 mod document;
 mod endpoints;
-mod events;
 mod expensive;
-mod filter;
 #[cfg(test)]
 mod fixture;
 mod guard;
-mod history;
-mod info;
-mod keys;
+mod handlers;
 mod listeners;
-mod lookup;
-mod mesh;
-mod message;
-mod names;
-mod nodes;
-mod options;
 mod origin;
 mod parameters;
-mod ping;
-mod policies;
-mod probes;
-mod publish;
 mod query;
-mod queues;
-mod recent_changes;
 pub mod reply;
 mod route;
 mod serve;
-mod sifting;
 #[cfg(test)]
 mod states;
-mod stats;
-mod tail;
 mod timeouts;
 mod ui;
-mod unauthorized;
-mod usage;
 
 use std::{future::Future, ops::Deref, sync::Arc};
 
@@ -64,7 +40,10 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use self::{
-    endpoints::app, expensive::Expensive, guard::Guard, options::LiveOptions, recent_changes::RecentChanges,
+    endpoints::app,
+    expensive::Expensive,
+    guard::Guard,
+    handlers::{options::LiveOptions, recent_changes::RecentChanges},
     reply::ApiError,
 };
 use crate::figures::Sources;
@@ -78,7 +57,7 @@ pub use self::{
     ui::protect,
 };
 // The answers that commands read.
-pub use self::{
+pub use self::handlers::{
     change::{Affected, Report},
     dismiss::Dismissed,
     events::Events,

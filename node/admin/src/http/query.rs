@@ -7,7 +7,7 @@ use super::reply::ApiError;
 
 /// A query string, still escaped.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Query(String);
+pub(crate) struct Query(String);
 
 impl Query {
     /// The parameters of `uri`, without those that cannot be decoded.

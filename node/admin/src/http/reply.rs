@@ -27,7 +27,7 @@ pub(super) const TOPIC_NOT_FOUND: ApiError = ApiError::absent("TOPIC_NOT_FOUND")
 pub(super) const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
 
 /// What a handler returns.
-pub(super) type Answer = Result<Response, ApiError>;
+pub(crate) type Answer = Result<Response, ApiError>;
 
 /// A refusal: a status with one of NSQ's codes or a sentence, sent as `{"message":"CODE"}`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -114,7 +114,7 @@ impl App {
 
     pub(super) async fn answer(&self, request: Request) -> Response {
         let refusing = self.refusing.filter(|(which, _)| match which {
-            Refusing::AllButProbes => !super::probes::is_probe(request.uri().path()),
+            Refusing::AllButProbes => !super::handlers::probes::is_probe(request.uri().path()),
             Refusing::Changes => !request.method().is_safe(),
         });
         let mut response = match refusing {

@@ -13,23 +13,23 @@ use bruit_gossip::{Name, NodeId, Order, PAUSES_MAX, View};
 use bruit_wire::{ChannelName, TopicName, human::grouped};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    HttpState,
-    audit::Touched,
-    call::Call,
-    directory::Directory,
-    names,
-    publish::topic_name,
-    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
+use super::{directory::Directory, names, publish::topic_name};
+use crate::{
+    http::{
+        HttpState,
+        audit::Touched,
+        call::Call,
+        reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
+    },
+    watch::{neighbours::QueueReport, rows::ChannelRow},
 };
-use crate::watch::{neighbours::QueueReport, rows::ChannelRow};
 
 /// The least time for which a node waits for a peer's answer. It gives up as soon as the peer is marked down.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// What to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     Pause,
     Resume,
     /// For a topic, drops only the messages that no channel has received.
@@ -100,7 +100,7 @@ pub struct Affected {
 }
 
 /// `POST /topic/create?topic=`
-pub(super) async fn create_topic(call: Call) -> Answer {
+pub(crate) async fn create_topic(call: Call) -> Answer {
     let topic = topic_name(&call.query)?;
     call.state.broker.topic_or_create(&topic)?;
     call.state.commit().await?;
@@ -110,7 +110,7 @@ pub(super) async fn create_topic(call: Call) -> Answer {
 
 /// `POST /channel/create?topic=&channel=`: the topic must exist. If only other nodes have it, they create the channel, and
 /// this node follows when it gets the topic.
-pub(super) async fn create_channel(call: Call) -> Answer {
+pub(crate) async fn create_channel(call: Call) -> Answer {
     let (state, (topic, channel)) = (&call.state, names::topic_and_channel(&call.query)?);
     match state.broker.topic(topic.as_str()) {
         Some(held) => {
@@ -131,7 +131,7 @@ fn created(call: &Call) -> Response {
 }
 
 /// `POST /topic/ACTION?topic=` and `POST /channel/ACTION?topic=&channel=`
-pub(super) async fn apply(call: Call, action: Action) -> Answer {
+pub(crate) async fn apply(call: Call, action: Action) -> Answer {
     let name = if call.request.uri.path().starts_with("/channel/") {
         let (topic, channel) = names::topic_and_channel(&call.query)?;
         Name::channel(topic, channel)
@@ -377,7 +377,7 @@ impl Report {
     }
 
     /// Done on this node, and no other one is concerned.
-    pub(super) fn here(call: &Call, messages: u64) -> Self {
+    pub(crate) fn here(call: &Call, messages: u64) -> Self {
         Self { done: vec![call.here(Affected { messages })], missing: Vec::new() }
     }
 

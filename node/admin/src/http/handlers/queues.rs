@@ -7,13 +7,15 @@ use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Who};
 use bruit_gossip::{MemberState, NodeId};
 use serde::Serialize;
 
-use super::{
-    call::Call,
-    reply::{self, Answer, TOPIC_NOT_FOUND},
-};
-use crate::watch::{
-    neighbours::{LastKnown, QueueReport},
-    rows::TopicRow,
+use crate::{
+    http::{
+        call::Call,
+        reply::{self, Answer, TOPIC_NOT_FOUND},
+    },
+    watch::{
+        neighbours::{LastKnown, QueueReport},
+        rows::TopicRow,
+    },
 };
 
 #[derive(Serialize)]
@@ -34,7 +36,7 @@ struct Absent {
 }
 
 /// `GET /mesh/queues?topic=`
-pub(super) async fn queues(call: Call) -> Answer {
+pub(crate) async fn queues(call: Call) -> Answer {
     let (state, topic) = (&call.state, call.query.text("topic"));
     if call.query.flag("waiting", false) {
         return Ok(reply::json(&state.watch.backlog()));

@@ -9,15 +9,15 @@ use axum::response::Response;
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_wire::{TopicName, lookup};
 
-use super::{
+use super::directory::{Directory, version};
+use crate::http::{
     call::Call,
-    directory::{Directory, version},
     document::{document, item},
     reply::{self, Answer},
 };
 
 /// `GET /nodes`: every live node, with its topics.
-pub(super) async fn nodes(call: Call) -> Response {
+pub(crate) async fn nodes(call: Call) -> Response {
     let (known, client) = (Directory::now(&call.state).await, call.client());
     let ids = live_ids(&known);
     let nodes = ids.into_iter().filter_map(move |id| {
@@ -29,7 +29,7 @@ pub(super) async fn nodes(call: Call) -> Response {
 }
 
 /// `GET /debug`: every registration, in nsqlookupd's format.
-pub(super) async fn debug(call: Call) -> Response {
+pub(crate) async fn debug(call: Call) -> Response {
     let known = Directory::now(&call.state).await;
     let rows = Rows { known, client: call.client(), now: nanoseconds(call.state.env.wall.now()) };
     let mut categories = vec![None];
@@ -43,7 +43,7 @@ pub(super) async fn debug(call: Call) -> Response {
 
 /// `POST /topic/tombstone?topic=&node=`: hides the producer `broadcast_address:http_port` from lookups of the
 /// topic for a while. Succeeds even if there is no such producer.
-pub(super) async fn tombstone(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn tombstone(Call { state, query, .. }: Call) -> Answer {
     let topic = query.required("topic")?;
     let node = query.required("node")?;
     let Ok(topic) = TopicName::new(&topic) else { return Ok(reply::empty()) };

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::{
+use crate::http::{
     HttpState,
     call::Call,
     reply::{self, Answer, ApiError},
@@ -26,18 +26,18 @@ const LOG_LEVELS: [&str; 5] = ["debug", "info", "warn", "error", "fatal"];
 type SetLogLevel = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The options that change while the node runs.
-pub(super) struct LiveOptions {
+pub(crate) struct LiveOptions {
     set_log_level: SetLogLevel,
     log_level: Mutex<String>,
-    pub(super) lookups: Arc<Lookups>,
+    pub(crate) lookups: Arc<Lookups>,
 }
 
 impl LiveOptions {
-    pub(super) fn new(log_level: String, set_log_level: SetLogLevel, lookups: Arc<Lookups>) -> Self {
+    pub(crate) fn new(log_level: String, set_log_level: SetLogLevel, lookups: Arc<Lookups>) -> Self {
         Self { set_log_level, log_level: Mutex::new(log_level), lookups }
     }
 
-    pub(super) fn set(&self, option: &str, value: &[u8]) -> Result<(), ApiError> {
+    pub(crate) fn set(&self, option: &str, value: &[u8]) -> Result<(), ApiError> {
         match option {
             "log_level" => {
                 let level = std::str::from_utf8(value).map_err(|_| INVALID_VALUE)?.to_ascii_lowercase();
@@ -60,7 +60,7 @@ impl LiveOptions {
         Ok(())
     }
 
-    pub(super) fn log_level(&self) -> String {
+    pub(crate) fn log_level(&self) -> String {
         self.log_level.lock().clone()
     }
 
@@ -71,12 +71,12 @@ impl LiveOptions {
 }
 
 /// `GET /config/<option>`
-pub(super) async fn read(call: Call) -> Answer {
+pub(crate) async fn read(call: Call) -> Answer {
     shown(&call.state, &option(&call))
 }
 
 /// `PUT /config/<option>`: the body is the new value, which is also the answer.
-pub(super) async fn write(call: Call) -> Answer {
+pub(crate) async fn write(call: Call) -> Answer {
     let (state, option) = (&call.state, option(&call));
     let value = call.body(state.config.limits.max_msg_size, "INVALID_VALUE").await?;
     if value.is_empty() {

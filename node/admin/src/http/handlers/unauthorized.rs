@@ -7,7 +7,7 @@ use bruit_cluster::ask::NORMAL;
 use bruit_config::Role;
 use serde::{Deserialize, Serialize};
 
-use super::call::Call;
+use crate::http::call::Call;
 
 /// How a node deals with tokens on one way in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub struct Unauthorized {
 }
 
 /// `GET /mesh/unauthorized`
-pub(super) async fn unauthorized(call: Call) -> Response {
+pub(crate) async fn unauthorized(call: Call) -> Response {
     let (state, auth) = (&call.state, &call.state.config.auth);
     let checking = |is_on, is_optional| match (is_on, is_optional) {
         (false, _) => Checking::Off,

@@ -12,9 +12,9 @@ use bruit_config::NSQ_VERSION;
 use bruit_gossip::{About, Holding, Member, NodeId, View};
 use bruit_wire::{TopicName, lookup};
 
-use super::HttpState;
+use crate::http::HttpState;
 
-pub(super) struct Directory {
+pub(crate) struct Directory {
     view: Arc<View>,
     broker: Arc<Broker>,
     /// The addresses of this host that the mesh knows.
@@ -22,12 +22,12 @@ pub(super) struct Directory {
 }
 
 /// A node that holds a topic.
-pub(super) struct TopicOwner<'a> {
-    pub(super) id: NodeId,
-    pub(super) member: &'a Member,
-    pub(super) about: &'a About,
+pub(crate) struct TopicOwner<'a> {
+    pub(crate) id: NodeId,
+    pub(crate) member: &'a Member,
+    pub(crate) about: &'a About,
     /// Whether it is hidden from `/lookup` for this topic.
-    pub(super) tombstoned: bool,
+    pub(crate) tombstoned: bool,
 }
 
 /// A member or a registered nsqd, with what is known about it.
@@ -35,23 +35,23 @@ type Shown<'a> = (&'a Member, &'a About);
 
 impl Directory {
     /// Take the current view of the mesh, including everything that this node has done so far.
-    pub(super) async fn now(state: &HttpState) -> Self {
+    pub(crate) async fn now(state: &HttpState) -> Self {
         let view = state.mesh.current_view().await;
         let here = view.member(view.me()).map(addresses).unwrap_or_default();
         Self { view, broker: Arc::clone(&state.broker), here }
     }
 
-    pub(super) fn view(&self) -> &View {
+    pub(crate) fn view(&self) -> &View {
         &self.view
     }
 
     /// All topics but the events, which tools that archive or delete "every topic" must not find.
-    pub(super) fn topics(&self) -> Vec<TopicName> {
+    pub(crate) fn topics(&self) -> Vec<TopicName> {
         self.view.topics().into_iter().filter(|topic| !self.broker.is_reserved(topic.as_str())).collect()
     }
 
     /// The live nodes that accept clients, by id, then the nsqds registered at them.
-    pub(super) fn live(&self) -> impl Iterator<Item = Shown<'_>> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = Shown<'_>> {
         let me = self.view.me();
         let live = move |member: &&Member| member.peer.id == me || member.is_live();
         let members = self.view.members().iter().filter(live).filter_map(shown);
@@ -61,7 +61,7 @@ impl Directory {
     }
 
     /// Find a member or a registered nsqd by its id.
-    pub(super) fn find(&self, id: NodeId) -> Option<Shown<'_>> {
+    pub(crate) fn find(&self, id: NodeId) -> Option<Shown<'_>> {
         let member = self.view.member(id).and_then(shown);
         member.or_else(|| self.registrants().find(|(member, _)| member.peer.id == id))
     }
@@ -80,7 +80,7 @@ impl Directory {
 
     /// The nodes that hold the topic, by id, then the registrations of nsqds that hold it. An nsqd registered at
     /// several nodes appears once for each of them.
-    pub(super) fn registrations(&self, topic: &str) -> Vec<TopicOwner<'_>> {
+    pub(crate) fn registrations(&self, topic: &str) -> Vec<TopicOwner<'_>> {
         let producers = self.view.producers(topic).into_iter().chain(self.view.registered_producers(topic));
         let owners = producers.filter_map(|producer| {
             let (member, about) = shown(producer.member)?;
@@ -90,7 +90,7 @@ impl Directory {
     }
 
     /// Like [`registrations`](Self::registrations), with each nsqd only once.
-    pub(super) fn owners(&self, topic: &str) -> Vec<TopicOwner<'_>> {
+    pub(crate) fn owners(&self, topic: &str) -> Vec<TopicOwner<'_>> {
         let mut seen = BTreeSet::new();
         let mut owners = self.registrations(topic);
         owners.retain(|owner| {
@@ -100,7 +100,7 @@ impl Directory {
     }
 
     /// The topics of a node, or of an nsqd at all nodes where it has registered, by name.
-    pub(super) fn holdings(&self, id: NodeId) -> Vec<Holding> {
+    pub(crate) fn holdings(&self, id: NodeId) -> Vec<Holding> {
         let mut holdings = self.view.holdings(id);
         for twin in self.twins(id).filter(|twin| *twin != id) {
             holdings.extend(self.view.holdings(twin));
@@ -112,7 +112,7 @@ impl Directory {
     }
 
     /// Describe a node to `client`.
-    pub(super) fn producer<'a>(
+    pub(crate) fn producer<'a>(
         &self,
         member: &Member,
         about: &'a About,
@@ -131,13 +131,13 @@ impl Directory {
     }
 
     /// Whether `client` can connect to a node, as far as the node's own word goes.
-    pub(super) fn is_open_to(&self, (member, about): Shown<'_>, client: Option<SocketAddr>) -> bool {
+    pub(crate) fn is_open_to(&self, (member, about): Shown<'_>, client: Option<SocketAddr>) -> bool {
         !bruit_cluster::serves_own_host_only(about, member.peer.gossip.ip())
             || self.address(member, about, client).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
 
     /// The name or address under which `client` should reach a node.
-    pub(super) fn address<'a>(
+    pub(crate) fn address<'a>(
         &self,
         member: &Member,
         about: &'a About,
@@ -149,7 +149,7 @@ impl Directory {
 }
 
 /// The version of nsqd that a node is, or behaves like.
-pub(super) fn version(about: &About) -> &str {
+pub(crate) fn version(about: &About) -> &str {
     if about.registered_from.is_some() { &about.version } else { NSQ_VERSION }
 }
 

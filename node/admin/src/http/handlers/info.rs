@@ -5,11 +5,13 @@ use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use http::StatusCode;
 use serde::Serialize;
 
-use super::{call::Call, query::Query, reply};
-use crate::time::unix_seconds;
+use crate::{
+    http::{call::Call, query::Query, reply},
+    time::unix_seconds,
+};
 
 /// `GET /ping`: `OK`, or 500 with the last disk error until a write succeeds again.
-pub(super) async fn ping(Call { state, .. }: Call) -> Response {
+pub(crate) async fn ping(Call { state, .. }: Call) -> Response {
     match state.broker.health() {
         Ok(()) => reply::bare_text(StatusCode::OK, "OK"),
         Err(error) => reply::bare_text(StatusCode::INTERNAL_SERVER_ERROR, format!("NOK - {error}")),
@@ -17,7 +19,7 @@ pub(super) async fn ping(Call { state, .. }: Call) -> Response {
 }
 
 /// `GET /info`
-pub(super) async fn info(Call { state, .. }: Call) -> Response {
+pub(crate) async fn info(Call { state, .. }: Call) -> Response {
     let config = &state.config;
     let limits = &config.limits;
     reply::json(&Info {
@@ -39,7 +41,7 @@ pub(super) async fn info(Call { state, .. }: Call) -> Response {
 }
 
 /// `PUT /debug/setblockrate?rate=`: meant for Go's profiler; answered for scripts that call it.
-pub(super) async fn set_block_rate(call: Call) -> Response {
+pub(crate) async fn set_block_rate(call: Call) -> Response {
     let rate = Query::of(&call.request.uri).ok().and_then(|query| query.first("rate"));
     match rate.is_some_and(|rate| rate.parse::<i64>().is_ok()) {
         true => reply::bare_text(StatusCode::OK, ""),
@@ -48,7 +50,7 @@ pub(super) async fn set_block_rate(call: Call) -> Response {
 }
 
 /// `POST /debug/freememory`: meant for Go's garbage collector; answered for scripts that call it.
-pub(super) async fn free_memory(_: Call) -> Response {
+pub(crate) async fn free_memory(_: Call) -> Response {
     reply::bare_text(StatusCode::OK, "")
 }
 

@@ -8,7 +8,7 @@ use bruit_broker::json_at;
 const DEPTH_MAX: usize = 100;
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Filter {
+pub(crate) enum Filter {
     All,
     /// In lower case.
     Contains(String),
@@ -31,7 +31,7 @@ const COMPARISONS: [(&str, &[Ordering]); 6] = [
 ];
 
 impl Filter {
-    pub(super) fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let text = text.trim();
         if text.is_empty() {
             return Self::All;
@@ -52,7 +52,7 @@ impl Filter {
 
     /// # Errors
     /// No message could match, because the field is deeper than bodies are read.
-    pub(super) fn checked(self) -> Result<Self, String> {
+    pub(crate) fn checked(self) -> Result<Self, String> {
         match &self {
             Self::Field { path, .. } if path.len() > DEPTH_MAX => Err(format!(
                 "the filter's field is {} levels deep, and at most {DEPTH_MAX} are searched",
@@ -62,7 +62,7 @@ impl Filter {
         }
     }
 
-    pub(super) fn accepts(&self, body: &[u8]) -> bool {
+    pub(crate) fn accepts(&self, body: &[u8]) -> bool {
         match self {
             Self::All => true,
             Self::Contains(text) => String::from_utf8_lossy(body).to_lowercase().contains(text),

@@ -3,7 +3,7 @@
 use bruit_cluster::keys::Refusal;
 use http::StatusCode;
 
-use super::{
+use crate::http::{
     call::Call,
     reply::{self, Answer, ApiError},
 };
@@ -12,12 +12,12 @@ use super::{
 const REQUEST_MAX: usize = 4096;
 
 /// `GET /mesh/keys`: a challenge.
-pub(super) async fn offer(Call { state, .. }: Call) -> Answer {
+pub(crate) async fn offer(Call { state, .. }: Call) -> Answer {
     state.mesh.keys_offer().map(|offer| reply::json(&offer)).map_err(refused)
 }
 
 /// `POST /mesh/keys`: a sealed request, and a sealed answer.
-pub(super) async fn change(call: Call) -> Answer {
+pub(crate) async fn change(call: Call) -> Answer {
     let body = call.body(REQUEST_MAX, "BODY_TOO_BIG").await?;
     call.state.mesh.keys_request(&body).await.map(|answer| reply::json(&answer)).map_err(refused)
 }

@@ -15,15 +15,17 @@ use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    audit::Touched,
-    call::Call,
     change::Report,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     publish::topic_name,
-    query::Query,
-    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
 };
 use crate::{
+    http::{
+        audit::Touched,
+        call::Call,
+        query::Query,
+        reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
+    },
     selection::{Selection, SelectionInput},
     time,
 };
@@ -63,7 +65,7 @@ struct Wanted {
 
 /// How the times of a request were understood, in its zone.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Period {
+pub(crate) struct Period {
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,7 +111,7 @@ pub struct Outcome {
 }
 
 /// `GET /messages?topic=&channel=&from=&to=&zone=&id=&contains=&state=&n=`
-pub(super) async fn peek(call: Call) -> Answer {
+pub(crate) async fn peek(call: Call) -> Answer {
     let count = call.query.number("n").unwrap_or(SHOWN).min(MESSAGES_MAX);
     let state = call.query.text("state").as_deref().map(state_of).transpose().map_err(ApiError::invalid)?;
     let wanted = Wanted::parse(call, Verb::Peek)?;
@@ -151,12 +153,12 @@ impl Messages {
 }
 
 /// `POST /messages/finish?topic=&channel=&from=&to=&zone=&id=&contains=&dry=`: messages in flight are left alone.
-pub(super) async fn skip(call: Call) -> Answer {
+pub(crate) async fn skip(call: Call) -> Answer {
     change(call, Verb::Skip).await
 }
 
 /// `POST /messages/give?topic=&channel=&from=&to=&zone=&id=&contains=&rate=&create=&out_of=&dry=`
-pub(super) async fn redeliver(call: Call) -> Answer {
+pub(crate) async fn redeliver(call: Call) -> Answer {
     change(call, Verb::Redeliver).await
 }
 
@@ -354,7 +356,7 @@ impl Wanted {
 }
 
 /// Which messages a request means, and how its times were understood.
-pub(super) fn selected(
+pub(crate) fn selected(
     query: &Query,
     now_ms: u64,
     (is_from_peer, is_peek): (bool, bool),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Most messages in one answer.
 pub const MESSAGES_MAX: usize = 1000;
 /// Roughly the most message bytes that one node adds to an answer.
-pub(super) const BYTES_MAX: usize = 2 << 20;
+pub(crate) const BYTES_MAX: usize = 2 << 20;
 
 /// A message, with its state in a channel if one was named.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct Message {
 
 impl Message {
     /// Describe a message with at most `cut` bytes of its body.
-    pub(super) fn new(&MessageView { timestamp, id, body, .. }: &MessageView<'_>, cut: usize) -> Self {
+    pub(crate) fn new(&MessageView { timestamp, id, body, .. }: &MessageView<'_>, cut: usize) -> Self {
         let shown = &body[..cut.min(body.len())];
         let size = (shown.len() < body.len()).then_some(body.len());
         let text = match str::from_utf8(shown) {
@@ -63,7 +63,7 @@ impl Message {
         }
     }
 
-    pub(super) fn with_state(seen: &Seen) -> Option<Self> {
+    pub(crate) fn with_state(seen: &Seen) -> Option<Self> {
         let (state, due_ms, client) = match &seen.whereabouts {
             None => (None, None, None),
             Some(Whereabouts::Waiting) => (Some("waiting"), None, None),

@@ -4,31 +4,33 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::json;
 
-use super::{call::Call, reply, ui};
-use crate::health::{self, Reason};
+use crate::{
+    health::{self, Reason},
+    http::{call::Call, reply, ui},
+};
 
 /// `GET /health/live`: always succeeds, since a restart would fix neither a bad disk nor a broken mesh.
-pub(super) async fn live(_: Call) -> Response {
+pub(crate) async fn live(_: Call) -> Response {
     verdict(&[])
 }
 
 /// `GET /health/startup`
-pub(super) async fn startup(Call { state, .. }: Call) -> Response {
+pub(crate) async fn startup(Call { state, .. }: Call) -> Response {
     verdict(&health::why_not_started(&state))
 }
 
 /// `GET /health/ready`
-pub(super) async fn ready(Call { state, .. }: Call) -> Response {
+pub(crate) async fn ready(Call { state, .. }: Call) -> Response {
     verdict(&health::why_not_ready(&state))
 }
 
 /// `GET /health/safe`: whether a rollout may stop the next node. It asks all nodes and names them, so it needs the right to read.
-pub(super) async fn safe(call: Call) -> Response {
+pub(crate) async fn safe(call: Call) -> Response {
     let hazards = ui::hazards(&call).await;
     verdict(&Vec::from_iter(hazards.into_iter().map(|(code, message)| Reason { code, message })))
 }
 
-pub(super) fn is_probe(path: &str) -> bool {
+pub(crate) fn is_probe(path: &str) -> bool {
     matches!(path, "/health/live" | "/health/ready" | "/health/startup")
 }
 

@@ -27,7 +27,7 @@ pub struct Lost {
 
 /// The waiting messages that channels would finish unseen with the policies `after`, and not with those `before`. Also return
 /// whether there may be more.
-pub(super) async fn filtered(
+pub(crate) async fn filtered(
     topics: &[Arc<Topic>],
     before: &Policies,
     after: &Policies,
@@ -70,7 +70,7 @@ pub(super) async fn filtered(
 }
 
 /// How many of the latest messages have the key that `order` or `dedupe` looks for. `None` for other policies.
-pub(super) async fn keyed(topics: &[Arc<Topic>], policy: &Policy) -> Option<Sifted> {
+pub(crate) async fn keyed(topics: &[Arc<Topic>], policy: &Policy) -> Option<Sifted> {
     let key = policy.message_key()?;
     let (mut sifted, mut room) = (Sifted::default(), READ_MAX);
     for topic in topics.iter().filter(|topic| policy.matches_topic(topic.name().as_str())) {

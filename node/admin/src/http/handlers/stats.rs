@@ -1,13 +1,15 @@
 //! `/stats` and `/metrics`: what every topic, channel and client is doing.
 
-use super::{
-    call::Call,
-    reply::{self, Answer},
+use crate::{
+    figures::{Wanted, json, prometheus, text},
+    http::{
+        call::Call,
+        reply::{self, Answer},
+    },
 };
-use crate::figures::{Wanted, json, prometheus, text};
 
 /// `GET /stats?format=&topic=&channel=&include_clients=&include_mem=`
-pub(super) async fn stats(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn stats(Call { state, query, .. }: Call) -> Answer {
     let named = |key| query.text(key);
     let (topic, channel) = (named("topic"), named("channel"));
     let clients = query.flag("include_clients", true);
@@ -20,6 +22,6 @@ pub(super) async fn stats(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `GET /metrics?topic=`: all figures for Prometheus, for all topics or for one.
-pub(super) async fn metrics(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn metrics(Call { state, query, .. }: Call) -> Answer {
     Ok(reply::metrics(prometheus::render(&state, query.first("topic"))))
 }

@@ -3,7 +3,7 @@
 use bruit_cluster::ask::{Answers, Missing, NORMAL, Who};
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::http::{
     call::Call,
     reply::{self, Answer, ApiError},
 };
@@ -17,7 +17,7 @@ pub struct Dismissed {
 }
 
 /// `POST /mesh/dismiss?node=`: dismisses the loss or the damage of a node, named by id or as the finding does.
-pub(super) async fn dismiss(call: Call) -> Answer {
+pub(crate) async fn dismiss(call: Call) -> Answer {
     let dismissed = call.state.watch.dismiss(&call.query.required("node")?);
     let Answers { nodes, mut missing } =
         call.ask(Who::All, NORMAL, Some(Dismissed { dismissed, missing: Vec::new() })).await;

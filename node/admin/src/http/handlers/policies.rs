@@ -13,11 +13,11 @@ use bruit_wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
+use super::sifting::{self, Lost};
+use crate::http::{
     audit::author,
     call::Call,
     reply::{self, Answer, ApiError},
-    sifting::{self, Lost},
 };
 
 /// Longest name of a user who sets a policy.
@@ -81,7 +81,7 @@ struct Key {
 }
 
 /// `GET /policies?topic=&channel=`: all policies, or those about a queue, of which the first for each key holds.
-pub(super) async fn list(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn list(Call { state, query, .. }: Call) -> Answer {
     let view = state.mesh.view();
     let configured = &state.config.policies;
     let shared = view.policies().map(|policy| {
@@ -110,7 +110,7 @@ pub(super) async fn list(Call { state, query, .. }: Call) -> Answer {
 
 /// `GET /policies/losses?pattern=&key=&value=`: how many messages would go at once, on all nodes, if this policy were set, or
 /// unset if there is no value.
-pub(super) async fn losses(mut call: Call) -> Answer {
+pub(crate) async fn losses(mut call: Call) -> Answer {
     let query = &call.query;
     let pattern = query.required("pattern")?;
     let key = query.required("key")?;
@@ -230,12 +230,12 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
 }
 
 /// `POST /policies/set?pattern=&key=&value=&by=`
-pub(super) async fn set(call: Call) -> Answer {
+pub(crate) async fn set(call: Call) -> Answer {
     change(&call, Some(call.query.required("value")?)).await
 }
 
 /// `POST /policies/unset?pattern=&key=&by=`
-pub(super) async fn unset(call: Call) -> Answer {
+pub(crate) async fn unset(call: Call) -> Answer {
     change(&call, None).await
 }
 

@@ -11,16 +11,16 @@ use bruit_wire::{ChannelName, TopicName};
 use http::StatusCode;
 use serde::Serialize;
 
-use super::{
+use super::directory::Directory;
+use crate::http::{
     call::Call,
-    directory::Directory,
     document::{document, item},
     reply::{self, Answer, TOPIC_NOT_FOUND},
 };
 
 /// `GET /lookup?topic=`: the channels, and the nodes to connect to. A known topic that no node holds has no
 /// producers; an unknown topic is not found.
-pub(super) async fn lookup(call: Call) -> Answer {
+pub(crate) async fn lookup(call: Call) -> Answer {
     let topic = call.query.required("topic")?;
     let known = Directory::now(&call.state).await;
     if !known.view().knows(&topic) {
@@ -58,14 +58,14 @@ pub(super) async fn lookup(call: Call) -> Answer {
 }
 
 /// `GET /topics`: every name, including topics that no node holds any more.
-pub(super) async fn topics(Call { state, .. }: Call) -> Response {
+pub(crate) async fn topics(Call { state, .. }: Call) -> Response {
     let topics = Directory::now(&state).await.topics();
     document(b"{\"topics\":[".to_vec(), topics.into_iter().map(|topic| item(&topic)), "]}")
 }
 
 /// `GET /channels?topic=`: an unknown topic has none. A node that registers at nsqlookupds adds the channels that
 /// they know, because the topic will start with those here.
-pub(super) async fn channels(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn channels(Call { state, query, .. }: Call) -> Answer {
     let topic = query.required("topic")?;
     let mut channels: BTreeSet<ChannelName> =
         Directory::now(&state).await.view().channels(&topic).into_iter().collect();
@@ -80,7 +80,7 @@ pub(super) async fn channels(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `GET /info` where only nsqlookupd's API is served.
-pub(super) async fn info(_: Call) -> Response {
+pub(crate) async fn info(_: Call) -> Response {
     #[derive(Serialize)]
     struct Info {
         version: &'static str,
@@ -89,7 +89,7 @@ pub(super) async fn info(_: Call) -> Response {
 }
 
 /// `GET /ping` where only nsqlookupd's API is served: independent of the disk.
-pub(super) async fn ping(_: Call) -> Response {
+pub(crate) async fn ping(_: Call) -> Response {
     reply::bare_text(StatusCode::OK, "OK")
 }
 

@@ -8,7 +8,7 @@ use bruit_gossip::NodeId;
 use bruit_wire::TopicKey;
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::http::{
     call::Call,
     reply::{self, Answer},
 };
@@ -38,7 +38,7 @@ pub struct UsageRow {
 }
 
 /// `GET /usage?topic=`
-pub(super) async fn usage(call: Call) -> Answer {
+pub(crate) async fn usage(call: Call) -> Answer {
     let (wanted, broker) = (call.query.text("topic"), &call.state.broker);
     let is_wanted = |key: &TopicKey| {
         wanted.as_ref().map_or(!broker.is_reserved(key.name().as_str()), |one| one == key.name().as_str())

@@ -7,7 +7,7 @@ use bruit_broker::{Limits, Refused};
 use bruit_wire::TopicName;
 use http::{HeaderValue, StatusCode};
 
-use super::{
+use crate::http::{
     HttpState,
     call::Call,
     query::Query,
@@ -15,7 +15,7 @@ use super::{
 };
 
 /// `POST /pub?topic=&defer=`: the body is one message.
-pub(super) async fn publish(call: Call) -> Answer {
+pub(crate) async fn publish(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let body = call
         .body(limits.max_msg_size, "MSG_TOO_BIG")
@@ -32,7 +32,7 @@ pub(super) async fn publish(call: Call) -> Answer {
 }
 
 /// `POST /mpub?topic=&binary=&defer=`: the body holds many messages, stored together or not at all.
-pub(super) async fn multi_publish(call: Call) -> Answer {
+pub(crate) async fn multi_publish(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let query = &call.query;
     let topic = topic_name(query)?;
@@ -100,7 +100,7 @@ fn refusal(state: &HttpState, refused: &Refused) -> Response {
 }
 
 /// The `topic` named in the query; it need not exist.
-pub(super) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
+pub(crate) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
     let name = query.required("topic")?;
     TopicName::new(&name).map_err(|_| ApiError::bad("INVALID_TOPIC"))
 }

@@ -8,16 +8,16 @@
 use bruit_gossip::Name;
 use bruit_wire::{ChannelName, TopicName};
 
-use super::{
+use super::directory::Directory;
+use crate::http::{
     HttpState,
     call::Call,
-    directory::Directory,
     query::Query,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND},
 };
 
 /// `POST /topic/create?topic=` where only nsqlookupd's API is served: creates only the name.
-pub(super) async fn create_topic(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn create_topic(Call { state, query, .. }: Call) -> Answer {
     let topic = query.required("topic")?;
     let topic = TopicName::new(&topic).map_err(|_| ApiError::bad("INVALID_ARG_TOPIC"))?;
     state.mesh.create(Name::topic(topic)).await;
@@ -25,7 +25,7 @@ pub(super) async fn create_topic(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `POST /topic/delete?topic=` where only nsqlookupd's API is served: succeeds even if there is no such topic.
-pub(super) async fn delete_topic(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn delete_topic(Call { state, query, .. }: Call) -> Answer {
     if let Ok(topic) = TopicName::new(&query.required("topic")?) {
         remove(&state, &Name::topic(topic), false).await?;
     }
@@ -34,7 +34,7 @@ pub(super) async fn delete_topic(Call { state, query, .. }: Call) -> Answer {
 
 /// `POST /channel/create?topic=&channel=` where only nsqlookupd's API is served: creates only the names of the
 /// channel and its topic.
-pub(super) async fn create_channel(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn create_channel(Call { state, query, .. }: Call) -> Answer {
     let (topic, channel) = topic_and_channel(&query)?;
     state.mesh.create(Name::topic(topic.clone())).await;
     state.mesh.create(Name::channel(topic, channel)).await;
@@ -42,7 +42,7 @@ pub(super) async fn create_channel(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `POST /channel/delete?topic=&channel=` where only nsqlookupd's API is served.
-pub(super) async fn delete_channel(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn delete_channel(Call { state, query, .. }: Call) -> Answer {
     let (topic, channel) = topic_and_channel(&query)?;
     match remove(&state, &Name::channel(topic, channel), false).await? {
         true => Ok(reply::empty()),
@@ -55,7 +55,7 @@ pub(super) async fn delete_channel(Call { state, query, .. }: Call) -> Answer {
 ///
 /// # Errors
 /// The deletion could not be made durable on this node.
-pub(super) async fn remove(state: &HttpState, name: &Name, was_elsewhere: bool) -> Result<bool, ApiError> {
+pub(crate) async fn remove(state: &HttpState, name: &Name, was_elsewhere: bool) -> Result<bool, ApiError> {
     let known = Directory::now(state).await;
     let (view, broker, is_local) = (known.view(), &state.broker, is_local(state, &known, &name.topic));
     // Delete by number: a queue that is created in the meantime is another one, and stays.
@@ -86,14 +86,14 @@ pub(super) async fn remove(state: &HttpState, name: &Name, was_elsewhere: bool) 
 
 /// Whether deleting the topic, or a channel of it, applies to this node only. A repeated delete applies to no more
 /// nodes than the first.
-pub(super) fn is_local(state: &HttpState, known: &Directory, topic: &TopicName) -> bool {
+pub(crate) fn is_local(state: &HttpState, known: &Directory, topic: &TopicName) -> bool {
     let (view, topic) = (known.view(), topic.as_str());
     let held = state.broker.topic(topic).is_some();
     view.is_tombstoned(topic, view.me()) || (!held && view.was_tombstoned(topic, view.me()))
 }
 
 /// The names of a topic and a channel, checked as the channel endpoints of both daemons require.
-pub(super) fn topic_and_channel(query: &Query) -> Result<(TopicName, ChannelName), ApiError> {
+pub(crate) fn topic_and_channel(query: &Query) -> Result<(TopicName, ChannelName), ApiError> {
     let topic = query.required("topic")?;
     let topic = TopicName::new(&topic).map_err(|_| ApiError::bad("INVALID_ARG_TOPIC"))?;
     let channel = query.required("channel")?;

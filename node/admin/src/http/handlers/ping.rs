@@ -4,7 +4,7 @@ use axum::response::Response;
 use bruit_cluster::ask::INTERACTIVE;
 use serde::{Deserialize, Serialize};
 
-use super::call::Call;
+use crate::http::call::Call;
 
 #[derive(Serialize, Deserialize)]
 struct Ping {
@@ -14,7 +14,7 @@ struct Ping {
 }
 
 /// `GET /mesh/ping`
-pub(super) async fn ping(call: Call) -> Response {
+pub(crate) async fn ping(call: Call) -> Response {
     let why = call.state.broker.health().err();
     call.reply_per_node(INTERACTIVE, Ping { healthy: why.is_none(), why }).await
 }

@@ -12,15 +12,15 @@ use bruit_wire::{ChannelName, Endpoint, TopicName};
 use http::StatusCode;
 use serde::Serialize;
 
-use super::{
+use super::directory::Directory;
+use crate::http::{
     call::Call,
-    directory::Directory,
     document::{document, item},
     reply::{self, Answer, ApiError},
 };
 
 /// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.
-pub(super) async fn members(Call { state, .. }: Call) -> Response {
+pub(crate) async fn members(Call { state, .. }: Call) -> Response {
     let directory = Directory::now(&state).await;
     let me = directory.view().me();
     let mut head = b"{\"node\":".to_vec();
@@ -32,7 +32,7 @@ pub(super) async fn members(Call { state, .. }: Call) -> Response {
 }
 
 /// `GET /mesh/topics`: every topic with its channels and the nodes that hold it.
-pub(super) async fn topics(Call { state, .. }: Call) -> Response {
+pub(crate) async fn topics(Call { state, .. }: Call) -> Response {
     let directory = Directory::now(&state).await;
     let topics = directory.topics().into_iter().map(move |topic| {
         let producers = directory.owners(topic.as_str()).iter().map(|owner| owner.id).collect();
@@ -43,7 +43,7 @@ pub(super) async fn topics(Call { state, .. }: Call) -> Response {
 }
 
 /// `GET /mesh/stats`
-pub(super) async fn stats(Call { state, .. }: Call) -> Response {
+pub(crate) async fn stats(Call { state, .. }: Call) -> Response {
     #[derive(Serialize)]
     struct Stats {
         #[serde(flatten)]
@@ -54,13 +54,13 @@ pub(super) async fn stats(Call { state, .. }: Call) -> Response {
 }
 
 /// `GET /mesh/copies`: how well each node's messages are replicated, and who serves those of absent nodes.
-pub(super) async fn copies(call: Call) -> Response {
+pub(crate) async fn copies(call: Call) -> Response {
     call.reply_per_node(INTERACTIVE, call.state.replication.report()).await
 }
 
 /// `POST /mesh/join?peer=host:port`: contacts every address of the name until it gets an answer or the process
 /// ends.
-pub(super) async fn join(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn join(Call { state, query, .. }: Call) -> Answer {
     #[derive(Serialize)]
     struct Joined {
         addresses: Vec<SocketAddr>,
@@ -74,7 +74,7 @@ pub(super) async fn join(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `POST /mesh/leave?for_good=`: announces that this node is leaving. It keeps serving its clients, alone.
-pub(super) async fn leave(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn leave(Call { state, query, .. }: Call) -> Answer {
     match query.flag("for_good", false) {
         true if state.replication.handover().await.is_safe => {
             drain::leave(&state.env, &state.config.data_path, &state.mesh).await
@@ -85,14 +85,14 @@ pub(super) async fn leave(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `POST /mesh/disconnect?client=&at=`: closes the connection of the client at an address. Its messages go to other consumers.
-pub(super) async fn disconnect(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn disconnect(Call { state, query, .. }: Call) -> Answer {
     let address = query.required("client")?;
     state.broker.close_client(&address).then(reply::empty).ok_or(ApiError::absent("CLIENT_NOT_FOUND"))
 }
 
 /// `POST /mesh/drain?cancel=&at=`: refuses new publishes, so that consumers can empty the node. With `cancel`, accepts
 /// them again.
-pub(super) async fn drain(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn drain(Call { state, query, .. }: Call) -> Answer {
     let (env, dir) = (&state.env, &state.config.data_path);
     let done = match query.flag("cancel", false) {
         false => drain::begin(env, dir, &state.broker, &state.mesh).await,
@@ -105,17 +105,17 @@ pub(super) async fn drain(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `GET /mesh/drain?at=`: how many messages would be lost with this node's disk, and how many replicas are caught up.
-pub(super) async fn handover(Call { state, .. }: Call) -> Response {
+pub(crate) async fn handover(Call { state, .. }: Call) -> Response {
     reply::json(&state.replication.handover().await)
 }
 
 /// `GET /mesh/settings?at=`: a node's settings, and where each value came from.
-pub(super) async fn settings(Call { state, .. }: Call) -> Response {
+pub(crate) async fn settings(Call { state, .. }: Call) -> Response {
     reply::json_bytes(state.config.settings.clone().into())
 }
 
 /// `GET /mesh/log?at=`: a node's log level and its latest log lines.
-pub(super) async fn log(Call { state, .. }: Call) -> Response {
+pub(crate) async fn log(Call { state, .. }: Call) -> Response {
     #[derive(Serialize)]
     struct Log {
         level: String,
@@ -125,14 +125,14 @@ pub(super) async fn log(Call { state, .. }: Call) -> Response {
 }
 
 /// `POST /mesh/log_level?level=&at=`: like `PUT /config/log_level`, but for any node.
-pub(super) async fn log_level(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn log_level(Call { state, query, .. }: Call) -> Answer {
     let level = query.required("level")?;
     state.options.set("log_level", level.as_bytes())?;
     Ok(reply::empty())
 }
 
 /// `POST /mesh/forget?node=`: declares that a down node, named by id or host, will never come back.
-pub(super) async fn forget(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
     let text = query.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
     let view = state.mesh.view();

@@ -9,9 +9,11 @@ use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    call::Call,
     filter::Filter,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
+};
+use crate::http::{
+    call::Call,
     reply::{self, Answer, ApiError, TOPIC_NOT_FOUND},
 };
 
@@ -41,7 +43,7 @@ pub struct Page {
 struct Cursor(BTreeMap<NodeId, u64>);
 
 /// `GET /mesh/messages?topic=&last=&after=&filter=&cut=`
-pub(super) async fn tail(call: Call) -> Answer {
+pub(crate) async fn tail(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
     let topic = query.required("topic")?;
     let filter =

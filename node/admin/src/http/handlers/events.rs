@@ -4,12 +4,14 @@ use bruit_broker::EVENTS;
 use bruit_cluster::ask::{Answers, Missing, SCAN, Who};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    call::Call,
-    history::selected,
-    reply::{self, Answer, ApiError},
+use super::history::selected;
+use crate::{
+    events::event::{Event, newest},
+    http::{
+        call::Call,
+        reply::{self, Answer, ApiError},
+    },
 };
-use crate::events::event::{Event, newest};
 
 const EVENTS_MAX: usize = 10_000;
 
@@ -23,7 +25,7 @@ pub struct Events {
 }
 
 /// `GET /events?from=&to=&zone=&contains=&n=`: the newest `n` that match, oldest first.
-pub(super) async fn events(mut call: Call) -> Answer {
+pub(crate) async fn events(mut call: Call) -> Answer {
     let count = call.query.number("n").unwrap_or(100).min(EVENTS_MAX);
     let selection = selected(&call.query, call.state.env.wall_ms(), (call.is_from_peer(), true));
     let (wanted, _) = selection.map_err(ApiError::invalid)?;

@@ -12,10 +12,10 @@ const WALK: Duration = Duration::from_secs(2);
 
 /// The last change that a peer requested here, for each queue.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RecentChanges(Arc<Mutex<BTreeMap<Name, (&'static str, Instant)>>>);
+pub(crate) struct RecentChanges(Arc<Mutex<BTreeMap<Name, (&'static str, Instant)>>>);
 
 impl RecentChanges {
-    pub(super) fn note(&self, name: &Name, what: &'static str) {
+    pub(crate) fn note(&self, name: &Name, what: &'static str) {
         let now = Instant::now();
         let mut done = self.0.lock();
         done.retain(|_, (_, at)| now < *at + WALK);
@@ -23,7 +23,7 @@ impl RecentChanges {
     }
 
     /// Consume the record of this change, and return whether a peer had just requested it.
-    pub(super) fn take(&self, name: &Name, what: &'static str) -> bool {
+    pub(crate) fn take(&self, name: &Name, what: &'static str) -> bool {
         let mut done = self.0.lock();
         let last = done.get(name).copied();
         let is_same = last.is_some_and(|(last, at)| last == what && Instant::now() < at + WALK);
