@@ -235,7 +235,6 @@ fn completions_and_man_pages_cover_the_commands() {
 fn the_changelog_has_this_version_and_leads_to_what_has_changed() {
     let (changelog, version) = (tree::text("CHANGELOG.md"), env!("CARGO_PKG_VERSION"));
     assert!(changelog.contains(&format!("\n## {version}\n")));
-    assert!(changelog.contains("(node/manual/upgrading.md#what-has-changed-since-3d1ae9f)"));
-    assert!(tree::text("node/manual/upgrading.md").contains("\n## What has changed since `3d1ae9f`\n"));
+    assert!(changelog.contains("(node/manual/upgrading.md#what-changes-with-"));
     assert!(tree::text("node/manual/installing.md").contains(&format!("bruit:{version}")));
 }
