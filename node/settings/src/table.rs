@@ -245,7 +245,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("hold-copies", "BOOL", Word, Switch, copies.hold, "This node keeps copies for others"),
     applied!("policy", "PATTERN: KEY=VALUE", Policies, Many, policies,
         "What this node does with the topics or channels that match, such as 'orders/*: max-attempts=5', unless \
-         the mesh has a policy for the same (`bruit help history`). May be repeated").with_file_key("policies"),
+         the mesh has a policy for the same (`bruit help policies`). May be repeated").with_file_key("policies"),
     applied!("segment-size", "SIZE", Size, One, journal.segment_size,
         "Size of a journal file, a multiple of 4KiB"),
     applied!("cache-size", "SIZE", Size, One, journal.cache_bytes,
