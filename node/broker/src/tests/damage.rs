@@ -155,7 +155,8 @@ async fn a_pass_over_the_backlog_finds_its_damage_and_reads_no_history() {
     let (owner, replica) = (start().await, start().await);
     let topic = owner.topic("t");
     let consumer = owner.consumer(&topic, "c");
-    follow(&replica, &[("t", "keep", "7d")]);
+    // The owner too, or it may reclaim the finished messages before they are copied.
+    [&owner, &replica].into_iter().for_each(|node| follow(node, &[("t", "keep", "7d")]));
     for _ in 0..8 {
         owner.publish(&topic, &[&"x".repeat(300_000)]).await;
     }
