@@ -150,13 +150,16 @@ impl Mesh {
 
         let before = self.me;
         if *peer == self.me {
+            // The incarnation does not matter: death holds for all of them.
             self.hear_about_me(now, 0, State::Down);
         } else if peer.win_addr_conflict(&self.me) && self.renewals.try_renew(now.elapsed) {
             self.outrank(now, peer);
         }
 
-        // If both nodes have marked each other down, each has to learn the other's new identity.
-        if self.me != before || before.win_addr_conflict(peer) {
+        // Tell the peer this node's identity if it is new, or the peer knows only an earlier one. Gossip would not, if the two
+        // have marked each other down.
+        let is_peer_outdated = before.win_addr_conflict(peer);
+        if self.me != before || is_peer_outdated {
             self.hello_to(now, plain(from));
         }
     }

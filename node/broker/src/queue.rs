@@ -284,10 +284,11 @@ impl Queue {
         self.depth(tail) + self.flight.window.len() + self.deferred_count()
     }
 
-    /// Number of messages that wait for delivery.
+    /// The depth that users see: all unfinished messages that are neither in flight nor deferred. That includes the failed ones,
+    /// for the moment until they are dead letters.
     pub(super) fn depth(&self, tail: &Tail) -> u64 {
-        let waiting = self.requeued.messages() + self.redeliveries.waiting() + self.failed.len();
-        self.in_line(tail) + waiting + self.blocked_by_key() as u64
+        let set_aside = self.requeued.messages() + self.redeliveries.waiting() + self.failed.len();
+        self.in_line(tail) + set_aside + self.blocked_by_key() as u64
     }
 
     /// Messages that wait for their first delivery.
@@ -298,7 +299,7 @@ impl Queue {
     /// Whether something is left to deliver now.
     pub(super) fn has_more(&self, tail: &Tail) -> bool {
         let new = || self.redeliveries.waiting() > 0 || self.cursor.next < tail.mark();
-        let waits = !self.requeued.is_empty() || self.has_key_turn() || (!self.is_stuck() && new());
-        !self.paused && waits
+        let is_ready = !self.requeued.is_empty() || self.has_key_turn() || (!self.is_stuck() && new());
+        !self.paused && is_ready
     }
 }

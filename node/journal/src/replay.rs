@@ -168,7 +168,8 @@ impl Replay {
                     self.deleted.extend(is_new.then(|| (name.to_owned(), Deleted { number, end })));
                 }
             }
-            _ => match self.changed(name, op, number) {
+            _ => match self.topic_to_change(name, op, number) {
+                // The checkpoint has this change, but not what the records before it have just brought back.
                 Some(topic) if topic.state.control >= number => topic.finish_again(channel, op),
                 Some(topic) => topic.change(channel, op, number),
                 None => {}
@@ -176,9 +177,9 @@ impl Replay {
         }
     }
 
-    /// The topic that a change is about. `None` if the topic was deleted and the change is a copy of an old one,
+    /// Find or create the topic that a change is about. `None` if the topic was deleted and the change is a copy of an old one,
     /// or crossed with the deletion.
-    fn changed(&mut self, name: &str, op: Op, number: u64) -> Option<&mut TopicReplay> {
+    fn topic_to_change(&mut self, name: &str, op: Op, number: u64) -> Option<&mut TopicReplay> {
         if !self.topics.contains_key(name) {
             let deleted = self.deleted.get(name);
             // These changes create a topic, or show that it existed although its creation record was lost to

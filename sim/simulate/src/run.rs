@@ -116,6 +116,7 @@ async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, V
     let clients = SimHost::new(world, "a client", dice.fork(0), None).env();
     let mut nemesis = Nemesis::new(plan.clone(), seed, clients);
 
+    // A large plan runs with fewer and smaller messages, and with disks that are smaller by the same factor. The report scales back.
     let scale = plan.disk_scale();
     let mut disks = Vec::new();
     for (config, position) in plan.configs().zip(1_u16..) {

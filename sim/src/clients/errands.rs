@@ -129,7 +129,7 @@ impl Errands {
             }
             Errand::RepeatKeys(nodes) => self.repeat_keys(&format!("keyed{number}"), nodes, dice).await,
             Errand::Introduce(node) => self.introduce(node).await,
-            Errand::Intrude => self.publish(INTRUDER, self.plan.nodes.members).await,
+            Errand::Intrude => self.publish(INTRUDER, self.stranger()).await,
         }
     }
 
@@ -177,10 +177,15 @@ impl Errands {
         Ok(snapshots)
     }
 
+    /// The number of the node that tries to join and must be kept out. It comes after the members.
+    fn stranger(&self) -> usize {
+        self.plan.nodes.members
+    }
+
     /// Check that the stranger knows itself, its own topic, and nothing else.
     async fn look_at_the_stranger(&self) {
         let foreign = self.truth.borrow().foreign.clone();
-        let snapshot = Snapshot::take(self.host(self.plan.nodes.members), &foreign).await;
+        let snapshot = Snapshot::take(self.host(self.stranger()), &foreign).await;
         let knows = snapshot.map(|snapshot| (snapshot.topics, snapshot.nodes.len(), snapshot.members.len()));
         if knows.as_ref().ok() != Some(&(foreign, 1, 1)) {
             let text = format!("the stranger knows more, or less, than itself: {knows:?}");

@@ -194,7 +194,8 @@ impl Tail {
         last.map_or(self.end, |record| record.span.end())
     }
 
-    /// For a topic in memory: drop the records below `end`, which all cursors have passed if they can.
+    /// For a topic in memory: drop the records below `end`, whether channels see them or not. Cursors have been moved past
+    /// the shown ones, and the mark moves past the hidden ones.
     pub(crate) fn drop_below(&mut self, end: u64) {
         self.forget_below(end);
         let dropped = self.hidden_records.iter().take_while(|record| record.span.end() <= end);
@@ -246,7 +247,7 @@ impl Tail {
         dropped
     }
 
-    /// For a topic in memory: drop the oldest messages that wait above the mark, until `newest` are left.
+    /// For a topic in memory: move the mark past the oldest hidden messages and drop them, until `newest` are left.
     pub(crate) fn keep_newest(&mut self, newest: u64) {
         let mut surplus = self.hidden.waiting.saturating_sub(newest);
         self.hidden.waiting -= surplus;

@@ -176,9 +176,19 @@ async fn a_record_of_a_newer_version_is_left_out_if_that_loses_nothing_and_refus
     let control = |op| NewRecord::Control { topic: "orders", channel: "new", op, number: 20 };
     // With another change byte below, this is a channel's creation with any `b`.
     let created = |b| control(Op::TopicEmptied { from: 1, to: b });
-    for (record, kind, change) in
-        [(finished, 7, 0), (messages, 0x81, 0), (created(0), 4, 10), (created(2), 4, 5), (messages, 1, 1)]
-    {
+
+    // Each is a known record, with the bytes for its kind and its change overwritten. The bit 0x40 of the kind lets a reader skip it.
+    let cases = [
+        // Kinds that do not exist.
+        (finished, 7, 0),
+        (messages, 0x81, 0),
+        // A change that does not exist, and a known one with an unknown value.
+        (created(0), 4, 10),
+        (created(2), 4, 5),
+        // A change in a kind that has none.
+        (messages, 1, 1),
+    ];
+    for (record, kind, change) in cases {
         let refused = opened_with(&record, kind, |bytes| bytes[17] = change).await.err().unwrap().to_string();
         let named =
             format!("data/{LAST_SEGMENT} has a record of kind {kind} (change {change}) at 4640, which");

@@ -149,57 +149,79 @@ async fn apply_everywhere(mut call: Call, name: Name, action: Action) -> Answer 
         Action::Delete if !call.is_local() => count(&call, &name).await,
         _ => BTreeMap::new(),
     };
-    let asked_by = call.query.first("asked_by").or_else(|| call.client_ip());
-    let asked_by = asked_by.unwrap_or_else(|| "a client".to_owned());
-    let asked_ms = call.state.env.wall_ms();
-    call.peer_query =
-        format!("format=json&asked_by={}&asked_ms={asked_ms}&{}", escaped(&asked_by), call.peer_query);
+    let asked_by = sign_for_peers(&mut call);
 
-    let state = &call.state;
-    let directory = Directory::now(state).await;
+    // Decide how far the request reaches, and whether it may.
+    let directory = Directory::now(&call.state).await;
     if is_given_up(&call, &name) {
         return Err(ApiError::unavailable("the request has come too late, and gossip carries it out"));
     }
     let origin = Origin::of(&call, &name, action);
-    let reach = Reach::of(origin, action, names::is_local(state, &directory, &name.topic));
-    if action == Action::Pause && reach == Reach::AllNodes && !state.mesh.has_room_to_pause(&name) {
-        let most = grouped(PAUSES_MAX as f64);
-        return Err(ApiError::sentence(
-            http::StatusCode::SERVICE_UNAVAILABLE,
-            format!("{most} topics and channels are paused already: resume or delete some"),
-        ));
+    let reach = Reach::of(origin, action, names::is_tombstoned_here(&call.state, &directory, &name.topic));
+    if action == Action::Pause && reach == Reach::AllNodes {
+        check_room_to_pause(&call.state, &name)?;
     }
 
-    // The others come first. Gossip of a deletion here could otherwise reach them before the request does.
-    let mut report = match reach {
-        Reach::AllNodes => others(&call, &name, action).await,
-        Reach::ThisNode | Reach::ThisNodeAndCatalogue => Report::default(),
-    };
-    let dropped_here = match action {
-        Action::Delete if reach != Reach::ThisNode => {
-            delete_everywhere(state, &name, !report.done.is_empty()).await?
-        }
-        _ => here(state, &name, action).await?,
-    };
-
-    if let Some(messages) = dropped_here {
-        report.done.insert(0, call.here(Affected { messages }));
-    }
-    for part in report.done.iter_mut().filter(|part| part.value.messages == 0) {
-        part.value.messages = counted.get(&part.at.node).copied().unwrap_or(0);
-    }
-    if dropped_here.is_some() && action.drops_messages() {
+    let (mut report, was_done_here) = carry_out(&call, &name, action, reach).await?;
+    report.fill_in(&counted);
+    if was_done_here && action.drops_messages() {
         let (what, messages) = (shown(&name), report.done[0].value.messages);
         tracing::info!("{} {what}: {messages} messages dropped, asked by {asked_by}", action.past());
     }
 
+    // The first node that such a client asked has deleted it everywhere.
     if report.done.is_empty() && action == Action::Delete && origin == Origin::RepeatingClient {
         return Ok(reply::empty());
     }
     if report.done.is_empty() && report.missing.is_empty() {
         return answer_without_queue(directory.view(), &name, reach);
     }
-    Ok(report.into_response(&call, action, dropped_here.is_some()))
+    Ok(report.into_response(&call, action, was_done_here))
+}
+
+/// Add to the request for other nodes who has asked, and when. Return who that is.
+fn sign_for_peers(call: &mut Call) -> String {
+    let asked_by = call.query.first("asked_by").or_else(|| call.client_ip());
+    let asked_by = asked_by.unwrap_or_else(|| "a client".to_owned());
+    let asked_ms = call.state.env.wall_ms();
+    call.peer_query =
+        format!("format=json&asked_by={}&asked_ms={asked_ms}&{}", escaped(&asked_by), call.peer_query);
+    asked_by
+}
+
+fn check_room_to_pause(state: &HttpState, name: &Name) -> Result<(), ApiError> {
+    if state.mesh.has_room_to_pause(name) {
+        return Ok(());
+    }
+    let most = grouped(PAUSES_MAX as f64);
+    Err(ApiError::sentence(
+        http::StatusCode::SERVICE_UNAVAILABLE,
+        format!("{most} topics and channels are paused already: resume or delete some"),
+    ))
+}
+
+/// Make the change wherever it reaches. Return what each node has done, and whether this one is among them; it comes first.
+async fn carry_out(
+    call: &Call,
+    name: &Name,
+    action: Action,
+    reach: Reach,
+) -> Result<(Report, bool), ApiError> {
+    // The others come first. Gossip of a deletion here could otherwise reach them before the request does.
+    let mut report = match reach {
+        Reach::AllNodes => others(call, name, action).await,
+        Reach::ThisNode | Reach::ThisNodeAndCatalogue => Report::default(),
+    };
+
+    let dropped_here = if action == Action::Delete && reach != Reach::ThisNode {
+        delete_everywhere(&call.state, name, !report.done.is_empty()).await?
+    } else {
+        here(&call.state, name, action).await?
+    };
+    if let Some(messages) = dropped_here {
+        report.done.insert(0, call.here(Affected { messages }));
+    }
+    Ok((report, dropped_here.is_some()))
 }
 
 /// The answer if no node has the queue.
@@ -379,6 +401,13 @@ impl Report {
     /// Done on this node, and no other one is concerned.
     pub(crate) fn here(call: &Call, messages: u64) -> Self {
         Self { done: vec![call.here(Affected { messages })], missing: Vec::new() }
+    }
+
+    /// Use what was [counted](count) beforehand for the nodes that found nothing left to delete.
+    fn fill_in(&mut self, counted: &BTreeMap<NodeId, u64>) {
+        for part in self.done.iter_mut().filter(|part| part.value.messages == 0) {
+            part.value.messages = counted.get(&part.at.node).copied().unwrap_or(0);
+        }
     }
 
     /// The answer to a change. Without `format=json` it is empty, like nsqd's, if the change concerned only this node.

@@ -57,7 +57,8 @@ pub(crate) async fn delete_channel(Call { state, query, .. }: Call) -> Answer {
 /// The deletion could not be made durable on this node.
 pub(crate) async fn remove(state: &HttpState, name: &Name, was_elsewhere: bool) -> Result<bool, ApiError> {
     let known = Directory::now(state).await;
-    let (view, broker, is_local) = (known.view(), &state.broker, is_local(state, &known, &name.topic));
+    let (view, broker, is_local) =
+        (known.view(), &state.broker, is_tombstoned_here(state, &known, &name.topic));
     // Delete by number: a queue that is created in the meantime is another one, and stays.
     let held = broker.topic(name.topic.as_str()).and_then(|topic| match &name.channel {
         None => Some((topic.number(), topic)),
@@ -86,7 +87,7 @@ pub(crate) async fn remove(state: &HttpState, name: &Name, was_elsewhere: bool) 
 
 /// Whether deleting the topic, or a channel of it, applies to this node only. A repeated delete applies to no more
 /// nodes than the first.
-pub(crate) fn is_local(state: &HttpState, known: &Directory, topic: &TopicName) -> bool {
+pub(crate) fn is_tombstoned_here(state: &HttpState, known: &Directory, topic: &TopicName) -> bool {
     let (view, topic) = (known.view(), topic.as_str());
     let held = state.broker.topic(topic).is_some();
     view.is_tombstoned(topic, view.me()) || (!held && view.was_tombstoned(topic, view.me()))
