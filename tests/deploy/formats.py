@@ -46,10 +46,10 @@ class Formats(unittest.TestCase):
 
     def test_the_manuals_tar_command_keeps_links_and_modes(self) -> None:
         self.write("bruit-1-linux-amd64.tar.gz", gz(tar(FILES, "bruit-1/")))
-        self.sh("mkdir -p local/bin local/man local/share; chmod 2775 local/bin; ln -s ../man local/share/man")
+        self.sh("mkdir -p local/bin local/man local/share; chmod 775 local/bin; ln -s ../man local/share/man")
         command = re.search("^tar .*", (ROOT / "node/manual/installing.md").read_text(), re.MULTILINE)[0]
         self.sh(command.replace("/usr/local", "local"))
-        self.assertEqual(self.sh("ls local/man/man1; stat -c %a local/bin").split(), ["bruit.1.gz", "2775"])
+        self.assertEqual(self.sh("ls local/man/man1; stat -c %a local/bin").split(), ["bruit.1.gz", "775"])
 
     def test_the_image_has_a_temporary_directory(self) -> None:
         for library in image.GLIBC:

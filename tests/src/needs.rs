@@ -65,6 +65,7 @@ pub fn lacks(needs: &[Need]) -> bool {
 pub fn skip(why: &str) {
     assert!(env::var_os("CI").is_none_or(|value| value.is_empty()), "CI skips no test, but {why}");
     let test = thread::current();
-    // The test harness would capture the output of `eprintln!`.
-    let _ = writeln!(io::stderr(), "SKIPPED {}: {why}", test.name().unwrap_or("a test"));
+    // The test harness would capture the output of `eprintln!`. One write keeps other tests out of the line.
+    let line = format!("SKIPPED {}: {why}\n", test.name().unwrap_or("a test"));
+    let _ = io::stderr().write_all(line.as_bytes());
 }
