@@ -70,7 +70,10 @@ impl Watch {
             let id = member.peer.id;
             let is_forgotten = self.mesh.was_written_off(id);
             let was_draining = member.about.as_ref().is_some_and(|about| about.draining);
-            if was_draining && is_forgotten && member.state != MemberState::Down {
+            // A user cannot have a live member forgotten, so that one has retired. A drain may end before the news of it arrives.
+            let has_retired =
+                member.state == MemberState::Alive || (was_draining && member.state != MemberState::Down);
+            if is_forgotten && has_retired {
                 continue;
             }
             let heir = view.members().iter().find(|other| other.peer.gossip == member.peer.gossip);
