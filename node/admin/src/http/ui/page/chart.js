@@ -24,9 +24,9 @@ const known = (length, { pace_ms, until_ms, since_ms = 0 }) =>
   Math.max(0, Math.min(length - 1, length - 1 - Math.floor((until_ms - since_ms) / pace_ms)))
 
 /** A row's last ten minutes. What stays far below `least` is drawn flat: small numbers always tremble. */
-export const spark = (values, look, axis, least = 1) => {
+export const spark = (values, look, axis, least = 0) => {
   if (values.length === 0) return null
-  const [top, first] = [Math.max(least, ...values) * 1.1, known(values.length, axis)]
+  const [top, first] = [Math.max(1, least, ...values) * 1.1, known(values.length, axis)]
   return h(
     'span',
     { class: `spark ${look}` },
