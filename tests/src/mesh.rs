@@ -48,11 +48,14 @@ impl Mesh {
         self.nodes.iter()
     }
 
-    /// Wait until every node considers exactly the nodes of this mesh alive.
+    /// Wait until every node considers exactly the nodes of this mesh alive, and would remember its mesh after a crash.
     pub fn wait_until_whole(&self) {
         let all: BTreeSet<String> = self.nodes.iter().map(Node::id).collect();
         for node in &self.nodes {
             wait::until("every node sees every node", || node.alive() == all);
+        }
+        for node in self.nodes.iter().filter(|_| all.len() > 1) {
+            wait::until("every node has saved a peer", || node.remembers_peer());
         }
     }
 
@@ -108,6 +111,12 @@ impl Options {
 }
 
 impl Node {
+    /// Whether the data directory names another node. It does so a moment after they have met.
+    fn remembers_peer(&self) -> bool {
+        let peers = std::fs::read_to_string(self.data_path().join("peers")).unwrap_or_default();
+        peers.lines().any(|line| line.parse::<SocketAddr>().is_ok())
+    }
+
     /// The rows of `GET /mesh/members`.
     pub fn member_rows(&self) -> Vec<Value> {
         let reply = self.http().get("/mesh/members");
