@@ -328,8 +328,11 @@ impl Control {
     fn update_standing(&mut self, id: StreamId) {
         let stream = &self.streams[&id];
         let (node, owners) = (stream.peer.id, stream.cargo.keys().copied().collect::<Vec<_>>());
+        // The plan leaves out a slow replica only for the moment. If it is slow because it catches up, a release would make it
+        // begin again and again.
         let is_replaced = |owner: &NodeId| {
             self.planned(*owner, node).is_none()
+                && !stream.is_slow
                 && self.is_heard(*owner, stream)
                 && self.keepers_lack_nothing(*owner, stream.cargo[owner])
         };

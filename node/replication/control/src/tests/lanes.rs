@@ -67,6 +67,24 @@ fn a_slow_replica_gets_company_before_it_is_late() {
 }
 
 #[test]
+fn a_replica_that_is_slow_while_it_catches_up_keeps_what_it_has() {
+    let [near, far] = ranked(ME);
+    let mut scene = Scene::new(&[near]);
+    scene.complete(ME, near);
+    scene.join(far, "b");
+    scene.wait(0);
+    scene.shake_hands(ME, far);
+    scene.control.note_slow(&[scene.stream(ME, far).unwrap().0]);
+    scene.wait(0);
+    (0..2).for_each(|_| scene.compare(ME, near, 0, 0));
+    assert_eq!(scene.standing(ME, far), Standing::Stays);
+
+    scene.control.note_slow(&[]);
+    (0..3).for_each(|_| scene.compare(ME, far, 0, 0));
+    assert_eq!((scene.standing(ME, near), scene.standing(ME, far)), (Standing::Released, Standing::Stays));
+}
+
+#[test]
 fn publishers_wait_a_second_for_the_next_replica_and_are_not_refused_meanwhile() {
     let [first, second] = ranked(ME);
     let mut scene = Scene::new(&[first, second]);
