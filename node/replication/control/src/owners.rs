@@ -125,8 +125,8 @@ impl Owner {
         self.role == Role::Following && (is_recent(self.silent_since) || is_recent(self.away_since))
     }
 
-    /// Whether it will not come back: it was drained and has left, or the mesh has dropped it.
-    fn has_retired(&self, id: NodeId, facts: &Facts) -> bool {
+    /// Whether it is not worth waiting for: it has left during a drain, or the mesh has dropped it.
+    fn is_on_its_way_out(&self, id: NodeId, facts: &Facts) -> bool {
         facts
             .nodes
             .get(&id)
@@ -135,9 +135,8 @@ impl Owner {
 
     /// Whether it is away and has no messages of users here, for long enough or for good.
     fn is_idle(&self, id: NodeId, facts: &Facts) -> bool {
-        let is_over = |since| {
-            facts.now >= since + LINGERING || self.has_retired(id, facts) || !facts.nodes.contains_key(&id)
-        };
+        // A node that has retired is no member. One that stops during its drain still is, and asks what was finished.
+        let is_over = |since| facts.now >= since + LINGERING || !facts.nodes.contains_key(&id);
         self.left <= Left::Events && self.away_since.is_some_and(is_over)
     }
 
@@ -172,7 +171,7 @@ impl Owner {
     fn due(&self, id: NodeId, facts: &Facts) -> Option<Time> {
         let (silent_since, away_since) = self.silent_since.zip(self.away_since)?;
         let has_failed = facts.nodes.get(&id).is_some_and(|node| node.is_live());
-        let is_gone = has_failed || self.has_retired(id, facts) || self.is_dead == Some(true);
+        let is_gone = has_failed || self.is_on_its_way_out(id, facts) || self.is_dead == Some(true);
         let mut due = away_since + if is_gone { Duration::ZERO } else { FAILOVER_DELAY };
 
         // A server restarts its streams now and then. Taking over in such a gap would only repeat messages.

@@ -251,10 +251,13 @@ fn a_member_with_nothing_left_keeps_its_replica_for_a_minute_or_until_it_is_drop
     let is_idle = |it: &Scene| it.control.notable_owners().is_empty() && it.control.wanted(OWNER) == 0;
     assert_eq!(served().time_until(is_idle), 55_000);
 
-    let mut retired = served();
-    retired.node(OWNER).state = MemberState::Left;
-    retired.drain(OWNER);
-    assert!(is_idle(&retired));
+    let mut stopped = served();
+    stopped.node(OWNER).state = MemberState::Left;
+    stopped.drain(OWNER);
+    assert!(!is_idle(&stopped), "it may have stopped in the middle of its drain");
+    stopped.facts.nodes.remove(&OWNER);
+    stopped.wait(0);
+    assert!(is_idle(&stopped));
 }
 
 #[test]
