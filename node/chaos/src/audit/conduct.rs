@@ -223,7 +223,12 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
         let has_gone = |node| schedule.is_up(node, &then) && !schedule.is_up(node, &lately);
         let has_returned =
             |node| !schedule.is_up(node, &then) && schedule.is_up(node, &(again.at..=again.at));
-        let is_unheard_of = nodes().any(has_gone) && nodes().any(has_returned);
+        // If that node was drained since, it has handed what it knew to any other.
+        let is_later_drain =
+            |it: &Outage| it.kind == Kind::Drain && (finished..=again.at).contains(&it.from_ms);
+        let is_heir_down = schedule.ledger.outages.iter().any(is_later_drain)
+            && nodes().any(|node| !schedule.is_up(node, &(again.at..=again.at)));
+        let is_unheard_of = (nodes().any(has_gone) || is_heir_down) && nodes().any(has_returned);
 
         if again.at < first_replay && schedule.is_calm(again.at) && !was_in_flight && !is_unheard_of {
             let id = String::from_utf8_lossy(&message.id);

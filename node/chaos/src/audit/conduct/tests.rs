@@ -87,6 +87,12 @@ fn a_returning_node_repeats_what_was_finished_only_while_a_node_that_knows_is_do
     assert_eq!(checks("['1s restart n2 for 17s', '16s restart n1 for 1m']"), []);
     assert_eq!(checks("['1s restart n2 for 17s', '14s restart n1 for 1s']"), [Check::CalmRepeats]);
     assert_eq!(checks("['1s restart n2 for 1m', '16s restart n1 for 1m']"), [Check::CalmRepeats]);
+
+    // n3 hands what it knows to n1, which was away when the message was finished.
+    let away = "'1s restart n2 for 17s', '1s restart n1 for 13s', '16s restart n1 for 1m'";
+    assert_eq!(checks(&format!("[{away}, '15s drain n3 for 1s']")), []);
+    assert_eq!(checks(&format!("[{away}, '15s restart n3 for 1s']")), [Check::CalmRepeats]);
+    assert_eq!(checks("['1s restart n2 for 17s', '15s drain n3 for 1s']"), [Check::CalmRepeats]);
 }
 
 #[test]
