@@ -35,6 +35,7 @@ use crate::{
     view::Hidden,
 };
 
+mod departures;
 mod exchange;
 mod failovers;
 mod hidden;

@@ -192,6 +192,8 @@ pub enum Input<'a> {
     },
     /// A node that is down will not come back: every node is to forget it.
     Forget(NodeId),
+    /// This node has handed over its messages, and is about to leave: every node is to forget it, and miss nothing.
+    Retire,
     /// This node has copies of the messages of other nodes, of which it hears nothing.
     FailedOver {
         /// Those whose messages it serves.

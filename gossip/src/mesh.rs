@@ -215,6 +215,7 @@ impl Mesh {
                 self.set_policy(now, (&pattern, &key), value.as_deref(), &by);
             }
             Input::Forget(node) => self.forget_for_good(now, node),
+            Input::Retire => self.retire(now),
             Input::FailedOver { served, others } => self.announce_failovers(now, &served, &others),
             Input::Tombstone { topic, node } => self.catalogue.tombstone(now, &topic, node),
             Input::Checked { peer, gone } => self.checked(now, &peer, gone),
@@ -266,6 +267,12 @@ impl Mesh {
     #[must_use]
     pub fn was_written_off(&self, node: NodeId) -> bool {
         self.catalogue.was_written_off(node)
+    }
+
+    /// Whether this life of a node has said that it has handed over its messages. Earlier releases never do.
+    #[must_use]
+    pub fn has_retired(&self, peer: &Peer) -> bool {
+        self.catalogue.has_retired(peer)
     }
 
     /// Whether a user may pause this name. What is in force is never dropped to make room, so ask before the order.

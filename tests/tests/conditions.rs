@@ -150,6 +150,22 @@ fn a_loss_is_an_error_and_stays_over_a_restart_until_it_is_dismissed() {
 }
 
 #[test]
+fn a_node_that_leaves_for_good_before_its_drain_has_ended_has_lost_messages() {
+    let mesh = Mesh::start_with(2, &impatient().arg("--copies=1"));
+    fill(&mesh[1], "t", 500);
+    mesh[0].wait_for_producers("t", &[mesh[1].tcp_address().port()].into());
+    let id = mesh[1].id();
+    stop_once_known(&mesh[1], &mesh[0], "last had 500 unread messages that no node serves");
+    mesh[1].signal("CONT");
+    mesh[0].wait_for_state(&id, "alive");
+
+    mesh[1].http().post_ok("/mesh/drain", "");
+    mesh[1].http().post_ok("/mesh/leave?for_good=1", "");
+    let loss = wait_for(&mesh[0], "messages_lost");
+    assert_eq!([&loss["messages"], &loss["subject"]], [&json!(500), &json!(id)]);
+}
+
+#[test]
 fn a_rollout_that_waits_replaces_every_disk_without_a_loss_or_an_alarm() {
     let mut mesh = copying(3, &impatient());
     let bodies = fill(&mesh[0], "t", 100);

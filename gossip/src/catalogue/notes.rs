@@ -17,8 +17,9 @@
 //!     applies to, so that it means nothing once the node runs an older version again.
 //! 2   an order for a name: see `orders`
 //! 3   a policy: see `policies`
-//! 4   a node that will not come back: see `orders`
+//! 4   a node that will not come back: see `departures`
 //! 5   of whose messages a node has copies: see `failovers`
+//! 6   a node that has handed over its messages before it went: see `departures`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +44,8 @@ const FEW: usize = 8_192;
 /// What is lost with a note, least first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
-    Deletion,
+    /// It says that a key or a node is gone, and is forgotten after a week.
+    Expiring,
     /// It has been carried out, and matters only to nodes that are away.
     PastOrder,
     /// The same for a policy that was unset.
@@ -75,7 +77,7 @@ impl<'a> Note<'a> {
 
     fn worth(&self) -> Worth {
         match self {
-            Self { value: [], .. } => Worth::Deletion,
+            _ if self.value.is_empty() || self.is_write_off() => Worth::Expiring,
             _ if self.is_past_order() => Worth::PastOrder,
             _ if self.is_unset_policy() => Worth::PastPolicy,
             _ => Worth::InForce,
@@ -100,6 +102,8 @@ pub(super) struct Notes {
     ranks: BTreeSet<(Worth, Stamp, NotePlace)>,
     /// How many notes say that a name is paused.
     pub(super) pauses: usize,
+    /// How many are [expiring](Worth::Expiring).
+    expiring: usize,
     /// The hash of each non-empty bucket: equal for equal notes, in whatever order they came.
     hashes: BTreeMap<u8, u64>,
 }
@@ -126,6 +130,7 @@ impl Notes {
         }
         self.ranks.insert(rank);
         self.pauses += usize::from(note.is_pause());
+        self.expiring += usize::from(note.worth() == Worth::Expiring);
         self.flip(bucket, bytes);
         self.notes.insert(place, Bytes::copy_from_slice(bytes));
         true
@@ -148,9 +153,9 @@ impl Notes {
         self.notes.values().filter(|note| Note::parse(note).is_some_and(|note| note.is_saved()))
     }
 
-    /// Forget deletions up to this stamp.
+    /// Forget the expiring notes up to this stamp.
     pub(super) fn forget_until(&mut self, limit: Stamp) {
-        while let Some((Worth::Deletion, stamp, place)) = self.ranks.first().cloned()
+        while let Some((Worth::Expiring, stamp, place)) = self.ranks.first().cloned()
             && stamp <= limit
         {
             self.remove(&place);
@@ -171,6 +176,7 @@ impl Notes {
         if let Some(note) = Note::parse(&bytes) {
             self.ranks.remove(&(note.worth(), note.stamp, place.clone()));
             self.pauses -= usize::from(note.is_pause());
+            self.expiring -= usize::from(note.worth() == Worth::Expiring);
         }
     }
 
@@ -187,8 +193,9 @@ impl Notes {
         self.hashes.values().fold(0, |all, hash| all ^ hash)
     }
 
+    /// Whether another note pushes out none but an expiring one.
     pub(super) fn are_few(&self) -> bool {
-        self.notes.len() < FEW
+        self.notes.len() - self.expiring < FEW
     }
 
     /// An estimate of the bytes used.
@@ -224,7 +231,7 @@ impl Catalogue {
         if let Err(why) = self.check_mark(now, Mark { made: note.stamp, gone: Stamp::NEVER }) {
             return Heard::Refused(why);
         }
-        let is_forgotten = note.value.is_empty() && note.stamp <= self.week_ago(now);
+        let is_forgotten = note.worth() == Worth::Expiring && note.stamp <= self.week_ago(now);
         if is_forgotten || self.is_void(&note) || self.keep_note(bytes).is_none() {
             return Heard::Known;
         }
@@ -382,6 +389,19 @@ mod tests {
         assert_eq!(catalogue.notes.notes.len(), 1);
         assert_eq!(catalogue.hear_note(later, &gone), Heard::Known);
         assert_eq!(catalogue.notes.notes.len(), 1);
+    }
+
+    #[test]
+    fn nodes_that_retire_take_no_room_from_orders_and_are_forgotten_after_a_week() {
+        let mut catalogue = catalogue();
+        let nodes = (2..10_002).map(NodeId::new);
+        let notes: Vec<Bytes> = nodes.filter_map(|node| Some(catalogue.write_off(NOW, node, 1)?.1)).collect();
+        assert!(catalogue.was_written_off(NodeId::new(2)) && catalogue.notes.are_few());
+
+        let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms + 8 * DAY };
+        catalogue.tick(later);
+        assert_eq!(catalogue.hear_note(later, &notes[0]), Heard::Known);
+        assert_eq!(catalogue.notes.notes.len(), 0);
     }
 
     /// Notes with room for `room` more.

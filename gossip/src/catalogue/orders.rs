@@ -14,12 +14,10 @@
 use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 
-use super::{Catalogue, NewsKey, Removal, notes::Note, policies::POLICY};
-use crate::{Command, Name, NodeId, Now, Order, Peer, stamp::Stamp};
+use super::{Catalogue, NewsKey, Removal, departures::GONE, notes::Note, policies::POLICY};
+use crate::{Command, Name, Now, Order, stamp::Stamp};
 
 const NAME: u8 = 2;
-/// The key of a node that is gone for good: its id follows. The value is the last generation that is meant.
-const GONE: u8 = 4;
 const PAUSE: u8 = 1;
 const EMPTY: u8 = 2;
 const BACKDATE: u8 = 3;
@@ -61,27 +59,6 @@ impl Catalogue {
         if let Order::Empty { until_ms } = order {
             self.note_removal(now, Removal { name: name.clone(), until_ms, is_deletion: false });
         }
-    }
-
-    /// Write down that a node will not come back with this generation or an earlier one. Return the note to broadcast.
-    pub(crate) fn write_off(&mut self, now: Now, node: NodeId, generation: u64) -> Option<(NewsKey, Bytes)> {
-        let (key, value) = (gone_key(node), generation.to_le_bytes());
-        let bytes = Note { stamp: self.clock.next(now), key: &key, value: &value }.to_bytes();
-        self.keep_note(&bytes)?;
-        Some((NewsKey::of_note(&key), bytes.into()))
-    }
-
-    /// Whether users have said that this life of a node will not come back.
-    pub(crate) fn is_gone_for_good(&self, peer: &Peer) -> bool {
-        let note = self.notes.get(&gone_key(peer.id));
-        let generation =
-            note.and_then(|bytes| Some(u64::from_le_bytes(Note::parse(&bytes)?.value.try_into().ok()?)));
-        generation.is_some_and(|generation| peer.generation <= generation)
-    }
-
-    /// Whether users have said that some life of a node will not come back.
-    pub(crate) fn was_written_off(&self, node: NodeId) -> bool {
-        self.notes.get(&gone_key(node)).is_some()
     }
 
     /// Obey an order that came from another node.
@@ -151,10 +128,6 @@ impl Note<'_> {
     pub(super) const fn is_saved(&self) -> bool {
         matches!(self.key, [NAME | GONE | POLICY, ..])
     }
-}
-
-fn gone_key(node: NodeId) -> Vec<u8> {
-    [&[GONE][..], &node.bits().to_le_bytes()].concat()
 }
 
 fn key(kind: u8, name: &Name) -> Vec<u8> {

@@ -162,6 +162,14 @@ impl Mesh {
         }
     }
 
+    /// Say that this node has handed over its messages, and have it forgotten once it has left.
+    pub(super) fn retire(&mut self, now: Now) {
+        if let Some((key, note)) = self.catalogue.note_retired(now, &self.me) {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+        }
+        self.forget_for_good(now, self.me.id);
+    }
+
     /// Forget a node that is down, or this one once it has left, and tell the others to.
     pub(super) fn forget_for_good(&mut self, now: Now, node: NodeId) {
         let gone = self.roster.best(node).filter(|entry| !entry.is_active()).map(|entry| entry.peer);

@@ -497,6 +497,11 @@ impl MeshHandle {
         self.core.input(Input::Storage(storage));
     }
 
+    /// Whether this life of a node has said that it has handed over its messages. Earlier releases never do.
+    pub fn has_retired(&self, peer: &Peer) -> bool {
+        self.core.state.lock().mesh.has_retired(peer)
+    }
+
     /// Whether a node that is no member has retired, or was forgotten at a user's request.
     pub fn was_written_off(&self, node: NodeId) -> bool {
         self.core.state.lock().mesh.was_written_off(node)
@@ -539,6 +544,12 @@ impl MeshHandle {
     /// Have every node forget a node that is down.
     pub fn forget(&self, node: NodeId) {
         self.core.input(Input::Forget(node));
+    }
+
+    /// Leave the mesh for good, having handed over all messages.
+    pub fn retire(&self) {
+        self.core.input(Input::Retire);
+        self.leave(false);
     }
 
     /// Leave the mesh. The node goes on serving its clients, alone. If it leaves `for_good`, the others do not wait for

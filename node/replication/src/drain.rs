@@ -35,7 +35,7 @@ pub async fn has_retired(env: &Env, dir: &Path) -> io::Result<bool> {
     Ok(env.disk.read_small(dir, DRAINING, RETIRED.len()).await?.is_some_and(|content| content == RETIRED))
 }
 
-/// Leave the mesh for good. A drained node stays out of it after a restart, too.
+/// Leave the mesh for good, once everything is handed over. A drained node stays out of it after a restart, too.
 pub async fn leave(env: &Env, dir: &Path, mesh: &MeshHandle) {
     let noted = async {
         match env.disk.read_small(dir, DRAINING, 1).await? {
@@ -46,7 +46,7 @@ pub async fn leave(env: &Env, dir: &Path, mesh: &MeshHandle) {
     if let Err(error) = noted.await {
         tracing::warn!("cannot note in {} that the node has retired: {error}", dir.display());
     }
-    mesh.leave(true);
+    mesh.retire();
 }
 
 /// Go on with a drain that began before the node restarted. Call this before clients are served.

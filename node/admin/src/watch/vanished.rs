@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{NORMAL, Question, Who};
-use bruit_gossip::{Member, MemberState, NodeId, View};
+use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_replication::Owner;
 use bruit_wire::human::{counted, grouped};
 use tokio::time::{Instant, sleep};
@@ -36,6 +36,7 @@ pub(super) struct Vanished {
 
 #[derive(Clone)]
 struct Case {
+    peer: Peer,
     host: String,
     /// How it went, as the rest of a sentence.
     fate: &'static str,
@@ -69,11 +70,7 @@ impl Watch {
         for member in before.members().iter().filter(|member| view.member(member.peer.id).is_none()) {
             let id = member.peer.id;
             let is_forgotten = self.mesh.was_written_off(id);
-            let was_draining = member.about.as_ref().is_some_and(|about| about.draining);
-            // A user cannot have a live member forgotten, so that one has retired. A drain may end before the news of it arrives.
-            let has_retired =
-                member.state == MemberState::Alive || (was_draining && member.state != MemberState::Down);
-            if is_forgotten && has_retired {
+            if self.mesh.has_retired(&member.peer) || (is_forgotten && seems_retired(&before, member)) {
                 continue;
             }
             let heir = view.members().iter().find(|other| other.peer.gossip == member.peer.gossip);
@@ -89,6 +86,7 @@ impl Watch {
             let turn = view.members().iter().filter(is_earlier).count() as u32 + 1;
             let (topics, now) = (self.topics_of(&before, id), Instant::now());
             let case = Case {
+                peer: member.peer,
                 host: self.events.name_of(member).replace(' ', "_"),
                 fate,
                 is_forgotten,
@@ -136,6 +134,11 @@ impl Watch {
 
     /// Find out what has become of a member's messages, and record what is lost. Return false to try again later.
     async fn account_for(&self, id: NodeId, case: &Case) -> bool {
+        // The news of its retirement may have come after that of its going.
+        if self.mesh.has_retired(&case.peer) {
+            return true;
+        }
+
         let view = self.mesh.view();
         let is_announced = |owner| view.orphaned_replicas(owner).next().is_some();
         // Only its neighbours know more than gossip does, so the others need not ask when gossip finds no fault.
@@ -192,6 +195,16 @@ impl Watch {
     }
 }
 
+/// Whether a member that was written off was going by itself, and runs another version. Earlier releases do not say if their
+/// drain has ended.
+fn seems_retired(view: &View, member: &Member) -> bool {
+    let about = |id| view.member(id).and_then(|member| member.about.as_deref());
+    let Some((its, own)) = about(member.peer.id).zip(about(view.me())) else { return false };
+    // A user cannot have a live member forgotten.
+    let was_going = member.state == MemberState::Alive || (its.draining && member.state != MemberState::Down);
+    was_going && its.version != own.version
+}
+
 struct Loss {
     text: String,
     messages: Option<u64>,
@@ -245,8 +258,18 @@ mod tests {
     fn a_loss_is_what_no_replica_can_have() {
         let (host, now) = ("h".to_owned(), Instant::now());
         let (is_forgotten, had_topics, had_uncopied_topics) = (false, true, false);
-        let case =
-            Case { host, fate: "went", is_forgotten, had_topics, had_uncopied_topics, opened: now, due: now };
+        let (id, gossip) = (NodeId::new(1), ([127, 0, 0, 1], 4160).into());
+        let peer = Peer { id, generation: 1, renewal: 0, gossip, mesh_port: 4161 };
+        let case = Case {
+            peer,
+            host,
+            fate: "went",
+            is_forgotten,
+            had_topics,
+            had_uncopied_topics,
+            opened: now,
+            due: now,
+        };
         let lost = |case: &Case, held: Option<(u64, u64, u64)>, is_kept| {
             let holding = held.map(|(unread, uncopied, exposed)| Holding {
                 node: NodeId::new(1),

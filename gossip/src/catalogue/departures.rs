@@ -1,0 +1,67 @@
+//! Nodes that are gone for good, and whether they have handed over their messages.
+//!
+//! Both are [notes](super::notes) that are forgotten after a week, so nodes may come and go without end. By then no member
+//! lists the node any more.
+//!
+//! ```text
+//! written off   key 4 | node (u64 LE)                         value: the last generation that is meant (u64 LE)
+//! retired       key 6 | node (u64 LE) | generation (u64 LE)   no value, so that earlier releases forget it too
+//! ```
+
+use bytes::Bytes;
+
+use super::{Catalogue, NewsKey, notes::Note};
+use crate::{NodeId, Now, Peer};
+
+pub(super) const GONE: u8 = 4;
+const RETIRED: u8 = 6;
+
+impl Catalogue {
+    /// Write down that a node will not come back with this generation or an earlier one. Return the note to broadcast.
+    pub(crate) fn write_off(&mut self, now: Now, node: NodeId, generation: u64) -> Option<(NewsKey, Bytes)> {
+        self.write_departure(now, &gone_key(node), &generation.to_le_bytes())
+    }
+
+    /// Whether users have said that this life of a node will not come back.
+    pub(crate) fn is_gone_for_good(&self, peer: &Peer) -> bool {
+        let note = self.notes.get(&gone_key(peer.id));
+        let generation =
+            note.and_then(|bytes| Some(u64::from_le_bytes(Note::parse(&bytes)?.value.try_into().ok()?)));
+        generation.is_some_and(|generation| peer.generation <= generation)
+    }
+
+    /// Whether users have said that some life of a node will not come back.
+    pub(crate) fn was_written_off(&self, node: NodeId) -> bool {
+        self.notes.get(&gone_key(node)).is_some()
+    }
+
+    /// Write down that this life of a node leaves nothing behind on its disk. Return the note to broadcast.
+    pub(crate) fn note_retired(&mut self, now: Now, peer: &Peer) -> Option<(NewsKey, Bytes)> {
+        self.write_departure(now, &retired_key(peer), &[])
+    }
+
+    /// Whether this life of a node has said that it leaves nothing behind on its disk.
+    pub(crate) fn has_retired(&self, peer: &Peer) -> bool {
+        self.notes.get(&retired_key(peer)).is_some()
+    }
+
+    fn write_departure(&mut self, now: Now, key: &[u8], value: &[u8]) -> Option<(NewsKey, Bytes)> {
+        let bytes = Note { stamp: self.clock.next(now), key, value }.to_bytes();
+        self.keep_note(&bytes)?;
+        Some((NewsKey::of_note(key), bytes.into()))
+    }
+}
+
+impl Note<'_> {
+    pub(super) const fn is_write_off(&self) -> bool {
+        matches!(self.key, [GONE, ..])
+    }
+}
+
+fn gone_key(node: NodeId) -> Vec<u8> {
+    [&[GONE][..], &node.bits().to_le_bytes()].concat()
+}
+
+fn retired_key(peer: &Peer) -> Vec<u8> {
+    [&[RETIRED][..], &peer.id.bits().to_le_bytes(), &peer.generation.to_le_bytes()].concat()
+}
