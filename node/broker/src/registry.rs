@@ -259,9 +259,9 @@ impl Broker {
         self.ephemeral.remove(name, number);
         self.shared.changes.note(topic.name(), None);
         let (ticket, next) = topic.delete();
-        // A gap at the end may stand for messages of a later topic of this name, which the disk has lost.
-        let gap = topic.with_tail(|tail| tail.lost.ranges().last()).filter(|gap| gap.end == next);
-        floors.note_deleted(topic.name(), gap.unwrap_or(next..next), reach);
+        // Unknown numbers at the end may stand for messages of a later topic of this name, which the disk has lost.
+        let first_unknown = topic.with_tail(|tail| tail.first_lost_at_end());
+        floors.note_deleted(topic.name(), first_unknown.map_or(next, |first| first.min(next))..next, reach);
         drop(floors);
         for left in self.left_of(name) {
             self.served.remove(left.key().as_str(), left.number());

@@ -66,6 +66,12 @@ impl Tail {
         }
     }
 
+    /// The first lost number that no message follows. Those behind it need not all be lost: a replica may have finished some.
+    pub(crate) fn first_lost_at_end(&self) -> Option<u64> {
+        let behind_messages = self.existing(0..self.end).last().map_or(0, |range| range.end);
+        self.lost.within(behind_messages, u64::MAX).next().map(|(first, _)| first)
+    }
+
     /// Say that all messages below `end` are committed. The numbers up to there are left out.
     pub(crate) fn skip_to(&mut self, end: u64) {
         self.end = self.end.max(end);
