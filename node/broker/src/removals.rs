@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use bruit_journal::ranges::RangeSet;
 use bruit_wire::{ChannelName, TopicKey};
 
-use crate::{floors::Reach, registry::Broker, topic::Topic};
+use crate::{channel::Channel, floors::Reach, registry::Broker, topic::Topic};
 
 /// A deletion, or an order to empty, that the copies of an absent owner's topic have missed.
 #[derive(Debug, Clone)]
@@ -42,36 +43,79 @@ impl Broker {
         true
     }
 
-    /// Apply removals to copies that nobody serves yet. `lasting` are the topic's channels that the mesh knows now.
+    /// Apply removals to copies, as far as nobody serves them yet. `lasting` are the topic's channels that the mesh knows now.
     pub async fn remove_from_replica(&self, key: &TopicKey, missed: &[Missed], lasting: &[ChannelName]) {
         let Some(recovered) = self.replicas.lock().recovered(key) else { return };
-        let topic = Unserved(Topic::recovered(key.clone(), self.shared(), recovered));
-        let topic = &topic.0;
-        for Missed { channel, until_ms, is_deletion } in missed {
-            let (end, is_followed) = topic.published_until(*until_ms).await;
-            let Some(name) = channel else {
-                match (is_deletion, is_followed) {
-                    (false, _) => drop(topic.empty_below(end)),
-                    (true, true) => topic.renew(end, lasting),
-                    (true, false) => {
-                        topic.delete();
-                        return;
-                    }
-                }
-                continue;
-            };
-            let Some(channel) = topic.channel(name.as_str()) else { continue };
-            if *is_deletion && !lasting.contains(name) {
-                topic.delete_channel(name.as_str(), channel.number());
-            } else {
-                topic.empty_channel_as_of(&channel, end, *until_ms);
+        let copies = Unserved(Topic::recovered(key.clone(), self.shared(), recovered));
+        let served = self.served.get(key.as_str());
+        for removal in missed.iter().take_while(|_| !copies.0.is_closed()) {
+            match &served {
+                None => copies.remove(removal, lasting).await,
+                Some(served) => copies.remove_beside(served, removal, lasting).await,
             }
         }
+        // A channel writes what it has finished with the next commit, and has to exist until then.
+        drop(self.settled(self.barrier()).await);
     }
 }
 
 /// A topic that is made of copies only to change them.
 struct Unserved(Arc<Topic>);
+
+impl Unserved {
+    async fn remove(&self, removal: &Missed, lasting: &[ChannelName]) {
+        let topic = &self.0;
+        let (end, is_followed) = topic.published_until(removal.until_ms).await;
+        match &removal.channel {
+            None if !removal.is_deletion => drop(topic.empty_below(end)),
+            None if is_followed => topic.renew(end, lasting),
+            None => drop(topic.delete()),
+            Some(name) => {
+                if let Some(channel) = topic.channel(name.as_str()) {
+                    self.remove_from_channel(&channel, end, removal, lasting);
+                }
+            }
+        }
+    }
+
+    /// Apply a removal to what a `served` topic does not have: the channels and messages that another replica has brought.
+    ///
+    /// The topic itself has followed the mesh, and may have been told to replay its messages since.
+    async fn remove_beside(&self, served: &Topic, removal: &Missed, lasting: &[ChannelName]) {
+        let (end, _) = self.0.published_until(removal.until_ms).await;
+        let present = self.0.with_tail(|tail| RangeSet::from_iter(tail.existing(0..end)));
+        let fetched = served.with_tail(|tail| tail.gaps(0..end)).intersection(&present);
+
+        // Emptying a topic leaves what its channels have.
+        let is_meant =
+            |name: &ChannelName| removal.channel.as_ref().map_or(removal.is_deletion, |it| it == name);
+        for channel in self.0.channels().iter().filter(|channel| is_meant(channel.name())) {
+            if served.channel(channel.name().as_str()).is_some() {
+                channel.finish_ranges(&fetched.difference(&channel.died_after(removal.until_ms)));
+            } else {
+                self.remove_from_channel(channel, end, removal, lasting);
+            }
+        }
+    }
+
+    /// `end` is the number behind the messages that were published before the removal.
+    fn remove_from_channel(
+        &self,
+        channel: &Arc<Channel>,
+        end: u64,
+        removal: &Missed,
+        lasting: &[ChannelName],
+    ) {
+        // In time, a deletion would have been followed by a new channel for the messages that have died since.
+        let is_made_again =
+            lasting.contains(channel.name()) || !channel.died_after(removal.until_ms).is_empty();
+        if removal.is_deletion && !is_made_again {
+            self.0.delete_channel(channel.name().as_str(), channel.number());
+        } else {
+            self.0.empty_channel_as_of(channel, end, removal.until_ms);
+        }
+    }
+}
 
 impl Drop for Unserved {
     fn drop(&mut self) {

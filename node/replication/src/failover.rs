@@ -60,19 +60,14 @@ impl Replication {
         self.woken.notify_one();
     }
 
-    /// Carry out the removals since an owner fell silent, in those of its copies that are not served. Return a view that knows
-    /// no others.
+    /// Carry out the removals since an owner fell silent, in its copies. Return a view that knows no others.
     async fn apply_removals(&self, owner: NodeId, silent_since: Time) -> Arc<View> {
         let mut applied = Vec::new();
         // More may come meanwhile, and only topics that are served get them from the mesh.
         loop {
             let view = self.mesh.current_view().await;
             let heard = self.mesh.recent_removals(self.clock.now().saturating_sub(silent_since) + UNNOTICED);
-            let unserved = self
-                .broker
-                .replicas_of(owner.bits())
-                .filter(|key| self.broker.topic_here(key.as_str()).is_none());
-            let news = unserved.filter_map(|key| {
+            let news = self.broker.replicas_of(owner.bits()).filter_map(|key| {
                 let removals = self.removals_of(&key, &heard, &view).into_iter();
                 let removals: Vec<Removal> = removals.filter(|removal| !applied.contains(removal)).collect();
                 (!removals.is_empty()).then_some((key, removals))
@@ -88,7 +83,6 @@ impl Replication {
                 self.broker.remove_from_replica(&key, &missed, &lasting).await;
                 applied.extend(removals);
             }
-            drop(self.broker.settled(self.broker.barrier()).await);
         }
     }
 
@@ -142,6 +136,12 @@ impl Replication {
         self.serve(owner, view) > 0 || self.broker.replicas_of(owner.bits()).any(retains_more)
     }
 
+    /// Carry out the removals in what another replica has brought of an absent owner. That one may not have heard of them.
+    pub(super) async fn remove_again(&self, owner: NodeId) -> Option<Arc<View>> {
+        let silent_since = self.state.lock().control.silent_since(owner)?;
+        Some(self.apply_removals(owner, silent_since).await)
+    }
+
     /// Make the served topics of an owner anew from its copies, if messages were fetched into those.
     pub(super) async fn reload(&self, owner: NodeId) {
         if !self.state.lock().control.is_unloaded(owner) {
@@ -149,9 +149,7 @@ impl Replication {
         }
         // What was finished here, or learnt from others, has to reach the copies first.
         drop(self.broker.settled(self.broker.barrier()).await);
-        // The replica that had the messages may not have served them, and so not have carried out their removal.
-        let Some(silent_since) = self.state.lock().control.silent_since(owner) else { return };
-        let view = self.apply_removals(owner, silent_since).await;
+        let Some(view) = self.remove_again(owner).await else { return };
         if self.state.lock().control.take_unloaded(owner) {
             // Messages in flight are delivered again.
             self.broker.step_down(owner.bits());

@@ -7,7 +7,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use bruit_wire::{ChannelName, TopicName};
 
-use crate::{registry::Broker, topic::Topic};
+use crate::{dead_letters::is_dead_letter_channel, registry::Broker, topic::Topic};
 
 impl Broker {
     /// Serve an owner's backlog and history. Return how many topics were not being served yet.
@@ -30,7 +30,11 @@ impl Broker {
                 continue;
             }
             let Some(mut recovered) = self.replicas.lock().recovered(&name) else { continue };
-            recovered.state.channels.retain(|channel| !is_gone(bare.as_str(), Some(&channel.name)));
+            recovered.state.channels.retain(|channel| {
+                // A deletion leaves the messages that have died since.
+                let has_dead_letters = is_dead_letter_channel(&channel.name) && !channel.held.is_empty();
+                has_dead_letters || !is_gone(bare.as_str(), Some(&channel.name))
+            });
             let topic = Topic::recovered(name, self.shared(), recovered);
             if topic.is_reserved() {
                 topic.make_history();

@@ -4,9 +4,9 @@ use super::{
     Fixture,
     damage::greeting,
     dead::follow,
-    failover::{OWNER, replicate, store},
+    failover::{OWNER, replicate, store, wait_for_depth},
 };
-use crate::{Limits, Numbering, Selector};
+use crate::{Limits, Missed, Numbering, Selector};
 
 #[tokio::test]
 async fn a_restored_node_that_follows_a_deletion_does_not_finish_what_it_has_lost() {
@@ -160,4 +160,50 @@ async fn a_replica_that_knows_a_channel_from_before_it_was_backdated_does_not_fi
     topic.backdate(&late.channel, 0).await;
     owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
     assert_eq!(late.channel.stats().depth, 1);
+}
+
+#[tokio::test]
+async fn a_late_deletion_at_a_restored_node_spares_lost_messages_below_one_that_is_finished() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    owner.consumer(&owner.topic("t"), "c");
+    owner.publish(&owner.topic("t"), &["before the backup"]).await;
+    let restored = owner.copied(Numbering::new(1, 0, 1_800_000_000_000, 0)).await;
+    owner.broker.delete_topic("t", owner.topic("t").number()).unwrap();
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    owner.publish(&topic, &["lost", "finished"]).await;
+    let numbers: Vec<u64> = consumer.hold(2).await.into_iter().map(|(number, _)| number).collect();
+    consumer.finish(&numbers[1..]);
+    replicate(&owner, &topic, &replica, (numbers[0], numbers[1])).await;
+
+    // The replica answers before the news of the deletion comes, and its messages come after it.
+    let deleted = restored.topic("t");
+    restored.broker.missing_from_topic(&deleted, &mut greeting(&replica, &deleted).1).await;
+    assert!(!restored.broker.delete_topic_as_of(&deleted, u64::MAX, Vec::new).await);
+    let topic = restored.broker.topic_lost(deleted.name()).unwrap();
+    let missing = restored.broker.missing_from_topic(&topic, &mut greeting(&replica, &topic).1).await;
+    assert_eq!(Vec::from_iter(missing.iter()), [(numbers[0], numbers[1])]);
+}
+
+#[tokio::test]
+async fn a_late_deletion_leaves_the_later_dead_letters_in_copies_that_nobody_serves() {
+    for (until_ms, left) in [(1, Some(1)), (u64::MAX, None)] {
+        let (owner, replica) =
+            (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+        let topic = owner.topic("t");
+        let consumer = owner.consumer(&topic, "c");
+        follow(&owner, &[("t/c", "max-attempts", "1")]);
+        owner.publish(&topic, &["dies"]).await;
+        let number = consumer.hold(1).await[0].0;
+        consumer.channel.requeue(&consumer.client, number, 0).unwrap();
+        wait_for_depth(&topic, "c.dead", 1).await;
+        replicate(&owner, &topic, &replica, (number, number + 1)).await;
+
+        let deletion = Missed { channel: Some("c.dead".parse().unwrap()), until_ms, is_deletion: true };
+        replica.broker.remove_from_replica(&greeting(&replica, &topic).0, &[deletion], &[]).await;
+        replica.broker.settled(replica.broker.barrier()).await.unwrap();
+        replica.broker.take_over(OWNER, |_, channel| channel == Some("c.dead"), |_| Vec::new());
+        let dead = replica.broker.served_for(OWNER).next().and_then(|served| served.channel("c.dead"));
+        assert_eq!(dead.map(|dead| dead.stats().depth), left);
+    }
 }
