@@ -46,6 +46,31 @@ fn expect_only_news(node: &Node, consumer: &mut Client) {
 }
 
 #[test]
+fn a_replica_that_returns_does_not_bring_a_deleted_channel_back_into_a_failover() {
+    let mut mesh = copying(3, &Options::new().arg("--copies=3"));
+    let id = mesh[0].id();
+    make_channel(&mesh[0], "other");
+    let bodies = fill(&mesh[0], "t", 50);
+    wait::until("both replicas have them", || [1, 2].iter().all(|node| kept(&mesh[*node], &id) == 50));
+    mesh[1].terminate();
+    mesh[0].client().publish("t", "fetched");
+    wait::until("one replica has one more", || kept(&mesh[2], &id) == 51);
+    mesh[2].kill();
+    mesh[0].kill();
+
+    mesh[1].start_again();
+    let mut other = mesh[1].consumer("t", "other", 50);
+    finish_all(&mut other, bodies);
+    mesh[1].http().post_ok("/channel/delete?topic=t&channel=c", "");
+    let mut consumer = mesh[1].consumer("t", "c", 0);
+    mesh[2].start_again();
+    mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[2].gossip_address()), "");
+    finish_all(&mut other, ["fetched".to_owned()].into());
+    wait::until("the copies are gone", || [1, 2].iter().all(|node| kept(&mesh[*node], &id) == 0));
+    expect_only_news(&mesh[1], &mut consumer);
+}
+
+#[test]
 fn a_replica_that_takes_over_does_not_fetch_deleted_messages_from_another_one() {
     let mut mesh = copying(3, &Options::new().arg("--copies=3"));
     let id = mesh[0].id();
@@ -184,6 +209,25 @@ fn every_channel_gets_what_a_new_node_accepted_before_it_reached_its_mesh() {
     finish_all(&mut node.consumer("t", "second", 100), bodies.iter().cloned().collect());
     seed.signal("CONT");
     finish_all(&mut seed.consumer("t", "elsewhere", 100), bodies.into_iter().collect());
+}
+
+#[test]
+fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels_have_its_messages() {
+    let seed = Node::start();
+    ["first", "elsewhere"].into_iter().for_each(|channel| make_channel(&seed, channel));
+    seed.signal("STOP");
+    let mut node = Options::new().join(&seed).start();
+    let mut first = node.consumer("t", "first", 1);
+    node.client().publish("t", "early");
+    first.finish_messages(1);
+    node.wait_for("t", "first", "in_flight_count", 0);
+    node.http().post_ok("/mesh/drain", "");
+    assert_eq!(node.http().get("/mesh/drain").json()["left"], 1);
+
+    node.signal("USR2");
+    seed.signal("CONT");
+    assert_eq!(node.wait_for_exit().code(), Some(0));
+    finish_all(&mut seed.consumer("t", "elsewhere", 1), ["early".to_owned()].into());
 }
 
 #[test]

@@ -73,6 +73,9 @@ impl Replication {
 
         let mut awaited = Awaited::default();
         self.await_own(&own, &mut awaited).await;
+        if self.may_owe_unknown_channels() {
+            awaited.backlog = awaited.backlog.max(self.broker.stored_replicated());
+        }
         for owner in self.broker.replica_owners().into_iter().map(NodeId::new) {
             self.await_copies(owner, own.complete > 0, &mut awaited);
         }
@@ -89,6 +92,15 @@ impl Replication {
             wanted: own.wanted,
             is_safe,
         }
+    }
+
+    /// Whether channels that this node has yet to hear of may wait for any of its messages, also for finished ones. Once it has
+    /// met its mesh, they take a moment to come and to get those messages.
+    fn may_owe_unknown_channels(&self) -> bool {
+        let is_unsettled = !self.mesh.has_settled();
+        let mut state = self.state.lock();
+        state.was_drained_unsettled |= is_unsettled;
+        state.was_drained_unsettled && self.broker.awaits_channels()
     }
 
     async fn await_own(&self, safety: &Safety, awaited: &mut Awaited) {

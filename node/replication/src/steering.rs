@@ -35,13 +35,15 @@ pub(super) struct State {
     announced: (u64, (Vec<NodeId>, Vec<NodeId>)),
     /// Whether the log says last that enough nodes have every message.
     pub(super) is_safe: bool,
+    /// Whether a drain has found the node without its mesh's names.
+    pub(super) was_drained_unsettled: bool,
     has_exited: bool,
 }
 
 impl State {
     pub(super) fn new(control: Control, policies: Arc<Policies>) -> Self {
         let (outbound, inbound, takeovers, disk, announced) = Default::default();
-        let (has_failed, is_safe, has_exited) = Default::default();
+        let (has_failed, is_safe, was_drained_unsettled, has_exited) = Default::default();
         Self {
             control,
             outbound,
@@ -52,6 +54,7 @@ impl State {
             has_failed,
             announced,
             is_safe,
+            was_drained_unsettled,
             has_exited,
         }
     }
