@@ -190,6 +190,15 @@ pub enum Input<'a> {
         /// Who sets it.
         by: String,
     },
+    /// A member that this node knew before its start. It is marked down, unless something was heard of it or its address.
+    Absent {
+        /// The member.
+        peer: Peer,
+        /// For how long it has been away.
+        age: Duration,
+        /// Whether it said goodbye.
+        has_left: bool,
+    },
     /// A node that is down will not come back: every node is to forget it.
     Forget(NodeId),
     /// This node has handed over its messages, and is about to leave: every node is to forget it, and miss nothing.

@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// How long a dead member is remembered.
-const REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
+pub const REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
 const SWEEP: Duration = Duration::from_secs(10);
 /// Least time between two equal complaints.
 const COMPLAINT: Duration = Duration::from_secs(60);
@@ -215,6 +215,7 @@ impl Mesh {
                 self.set_policy(now, (&pattern, &key), value.as_deref(), &by);
             }
             Input::Forget(node) => self.forget_for_good(now, node),
+            Input::Absent { peer, age, has_left } => self.recall(now, &peer, age, has_left),
             Input::Retire => self.retire(now),
             Input::FailedOver { served, others } => self.announce_failovers(now, &served, &others),
             Input::Tombstone { topic, node } => self.catalogue.tombstone(now, &topic, node),

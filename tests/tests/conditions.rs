@@ -109,6 +109,23 @@ fn what_is_recent_or_unanswered_is_neither_wrong_nor_well() {
 }
 
 #[test]
+fn a_node_that_does_not_come_back_from_a_power_cut_is_missed_until_it_is_forgotten() {
+    let mut mesh = Mesh::start_with(3, &impatient());
+    let id = mesh[2].id();
+    let is_saved =
+        || fs::read_to_string(mesh[0].data_path().join("peers")).is_ok_and(|peers| peers.contains(&id));
+    wait::until("the first node has saved the last one", is_saved);
+    (0..3).for_each(|place| mesh[place].kill());
+    (0..2).for_each(|place| mesh[place].start_again());
+    mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
+    mesh[1].wait_for_state(&id, "down");
+    doctor_says(&mesh[1], 5, "is down");
+
+    assert_eq!(asked(&mesh[1], &["members", "--forget", &id]).code, Some(0));
+    doctor_says(&mesh[1], 0, "Nothing is wrong");
+}
+
+#[test]
 fn a_node_that_reaches_no_seed_is_named() {
     let seed = Node::start();
     seed.signal("STOP");

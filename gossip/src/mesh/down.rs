@@ -39,14 +39,34 @@ impl Mesh {
 
     /// Take in such a member. This never changes the state of one that is known here.
     pub(super) fn hear_down(&mut self, now: Now, sender: NodeId, peer: &Peer, age: Duration) {
-        if age >= REMEMBERED || peer.id == self.me.id || peer.gossip == self.me.gossip {
-            return;
-        }
-        let is_new = self.roster.best(peer.id).is_none() && self.roster.at(peer.gossip).is_none();
-        if is_new && !self.catalogue.is_gone_for_good(peer) {
-            self.apply_updates(now, vec![Member::down(*peer)], false);
+        if self.add_absent(now, peer, age) {
             // The sender also knows which topics it had.
             self.want_exchange(now, self.roster.best(sender).map(|entry| entry.peer));
+        }
+    }
+
+    /// Take in a member that this node knew before its start, if nobody has spoken of it since.
+    pub(super) fn recall(&mut self, now: Now, peer: &Peer, age: Duration, has_left: bool) {
+        if self.is_stranger(peer)
+            && self.add_absent(now, peer, age)
+            && let Some(entry) = self.roster.at_mut(peer.gossip)
+        {
+            entry.left = has_left;
+        }
+    }
+
+    fn is_stranger(&self, peer: &Peer) -> bool {
+        self.roster.best(peer.id).is_none() && self.roster.at(peer.gossip).is_none()
+    }
+
+    /// Note that a member has been away for some time. Return whether it was unknown until now.
+    fn add_absent(&mut self, now: Now, peer: &Peer, age: Duration) -> bool {
+        if age >= REMEMBERED || peer.id == self.me.id || peer.gossip == self.me.gossip {
+            return false;
+        }
+        let is_new = self.is_stranger(peer) && !self.catalogue.is_gone_for_good(peer);
+        if is_new {
+            self.apply_updates(now, vec![Member::down(*peer)], false);
         }
         if let Some(entry) = self.roster.at_mut(peer.gossip)
             && entry.peer == *peer
@@ -56,5 +76,6 @@ impl Mesh {
             (entry.since, entry.down_before) = (now, age);
             self.members_version += 1;
         }
+        is_new
     }
 }

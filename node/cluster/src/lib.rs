@@ -24,6 +24,7 @@ mod original;
 pub mod policies;
 mod quic;
 mod reach;
+mod recall;
 mod report;
 mod saved;
 mod seeds;

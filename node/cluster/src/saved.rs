@@ -18,6 +18,7 @@ use tokio::{
 
 use super::{
     core::{Core, SAVE_TIMEOUT},
+    recall::{self, Known},
     seeds::{Remembered, Seeds},
 };
 
@@ -26,7 +27,7 @@ pub(super) const CATALOGUE: &str = "catalogue";
 /// Policies and orders once more: the first release leaves them out when it saves the names.
 pub(super) const NOTES: &str = "notes";
 /// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`,
-/// `self 10.0.0.1:4160`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`.
+/// `self 10.0.0.1:4160`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`] come last.
 pub(super) const PEERS: &str = "peers";
 /// Maximum size of a saved catalogue, in bytes.
 pub(super) const CATALOGUE_MAX: usize = 256 * 1024 * 1024;
@@ -49,6 +50,8 @@ struct OnDisk {
     /// The content of [`NOTES`], once it was written.
     notes: Option<Vec<u8>>,
     peers: Peers,
+    /// The members from before the start, until it is time to miss them.
+    to_recall: Vec<Known>,
     /// The generation in the node's identity.
     generation: u64,
     /// How long the last save took.
@@ -66,17 +69,22 @@ pub(super) struct Peers {
     /// When the node first looked for its mesh, in milliseconds since 1970, if it has never had names that an established
     /// node vouches for.
     pub(super) new_since: Option<u64>,
+    /// All other members, also those that are away.
+    known: Vec<Known>,
 }
 
 /// Save changes until `exit`, then once more. `peers` are on disk.
 pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: Exiting) {
-    let mut kept = OnDisk { peers, generation: core.me.generation, ..OnDisk::default() };
+    let (to_recall, generation) = (peers.known.clone(), core.me.generation);
+    let mut kept = OnDisk { peers, to_recall, generation, ..OnDisk::default() };
     loop {
         let mut exiting = select! {
             biased;
             () = exit.told() => true,
             () = core.saves.woken.notified() => false,
             () = sleep(RETRY), if kept.unsaved.is_some() => false,
+            () = sleep_until(core.instant(recall::PATIENCE)), if !kept.to_recall.is_empty() => false,
+            () = sleep(recall::REFRESH), if !kept.peers.known.is_empty() => false,
         };
         let together = Instant::now() + BATCH_DELAY.max(kept.took * IDLE_FACTOR).min(SAVE_TIMEOUT);
         while !exiting && !core.saves.urgent.swap(false, Relaxed) {
@@ -100,7 +108,10 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: 
 /// Write what has changed. Names that could not be written stay in [`OnDisk::unsaved`].
 async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     let asked = core.saves.asked.load(Relaxed);
-    save_peers(core, seeds, &mut kept.peers).await;
+    if core.now().elapsed >= recall::PATIENCE {
+        miss(core, &std::mem::take(&mut kept.to_recall));
+    }
+    save_peers(core, seeds, &kept.to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;
     let changed = core.state.lock().mesh.names_to_save();
     kept.unsaved = changed.or(kept.unsaved.take());
@@ -143,8 +154,20 @@ async fn save_generation(core: &Core, saved: &mut u64) {
     }
 }
 
-async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
+/// Have gossip mark those of the `known` members down of which it has heard nothing.
+fn miss(core: &Core, known: &[Known]) {
+    if known.is_empty() || core.pool.is_none() || core.left.load(Relaxed) {
+        return;
+    }
+    known.iter().filter_map(|member| member.absence(core.now())).for_each(|input| core.input(input));
+    core.show();
+}
+
+async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut Peers) {
     let view = core.view();
+    let others = view.members().iter().filter(|member| member.peer.id != core.id());
+    let unheard_of = to_recall.iter().copied().filter(|known| view.member(known.peer.id).is_none());
+    let known = others.map(|member| Known::of(member, core.env.wall_ms())).chain(unheard_of);
     let alive = view.members().iter().filter(|member| {
         member.peer.id != core.id() && matches!(member.state, MemberState::Alive | MemberState::Suspect)
     });
@@ -152,6 +175,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, saved: &mut Peers) {
         members: alive.map(|member| (member.peer.gossip, Some(member.peer.id))).take(REMEMBERED).collect(),
         awaited: seeds.awaited(),
         own: None,
+        known: known.take(REMEMBERED).collect(),
         new_since: saved
             .new_since
             .filter(|_| !core.has_names.load(Relaxed) || *core.seniority.lock() != Seniority::Established),
@@ -192,14 +216,15 @@ impl Peers {
         // In lines of their own, since the first release takes only a line with nothing but an address.
         let ids =
             self.members.iter().filter_map(|(address, id)| Some(format!("node {address} {}\n", (*id)?)));
-        members.chain(own).chain(new).chain(awaited).chain(ids).collect()
+        let known = self.known.iter().map(|known| format!("{known}\n"));
+        members.chain(own).chain(new).chain(awaited).chain(ids).chain(known).collect()
     }
 
     /// Read what an earlier start remembered. Skip what follows in a line, and lines that say something else: a newer version
     /// wrote them.
     pub(super) fn parse(text: &[u8]) -> Self {
         let mut peers = Self::default();
-        for line in text.split(|byte| *byte == b'\n').take(3 * REMEMBERED + 2) {
+        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 2) {
             let mut words = str::from_utf8(line).unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("join") => {
@@ -207,6 +232,7 @@ impl Peers {
                 }
                 Some("self") => peers.own = words.next().and_then(|address| address.parse().ok()),
                 Some("new") => peers.new_since = words.next().and_then(|since| since.parse().ok()),
+                Some("member") => peers.known.extend(Known::parse(words)),
                 Some("node") => {
                     let address = words.next().and_then(|address| address.parse().ok());
                     if let Some(id) = address.and_then(|address| peers.members.get_mut(&address)) {

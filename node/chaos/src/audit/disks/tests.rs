@@ -260,9 +260,4 @@ fn doctor_has_to_name_the_right_condition_once_warn_after_has_passed() {
         assert_eq!(judged(faults, copies, condition), []);
         assert_eq!(judged(faults, copies, "nodes"), [check]);
     }
-
-    // Only a node that has run all the time, or has met one, knows who is missing.
-    let away = |n3: &str| format!("'23s kill n1 for 5m', '25s kill n2 for 5m', '{n3} restart n3 for 1s'");
-    assert_eq!(judged(&away("30s"), TWO, "consumers"), []);
-    assert_eq!(judged(&away("22s"), TWO, "consumers"), [Check::ToldUnserved]);
 }

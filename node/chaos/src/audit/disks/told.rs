@@ -43,8 +43,6 @@ impl Sighting<'_> {
             // Until its node is replaced, nobody knows that the disk is gone.
             Check::ToldLost => (&["accounted", "served", "records"], "on no disk"),
             Check::ToldAtRisk => (&["copies"], "on too few disks"),
-            // Nodes do not save which members are away.
-            _ if self.were_all_down(verdict.at) => return None,
             _ if self.is_unknown_to_neighbours(since) => (&["nodes"], "only on nodes that are down"),
             _ => (&["served"], "only on nodes that are down"),
         };
@@ -78,13 +76,6 @@ impl Sighting<'_> {
         !has_witness
             || !owner.is_some_and(|owner| schedule.is_up(owner, &(sent..=sent + KNOWN_MS)))
             || schedule.any(&(sent..=since), hides)
-    }
-
-    /// Whether no node ran at some moment between the message's coming and `until`.
-    fn were_all_down(&self, until: u64) -> bool {
-        let stops = self.schedule.ledger.outages.iter().map(|outage| outage.from_ms);
-        let mut stops = stops.filter(|at| (self.message.sent..=until).contains(at));
-        stops.any(|at| self.nodes().all(|node| !self.schedule.is_up(node, &(at..=at))))
     }
 
     fn is_loss_unknowable(&self, since: u64) -> bool {
