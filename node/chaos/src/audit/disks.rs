@@ -28,7 +28,7 @@ pub(crate) const INTERVAL_MS: u64 = 5000;
 /// How long the mesh may take to notice that a copy is missing. A failover begins within half of that.
 const NOTICE_MS: u64 = 30_000;
 /// How much longer it may take for each unfinished message if the copy is damaged. Nodes read 32 small records a second back.
-const READ_BACK_MS: u64 = 32;
+pub(crate) const READ_BACK_MS: u64 = 32;
 /// How long it may take to notice that a node is down.
 const DOWN_NOTICED_MS: u64 = 10_000;
 /// How long it may take to put copies where they belong, or to serve what an ailing node cannot.

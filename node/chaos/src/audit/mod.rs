@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::disks::{Copy, Disks, Standing};
 pub(crate) use self::{
-    disks::{DiskAudit, INTERVAL_MS},
+    disks::{DiskAudit, INTERVAL_MS, READ_BACK_MS},
     schedule::Schedule,
 };
 use crate::{

@@ -13,6 +13,7 @@ use super::{
     strike::{Held, Skipped, Strike},
 };
 use crate::{
+    audit::READ_BACK_MS,
     fault::{Fault, Kind},
     json::{list, number, text},
 };
@@ -38,15 +39,27 @@ pub(super) struct Safety {
 struct Harms {
     in_progress: usize,
     last_ended: Option<Instant>,
+    last_damaged: Option<Instant>,
 }
 
 /// A fault that harms a disk is in progress until this is dropped.
 pub(super) struct Harm<'a>(&'a Safety);
 
 impl Safety {
-    pub(super) fn harm(&self) -> Harm<'_> {
-        self.harms.lock().in_progress += 1;
+    pub(super) fn harm(&self, kind: Kind) -> Harm<'_> {
+        let mut harms = self.harms.lock();
+        harms.in_progress += 1;
+        if kind == Kind::Damage {
+            harms.last_damaged = Some(Instant::now());
+        }
         Harm(self)
+    }
+
+    /// Whether nodes that store so many `messages` have had time to read them back since the last damage. Until then they
+    /// cannot say that it has put one at risk.
+    fn is_read_back(&self, messages: u64) -> bool {
+        let pass = Duration::from_millis(messages.saturating_mul(READ_BACK_MS));
+        self.harms.lock().last_damaged.is_none_or(|at| at.elapsed() >= CALM + pass)
     }
 
     fn is_calm(&self) -> bool {
@@ -98,6 +111,11 @@ impl Nemesis {
                 return Err(format!("{name} has messages at risk"));
             }
             reports.insert(*node, copies);
+        }
+        let owners = reports.values().flat_map(|copies| list(&copies["owners"]));
+        let stored = owners.map(|owner| number(&owner["messages"])).sum();
+        if fault.kind.harms_disk() && !self.safety.is_read_back(stored) {
+            return Err("a damaged record may not have been found yet".to_owned());
         }
         for (node, copies) in reports.iter().filter(|(node, _)| fault.nodes().contains(node)) {
             self.check_replicas(fault, self.name_of(*node), copies)?;

@@ -87,7 +87,7 @@ impl Nemesis {
             }
         };
 
-        let harm = strike.fault.kind.harms_disk().then(|| self.safety.harm());
+        let harm = strike.fault.kind.harms_disk().then(|| self.safety.harm(strike.fault.kind));
         self.post(&strike);
         if strike.fault.detail != Detail::Plain {
             let note = format!("{}: only bruit-sim carries out `with`, so that was left out", strike.fault);
