@@ -24,6 +24,8 @@ const PROTECT_MS: u64 = 45_000;
 const RECOVER_MS: u64 = 90_000;
 /// How long a change takes to reach all nodes, and a node to start or stop.
 const MOMENT_MS: u64 = 3000;
+/// How long after a refusal its connection is closed.
+const CLOSE_MS: u64 = 1500;
 /// How long after a removal its messages may still be on their way to consumers.
 const REMOVE_MS: u64 = 10_000;
 
@@ -197,7 +199,10 @@ fn answers(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let twice =
         BTreeSet::from_iter(ledger.messages(queue).map(|it| it.body).filter(|body| !once.insert(*body)));
     for Unanswered { node, at, bodies } in &schedule.evidence.unanswered {
-        if schedule.is_calm(*at) && bodies.iter().any(|body| twice.contains(body)) {
+        // A refusal closes the connection, as in NSQ, and so stands for the publishes behind it. It is judged by itself.
+        let mut refusals = schedule.evidence.refusals.iter();
+        let is_refused = refusals.any(|it| it.node == *node && before(*at, CLOSE_MS).contains(&it.at));
+        if schedule.is_calm(*at) && !is_refused && bodies.iter().any(|body| twice.contains(body)) {
             let text = format!("{node} stores a publish and does not answer it");
             found.add(Check::CalmAnswers, *at, text);
         }
@@ -217,18 +222,7 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
         let around = finished.saturating_sub(MOMENT_MS)..=finished + MOMENT_MS;
         let was_in_flight =
             schedule.has_turnover(&around) || schedule.any(&around, |fault| fault.hits_consumers_of(queue));
-        // A node may have taken it for an absent owner, and be down when that one delivers again.
-        let nodes = || 0..schedule.plan.nodes.len();
-        let (then, lately) = (finished..=finished, before(again.at, MOMENT_MS));
-        let has_gone = |node| schedule.is_up(node, &then) && !schedule.is_up(node, &lately);
-        let has_returned =
-            |node| !schedule.is_up(node, &then) && schedule.is_up(node, &(again.at..=again.at));
-        // If that node was drained since, it has handed what it knew to any other.
-        let is_later_drain =
-            |it: &Outage| it.kind == Kind::Drain && (finished..=again.at).contains(&it.from_ms);
-        let is_heir_down = schedule.ledger.outages.iter().any(is_later_drain)
-            && nodes().any(|node| !schedule.is_up(node, &(again.at..=again.at)));
-        let is_unheard_of = (nodes().any(has_gone) || is_heir_down) && nodes().any(has_returned);
+        let is_unheard_of = may_not_have_heard(schedule, finished, again.at);
 
         if again.at < first_replay && schedule.is_calm(again.at) && !was_in_flight && !is_unheard_of {
             let id = String::from_utf8_lossy(&message.id);
@@ -236,6 +230,23 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
             found.add(Check::CalmRepeats, again.at, text);
         }
     }
+}
+
+/// Whether a node that was away when a message was `finished` is back by the time it comes `again`, and no node can tell it.
+fn may_not_have_heard(schedule: &Schedule<'_>, finished: u64, again: u64) -> bool {
+    let (nodes, outages) = (|| 0..schedule.plan.nodes.len(), &schedule.ledger.outages);
+    let (then, lately, now) = (finished..=finished, before(again, MOMENT_MS), again..=again);
+    let has_returned = |node| !schedule.is_up(node, &then) && schedule.is_up(node, &now);
+    let has_gone = |node| schedule.is_up(node, &then) && !schedule.is_up(node, &lately);
+
+    // A node that is drained hands what it knows to any other one. That one keeps a tombstone, and does not hand it on.
+    let is_later_drain = |it: &&Outage| it.kind == Kind::Drain && (finished..=again).contains(&it.from_ms);
+    let is_heir_gone = match outages.iter().filter(is_later_drain).count() {
+        0 => false,
+        1 => nodes().any(|node| !schedule.is_up(node, &now)),
+        _ => true,
+    };
+    nodes().any(has_returned) && (nodes().any(has_gone) || is_heir_gone)
 }
 
 #[cfg(test)]

@@ -93,6 +93,7 @@ fn a_returning_node_repeats_what_was_finished_only_while_a_node_that_knows_is_do
     assert_eq!(checks(&format!("[{away}, '15s drain n3 for 1s']")), []);
     assert_eq!(checks(&format!("[{away}, '15s restart n3 for 1s']")), [Check::CalmRepeats]);
     assert_eq!(checks("['1s restart n2 for 17s', '15s drain n3 for 1s']"), [Check::CalmRepeats]);
+    assert_eq!(checks("['1s restart n2 for 17s', '14s drain n1 for 1s', '15s drain n3 for 1s']"), []);
 }
 
 #[test]
@@ -156,6 +157,15 @@ fn a_calm_node_answers_each_publish_that_it_stores() {
         });
     };
     assert_eq!(audit("9s kill n1", store_twice), [vec![Check::CalmAnswers], vec![]]);
+
+    let is_excused_by_refusal = |node: &str, at| {
+        let mut scene = Scene::audited("");
+        store_twice(&mut scene);
+        scene.ledger.refuse(node, "E_PUB_FAILED", at);
+        !judged(&scene).contains(&Check::CalmAnswers)
+    };
+    let refusals = [("n1", 9_999), ("n2", 9_999), ("n1", 8_000)];
+    assert_eq!(refusals.map(|(node, at)| is_excused_by_refusal(node, at)), [true, false, false]);
 }
 
 #[test]
