@@ -103,7 +103,7 @@ const TESTS: &[(&str, &str)] = &[
     ("paused topics and channels", "gossip/src/catalogue/orders.rs::pauses_up_to_their_limit"),
     ("policies", "gossip/src/catalogue/policies.rs::a_policy_too_many"),
     (
-        "pauses, policies and past changes that the mesh remembers for absent nodes",
+        "pauses, policies, past changes and the last week's retirements that the mesh remembers for absent nodes",
         "gossip/src/catalogue/notes.rs::a_flood_drops_the_same_notes",
     ),
     ("`--broadcast-address`", "node/settings/src/check.rs::what_is_told_to_others"),

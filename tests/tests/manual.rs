@@ -45,7 +45,10 @@ const FIXED: &[(&str, &str)] = &[
     ("names that the mesh knows", "names::NAMES_MAX"),
     ("paused topics and channels", "orders::PAUSES_MAX"),
     ("policies", "policies::POLICIES_MAX"),
-    ("pauses, policies and past changes that the mesh remembers for absent nodes", "notes::NOTES_MAX"),
+    (
+        "pauses, policies, past changes and the last week's retirements that the mesh remembers for absent nodes",
+        "notes::NOTES_MAX",
+    ),
     ("nodes to join", "seeds::SEEDS_MAX"),
     ("secrets that a node holds", "keyring::KEYS_MAX"),
     ("links to other nodes", "config::LINKS_MAX"),
