@@ -47,6 +47,8 @@ impl Replication {
 
     /// Carry out the deletions and orders to empty that an owner has missed, and then serve what is left.
     pub(super) async fn take_over(self: Arc<Self>, owner: NodeId, silent_since: Time) {
+        // The last stream may have staged a release. Topics that are served must not lose their copies.
+        drop(self.broker.settled(self.broker.barrier()).await);
         let view = self.apply_removals(owner, silent_since).await;
         let mut state = self.state.lock();
         if state.control.take_over(owner) {

@@ -97,6 +97,10 @@ impl Replication {
             }
         }
         self.merge(&greeting).await?;
+        if greeting.topics.keys().any(TopicKey::is_replica) {
+            // A copy whose deletion is staged would get no news, and then no messages.
+            self.broker.settled(self.broker.barrier()).await?;
+        }
         let view = self.mesh.view();
         let is_wanted = |owner, topic: &str, channel: &str| {
             owner != view.me().bits() && !view.was_deleted(topic) && !view.channel_was_deleted(topic, channel)

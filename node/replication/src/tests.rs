@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, Description, Opening, ReplicaRecords};
+use bruit_broker::{Broker, CatchUp, Description, Opening, ReplicaRecords};
 use bruit_cluster::{BulkStream, MeshHandle, SendHalf};
 use bruit_config::Config;
 use bruit_env::{
@@ -181,4 +181,40 @@ async fn a_greeting_does_not_list_copies_that_are_about_to_be_deleted() {
         is_stalled.store(false, Ordering::Relaxed);
     };
     assert_eq!(tokio::join!(greeting(&mut frames), resume).0, []);
+}
+
+#[tokio::test]
+async fn a_takeover_does_not_serve_copies_that_are_about_to_be_deleted() {
+    let is_stalled = Arc::new(AtomicBool::new(false));
+    let (owner, replica) =
+        Host::pair(Env { spawn: Arc::new(Stalling(Arc::clone(&is_stalled))), ..env() }).await;
+    let (id, topic) = (owner.mesh.node_id(), owner.broker.topic_or_create(&"t".parse().unwrap()).unwrap());
+    owner.broker.settled(topic.publish([&b"a"[..]].into_iter(), None).unwrap()).await.unwrap();
+    let state = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
+    let messages = CatchUp::new(Arc::clone(&topic), topic.backlog()).read(1).await.unwrap().unwrap();
+    for chunk in [state, messages] {
+        let records = ReplicaRecords { owner: id.bits(), chunk, left_out: Arc::default() };
+        replica.broker.settled(replica.broker.keep(records, &Arc::default())).await.unwrap();
+    }
+    let replication = replica.replicate().await;
+    let is_taking_over = || replication.state.lock().control.taking_over().next().is_some();
+    let pause = |ms| tokio::time::sleep(Duration::from_millis(ms));
+
+    is_stalled.store(true, Ordering::Relaxed);
+    let released = replica.broker.release_replicas(id.bits());
+    owner.mesh.retire();
+    let due = async {
+        while !is_taking_over() && !replication.state.lock().control.is_served(id) {
+            pause(1).await;
+        }
+    };
+    timeout(PATIENCE, due).await.expect("a retired owner is taken over");
+    // Nothing shows that the replica is waiting, so it gets some time to serve too early.
+    pause(300).await;
+    is_stalled.store(false, Ordering::Relaxed);
+    replica.broker.settled(released).await.unwrap();
+    while is_taking_over() {
+        pause(1).await;
+    }
+    assert_eq!(replica.broker.served_for(id.bits()).count(), 0);
 }
