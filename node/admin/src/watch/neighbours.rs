@@ -123,9 +123,11 @@ impl Watch {
         let answers = self.mesh.ask::<QueueReport>(Who::Only(&due), question).await;
         let (view, now_ms) = (self.mesh.view(), self.now_ms());
         self.note_vanished(&view);
+        // Before the lock: the query thread takes these two as well.
+        let sought = self.sought();
         let mut known = self.neighbours.lock();
         // Forget former neighbours, unless they are gone and not accounted for.
-        let is_gone = |id| view.member(id).map_or_else(|| self.is_sought(id), |member| !member.is_live());
+        let is_gone = |id| view.member(id).map_or(sought.contains(&id), |member| !member.is_live());
         known.retain(|id, _| ids.contains(id) || is_gone(*id));
         for At { at, value: report } in answers.nodes {
             self.compare_clocks(&at.host, at.node, report.now_ms);

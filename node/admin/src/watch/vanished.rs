@@ -127,9 +127,9 @@ impl Watch {
         }
     }
 
-    /// Whether this node has yet to account for a member that has vanished.
-    pub(super) fn is_sought(&self, id: NodeId) -> bool {
-        self.vanished.lock().cases.contains_key(&id)
+    /// The members that have vanished, and that this node has yet to account for.
+    pub(super) fn sought(&self) -> Vec<NodeId> {
+        self.vanished.lock().cases.keys().copied().collect()
     }
 
     /// Find out what has become of a member's messages, and record what is lost. Return false to try again later.
