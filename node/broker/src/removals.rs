@@ -68,7 +68,8 @@ impl Unserved {
         let (end, is_followed) = topic.published_until(removal.until_ms).await;
         match &removal.channel {
             None if !removal.is_deletion => drop(topic.empty_below(end)),
-            None if is_followed => topic.renew(end, lasting),
+            // If the name is in use again, later messages may be on their way from another replica.
+            None if is_followed || !lasting.is_empty() => topic.renew(end, lasting),
             None => drop(topic.delete()),
             Some(name) => {
                 if let Some(channel) = topic.channel(name.as_str()) {

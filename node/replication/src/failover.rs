@@ -138,12 +138,6 @@ impl Replication {
         self.serve(owner, view) > 0 || self.broker.replicas_of(owner.bits()).any(retains_more)
     }
 
-    /// Carry out the removals in what another replica has brought of an absent owner. That one may not have heard of them.
-    pub(super) async fn remove_again(&self, owner: NodeId) -> Option<Arc<View>> {
-        let silent_since = self.state.lock().control.silent_since(owner)?;
-        Some(self.apply_removals(owner, silent_since).await)
-    }
-
     /// Make the served topics of an owner anew from its copies, if messages were fetched into those.
     pub(super) async fn reload(&self, owner: NodeId) {
         if !self.state.lock().control.is_unloaded(owner) {
@@ -151,7 +145,9 @@ impl Replication {
         }
         // What was finished here, or learnt from others, has to reach the copies first.
         drop(self.broker.settled(self.broker.barrier()).await);
-        let Some(view) = self.remove_again(owner).await else { return };
+        // The replica that had the messages may not have served them, and so not have carried out their removal.
+        let Some(silent_since) = self.state.lock().control.silent_since(owner) else { return };
+        let view = self.apply_removals(owner, silent_since).await;
         if self.state.lock().control.take_unloaded(owner) {
             // Messages in flight are delivered again.
             self.broker.step_down(owner.bits());

@@ -111,11 +111,7 @@ impl Replication {
             tickets.insert(self.store(news));
         }
         // The replicas must exist here before their messages are fetched.
-        let has_news = !tickets.is_empty();
         self.settled(tickets).await?;
-        for owner in task.route.owners.iter().filter(|_| has_news) {
-            self.remove_again(*owner).await;
-        }
         Ok(greeting)
     }
 

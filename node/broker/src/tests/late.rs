@@ -207,3 +207,20 @@ async fn a_late_deletion_leaves_the_later_dead_letters_in_copies_that_nobody_ser
         assert_eq!(dead.map(|dead| dead.stats().depth), left);
     }
 }
+
+#[tokio::test]
+async fn a_late_deletion_leaves_an_empty_copy_of_a_topic_that_is_in_use_again() {
+    for lasting in [vec!["c".parse().unwrap()], vec![]] {
+        let (owner, replica) =
+            (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+        let topic = owner.topic("t");
+        owner.consumer(&topic, "c");
+        owner.publish(&topic, &["to be fetched"]).await;
+        replicate(&owner, &topic, &replica, (0, 0)).await;
+
+        let key = greeting(&replica, &topic).0;
+        let deletion = Missed { channel: None, until_ms: 1, is_deletion: true };
+        replica.broker.remove_from_replica(&key, &[deletion], &lasting).await;
+        assert_eq!(replica.broker.replica_state(&key).is_some(), !lasting.is_empty());
+    }
+}
