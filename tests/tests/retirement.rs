@@ -100,6 +100,8 @@ fn a_node_that_leaves_with_the_only_copy_of_a_message_has_not_retired() {
     let mut node = Node::start();
     node.client().publish("t", "only here");
     node.http().post_ok("/mesh/drain", "");
+    assert_eq!(node.http().post("/mesh/leave?for_good=1&if_safe=1", "").status, 409);
+    assert_eq!(node.members().into_values().collect::<Vec<_>>(), ["alive"]);
     node.http().post_ok("/mesh/leave?for_good=1", "");
     node.restart();
     assert!(node.log().contains("is still being drained"), "{}", node.log());

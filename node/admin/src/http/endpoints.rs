@@ -122,7 +122,7 @@ fn bruit() -> Vec<Route> {
         get("/mesh/ping", Read, ping::ping).takes(&[]).cheap(),
         get("/mesh/stats", Read, mesh::stats).lenient().takes(&[]),
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
-        post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good")]),
+        post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good"), flag("if_safe")]),
         post("/mesh/forget", Admin, mesh::forget).takes(&[text("node")]),
         post("/mesh/dismiss", Admin, dismiss::dismiss).takes(&[text("node")]),
         get("/mesh/drain", Read, mesh::handover).at_any_node(),

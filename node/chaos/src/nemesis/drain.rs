@@ -71,7 +71,7 @@ impl Nemesis {
                     && self.knows_other(position, process).await
                     && let Ok(node) = self.nodes[position].try_lock()
                     && self.process_of(position) == Some(process)
-                    && self.post_to(process, "/mesh/leave?for_good=1").await
+                    && self.post_to(process, "/mesh/leave?for_good=1&if_safe=1").await
                 {
                     return node;
                 }

@@ -26,6 +26,10 @@ use crate::{
 
 /// How often `--wait` looks at what is left.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The status with which a node refuses to leave.
+const CONFLICT: u16 = 409;
+/// The status with which an earlier release refuses a parameter.
+const UNKNOWN_PARAMETER: u16 = 400;
 /// How often it says so where there is no terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -90,9 +94,20 @@ pub(crate) async fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
 
 /// Take a node that is being drained out of the mesh, once its disk can go.
 async fn leave_when_safe(http: &Http, timeout: Option<Duration>) -> anyhow::Result<ExitCode> {
-    let Some(done) = wait(http, timeout).await? else { return Ok(ExitCode::from(IN_PART)) };
-    let is_empty = queues::all(http).await?.unread_here().is_empty();
-    http.post("/mesh/leave?for_good=1", b"").await?.ensure_success()?;
+    let began = Instant::now();
+    let (done, is_empty) = loop {
+        let Some(done) = wait(http, began, timeout).await? else { return Ok(ExitCode::from(IN_PART)) };
+        let is_empty = queues::all(http).await?.unread_here().is_empty();
+        // A replica may have gone since the last answer.
+        let mut answer = http.post("/mesh/leave?for_good=1&if_safe=1", b"").await?;
+        if answer.status == UNKNOWN_PARAMETER {
+            answer = http.post("/mesh/leave?for_good=1", b"").await?;
+        }
+        if answer.status != CONFLICT {
+            answer.ensure_success()?;
+            break (done, is_empty);
+        }
+    };
     let state = match (is_empty, done.complete) {
         (true, _) => "is empty".to_owned(),
         (false, complete) => format!("has handed over everything to {}", counted(complete, "node")),
@@ -110,9 +125,8 @@ pub(crate) async fn retire(http: &Http) -> anyhow::Result<ExitCode> {
     leave_when_safe(http, None).await
 }
 
-/// Wait until nothing would be lost with the node's disk. Return `None` if it takes longer than `timeout`.
-async fn wait(http: &Http, timeout: Option<Duration>) -> anyhow::Result<Option<Handover>> {
-    let began = Instant::now();
+/// Wait until nothing would be lost with the node's disk. Return `None` once `timeout` has passed since the wait `began`.
+async fn wait(http: &Http, began: Instant, timeout: Option<Duration>) -> anyhow::Result<Option<Handover>> {
     let mut transfer = Transfer::default();
     let (is_terminal, mut said) = (stderr().is_terminal(), None);
     loop {

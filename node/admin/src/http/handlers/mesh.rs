@@ -73,11 +73,15 @@ pub(crate) async fn join(Call { state, query, .. }: Call) -> Answer {
     Ok(reply::json(&Joined { addresses }))
 }
 
-/// `POST /mesh/leave?for_good=`: announces that this node is leaving. It keeps serving its clients, alone.
+/// `POST /mesh/leave?for_good=&if_safe=`: announces that this node is leaving. It keeps serving its clients, alone.
 pub(crate) async fn leave(Call { state, query, .. }: Call) -> Answer {
     match query.flag("for_good", false) {
         true if state.replication.handover().await.is_safe => {
             drain::leave(&state.env, &state.config.data_path, &state.mesh).await
+        }
+        true if query.flag("if_safe", false) => {
+            let why = "this node has messages that it has not handed over".to_owned();
+            return Err(ApiError::sentence(StatusCode::CONFLICT, why));
         }
         for_good => state.mesh.leave(for_good),
     }
