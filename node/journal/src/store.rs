@@ -276,11 +276,12 @@ impl Store {
         walk.offset()
     }
 
-    /// Read when the first message of `run` was published, in nanoseconds since 1970, and nothing else.
+    /// Read the number of the message at the offset of `run`, and when it was published, in nanoseconds since 1970. That is
+    /// an earlier message than the run's first one if the run has lost its beginning.
     ///
     /// # Errors
     /// As [`read`](Self::read).
-    pub async fn published(&self, run: &Run) -> io::Result<i64> {
+    pub async fn published(&self, run: &Run) -> io::Result<(u64, i64)> {
         let (file, stamp) = self.reader(run.segment).await?;
         let bytes = file.read_at(u64::from(run.offset), PUBLISHED_HEAD.min(run.len as usize)).await?;
         published(&bytes, stamp).ok_or_else(|| io::ErrorKind::NotFound.into())

@@ -1,5 +1,9 @@
 //! Deletions and channels of which a node hears late.
 
+use std::time::Duration;
+
+use bruit_journal::{Run, Span};
+
 use super::{
     Fixture,
     damage::greeting,
@@ -223,4 +227,27 @@ async fn a_late_deletion_leaves_an_empty_copy_of_a_topic_that_is_in_use_again() 
         replica.broker.remove_from_replica(&key, &[deletion], &lasting).await;
         assert_eq!(replica.broker.replica_state(&key).is_some(), !lasting.is_empty());
     }
+}
+
+#[tokio::test]
+async fn a_late_removal_goes_by_the_time_of_each_message_that_is_left_of_a_run() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let consumer = node.consumer(&topic, "c");
+    node.publish(&topic, &["before"]).await;
+    let removed_ms = node.broker.shared().clock.wall();
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    for body in ["stays", "finished", "stays too"] {
+        node.publish(&topic, &[body]).await;
+    }
+    let numbers: Vec<u64> = consumer.hold(4).await.into_iter().map(|(number, _)| number).collect();
+    consumer.finish(&[numbers[0], numbers[2]]);
+    // Each part that is left still begins where the run did.
+    for first in [numbers[0], numbers[2]] {
+        let run = topic.with_tail(|tail| tail.run_from(first)).unwrap();
+        topic.with_tail(|tail| tail.forget_unread(&Run { span: Span { first, count: 1 }, ..run }, &[]));
+    }
+
+    topic.empty_channel_until(&consumer.channel, removed_ms).await;
+    assert_eq!(consumer.channel.stats().in_flight_count, 2);
 }

@@ -84,7 +84,7 @@ impl Topic {
     pub async fn published_ms(&self, sequence: u64) -> Option<u64> {
         let nanoseconds = match self.with_tail(|tail| tail.browse(sequence)) {
             Lookup::Cached(_, frames) => nsq::MessageView::parse_frame(&split(&frames).next()?)?.timestamp,
-            Lookup::Cold(run) => self.store().published(&run).await.ok()?,
+            Lookup::Cold(run) => self.store().published(&run).await.ok()?.1,
             Lookup::Skip(_) | Lookup::End => return None,
         };
         u64::try_from(nanoseconds / 1_000_000).ok()

@@ -106,8 +106,14 @@ impl Topic {
 
     /// When the first message of `run` was published, in ms since 1970. What cannot be read counts as far in the future.
     async fn stamp(&self, run: &Run) -> u64 {
-        let published = self.store().published(run).await;
-        published.ok().and_then(|published| u64::try_from(published / 1_000_000).ok()).unwrap_or(u64::MAX)
+        let Ok((number, published)) = self.store().published(run).await else { return u64::MAX };
+        if number == run.span.first {
+            return u64::try_from(published / 1_000_000).unwrap_or(u64::MAX);
+        }
+
+        let records = self.read_run(run).await.unwrap_or_default();
+        let mut stamps = records.iter().flat_map(|(span, frames)| stamps(span.first, frames));
+        stamps.next().map_or(u64::MAX, |(_, stamp)| stamp)
     }
 }
 
