@@ -84,11 +84,16 @@ fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
         let is_at_rest =
             is_calm && *at >= PROTECT_MS && schedule.is_steady(&lately) && nodes().all(is_supplied);
 
+        // Replicas may have dropped what is replayed, and get it with the next comparison.
+        let mut operations = schedule.ledger.operations.iter();
+        let is_replaying = operations.any(|it| it.verb == Verb::Replay && lately.contains(&it.sent));
+
         for (condition, sentence) in failing.iter().chain(pending.iter().filter(|_| is_at_rest)) {
             let has_cause = match condition.as_str() {
                 "accounted" => has_happened(&[Kind::Destroy, Kind::Restore, Kind::Clone]),
                 "records" | "disks" | "clocks" => !is_calm,
-                "nodes" | "served" | "copies" | "zones" | "publishes" => !is_at_rest,
+                "copies" => !is_at_rest || is_replaying,
+                "nodes" | "served" | "zones" | "publishes" => !is_at_rest,
                 // A plan's own consumers may be slow or fail, and its nodes may differ.
                 _ => true,
             };

@@ -187,3 +187,16 @@ fn doctor_names_a_loss_or_a_missing_copy_only_after_a_fault_that_may_cause_it() 
         assert_eq!(audit(fault, alarm), [vec![Check::FalseAlarm], vec![]]);
     }
 }
+
+#[test]
+fn a_recent_replay_is_a_cause_for_missing_copies() {
+    let checks = |replayed_ms| {
+        let mut scene = Scene::audited("");
+        scene.now = replayed_ms;
+        scene.operate(Verb::Replay, BILLING);
+        let answer = serde_json::json!({"findings": [{"condition": "copies"}]});
+        scene.evidence().verdicts.push(Verdict::of(60_000, 0, &answer));
+        judged(&scene)
+    };
+    assert_eq!([checks(55_000), checks(10_000)], [vec![], vec![Check::FalseAlarm]]);
+}
