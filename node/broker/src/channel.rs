@@ -384,6 +384,11 @@ impl Channel {
         self.state.lock().waiters.wake_next();
     }
 
+    /// Wake every consumer that waits, for messages or for the disk.
+    pub(crate) fn wake_all(&self) {
+        self.state.lock().waiters.wake_all();
+    }
+
     /// Pause or resume deliveries.
     pub(super) fn set_paused(&self, paused: bool) {
         let mut state = self.change();

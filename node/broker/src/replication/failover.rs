@@ -158,9 +158,10 @@ impl Broker {
 
     /// Hold back all deliveries, or go on with them.
     pub fn hold_back(&self, holds: bool) {
-        if self.shared().holds_back.swap(holds, Ordering::Relaxed) && !holds {
+        // Also when it begins: consumers that wait for a failed disk keep their room from other nodes' messages.
+        if self.shared().holds_back.swap(holds, Ordering::Relaxed) != holds {
             let topics = self.topics().chain(self.failover_topics());
-            topics.flat_map(|topic| topic.channels()).for_each(|channel| channel.wake());
+            topics.flat_map(|topic| topic.channels()).for_each(|channel| channel.wake_all());
         }
     }
 }

@@ -324,6 +324,20 @@ async fn a_node_that_takes_over_while_it_holds_back_wakes_those_consumers_too() 
 }
 
 #[tokio::test]
+async fn consumers_stop_waiting_for_the_disk_once_their_node_holds_back() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let consumer = node.consumer(&topic, "c");
+    node.publish(&topic, &["1"]).await;
+    // The read makes no progress before the next await, as on a disk that hangs.
+    assert_eq!(consumer.take(1), []);
+    assert_eq!(consumer.client.wait_state(), WaitState::Reading);
+
+    node.broker.hold_back(true);
+    assert_eq!(consumer.client.wait_state(), WaitState::Woken);
+}
+
+#[tokio::test]
 async fn a_node_that_holds_back_offers_no_messages_to_relays() {
     let node = Fixture::start(Limits::default()).await;
     let topic = node.topic("t");
