@@ -55,8 +55,8 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
 /// Read one part of all topics once. Return how many bytes that counts for.
 pub(crate) async fn pass(broker: &Broker, part: Part) -> u64 {
     let mut reader = Reader { broker, part, bytes: 0, unpaid: 0 };
-    // Without a replica nothing could be mended.
-    if broker.commits().outbox.is_on() {
+    // A node that never has a replica could mend nothing. Any other has to know of damage when its replica is back.
+    if broker.commits().outbox.is_on() || broker.shared().is_of_mesh {
         for topic in broker.topics().filter(|topic| topic.is_replicated()) {
             reader.own(&topic).await;
         }

@@ -11,7 +11,7 @@ use super::{
     failover::{OWNER, replicate, wait_for_depth},
 };
 use crate::{
-    CatchUp, Description, Limits, Topic,
+    CatchUp, Description, Limits, Numbering, Topic,
     tasks::scrub::{self, Part},
 };
 
@@ -205,4 +205,13 @@ async fn dead_letters_outlive_damage_to_the_record_that_created_their_channel() 
 
     let topic = node.killed().await.topic("t");
     assert_eq!(topic.channel("c.dead").map(|channel| channel.stats().depth), Some(3));
+}
+
+#[tokio::test]
+async fn a_node_of_a_mesh_reads_its_messages_back_while_its_replicas_are_away() {
+    let node = start().await.copied(Numbering::new(1, 0, 1_800_000_000_000, 0)).await;
+    fill(&node, &node.topic("t")).await;
+    rot(&node).await;
+    scrub::pass(&node.broker, Part::Backlog).await;
+    assert_eq!(node.broker.take_resync_requests(), [None].into());
 }
