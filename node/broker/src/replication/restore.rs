@@ -78,8 +78,10 @@ impl Broker {
         let (gaps, mut missing) = topic.with_tail(|tail| {
             let gaps = tail.gaps(0..tail.mark());
             let gaps = gaps.intersection(&useful).intersection(&theirs.present).difference(&tail.lost);
-            tail.requested.extend(gaps.iter());
-            (gaps, theirs.present.intersection(&tail.lost))
+            let lost = theirs.present.intersection(&tail.lost);
+            // Another replica may say that lost ones are finished before they have come. They are history then.
+            tail.requested.extend(gaps.iter().chain(lost.intersection(&useful).iter()));
+            (gaps, lost)
         });
         missing.extend(gaps.iter());
         // Every channel here has finished these, whatever the replica believes.

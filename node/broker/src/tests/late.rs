@@ -251,3 +251,27 @@ async fn a_late_removal_goes_by_the_time_of_each_message_that_is_left_of_a_run()
     topic.empty_channel_until(&consumer.channel, removed_ms).await;
     assert_eq!(consumer.channel.stats().in_flight_count, 2);
 }
+
+#[tokio::test]
+async fn history_that_one_replica_sends_is_taken_although_another_says_that_it_is_finished() {
+    let start = || Fixture::start(Limits::default());
+    let (owner, full, empty) = (start().await, start().await, start().await);
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    [&owner, &full].into_iter().for_each(|node| follow(node, &[("t", "keep", "7d")]));
+    owner.publish(&topic, &["before the backup"]).await;
+    let restored = owner.copied(Numbering::new(1, 0, 1_800_000_000_000, 0)).await;
+    follow(&restored, &[("t", "keep", "7d")]);
+    owner.publish(&topic, &["history"]).await;
+    consumer.consume(2).await;
+    replicate(&owner, &topic, &full, (1, 3)).await;
+    replicate(&owner, &topic, &empty, (0, 0)).await;
+
+    let topic = restored.topic("t");
+    let (key, mut theirs) = greeting(&full, &topic);
+    let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
+    restored.broker.missing_from_topic(&topic, &mut greeting(&empty, &topic).1).await;
+    let chunk = full.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+    restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, 0)).await.unwrap();
+    assert_eq!(topic.retained().await.count(), 2);
+}
