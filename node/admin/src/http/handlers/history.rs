@@ -467,6 +467,8 @@ mod tests {
         node.post("/topic/create?topic=t", "").await;
         node.post("/channel/create?topic=t&channel=c", "").await;
         node.post("/pub?topic=t", "one").await;
+        // `to=now` leaves out what was published in this very millisecond.
+        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         let target = "/messages/finish?topic=t&channel=c";
         for dry in ["true", "True", "yes", "on", "1"] {
             let (status, body) = node.post(&format!("{target}&to=now&dry={dry}"), "{}").await;
