@@ -2,14 +2,20 @@
 
 use super::*;
 
-#[test]
-fn copies_move_to_another_zone_and_the_old_replica_goes_only_after_a_new_comparison() {
+/// A complete replica nearby, and one in another zone that has just shaken hands.
+fn moving_to_another_zone() -> (Scene, NodeId, NodeId) {
     let [near, far] = ranked(ME);
     let mut scene = Scene::new(&[near]);
     scene.complete(ME, near);
     scene.join(far, "b");
     scene.wait(0);
     scene.shake_hands(ME, far);
+    (scene, near, far)
+}
+
+#[test]
+fn copies_move_to_another_zone_and_the_old_replica_goes_only_after_a_new_comparison() {
+    let (mut scene, near, far) = moving_to_another_zone();
     scene.compare(ME, far, 7, 0);
     assert_eq!((scene.standing(ME, near), scene.control.counting().len()), (Standing::Stays, 2));
 
@@ -68,12 +74,7 @@ fn a_slow_replica_gets_company_before_it_is_late() {
 
 #[test]
 fn a_replica_that_is_slow_while_it_catches_up_keeps_what_it_has() {
-    let [near, far] = ranked(ME);
-    let mut scene = Scene::new(&[near]);
-    scene.complete(ME, near);
-    scene.join(far, "b");
-    scene.wait(0);
-    scene.shake_hands(ME, far);
+    let (mut scene, near, far) = moving_to_another_zone();
     scene.control.note_slow(&[scene.stream(ME, far).unwrap().0]);
     scene.wait(0);
     (0..2).for_each(|_| scene.compare(ME, near, 0, 0));
