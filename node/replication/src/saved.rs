@@ -66,7 +66,7 @@ impl Replication {
 /// crash or because its disk was set back, and their numbers must not stand for other messages.
 ///
 /// # Errors
-/// The data directory cannot be read or written.
+/// The data directory cannot be read.
 pub async fn numbering(config: &Config, env: &Env, identity: Identity) -> io::Result<Numbering> {
     let lines = lines(env, &config.data_path).await?;
     // A backup may be older than the node's first replica, so the settings count too.
@@ -76,8 +76,32 @@ pub async fn numbering(config: &Config, env: &Env, identity: Identity) -> io::Re
 
     let written = lines.iter().find_map(|line| line.strip_prefix(WRITTEN)?.parse().ok());
     let age = written.map_or(0, |written| env.wall_ms().saturating_sub(written));
-    if written.is_some() {
-        write(env, &config.data_path, &holders(&lines)).await?;
+    // Also before the first replica: a backup from then has to tell its age, too. A node starts even if its disk is full.
+    if let Err(error) = write(env, &config.data_path, &holders(&lines)).await {
+        tracing::warn!("cannot note the time of this start in {}: {error}", config.data_path.display());
     }
     Ok(Numbering::new(identity.id.bits(), identity.generation % Identity::TURNS, env.wall_ms(), age))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::{runtime::Handle, time::sleep};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backup_from_before_the_first_replica_tells_how_old_it_is() {
+        let (dir, env) =
+            (tempfile::tempdir().unwrap(), bruit_env::real::env(Handle::current(), Handle::current()));
+        let mut config = Config { data_path: dir.path().to_owned(), ..Config::default() };
+        config.mesh.join = vec![bruit_wire::Endpoint::new("127.0.0.1", 4160).unwrap()];
+        // Restarts have taken the topic's numbers ahead of the clock.
+        let first = async || numbering(&config, &env, Identity::first(7)).await.unwrap().first_after(1 << 47);
+
+        let before = first().await;
+        sleep(Duration::from_millis(5)).await;
+        assert!(first().await > before);
+    }
 }
