@@ -246,11 +246,12 @@ fn may_not_have_heard(schedule: &Schedule<'_>, finished: u64, again: u64) -> boo
 
     // A node that is drained hands what it knows to any other one. That one keeps a tombstone, and does not hand it on.
     let is_later_drain = |it: &&Outage| it.kind == Kind::Drain && (finished..=again).contains(&it.from_ms);
-    let is_heir_gone = match outages.iter().filter(is_later_drain).count() {
-        0 => false,
-        1 => nodes().any(|node| !schedule.is_up(node, &now)),
-        _ => true,
-    };
+    let drained = Vec::from_iter(outages.iter().filter(is_later_drain).map(|it| schedule.position(&it.node)));
+    let could_inherit = |node: usize| schedule.plan.config_of(node).copies.hold;
+    let is_heir_gone = drained.split_first().is_some_and(|(_, later)| {
+        let down = nodes().filter(|node| !schedule.is_up(*node, &now));
+        down.chain(later.iter().flatten().copied()).any(could_inherit)
+    });
     nodes().any(has_returned) && (nodes().any(has_gone) || is_heir_gone)
 }
 

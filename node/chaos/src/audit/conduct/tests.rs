@@ -93,7 +93,9 @@ fn a_returning_node_repeats_what_was_finished_only_while_a_node_that_knows_is_do
     assert_eq!(checks(&format!("[{away}, '15s drain n3 for 1s']")), []);
     assert_eq!(checks(&format!("[{away}, '15s restart n3 for 1s']")), [Check::CalmRepeats]);
     assert_eq!(checks("['1s restart n2 for 17s', '15s drain n3 for 1s']"), [Check::CalmRepeats]);
-    assert_eq!(checks("['1s restart n2 for 17s', '14s drain n1 for 1s', '15s drain n3 for 1s']"), []);
+    let twice = "['1s restart n2 for 17s', '14s drain n1 for 1s', '15s drain n3 for 1s']";
+    assert_eq!(checks(twice), []);
+    assert_eq!(checks(&format!("{twice}\nsettings.n3.hold_copies = false")), [Check::CalmRepeats]);
 }
 
 #[test]
