@@ -270,7 +270,13 @@ impl Mesh {
         self.catalogue.was_written_off(node)
     }
 
-    /// Whether this life of a node has said that it has handed over its messages. Earlier releases never do.
+    /// Whether any node has retired, or was forgotten at a user's request, within the last week.
+    #[must_use]
+    pub fn remembers_departures(&self) -> bool {
+        self.catalogue.remembers_departures()
+    }
+
+    /// Whether this life of a node, or its last one, has said that it has handed over its messages. Earlier releases never do.
     #[must_use]
     pub fn has_retired(&self, peer: &Peer) -> bool {
         self.catalogue.has_retired(peer)

@@ -89,6 +89,16 @@ fn messages_on_one_disk_and_a_node_that_has_left_are_named_until_it_is_back() {
 }
 
 #[test]
+fn messages_on_one_disk_are_named_after_the_only_replica_has_retired() {
+    let mut mesh = copying(2, &impatient());
+    assert_eq!(asked(&mesh[1], &["drain", "--wait"]).code, Some(0));
+    mesh[1].kill();
+    wait::until("the other node is no member", || mesh[0].members().len() == 1);
+    fill(&mesh[0], "t", 50);
+    doctor_says(&mesh[0], 5, "has 50 unread messages with too few copies.");
+}
+
+#[test]
 fn what_is_recent_or_unanswered_is_neither_wrong_nor_well() {
     let mut mesh = copying(2, &Options::new().arg("--warn-after=30m").arg("--gossip-profile=wan"));
     fill(&mesh[0], "t", 1);

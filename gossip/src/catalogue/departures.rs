@@ -24,10 +24,14 @@ impl Catalogue {
 
     /// Whether users have said that this life of a node will not come back.
     pub(crate) fn is_gone_for_good(&self, peer: &Peer) -> bool {
-        let note = self.notes.get(&gone_key(peer.id));
-        let generation =
-            note.and_then(|bytes| Some(u64::from_le_bytes(Note::parse(&bytes)?.value.try_into().ok()?)));
-        generation.is_some_and(|generation| peer.generation <= generation)
+        self.last_life(peer).is_some()
+    }
+
+    /// The life in which a node was written off, if it is this one or a later one.
+    fn last_life(&self, peer: &Peer) -> Option<Peer> {
+        let note = self.notes.get(&gone_key(peer.id))?;
+        let generation = u64::from_le_bytes(Note::parse(&note)?.value.try_into().ok()?);
+        (peer.generation <= generation).then_some(Peer { generation, ..*peer })
     }
 
     /// Whether users have said that some life of a node will not come back.
@@ -40,9 +44,15 @@ impl Catalogue {
         self.write_departure(now, &retired_key(peer), &[])
     }
 
-    /// Whether this life of a node has said that it leaves nothing behind on its disk.
+    /// Whether this life of a node, or its last one, has said that it leaves nothing behind on its disk. Behind a partition,
+    /// it may have restarted unseen.
     pub(crate) fn has_retired(&self, peer: &Peer) -> bool {
-        self.notes.get(&retired_key(peer)).is_some()
+        self.notes.get(&retired_key(&self.last_life(peer).unwrap_or(*peer))).is_some()
+    }
+
+    /// Whether any node was written off within the last week.
+    pub(crate) fn remembers_departures(&self) -> bool {
+        self.notes.has_write_offs()
     }
 
     fn write_departure(&mut self, now: Now, key: &[u8], value: &[u8]) -> Option<(NewsKey, Bytes)> {

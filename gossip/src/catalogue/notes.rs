@@ -104,6 +104,8 @@ pub(super) struct Notes {
     pub(super) pauses: usize,
     /// How many are [expiring](Worth::Expiring).
     expiring: usize,
+    /// How many of those write a node off.
+    write_offs: usize,
     /// The hash of each non-empty bucket: equal for equal notes, in whatever order they came.
     hashes: BTreeMap<u8, u64>,
 }
@@ -131,6 +133,7 @@ impl Notes {
         self.ranks.insert(rank);
         self.pauses += usize::from(note.is_pause());
         self.expiring += usize::from(note.worth() == Worth::Expiring);
+        self.write_offs += usize::from(note.is_write_off());
         self.flip(bucket, bytes);
         self.notes.insert(place, Bytes::copy_from_slice(bytes));
         true
@@ -177,6 +180,7 @@ impl Notes {
             self.ranks.remove(&(note.worth(), note.stamp, place.clone()));
             self.pauses -= usize::from(note.is_pause());
             self.expiring -= usize::from(note.worth() == Worth::Expiring);
+            self.write_offs -= usize::from(note.is_write_off());
         }
     }
 
@@ -196,6 +200,10 @@ impl Notes {
     /// Whether another note pushes out none but an expiring one.
     pub(super) fn are_few(&self) -> bool {
         self.notes.len() - self.expiring < FEW
+    }
+
+    pub(super) const fn has_write_offs(&self) -> bool {
+        self.write_offs > 0
     }
 
     /// An estimate of the bytes used.
@@ -397,11 +405,27 @@ mod tests {
         let nodes = (2..10_002).map(NodeId::new);
         let notes: Vec<Bytes> = nodes.filter_map(|node| Some(catalogue.write_off(NOW, node, 1)?.1)).collect();
         assert!(catalogue.was_written_off(NodeId::new(2)) && catalogue.notes.are_few());
+        assert!(catalogue.remembers_departures());
 
         let later = Now { elapsed: Duration::from_millis(8 * DAY), wall_ms: NOW.wall_ms + 8 * DAY };
         catalogue.tick(later);
         assert_eq!(catalogue.hear_note(later, &notes[0]), Heard::Known);
-        assert_eq!(catalogue.notes.notes.len(), 0);
+        assert_eq!((catalogue.notes.notes.len(), catalogue.remembers_departures()), (0, false));
+    }
+
+    #[test]
+    fn a_retirement_holds_for_the_earlier_lives_of_a_node_and_not_for_later_ones() {
+        let gossip = ([10, 0, 0, 2], 4160).into();
+        let life =
+            |generation| crate::Peer { id: NodeId::new(2), generation, renewal: 0, gossip, mesh_port: 4161 };
+        let mut catalogue = catalogue();
+        catalogue.note_retired(NOW, &life(5));
+        catalogue.write_off(NOW, NodeId::new(2), 5);
+        assert_eq!([3, 5, 6].map(|generation| catalogue.has_retired(&life(generation))), [true, true, false]);
+
+        // Its drain was cancelled, and a user has had it forgotten later.
+        catalogue.write_off(NOW, NodeId::new(2), 6);
+        assert!(!catalogue.has_retired(&life(3)));
     }
 
     /// Notes with room for `room` more.

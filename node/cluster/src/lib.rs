@@ -508,6 +508,11 @@ impl MeshHandle {
         self.core.state.lock().mesh.was_written_off(node)
     }
 
+    /// Whether any node has retired, or was forgotten at a user's request, within the last week.
+    pub fn remembers_departures(&self) -> bool {
+        self.core.state.lock().mesh.remembers_departures()
+    }
+
     pub fn node_id(&self) -> NodeId {
         self.core.id()
     }

@@ -140,6 +140,11 @@ impl Replication {
         self.state.lock().control.own_holders().is_empty() && self.mesh.view().members().len() < 2
     }
 
+    /// Whether this node is expected to keep its messages on one disk: it has no company, and has had none for a week.
+    pub fn is_standalone(&self) -> bool {
+        self.is_alone() && !self.mesh.remembers_departures()
+    }
+
     /// Whether this node reports on a topic and carries out replays in it. For a moment several nodes may serve the same
     /// absent owner. Only the preferred one answers for it, so that each message counts once.
     pub fn answers_for(&self, topic: &Topic) -> bool {

@@ -39,8 +39,8 @@ impl Watch {
 
         // The event about a lapse would keep it up.
         let events = topics.iter().find(|row| row.topic == EVENTS).map_or(0, TopicRow::unfinished);
-        // A node that has never had company is expected to keep its messages alone. One that has retired has given them away.
-        let is_exempt = self.replication.is_alone() || self.has_retired(&view);
+        // A node that has retired has given its messages away.
+        let is_exempt = self.replication.is_standalone() || self.has_retired(&view);
         let at_risk = if is_exempt { 0 } else { copies.at_risk.saturating_sub(events) };
         let copied = own.iter().filter(|row| row.copied && row.topic != EVENTS).map(TopicRow::unfinished);
         let in_one_zone = if at_risk == 0 && is_in_one_zone(&view, copies) { copied.sum() } else { 0 };

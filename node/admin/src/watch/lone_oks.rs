@@ -21,8 +21,7 @@ pub(super) struct LoneOks {
 impl LoneOks {
     pub(super) fn update(&mut self, watch: &Watch) {
         let count = watch.broker.commits().outbox.lone_messages();
-        // A node that has never had company is expected to keep its messages alone.
-        if watch.replication.is_alone() {
+        if watch.replication.is_standalone() {
             self.told = count;
         }
         if count == self.told || self.at.is_some_and(|at| at.elapsed() < APART) {
