@@ -493,8 +493,14 @@ impl Topic {
         unseen + most.unwrap_or_default()
     }
 
+    /// Whether the backlog waits for the first channel, and for nothing else.
+    pub fn awaits_first_channel(&self) -> bool {
+        let core = self.core.lock();
+        !core.waits && !core.channels.values().any(|channel| channel.follows())
+    }
+
     /// Create the channels with which the topic begins. Each gets all messages so far.
-    pub(super) fn begin(self: &Arc<Self>, channels: &[ChannelName]) {
+    pub fn begin(self: &Arc<Self>, channels: &[ChannelName]) {
         self.wait();
         for channel in channels {
             if let Err(refused) = self.channel_or_create(channel) {

@@ -143,11 +143,35 @@ impl Local {
     pub(super) fn create_channels(&mut self, core: &Core) {
         let mut wanted = std::mem::take(&mut self.wanted);
         wanted.sort();
+        self.begin_topics(core, &wanted);
         for (_, topic, name) in wanted {
             // Gossip never creates a topic.
             let Some(topic) = core.broker.topic(topic.as_str()) else { continue };
             if let Err(refused) = topic.channel_or_create(&name) {
                 tracing::warn!("cannot make channel {name} of topic {}: {refused}", topic.name());
+            }
+        }
+    }
+
+    /// Give the backlog of a topic without channels to all that come late, as a replica does in a failover. If they were
+    /// backdated instead, they would repeat what their consumers have finished there.
+    fn begin_topics(&self, core: &Core, wanted: &[(Option<u64>, TopicName, ChannelName)]) {
+        let mut late: BTreeMap<&TopicName, Vec<ChannelName>> = BTreeMap::new();
+        for (made_ms, topic, channel) in wanted {
+            let names = [Name::topic(topic.clone()), Name::channel(topic.clone(), channel.clone())];
+            let [topic_ms, channel_ms] = names.map(|name| core.state.lock().mesh.deleted_ms(&name));
+            let is_late =
+                made_ms.is_some_and(|made_ms| self.lateness.owed_since(core.now(), made_ms).is_some());
+            // The backlog may be older than the deletion of a channel that was made again.
+            if is_late && channel_ms <= topic_ms && !channel.is_ephemeral() {
+                late.entry(topic).or_default().push(channel.clone());
+            }
+        }
+
+        for (name, channels) in late {
+            let topic = core.broker.topic(name.as_str());
+            if let Some(topic) = topic.filter(|topic| topic.awaits_first_channel()) {
+                topic.begin(&channels);
             }
         }
     }
