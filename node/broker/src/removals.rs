@@ -48,7 +48,11 @@ impl Broker {
         let Some(recovered) = self.replicas.lock().recovered(key) else { return };
         let copies = Unserved(Topic::recovered(key.clone(), self.shared(), recovered));
         let served = self.served.get(key.as_str());
-        for removal in missed.iter().take_while(|_| !copies.0.is_closed()) {
+        // The deletion of a topic may take its channels along, and leave their later messages to the next one. So they are
+        // emptied first.
+        let of_channels = missed.iter().filter(|removal| removal.channel.is_some());
+        let emptyings = Vec::from_iter(of_channels.map(|it| Missed { is_deletion: false, ..it.clone() }));
+        for removal in emptyings.iter().chain(missed).take_while(|_| !copies.0.is_closed()) {
             match &served {
                 None => copies.remove(removal, lasting).await,
                 Some(served) => copies.remove_beside(served, removal, lasting).await,

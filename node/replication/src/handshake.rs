@@ -192,7 +192,9 @@ impl Replication {
             } else if let Some((topic, theirs)) =
                 self.broker.topic(key.as_str()).zip(greeting.topics.get(&key))
             {
-                let deleted_ms = self.mesh.deleted_ms(&Name::topic(topic.name().clone()));
+                let deleted_ms = |channel: Option<&ChannelName>| {
+                    self.mesh.deleted_ms(&Name { topic: topic.name().clone(), channel: channel.cloned() })
+                };
                 tickets.insert(self.broker.restore(&topic, &chunk, theirs, deleted_ms));
             }
         }

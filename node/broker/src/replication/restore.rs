@@ -120,24 +120,29 @@ impl Broker {
         Some(topic)
     }
 
-    /// Take messages back that another node had. Channels get those that are unfinished there. The mesh has last deleted a topic
-    /// of this name at `deleted_ms`.
+    /// Take messages back that another node had. Channels get those that are unfinished there. `deleted_ms` tells when the
+    /// mesh has last deleted a channel of some name, or with `None` a topic of this name.
     pub fn restore(
         &self,
         topic: &Arc<Topic>,
         chunk: &Chunk,
         theirs: &Description,
-        deleted_ms: u64,
+        deleted_ms: impl Fn(Option<&ChannelName>) -> u64,
     ) -> Ticket {
         let finished = theirs.channels.iter().map(|(name, channel)| (name.clone(), channel.finished.clone()));
         let mut finished: Finished = finished.collect();
         // The replica knows neither ephemeral channels nor the newest ones. One of dead letters gets only what it had there.
         for channel in topic.channels().iter().filter(|channel| channel.follows()) {
-            finished.entry(channel.name().clone()).or_insert_with(|| theirs.finished_here.clone());
+            finished.entry(channel.name().clone()).or_insert_with(|| {
+                // It may have carried out a deletion of the channel, which has been made again since.
+                let mut removed = published_before(chunk, deleted_ms(Some(channel.name())));
+                removed.extend(theirs.finished_here.iter());
+                removed
+            });
         }
         let restored = Arc::new(Restored { topic: Arc::clone(topic), finished });
         let records = Walk::new(&chunk.records, chunk.stamp, 0);
-        let floor = self.deleted_before_start();
+        let (floor, deleted_ms) = (self.deleted_before_start(), deleted_ms(None));
         let moves = records.filter_map(|found| match found {
             // The journal does not say which topic its floor is of, and a clock may be wrong. Together they are proof enough.
             Found::Record { record: Record::Messages { span, frames, .. }, .. }
@@ -163,6 +168,17 @@ impl Broker {
     pub fn take_resync_requests(&self) -> BTreeSet<Option<u64>> {
         std::mem::take(&mut self.shared().resyncs.lock())
     }
+}
+
+/// The messages of those records in `chunk` that were published before `time_ms`.
+fn published_before(chunk: &Chunk, time_ms: u64) -> RangeSet {
+    let earlier = chunk.walk().filter_map(|record| match record {
+        Record::Messages { span, frames, .. } if is_published_before(frames, time_ms) => {
+            Some((span.first, span.end()))
+        }
+        _ => None,
+    });
+    earlier.collect()
 }
 
 /// Whether all these messages were published before `time_ms`.

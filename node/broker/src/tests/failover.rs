@@ -303,7 +303,7 @@ async fn history_stays_finished_when_its_fetch_is_interrupted() {
     let missing = owner.broker.missing_from_topic(&topic, &mut theirs).await;
     assert_eq!([&interrupted, &missing], [&RangeSet::from_iter([(2, 3)]); 2]);
     let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, 0)).await.unwrap();
+    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     assert_eq!((topic.retained().await.count(), consumer.channel.unfinished()), (3, 0));
 }
 
@@ -391,7 +391,7 @@ async fn finished_messages_that_are_fetched_back_do_not_reach_a_channel_that_the
     let mut theirs = Description::parse(&replica.broker.describe_replica(key).unwrap()).remove(key).unwrap();
     let missing = owner.broker.missing_from_topic(&topic, &mut theirs).await;
     let chunk = replica.broker.read_replica(key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, 0)).await.unwrap();
+    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     assert_eq!(consumers[1].channel.unfinished(), 0);
 }
 

@@ -38,7 +38,7 @@ async fn a_restored_node_that_follows_a_deletion_does_not_finish_what_it_has_los
 
         let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
         let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-        restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, 0)).await.unwrap();
+        restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
         assert_eq!(consumer.channel.stats().depth, 2, "{name}");
         let again = restored.killed().await;
         assert_eq!(
@@ -81,7 +81,7 @@ async fn messages_that_come_back_are_no_dead_letters_in_a_channel_that_the_repli
     let (key, mut theirs) = greeting(&replica, &topic);
     let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
     let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, 0)).await.unwrap();
+    restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     assert_eq!(channels.map(|channel| channel.stats().depth), [1, 0]);
 }
 
@@ -102,7 +102,7 @@ async fn a_message_that_two_replicas_send_back_in_different_records_is_queued_on
         fetches.push((chunk, theirs));
     }
     for (chunk, theirs) in fetches {
-        restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, 0)).await.unwrap();
+        restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     }
     let consumer = restored.consumer(&topic, "c");
     assert_eq!(consumer.channel.stats().depth, 3);
@@ -213,6 +213,24 @@ async fn a_late_deletion_leaves_the_later_dead_letters_in_copies_that_nobody_ser
 }
 
 #[tokio::test]
+async fn a_channel_that_was_deleted_after_its_topic_leaves_no_backlog_in_the_copies() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    owner.consumer(&topic, "c");
+    owner.publish(&topic, &["between"]).await;
+    replicate(&owner, &topic, &replica, (0, u64::MAX)).await;
+
+    let key = greeting(&replica, &topic).0;
+    let deletions = [(None, 1), (Some("c".parse().unwrap()), u64::MAX)].map(|(channel, until_ms)| Missed {
+        channel,
+        until_ms,
+        is_deletion: true,
+    });
+    replica.broker.remove_from_replica(&key, &deletions, &[]).await;
+    assert_eq!(replica.broker.replica_unfinished(&key), 0);
+}
+
+#[tokio::test]
 async fn a_late_deletion_leaves_an_empty_copy_of_a_topic_that_is_in_use_again() {
     for lasting in [vec!["c".parse().unwrap()], vec![]] {
         let (owner, replica) =
@@ -272,6 +290,28 @@ async fn history_that_one_replica_sends_is_taken_although_another_says_that_it_i
     let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
     restored.broker.missing_from_topic(&topic, &mut greeting(&empty, &topic).1).await;
     let chunk = full.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, 0)).await.unwrap();
+    restored.broker.settled(restored.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     assert_eq!(topic.retained().await.count(), 2);
+}
+
+#[tokio::test]
+async fn messages_that_come_back_do_not_reach_a_channel_that_was_deleted_after_them() {
+    for (deleted_ms, depth) in [(0, 1), (u64::MAX, 0)] {
+        let (owner, replica) =
+            (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+        owner.consumer(&owner.topic("t"), "lasting");
+        let restored = owner.copied(Numbering::new(1, 0, 1_800_000_000_000, 0)).await;
+        owner.publish(&owner.topic("t"), &["lost"]).await;
+        replicate(&owner, &owner.topic("t"), &replica, (0, u64::MAX)).await;
+
+        let topic = restored.topic("t");
+        let channels = ["lasting", "again"].map(|name| restored.consumer(&topic, name).channel);
+        let (key, mut theirs) = greeting(&replica, &topic);
+        let missing = restored.broker.missing_from_topic(&topic, &mut theirs).await;
+        let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
+        let ticket =
+            restored.broker.restore(&topic, &chunk, &theirs, |channel| channel.map_or(0, |_| deleted_ms));
+        restored.broker.settled(ticket).await.unwrap();
+        assert_eq!(channels.map(|channel| channel.stats().depth), [1, depth]);
+    }
 }
