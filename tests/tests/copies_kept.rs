@@ -6,11 +6,13 @@ use std::{
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::Command,
+    time::Duration,
 };
 
 use bruit_tests::{Node, Options, wait};
 
 use crate::{
+    cli_mesh::asked,
     copies::{copies, copying, destroy, fill, finish_all, wait_until_safe},
     events,
 };
@@ -47,17 +49,23 @@ fn rot(node: &Node, body: &str) {
     file.sync_all().unwrap();
 }
 
+/// Publish 12 messages, of which "rotten" is in no block that will be written again, and wait until they are copied.
+fn fill_around_rotten(node: &Node) -> BTreeSet<String> {
+    let mut bodies = fill(node, "t", 10);
+    for body in ["rotten".to_owned(), "x".repeat(100_000)] {
+        node.client().publish("t", &body);
+        bodies.insert(body);
+    }
+    wait_until_safe(node);
+    bodies
+}
+
 #[test]
 fn a_replica_that_returns_is_not_released_before_it_has_given_back_what_is_damaged() {
     let mut mesh = copying(2, &Options::new().arg("--cache-size=64KiB"));
     mesh.push(Options::new().join(&mesh[0]).start());
     mesh.wait_until_whole();
-    let mut bodies: BTreeSet<String> = fill(&mesh[0], "t", 10);
-    for body in ["rotten".to_owned(), "x".repeat(100_000)] {
-        mesh[0].client().publish("t", &body);
-        bodies.insert(body);
-    }
-    wait_until_safe(&mesh[0]);
+    let bodies = fill_around_rotten(&mesh[0]);
     let owner = mesh[0].id();
     let has_one_replica = |one: &Node, other: &Node| kept(one, &owner) == 12 && kept(other, &owner) == 0;
     // On a busy machine, the other node may have stood in already.
@@ -74,6 +82,21 @@ fn a_replica_that_returns_is_not_released_before_it_has_given_back_what_is_damag
     wait::until("one is released, and the other has everything", || {
         has_one_replica(&mesh[1], &mesh[2]) || has_one_replica(&mesh[2], &mesh[1])
     });
+    finish_all(&mut mesh[0].consumer("t", "c", 5), bodies);
+}
+
+#[test]
+fn the_last_replica_retires_only_once_it_has_given_back_what_is_damaged() {
+    let mut mesh = copying(2, &Options::new());
+    // Let the first pass over the disk go by. The next one comes ten seconds later.
+    wait::pause(Duration::from_secs(3));
+    let bodies = fill_around_rotten(&mesh[0]);
+    rot(&mesh[0], "rotten");
+
+    let ended = asked(&mesh[1], &["drain", "--wait"]);
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    destroy(&mut mesh[1]);
+    mesh[0].restart();
     finish_all(&mut mesh[0].consumer("t", "c", 5), bodies);
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
 
 use crate::{
+    cli_mesh::asked,
     copies::{bring_back, copies, copying, fill, finish_all, wait_until_safe},
     copies_kept::kept,
 };
@@ -36,6 +37,19 @@ fn what_is_removed_before_the_failover_is_not_served() {
         wait::until("the copies are gone", || kept(&mesh[1], &id) == 0);
         expect_only_news(&mesh[1], &mut consumer);
     }
+}
+
+#[test]
+fn a_replica_that_restarts_before_the_failover_does_not_forget_a_deletion() {
+    let (mut mesh, id) = one_has_left();
+    mesh[1].http().post_ok("/topic/delete?topic=t", "");
+    make_channel(&mesh[1], "c");
+    // Well within the five seconds before the failover, and long enough to save the names.
+    wait::pause(Duration::from_millis(1500));
+    mesh[1].restart();
+    let mut consumer = mesh[1].consumer("t", "c", 0);
+    wait::until("the copies are gone", || kept(&mesh[1], &id) == 0);
+    expect_only_news(&mesh[1], &mut consumer);
 }
 
 /// Publish a message, and check that it is the first one that the consumer gets.
@@ -191,6 +205,17 @@ fn a_channel_gets_what_a_node_accepted_before_it_heard_of_the_channel() {
 }
 
 #[test]
+fn channels_that_come_late_share_a_backlog_as_they_would_in_a_failover() {
+    let mut mesh = Mesh::start_with(2, &Options::new().arg("--copies=1"));
+    mesh[0].client().publish("t", "waiting");
+    mesh[0].terminate();
+    let channels = ["first", "second"];
+    channels.into_iter().for_each(|channel| make_channel(&mesh[1], channel));
+    bring_back(&mut mesh);
+    channels.into_iter().for_each(|channel| mesh[0].wait_for("t", channel, "depth", 1));
+}
+
+#[test]
 fn every_channel_gets_what_a_new_node_accepted_before_it_reached_its_mesh() {
     let seed = Node::start();
     ["first", "second", "elsewhere"].into_iter().for_each(|channel| make_channel(&seed, channel));
@@ -222,7 +247,8 @@ fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels
     first.finish_messages(1);
     node.wait_for("t", "first", "in_flight_count", 0);
     node.http().post_ok("/mesh/drain", "");
-    assert_eq!(node.http().get("/mesh/drain").json()["left"], 1);
+    let waiting = asked(&node, &["drain", "--wait", "--timeout=1ms"]);
+    assert!(waiting.stderr.contains("1 message left; waiting for the channels of its mesh"), "{waiting:?}");
 
     node.signal("USR2");
     seed.signal("CONT");

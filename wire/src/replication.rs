@@ -20,6 +20,8 @@
 //! 11        ask        a topic's key: the next audit is to list its messages
 //! 12        listed     the records before this frame answer the asks
 //! 13        holders    a u64 each: all replicas that the server has for the stream's owner
+//! 14        leaving    the replica retires and no node takes its place: the server is to read its backlog back
+//! 15        intact     the server has done that, and lacks nothing
 //! ```
 //!
 //! A replica that retains history sends `room` before its first mark. It answers `audit` with index records, which list
@@ -72,6 +74,10 @@ pub enum Frame {
     Listed,
     /// The nodes to which the server copies the stream's owner.
     Holders(Vec<u64>),
+    /// The replica retires, and the server's messages will have no other copy.
+    Leaving,
+    /// The server has read its backlog back since, and found no damage.
+    Intact,
     /// Journal records follow, `len` bytes long.
     Records {
         /// The stamp that each record carries.
@@ -122,6 +128,8 @@ impl Frame {
             Self::Ask(key) => (11, key.clone().into_bytes(), 0),
             Self::Listed => (12, Vec::new(), 0),
             Self::Holders(nodes) => (13, words(nodes), 0),
+            Self::Leaving => (14, Vec::new(), 0),
+            Self::Intact => (15, Vec::new(), 0),
             Self::Later => return,
         };
         out.push(kind);
@@ -168,6 +176,8 @@ impl Frame {
             11 => Self::Ask(String::from_utf8_lossy(content).into_owned()),
             12 => Self::Listed,
             13 => Self::Holders(numbers(content)),
+            14 => Self::Leaving,
+            15 => Self::Intact,
             _ => Self::Later,
         };
         Ok(Some((frame, HEAD + len as usize)))
@@ -205,7 +215,7 @@ mod tests {
 
     #[test]
     fn golden_frames() {
-        let golden: [(Frame, &[u8]); 14] = [
+        let golden: [(Frame, &[u8]); 16] = [
             (
                 Frame::Open { generation: 2, owners: vec![1, 3], is_current: false },
                 b"\x01\x19\0\0\0\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
@@ -224,6 +234,8 @@ mod tests {
             (Frame::Ask("t".to_owned()), b"\x0b\x01\0\0\0t"),
             (Frame::Listed, b"\x0c\0\0\0\0"),
             (Frame::Holders(vec![4]), b"\x0d\x08\0\0\0\x04\0\0\0\0\0\0\0"),
+            (Frame::Leaving, b"\x0e\0\0\0\0"),
+            (Frame::Intact, b"\x0f\0\0\0\0"),
             (Frame::Room(9), b"\x06\x08\0\0\0\x09\0\0\0\0\0\0\0"),
             (Frame::Audit, b"\x07\0\0\0\0"),
             (Frame::Mark(9), b"\x03\x08\0\0\0\x09\0\0\0\0\0\0\0"),

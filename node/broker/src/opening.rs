@@ -116,7 +116,7 @@ impl Broker {
             have_policies: Notify::new(),
             secret,
             holds_back: AtomicBool::new(false),
-            is_of_mesh: numbering != Numbering::default(),
+            has_holders: AtomicBool::new(false),
             kept_for_channels: Mutex::default(),
             resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),

@@ -55,8 +55,8 @@ pub(crate) struct Shared {
     pub(super) secret: [u8; 16],
     /// Whether deliveries wait until other nodes have told what consumers finished while this one was away.
     pub(super) holds_back: AtomicBool,
-    /// Whether the node has had replicas before this start, or is set up to have some.
-    pub(super) is_of_mesh: bool,
+    /// Whether other nodes may have copies of this one's messages.
+    pub(super) has_holders: AtomicBool,
     /// The finished messages that topics keep for channels that this node has yet to hear of.
     pub(super) kept_for_channels: Mutex<Option<Keep>>,
     /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other

@@ -19,6 +19,8 @@ const STEP: Duration = Duration::from_millis(10);
 /// How long before its stream has ended an owner may have stopped carrying out removals. A host that has lost power is
 /// noticed after several seconds.
 const UNNOTICED: Duration = Duration::from_secs(10);
+/// How often to look for removals while an owner is away and nobody serves it.
+const REMOVALS_LOOK: Duration = Duration::from_millis(200);
 
 impl Replication {
     /// Ask an absent owner's host whether the process is dead.
@@ -45,11 +47,23 @@ impl Replication {
         left
     }
 
+    /// Carry out removals in an absent owner's copies as they come. If this node restarted before the takeover, it would no
+    /// longer know that the owner has missed them.
+    pub(super) async fn follow_removals(self: Arc<Self>, owner: NodeId, silent_since: Time) {
+        // The last stream may have staged messages, or the removal itself.
+        drop(self.broker.settled(self.broker.barrier()).await);
+        let mut applied = Vec::new();
+        loop {
+            self.apply_removals(owner, silent_since, &mut applied).await;
+            sleep(REMOVALS_LOOK).await;
+        }
+    }
+
     /// Carry out the deletions and orders to empty that an owner has missed, and then serve what is left.
     pub(super) async fn take_over(self: Arc<Self>, owner: NodeId, silent_since: Time) {
         // The last stream may have staged a release. Topics that are served must not lose their copies.
         drop(self.broker.settled(self.broker.barrier()).await);
-        let view = self.apply_removals(owner, silent_since).await;
+        let view = self.apply_removals(owner, silent_since, &mut Vec::new()).await;
         let mut state = self.state.lock();
         if state.control.take_over(owner) {
             let topics = self.serve(owner, &view);
@@ -62,9 +76,14 @@ impl Replication {
         self.woken.notify_one();
     }
 
-    /// Carry out the removals since an owner fell silent, in its copies. Return a view that knows no others.
-    async fn apply_removals(&self, owner: NodeId, silent_since: Time) -> Arc<View> {
-        let mut applied = Vec::new();
+    /// Carry out the removals since an owner fell silent, in its copies, unless they are `applied` already. Return a view that
+    /// knows no others.
+    async fn apply_removals(
+        &self,
+        owner: NodeId,
+        silent_since: Time,
+        applied: &mut Vec<Removal>,
+    ) -> Arc<View> {
         // More may come meanwhile, and only topics that are served get them from the mesh.
         loop {
             let view = self.mesh.current_view().await;
@@ -147,7 +166,7 @@ impl Replication {
         drop(self.broker.settled(self.broker.barrier()).await);
         // The replica that had the messages may not have served them, and so not have carried out their removal.
         let Some(silent_since) = self.state.lock().control.silent_since(owner) else { return };
-        let view = self.apply_removals(owner, silent_since).await;
+        let view = self.apply_removals(owner, silent_since, &mut Vec::new()).await;
         if self.state.lock().control.take_unloaded(owner) {
             // Messages in flight are delivered again.
             self.broker.step_down(owner.bits());

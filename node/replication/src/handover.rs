@@ -29,6 +29,9 @@ pub struct Handover {
     pub complete: usize,
     /// How many should have them.
     pub wanted: usize,
+    /// What the drain waits for, if it is not the transfer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<&'static str>,
     /// Whether nothing is left but events. These count only while a replica may take them, so `left` can rise from 0 again.
     #[serde(skip)]
     pub is_safe: bool,
@@ -36,7 +39,10 @@ pub struct Handover {
 
 impl Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { left, history, complete, wanted, .. } = self;
+        let Self { left, history, complete, wanted, waits_for, .. } = self;
+        if let Some(what) = waits_for {
+            return write!(f, "{left} messages are left; waiting for {what}");
+        }
         write!(
             f,
             "{left} messages are left, {history} of them history; {complete} of {wanted} other nodes have everything that is copied"
@@ -50,6 +56,7 @@ struct Awaited {
     backlog: u64,
     history: u64,
     events: u64,
+    reason: Option<&'static str>,
 }
 
 impl Replication {
@@ -73,8 +80,10 @@ impl Replication {
 
         let mut awaited = Awaited::default();
         self.await_own(&own, &mut awaited).await;
-        if self.may_owe_unknown_channels() {
-            awaited.backlog = awaited.backlog.max(self.broker.stored_replicated());
+        let owed = if self.may_owe_unknown_channels() { self.broker.stored_replicated() } else { 0 };
+        if owed > 0 {
+            awaited.backlog = awaited.backlog.max(owed);
+            awaited.reason = Some("the channels of its mesh, which this new node has yet to hear of");
         }
         for owner in self.broker.replica_owners().into_iter().map(NodeId::new) {
             self.await_copies(owner, own.complete > 0, &mut awaited);
@@ -90,6 +99,7 @@ impl Replication {
             auditing: own.is_sending_history() || awaited.events > 0,
             complete: own.complete,
             wanted: own.wanted,
+            waits_for: awaited.reason,
             is_safe,
         }
     }
@@ -116,13 +126,27 @@ impl Replication {
         }
     }
 
+    /// Await the unfinished copies of an owner until its server has found its own intact.
+    fn await_read_back(&self, owner: NodeId, awaited: &mut Awaited) {
+        self.leaving.notify_waiters();
+        let keys = self.broker.replicas_of(owner.bits());
+        let unfinished: u64 = keys.map(|key| self.broker.replica_unfinished(&key)).sum();
+        if unfinished > 0 {
+            awaited.backlog += unfinished;
+            awaited.reason.get_or_insert("the node that keeps the last copy to read it back");
+        }
+    }
+
     /// Copies that this node follows are awaited until their server releases them. Those that it serves, until its replicas
     /// have them. Events are awaited only if some node `takes_copies` at all.
     fn await_copies(&self, owner: NodeId, takes_copies: bool, awaited: &mut Awaited) {
-        let (is_irreplaceable, served) = {
+        let (is_irreplaceable, awaits_read_back, served) = {
             let control = &self.state.lock().control;
-            (control.is_irreplaceable(owner), control.safety(owner))
+            (control.is_irreplaceable(owner), control.awaits_read_back(owner), control.safety(owner))
         };
+        if awaits_read_back {
+            self.await_read_back(owner, awaited);
+        }
         if is_irreplaceable {
             return;
         }

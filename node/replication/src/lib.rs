@@ -61,6 +61,8 @@ pub struct Replication {
     woken: Notify,
     /// Asks for a tick of the clock.
     ticked: Notify,
+    /// Has the streams from servers look whether a drain waits for theirs to read back.
+    leaving: Notify,
     /// The holders of this node's copies as the disk has them. Locked while the file is written.
     saved: tokio::sync::Mutex<BTreeSet<NodeId>>,
     /// Bytes of copies that may be stored before the free space is looked at again.
@@ -98,6 +100,7 @@ impl Replication {
             state: Mutex::new(State::new(control, broker.policies())),
             woken: Notify::new(),
             ticked: Notify::new(),
+            leaving: Notify::new(),
             saved: holders.into(),
             room: AtomicI64::new(0),
         });

@@ -224,7 +224,21 @@ impl Receiver {
                 outcome = receiver.receive(frames) => outcome,
             }
         };
-        replication.env.spawn.run(following).await?
+        select! {
+            biased;
+            outcome = replication.env.spawn.run(following) => outcome?,
+            outcome = self.announce_leaving() => outcome,
+        }
+    }
+
+    /// Have the server read its backlog back whenever a drain of this node waits for that.
+    async fn announce_leaving(&self) -> io::Result<()> {
+        loop {
+            self.replication.leaving.notified().await;
+            if self.replication.state.lock().control.take_read_back_request(self.id) {
+                put(&mut *self.send.lock().await, &[Frame::Leaving]).await?;
+            }
+        }
     }
 
     /// Hand what comes to the commit loop.
@@ -271,6 +285,7 @@ impl Receiver {
                 Received::Frame(Frame::Holders(nodes)) => {
                     replication.state.lock().control.note_peers(self.id, nodes.into_iter().map(NodeId::new));
                 }
+                Received::Frame(Frame::Intact) => replication.state.lock().control.found_intact(self.id),
                 Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
                     background.run(Arc::clone(self).release(released)).await??;
                 }

@@ -6,7 +6,7 @@
 mod compare;
 mod window;
 
-use std::{collections::VecDeque, future::pending, io, sync::Arc};
+use std::{collections::VecDeque, future::pending, io, sync::Arc, time::Duration};
 
 use bruit_broker::{Cargo, Parcel, Topic};
 use bruit_cluster::{BulkStream, SendHalf};
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::{
     select,
     sync::{MutexGuard, Notify, mpsc},
+    time::sleep,
 };
 
 use self::compare::Answer;
@@ -27,6 +28,9 @@ use super::{
     handshake::Greeting,
     task::{Orders, Task, generation},
 };
+
+/// How long to wait before a backlog is read back again that was not found intact.
+const READ_AGAIN: Duration = Duration::from_secs(1);
 
 /// What the confirmation of a mark means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +60,8 @@ struct Sender {
     marks: Mutex<Marks>,
     /// Woken by [`Milestone::Stored`].
     stored: Notify,
+    /// Woken by [`Frame::Leaving`].
+    leaving: Notify,
 }
 
 /// Keep a replica up to date until it is released.
@@ -93,6 +99,7 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
         stream: send.into(),
         marks: Mutex::default(),
         stored: Notify::new(),
+        leaving: Notify::new(),
     });
     let (answered, answers) = mpsc::channel(1);
     select! {
@@ -115,6 +122,7 @@ impl Sender {
                 Received::Records(chunk) => answer.history.read(&chunk),
                 Received::Frame(Frame::Listed) => answer.synced = std::mem::take(&mut answer.history),
                 Received::Frame(Frame::Room(room)) => answer.room = room,
+                Received::Frame(Frame::Leaving) => self.leaving.notify_one(),
                 Received::Frame(Frame::Mark(confirmed)) => {
                     let mut marks = self.marks.lock();
                     let until = marks.open.partition_point(|(number, _)| *number <= confirmed);
@@ -151,6 +159,27 @@ impl Sender {
             biased;
             ended = self.replication.env.spawn.run(Arc::clone(self).send_commits(woken)) => ended?,
             ended = self.keep_comparing(greeting, answers) => ended,
+            ended = self.read_back_on_request() => ended,
+        }
+    }
+
+    /// Before the last replica retires, make sure that the backlog can be read here.
+    async fn read_back_on_request(&self) -> io::Result<()> {
+        let (replication, me) = (&self.replication, self.replication.mesh.node_id());
+        loop {
+            self.leaving.notified().await;
+            for owner in &self.task.route.owners {
+                while !replication.broker.read_back((*owner != me).then_some(owner.bits())).await {
+                    // After damage, the step ends this stream, and the next one fetches what is missing.
+                    replication.step();
+                    sleep(READ_AGAIN).await;
+                }
+            }
+            // Somebody else may have come across damage, which then is no longer part of the backlog.
+            replication.step();
+            if replication.state.lock().control.streams().contains_key(&self.task.id) {
+                put(&mut *self.stream.lock().await, &[Frame::Intact]).await?;
+            }
         }
     }
 

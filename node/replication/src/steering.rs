@@ -26,7 +26,8 @@ pub(super) struct State {
     pub(super) control: Control,
     pub(super) outbound: BTreeMap<StreamId, (Arc<Task>, Exit)>,
     pub(super) inbound: BTreeMap<InboundId, Exit>,
-    takeovers: BTreeMap<NodeId, Exit>,
+    /// By owner, and by whether its takeover is due.
+    takeovers: BTreeMap<(NodeId, bool), Exit>,
     /// Those of the last step.
     policies: Arc<Policies>,
     disk: DiskWatch,
@@ -142,6 +143,7 @@ impl Replication {
         let synced = self.broker.commits().outbox.config().synced;
         self.broker.refuse_alone(state.control.refuses().then_some(synced));
         self.broker.hold_back(state.control.holds_back());
+        self.broker.note_holders(!state.control.own_holders().is_empty());
         self.broker.start_served_channels();
         self.broker.complete_served_channels(|topic, channel| {
             self.mesh.owed_since(&Name::channel(topic.clone(), channel.clone()))
@@ -271,12 +273,17 @@ impl Replication {
     }
 
     fn steer_takeovers(self: &Arc<Self>, State { control, takeovers, .. }: &mut State) {
-        let due: BTreeMap<_, _> = control.taking_over().collect();
-        takeovers.retain(|owner, _| due.contains_key(owner));
-        for (owner, silent_since) in due {
-            takeovers.entry(owner).or_insert_with(|| {
-                let (stop, stopped) = exit::channel();
-                self.env.spawn_until(&stopped, Arc::clone(self).take_over(owner, silent_since));
+        let awaited = control.awaiting_takeover().map(|(owner, since)| ((owner, false), since));
+        let due = control.taking_over().map(|(owner, since)| ((owner, true), since));
+        let wanted: BTreeMap<_, _> = awaited.chain(due).collect();
+        takeovers.retain(|key, _| wanted.contains_key(key));
+        for ((owner, is_due), silent_since) in wanted {
+            takeovers.entry((owner, is_due)).or_insert_with(|| {
+                let ((stop, stopped), replication) = (exit::channel(), Arc::clone(self));
+                match is_due {
+                    false => self.env.spawn_until(&stopped, replication.follow_removals(owner, silent_since)),
+                    true => self.env.spawn_until(&stopped, replication.take_over(owner, silent_since)),
+                }
                 stop
             });
         }

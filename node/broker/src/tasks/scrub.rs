@@ -3,10 +3,13 @@
 //! A message that cannot be read is forgotten here. The streams of its owner then begin again, both ends compare what they
 //! have, and the message comes back from the other one.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bruit_env::exit::Exiting;
-use bruit_journal::{Span, ranges::RangeSet};
+use bruit_journal::{Run, Span, ranges::RangeSet, store::ReadBack};
 use bruit_wire::TopicKey;
 use tokio::time::sleep;
 
@@ -14,6 +17,8 @@ use crate::{log::tail::unread, registry::Broker, topic::Topic};
 
 /// Bytes per second during a pass.
 const RATE: f64 = 8e6;
+/// Bytes per second while a drain waits for the pass. A new replica would be sent the backlog as fast.
+const AWAITED_RATE: f64 = 50e6;
 /// Bytes per second over the passes of one [`Part`] and the rests between them.
 const MEAN_RATE: f64 = 256e3;
 /// The least that a read counts for, bytes. Small ones cost as much.
@@ -54,12 +59,10 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
 
 /// Read one part of all topics once. Return how many bytes that counts for.
 pub(crate) async fn pass(broker: &Broker, part: Part) -> u64 {
-    let mut reader = Reader { broker, part, bytes: 0, unpaid: 0 };
-    // A node that never has a replica could mend nothing. Any other has to know of damage when its replica is back.
-    if broker.commits().outbox.is_on() || broker.shared().is_of_mesh {
-        for topic in broker.topics().filter(|topic| topic.is_replicated()) {
-            reader.own(&topic).await;
-        }
+    let mut reader = Reader::new(broker, part, RATE);
+    // A node without replicas could mend nothing. Any other has to know of damage when its replica is back.
+    if broker.commits().outbox.is_on() || broker.shared().has_holders.load(Ordering::Relaxed) {
+        reader.all_own().await;
     }
     for key in broker.replica_keys() {
         reader.copy(&key).await;
@@ -67,15 +70,58 @@ pub(crate) async fn pass(broker: &Broker, part: Part) -> u64 {
     reader.bytes
 }
 
+impl Broker {
+    /// Note whether other nodes may have copies of this one's messages, even if they are away.
+    pub fn note_holders(&self, has_holders: bool) {
+        self.shared().has_holders.store(has_holders, Ordering::Relaxed);
+    }
+
+    /// Read an owner's unfinished messages back now; `None` is this node. Return whether all of them are intact.
+    pub async fn read_back(&self, owner: Option<u64>) -> bool {
+        let mut reader = Reader::new(self, Part::Backlog, AWAITED_RATE);
+        match owner {
+            None => reader.all_own().await,
+            Some(owner) => {
+                for key in self.replicas_of(owner) {
+                    reader.copy(&key).await;
+                }
+            }
+        }
+        reader.is_intact
+    }
+}
+
 struct Reader<'a> {
     broker: &'a Broker,
     part: Part,
+    /// Bytes per second.
+    rate: f64,
+    /// Whether every message so far could be read.
+    is_intact: bool,
     bytes: u64,
     /// Bytes since the last pause.
     unpaid: u64,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    const fn new(broker: &'a Broker, part: Part, rate: f64) -> Self {
+        Self { broker, part, rate, is_intact: true, bytes: 0, unpaid: 0 }
+    }
+
+    async fn all_own(&mut self) {
+        for topic in self.broker.topics().filter(|topic| topic.is_replicated()) {
+            self.own(&topic).await;
+        }
+    }
+
+    /// Read the records of a run. An error says nothing about its messages: a segment may have been cleaned, or the disk may
+    /// come back.
+    async fn read(&mut self, key: &TopicKey, run: &Run) -> Option<Vec<ReadBack>> {
+        let records = self.broker.shared().store.read(key, run).await.ok();
+        self.is_intact &= records.as_ref().is_some_and(|records| unread(run, records).is_empty());
+        records
+    }
+
     async fn own(&mut self, topic: &Topic) {
         let needed = match self.part {
             Part::Backlog => topic.backlog(),
@@ -89,7 +135,7 @@ impl Reader<'_> {
             next_number(&needed, at).and_then(|at| topic.with_tail(|tail| tail.run_from(at)))
         {
             at = run.span.end();
-            if let Ok(records) = topic.store().read(topic.key(), &run).await {
+            if let Some(records) = self.read(topic.key(), &run).await {
                 topic.note_unread(&run, &records);
             }
             self.pay(run.len.max(READ_MIN)).await;
@@ -109,8 +155,7 @@ impl Reader<'_> {
         self.pay(LOOK).await;
 
         for run in runs {
-            // An error says nothing about the messages. A segment may have been cleaned, or the disk may come back.
-            if let Ok(records) = broker.shared().store.read(key, &run).await {
+            if let Some(records) = self.read(key, &run).await {
                 for span in unread(&run, &records).into_iter().flat_map(|it| Span::over(it.start, it.end)) {
                     if broker.replicas.lock().forget_damaged(key, run.segment, span) {
                         broker.shared().request_resync(key);
@@ -127,7 +172,7 @@ impl Reader<'_> {
         self.bytes += bytes;
         self.unpaid += bytes;
         if self.unpaid >= BURST {
-            sleep(Duration::from_secs_f64(std::mem::take(&mut self.unpaid) as f64 / RATE)).await;
+            sleep(Duration::from_secs_f64(std::mem::take(&mut self.unpaid) as f64 / self.rate)).await;
         }
     }
 }

@@ -11,7 +11,7 @@ use super::{
     failover::{OWNER, replicate, wait_for_depth},
 };
 use crate::{
-    CatchUp, Description, Limits, Numbering, Topic,
+    CatchUp, Description, Limits, Topic,
     tasks::scrub::{self, Part},
 };
 
@@ -66,7 +66,7 @@ async fn repair(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) {
     let missing = owner.broker.missing_from_topic(topic, &mut theirs).await;
     assert_eq!(missing, RangeSet::from_iter([(2, 3)]));
     let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
-    owner.broker.settled(owner.broker.restore(topic, &chunk, &theirs, 0)).await.unwrap();
+    owner.broker.settled(owner.broker.restore(topic, &chunk, &theirs, |_| 0)).await.unwrap();
 }
 
 async fn assert_each_comes_once(node: &Fixture, topic: &Arc<Topic>, channel: &str) {
@@ -209,9 +209,20 @@ async fn dead_letters_outlive_damage_to_the_record_that_created_their_channel() 
 
 #[tokio::test]
 async fn a_node_of_a_mesh_reads_its_messages_back_while_its_replicas_are_away() {
-    let node = start().await.copied(Numbering::new(1, 0, 1_800_000_000_000, 0)).await;
+    let node = start().await;
+    node.broker.note_holders(true);
     fill(&node, &node.topic("t")).await;
+    assert!(node.broker.read_back(None).await);
     rot(&node).await;
     scrub::pass(&node.broker, Part::Backlog).await;
+    assert_eq!(node.broker.take_resync_requests(), [None].into());
+}
+
+#[tokio::test]
+async fn reading_back_on_request_finds_damage_and_has_the_replicas_asked() {
+    let node = start().await;
+    fill(&node, &node.topic("t")).await;
+    rot(&node).await;
+    assert!(!node.broker.read_back(None).await);
     assert_eq!(node.broker.take_resync_requests(), [None].into());
 }

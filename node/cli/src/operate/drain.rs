@@ -57,7 +57,7 @@ pub(crate) struct DrainArgs {
 }
 
 /// What would be lost with the node's disk, as it says itself.
-#[derive(Debug, Default, Clone, Copy, Deserialize)]
+#[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
 struct Handover {
     /// Messages, and how many of them are history.
@@ -70,6 +70,8 @@ struct Handover {
     /// How many replicas have caught up, and how many are needed.
     complete: u64,
     wanted: u64,
+    /// What the drain waits for, if it is not the transfer.
+    waits_for: Option<String>,
 }
 
 /// Drain a node.
@@ -132,7 +134,9 @@ async fn wait(http: &Http, began: Instant, timeout: Option<Duration>) -> anyhow:
     loop {
         let handover = Handover::deserialize(http.json("/mesh/drain").await?)?;
         let is_empty = handover.left == 0;
-        let left = if is_empty || handover.wanted > 0 || handover.left == handover.history {
+        let is_for_consumers =
+            handover.wanted == 0 && handover.left > handover.history && handover.waits_for.is_none();
+        let left = if !is_for_consumers {
             format!("{handover}{}", transfer.progress(began.elapsed(), handover.bytes_left))
         } else {
             left(&queues::all(http).await?)
@@ -187,7 +191,10 @@ impl Transfer {
 
 impl Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { left, history, bytes_left, auditing, complete, wanted } = *self;
+        let Self { left, history, bytes_left, auditing, complete, wanted, .. } = *self;
+        if let Some(what) = &self.waits_for {
+            return write!(f, "{} left; waiting for {what}", counted(left, "message"));
+        }
         match (left, complete < wanted) {
             (0, _) => f.write_str("no messages are left that only this node has"),
             (_, true) => {

@@ -89,6 +89,15 @@ pub(crate) struct Inbound {
     pub(crate) owners: Vec<NodeId>,
     /// Whether the server has fetched what only this node had.
     has_merged: bool,
+    read_back: ReadBack,
+}
+
+/// Whether a server has checked its own disk since this node's drain began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReadBack {
+    Unasked,
+    Asked,
+    Intact,
 }
 
 /// The first frame of a stream from a server.
@@ -193,6 +202,9 @@ impl Control {
     /// Take over the owners that have been away for long enough, and let go of those that have nothing left.
     pub(crate) fn tend_owners(&mut self) -> Vec<Action> {
         self.end_dead_inbound();
+        if !self.facts.is_draining() {
+            self.inbound.values_mut().for_each(|stream| stream.read_back = ReadBack::Unasked);
+        }
         let mut actions = Vec::new();
         for id in self.owners.keys().copied().collect::<Vec<_>>() {
             self.note_silence(id);
@@ -294,6 +306,16 @@ impl Control {
         due.map(|(id, owner)| (*id, owner.silent_since.unwrap_or_default()))
     }
 
+    /// The owners that are away, have left messages here and are not due yet, each with since when it has been silent.
+    pub fn awaiting_takeover(&self) -> impl Iterator<Item = (NodeId, Time)> {
+        let is_awaited = |owner: &Owner| {
+            owner.role == Role::Following && owner.away_since.is_some() && owner.left >= Left::History
+        };
+        let awaited =
+            self.owners.iter().filter(move |(_, owner)| is_awaited(owner) && !self.facts.has_failed);
+        awaited.map(|(id, owner)| (*id, owner.silent_since.unwrap_or_default()))
+    }
+
     /// Since when no stream has carried an owner's messages to this node.
     pub fn silent_since(&self, owner: NodeId) -> Option<Time> {
         self.owners.get(&owner)?.silent_since
@@ -373,7 +395,10 @@ impl Control {
             );
         }
         let id = InboundId(self.next_number());
-        self.inbound.insert(id, Inbound { offer, owners: taken.clone(), has_merged: false });
+        self.inbound.insert(
+            id,
+            Inbound { offer, owners: taken.clone(), has_merged: false, read_back: ReadBack::Unasked },
+        );
         Ok((id, taken))
     }
 
@@ -437,6 +462,35 @@ impl Control {
                 self.facts.keepers().filter(|node| ![stream.offer.server, owner].contains(&node.peer.id));
             others.count() < self.wishes.others
         })
+    }
+
+    /// Whether a drain has to wait until the server of an [irreplaceable](Self::is_irreplaceable) owner has read its backlog
+    /// back. This node may have the only intact copy of a message. Earlier releases cannot be asked.
+    pub fn awaits_read_back(&self, owner: NodeId) -> bool {
+        let is_unchecked = |stream: &Inbound| {
+            stream.read_back != ReadBack::Intact
+                && self.facts.nodes.get(&stream.offer.server).is_some_and(Node::is_current)
+        };
+        self.facts.is_draining()
+            && self.is_irreplaceable(owner)
+            && self.feeder(owner).is_some_and(is_unchecked)
+    }
+
+    /// Whether a server has to be asked now to read its backlog back. The caller does that at once.
+    pub fn take_read_back_request(&mut self, id: InboundId) -> bool {
+        let is_due = self.inbound.get(&id).is_some_and(|stream| {
+            stream.read_back == ReadBack::Unasked
+                && stream.owners.iter().any(|owner| self.awaits_read_back(*owner))
+        });
+        if is_due {
+            self.inbound.entry(id).and_modify(|stream| stream.read_back = ReadBack::Asked);
+        }
+        is_due
+    }
+
+    /// Note that a server has read its backlog back, and found it intact.
+    pub fn found_intact(&mut self, id: InboundId) {
+        self.inbound.entry(id).and_modify(|stream| stream.read_back = ReadBack::Intact);
     }
 
     /// What to tell the mesh: the owners whose backlog this node serves, and the others of which it hears nothing.

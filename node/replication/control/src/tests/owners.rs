@@ -377,3 +377,40 @@ fn a_replica_is_irreplaceable_once_its_server_has_everything_and_no_other_node_i
     scene.wait(0);
     assert!(!scene.control.is_irreplaceable(OWNER));
 }
+
+#[test]
+fn each_drain_of_the_last_replica_waits_until_a_current_server_has_read_its_backlog_back() {
+    let mut scene = Scene::new(&[OWNER]);
+    let stream = scene.offer(OWNER, OWNER).unwrap();
+    scene.control.merged(stream);
+    assert!(!scene.control.take_read_back_request(stream));
+
+    for _ in 0..2 {
+        scene.drain(ME);
+        assert_eq!([(); 2].map(|()| scene.control.take_read_back_request(stream)), [true, false]);
+        assert!(scene.control.awaits_read_back(OWNER));
+        scene.control.found_intact(stream);
+        scene.wait(0);
+        assert!(!scene.control.awaits_read_back(OWNER));
+        scene.join(ME, "");
+        scene.wait(0);
+    }
+
+    scene.node(OWNER).storage = None;
+    scene.drain(ME);
+    assert!(!scene.control.awaits_read_back(OWNER));
+}
+
+#[test]
+fn a_takeover_is_awaited_while_an_owner_with_messages_is_away_and_not_due() {
+    let awaited = |scene: &Scene| Vec::from_iter(scene.control.awaiting_takeover());
+    for (left, expected) in [(Left::History, vec![(OWNER, Time::ZERO)]), (Left::Events, vec![])] {
+        let mut scene = with_silent_owner();
+        scene.control.survey(Time::ZERO, |_| (left, false));
+        assert_eq!(awaited(&scene), []);
+        scene.set_state(OWNER, MemberState::Left);
+        assert_eq!(awaited(&scene), expected);
+        scene.time_until(Scene::is_taking_over);
+        assert_eq!(awaited(&scene), []);
+    }
+}
