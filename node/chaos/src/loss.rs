@@ -17,7 +17,7 @@ use crate::{
 
 /// How long a change takes to reach the nodes that can be reached.
 const SPREAD_MS: u64 = 2000;
-/// For how long nodes keep finished messages for channels that may have been created beyond a partition.
+/// For how long nodes keep all finished messages for channels that may have been created beyond a partition.
 const SHORT_PARTITION_MS: u64 = 15_000;
 
 /// What one channel owes, and what has become of it. `P` says where a message came from.
@@ -199,14 +199,20 @@ pub(crate) fn removed_until(ledger: &Ledger, queue: &str) -> Option<u64> {
     ends.map(|end| end.map_or(u64::MAX, |end| end + SPREAD_MS + clock_error_ms(ledger))).max()
 }
 
-/// Whether a publish went to a node that a long partition kept from hearing that its `topic/channel` was made again. Nodes
-/// keep finished messages for such a channel only through short ones. The audit does not follow it, but it counts if it is lost.
-pub(crate) fn was_beyond_partition(plan: &Plan, ledger: &Ledger, queue: &str, publish: &Publish) -> bool {
-    let Some(node) = plan.nodes.iter().position(|(name, _)| *name == publish.party.node) else {
+/// Whether a publish was `sent` to an `owner` that a long partition kept from hearing that its `topic/channel` was made again.
+/// Its disk cannot say what that channel has finished. The audit does not follow the message, but it counts if it is lost.
+pub(crate) fn was_beyond_partition(
+    plan: &Plan,
+    ledger: &Ledger,
+    queue: &str,
+    owner: &str,
+    sent: u64,
+) -> bool {
+    let Some(node) = plan.nodes.iter().position(|(name, _)| name == owner) else {
         return false;
     };
     let creations = ledger.operations.iter().filter(|it| it.verb == Verb::Create && it.channel.is_some());
-    creations.filter(|it| it.is_about(queue) && it.sent <= publish.sent).any(|creation| {
+    creations.filter(|it| it.is_about(queue) && it.sent <= sent).any(|creation| {
         let parts =
             |fault: &Fault| fault.separates(creation.node, node) || fault.separates(node, creation.node);
         let partitions =
@@ -222,7 +228,7 @@ pub(crate) fn was_beyond_partition(plan: &Plan, ledger: &Ledger, queue: &str, pu
                 (from, until) = (from.min(begin), end);
             }
         }
-        until - from > SHORT_PARTITION_MS && publish.sent <= until
+        until - from > SHORT_PARTITION_MS && sent <= until
     })
 }
 
@@ -347,7 +353,7 @@ mod tests {
             scene.publish("a");
             settle(&mut scene, 0, 0);
             assert_eq!(lost(&scene, BILLING), Ok(1));
-            was_beyond_partition(&scene.plan, &scene.ledger, BILLING, &scene.ledger.publishes(BILLING)[0])
+            was_beyond_partition(&scene.plan, &scene.ledger, BILLING, "n1", scene.now)
         };
         assert!(is_beyond("'9s partition n1 for 16s'"));
         assert!(is_beyond("['9s partition n1 for 8s', '17s partition n2 for 8s']"));

@@ -158,7 +158,7 @@ impl DiskAudit {
                 && !loss::drops_failures(plan, queue)
                 // A publish that a removal may have taken must not use up the FIN of its retry.
                 && removed_until(ledger, queue).is_none_or(|until| publish.sent > until)
-                && !loss::was_beyond_partition(plan, ledger, queue, publish)
+                && !loss::was_beyond_partition(plan, ledger, queue, &publish.party.node, publish.sent)
         };
         let audited = Vec::from_iter(plan.channels.iter().filter(is_audited));
         for &body in &publish.bodies {
@@ -354,7 +354,10 @@ impl Sighting<'_> {
                 None if says(Standing::PartlyDead).is_some() => return None,
                 None => (says(Standing::Finished)?, "was finished by nobody, but is finished"),
             };
-            Some(format!("{what} in {queue} on the disk of {}", self.schedule.name(node)))
+            // A second partition may have made the first one long since the message was acknowledged.
+            let (Schedule { plan, ledger, .. }, Open { owner, sent, .. }) = (self.schedule, self.message);
+            (!loss::was_beyond_partition(plan, ledger, queue, owner, *sent))
+                .then(|| format!("{what} in {queue} on the disk of {}", self.schedule.name(node)))
         })
     }
 

@@ -94,6 +94,32 @@ fn a_disk_may_call_a_message_finished_only_if_it_was_finished_or_is_a_dead_lette
 }
 
 #[test]
+fn a_disk_may_call_a_message_finished_for_a_channel_that_two_partitions_in_a_row_have_hidden() {
+    let checks = |second: &str| {
+        let faults = format!("faults = ['0s partition n1 for 12s', '{second} partition n1 for 9m']");
+        let mut scene = Scene::audited(&faults);
+        for queue in ["orders/billing", "orders/mail"] {
+            [Verb::Delete, Verb::Create].into_iter().for_each(|verb| scene.operate(verb, queue));
+        }
+        scene.ledger.operations.iter_mut().for_each(|it| it.node = 1);
+        let (mut audit, mut found) = (DiskAudit::default(), Violations::default());
+        let mut disks = Fixed(TWO, [Standing::Finished; 3]);
+        scene.now = 10_000;
+        scene.publish("a");
+
+        // The second partition begins after the publish.
+        let later = scene.ledger.faults.pop_last();
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        audit.hear(News::Acknowledged("orders".to_owned(), 0), &schedule, &mut disks, scene.now, &mut found);
+        scene.ledger.faults.extend(later);
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        [20_000, 30_000].into_iter().for_each(|now| audit.look(&schedule, &disks, now, &mut found));
+        found.checks()
+    };
+    assert_eq!([checks("11s"), checks("18s")], [vec![], vec![Check::Finished]]);
+}
+
+#[test]
 fn a_deferred_message_is_no_dead_letter_before_it_is_due_but_an_earlier_attempt_at_it_may_be() {
     let failing = |standing| {
         let mut scene = Scene::audited("");
