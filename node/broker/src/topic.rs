@@ -74,8 +74,7 @@ struct Core {
     deleted: bool,
     /// The number of the latest change.
     change: u64,
-    /// The number of the change that last ordered a replay or redrive.
-    redelivered_at: u64,
+    redelivered: replication::Redelivered,
     /// What consumers have finished at other nodes, on channels that this node has lost or not heard of yet.
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,
     /// Channels that were made because an absent owner had them, and not by a user.
@@ -140,7 +139,7 @@ impl Topic {
         let mut held = state.channels.iter().flat_map(|channel| &channel.held);
         // Nodes that keep copies of an absent owner number its changes each for itself.
         let is_own = !topic.key.is_replica();
-        core.redelivered_at =
+        core.redelivered.before_start =
             if is_own && held.any(|held| topic.tail.lock().is_redelivery(held)) { state.control } else { 0 };
         for channel in &state.channels {
             let Ok(name) = ChannelName::new(&channel.name) else { continue };

@@ -465,6 +465,23 @@ async fn a_replica_that_missed_the_owners_replay_does_not_cancel_it_whichever_re
     }
 }
 
+#[tokio::test]
+async fn a_replay_that_a_replica_has_missed_leaves_its_word_on_the_other_channels() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    let [replayed, other] = ["replayed", "other"].map(|name| owner.consumer(&topic, name));
+    owner.publish(&topic, &["1"]).await;
+    replayed.consume(1).await;
+    let served = take_over(&owner, &topic, &replica).await;
+    topic.replay(&replayed.channel, &Selector::default(), 0, false).await.unwrap();
+
+    replica.consumer(&served, "other").consume(1).await;
+    replica.broker.settled(replica.broker.barrier()).await.unwrap();
+    let theirs = Description::parse(&replica.broker.describe_replica(served.key()).unwrap());
+    owner.broker.merge(&topic, &theirs[served.key()], |_| false).await.unwrap();
+    assert_eq!([replayed, other].map(|consumer| consumer.channel.stats().depth), [1, 0]);
+}
+
 /// Earlier releases list deferred publishes among the dead letters.
 #[tokio::test]
 async fn a_message_that_is_still_in_its_channel_at_the_replica_stays_in_it_here() {

@@ -8,7 +8,7 @@ use bruit_journal::{
 };
 use bruit_wire::ChannelName;
 
-use super::Topic;
+use super::{Core, Topic};
 use crate::{
     channel::Channel,
     dead_letters::{DeadLetters, without},
@@ -25,6 +25,25 @@ const NEXT_MAX: u64 = (1 << 47) + (1 << 46);
 /// Most deferred and requeued messages that are listed only to count them.
 const LISTED_MAX: usize = 10_000;
 
+/// The numbers of the changes that last had finished messages delivered again. A node that has yet to hear of such a change
+/// takes those messages for finished.
+#[derive(Debug, Default)]
+pub(super) struct Redelivered {
+    /// The journal does not say in which channel that was.
+    pub(super) before_start: u64,
+    by_channel: BTreeMap<ChannelName, u64>,
+}
+
+impl Redelivered {
+    fn in_channel(&self, name: &ChannelName) -> u64 {
+        self.by_channel.get(name).copied().unwrap_or(self.before_start)
+    }
+
+    fn in_any(&self) -> u64 {
+        self.by_channel.values().copied().fold(self.before_start, u64::max)
+    }
+}
+
 /// Mark the replays and redrives that an absent owner began, so that a replica that missed them cannot cancel them.
 pub(super) fn inherit_redeliveries(state: &mut TopicState, tail: &Tail) {
     let following = state.channels.iter_mut().filter(|channel| channel.next < u64::MAX);
@@ -36,7 +55,7 @@ pub(super) fn inherit_redeliveries(state: &mut TopicState, tail: &Tail) {
 impl Topic {
     /// Whether a node that knows the topic's changes up to `change` has heard of every replay and redrive.
     pub(crate) fn has_no_redeliveries_after(&self, change: u64) -> bool {
-        change >= self.core.lock().redelivered_at
+        change >= self.core.lock().redelivered.in_any()
     }
 
     /// Record that a channel has to redeliver messages that it had finished. The change is numbered by the time, so that it
@@ -52,7 +71,9 @@ impl Topic {
         self.shared.commits.pass_change(time * CHANGES_MAX);
         let paused = channel.stats().paused;
         self.change(&mut core, Some(channel.name()), Op::ChannelReplayed { paused });
-        core.redelivered_at = core.change;
+        let Core { redelivered, channels, change, .. } = &mut *core;
+        redelivered.by_channel.retain(|name, _| channels.contains_key(name));
+        redelivered.by_channel.insert(channel.name().clone(), *change);
     }
 
     /// Finish what consumers of a channel have finished at another node, which knows the topic's changes up to `change`, and
@@ -65,7 +86,7 @@ impl Topic {
         change: u64,
     ) {
         let mut core = self.core.lock();
-        if change < core.redelivered_at {
+        if change < core.redelivered.in_channel(name) {
             // The other node takes for finished what a user wants to be delivered again.
             return;
         }
@@ -123,7 +144,7 @@ impl Topic {
             core.channels.values().filter(|channel| channel.follows() && !channel.name().is_ephemeral());
         let everywhere =
             following.map(|channel| finished(channel.name())).reduce(|all, one| all.intersection(&one));
-        if let Some(everywhere) = everywhere.filter(|_| change >= core.redelivered_at) {
+        if let Some(everywhere) = everywhere.filter(|_| change >= core.redelivered.in_any()) {
             let mut tail = self.tail.lock();
             tail.lost = tail.lost.difference(&everywhere.difference(&tail.damaged));
         }
