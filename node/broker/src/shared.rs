@@ -58,7 +58,9 @@ pub(crate) struct Shared {
     /// Whether other nodes may have copies of this one's messages.
     pub(super) has_holders: AtomicBool,
     /// The finished messages that topics keep for channels that this node has yet to hear of.
-    pub(super) kept_for_channels: Mutex<Option<Keep>>,
+    pub(super) kept_for_channels: Mutex<Vec<Keep>>,
+    /// Whether finished messages have become backlog again since replication last asked.
+    pub(super) has_backdated: AtomicBool,
     /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other
     /// topics should be copied than before.
     pub(super) resyncs: Mutex<BTreeSet<Option<u64>>>,

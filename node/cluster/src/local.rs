@@ -5,14 +5,19 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use bruit_broker::{Broker, ChangedNames, Keep, Topic};
-use bruit_gossip::{Command, Event, Input, LocalChange, LocalWhat, Member, Name, Now, Order, Seniority};
+use bruit_broker::{Broker, ChangedNames, Channel, Keep, Topic};
+use bruit_gossip::{
+    Command, Event, Input, LocalChange, LocalWhat, Member, MemberState, Name, Now, Order, Seniority,
+};
 use bruit_wire::{ChannelName, TopicName};
 
 use super::{core::Core, lateness::Lateness};
 
 /// How long a member that has come may take to say whether it is new, ms. Released versions never do.
 const INTRODUCED_MS: u64 = 10_000;
+
+/// The most of each topic that is kept for channels beyond a partition. Any node that has crashed looks like one.
+const PARTED_BYTES: u64 = 64 << 20;
 
 /// This node's topics as last reported to the mesh.
 pub(super) struct Local {
@@ -100,7 +105,7 @@ impl Local {
     }
 
     /// Report what has changed in these topics.
-    pub(super) fn changed(&mut self, core: &Core, changed: ChangedNames) {
+    pub(super) fn changed(&mut self, core: &Arc<Core>, changed: ChangedNames) {
         for (name, channels) in changed {
             // Before they are reported: the mesh would then know each of them.
             channels.iter().for_each(|channel| self.backdate_if_new(core, &name, channel));
@@ -177,7 +182,7 @@ impl Local {
     }
 
     /// If a channel has just come to this node, and existed elsewhere before, give it the messages that it has missed.
-    fn backdate_if_new(&self, core: &Core, topic: &TopicName, name: &ChannelName) {
+    fn backdate_if_new(&self, core: &Arc<Core>, topic: &TopicName, name: &ChannelName) {
         let now = core.now();
         let Some(topic) = core.broker.topic(topic.as_str()).filter(|_| !name.is_ephemeral()) else { return };
         let Some(channel) = topic.channel(name.as_str()) else { return };
@@ -199,29 +204,33 @@ impl Local {
             None => None,
         };
         let Some(since) = since else { return };
-        core.env.background.spawn(Box::pin(async move { topic.backdate(&channel, since).await }));
+        backdate(core, topic, channel, since);
     }
 
     /// Give a channel the messages that it has missed, now that it turns out to have been made at `made_ms`.
-    fn backdate(&self, core: &Core, name: &Name, made_ms: u64) {
+    fn backdate(&self, core: &Arc<Core>, name: &Name, made_ms: u64) {
         let deleted_ms = core.state.lock().mesh.deleted_ms(name);
         let Some(since) = self.lateness.owed_since(core.now(), made_ms.max(deleted_ms)) else { return };
         let Some(topic) = core.broker.topic(name.topic.as_str()) else { return };
         let Some(channel) = name.channel.as_ref().and_then(|name| topic.channel(name.as_str())) else {
             return;
         };
-        core.env.background.spawn(Box::pin(async move { topic.backdate(&channel, since).await }));
+        backdate(core, topic, channel, since);
     }
 
     /// Have the broker keep finished messages: all while this node is new to its mesh or has just found damage, and the latest
     /// ones while news may be held up.
-    pub(super) fn await_channels(&self, core: &Core) {
+    pub(super) fn await_channels(&mut self, core: &Core) {
         let has_mesh = core.has_names.load(Relaxed) || !core.has_settled();
         let now = core.now();
         let is_new = has_mesh && self.lateness.new_since(now).is_some();
         let all = (is_new || self.lateness.is_mending(now)).then(Keep::default);
         let latest = self.lateness.doubted_ms(now).map(|age| Keep { age: Some(age), bytes: None });
-        core.broker.await_channels(all.or(latest));
+        let view = core.view();
+        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
+        let parted = self.lateness.parted_ms(now, down.map(|member| member.since_ms).max());
+        let parted = parted.map(|age| Keep { age: Some(age), bytes: Some(PARTED_BYTES) });
+        core.broker.await_channels([all, latest, parted].into_iter().flatten().collect());
 
         let seniority = self.lateness.seniority(now, core.misses_seed.load(Relaxed));
         if std::mem::replace(&mut *core.seniority.lock(), seniority) != seniority {
@@ -380,6 +389,15 @@ impl Local {
             None => self.told.remove(topic),
         };
     }
+}
+
+/// Backdate a channel in the background. Replication then has to look at once whether the replicas have its messages.
+fn backdate(core: &Arc<Core>, topic: Arc<Topic>, channel: Arc<Channel>, since_ms: u64) {
+    let woken = Arc::clone(core);
+    core.env.background.spawn(Box::pin(async move {
+        topic.backdate(&channel, since_ms).await;
+        woken.views_shown.raise(woken.views_shown.now() + 1);
+    }));
 }
 
 fn held(broker: &Broker, topic: &TopicName) -> Option<Held> {

@@ -82,6 +82,10 @@ impl Replication {
             }
             lacking => unfinished_replicated().min(lacking.unwrap_or(u64::MAX)),
         };
+        // The same holds for what it has finished without a replica, until the last channel has come.
+        if self.broker.awaits_channels() && !self.broker.policies().keeps_all() {
+            at_risk = at_risk.max(outbox.lone_messages().min(self.broker.stored_replicated()));
+        }
         let mut shown = Vec::new();
         for (node, risk, is_unclaimed) in owners {
             let keys = || self.broker.replicas_of(node.bits());

@@ -159,6 +159,9 @@ impl Replication {
         for owner in self.broker.take_resync_requests() {
             control.resync(owner.map_or(view.me(), NodeId::new));
         }
+        if self.broker.take_backdated() {
+            control.review_all();
+        }
         let policies = self.broker.policies();
         if !Arc::ptr_eq(&policies, &state.policies) {
             let before = std::mem::replace(&mut state.policies, Arc::clone(&policies));

@@ -59,3 +59,30 @@ fn put_first(report: &mut Report, check: &str) -> Result<()> {
     report.findings.swap(0, index);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use bruit_chaos::Mode;
+
+    use super::*;
+
+    /// Only `mail` has consumers on n2, which therefore does not hear of `billing` until the partition ends.
+    #[test]
+    fn a_channel_that_is_made_beyond_a_long_partition_gets_what_the_other_side_has_finished() {
+        let text = r#"
+            length = "90s"
+            faults = ["1s kill billing for 80s", "10s delete orders/billing for 2s", "11s partition n2 for 60s"]
+            nodes.a = ["n1", "n2"]
+            settings.segment_size = "64KiB"
+            topics.orders.channels = ["billing", "mail"]
+            consumers.mail = { channel = "orders/mail", count = 2 }
+            consumers.billing.channel = "orders/billing"
+            producers.web = { topic = "orders", rate = "5/s", size = "2000", at = "n2" }
+        "#;
+        let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation).unwrap();
+        for seed in 1..=3 {
+            let (report, _) = paths::simulate(&plan, seed, false).unwrap();
+            assert!(report.published > 0 && report.findings.is_empty(), "{}", report.to_text());
+        }
+    }
+}

@@ -164,6 +164,11 @@ impl Broker {
         self.commits().relocate(moves.collect())
     }
 
+    /// Whether a channel has been [backdated](Topic::backdate) since the last call. Replicas may lack what it got.
+    pub fn take_backdated(&self) -> bool {
+        self.shared().has_backdated.swap(false, Ordering::Relaxed)
+    }
+
     /// Take the owners whose streams have to begin again, so that both ends compare what they have. `None` is this node.
     pub fn take_resync_requests(&self) -> BTreeSet<Option<u64>> {
         std::mem::take(&mut self.shared().resyncs.lock())

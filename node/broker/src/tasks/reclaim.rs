@@ -66,7 +66,8 @@ async fn next_pass(broker: &Arc<Broker>) {
 /// What a topic's channels need, and what its policy keeps.
 pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let mut retention = topic.retention();
-    let awaited = broker.shared().kept_for_channels.lock().filter(|_| !topic.key().is_replica());
+    let awaited =
+        if topic.key().is_replica() { Vec::new() } else { broker.shared().kept_for_channels.lock().clone() };
     let mut from = None;
     for keep in awaited.into_iter().chain(broker.shared().policies().keep(topic.name().as_str())) {
         from = Some(topic.kept_from(keep).await.min(from.unwrap_or(u64::MAX)));
@@ -141,15 +142,15 @@ async fn reclaim_replica(
 }
 
 impl Broker {
-    /// Keep these finished messages for channels that this node has yet to hear of, or none. Like history, they give way
-    /// before the disk is full.
-    pub fn await_channels(&self, keep: Option<Keep>) {
-        *self.shared().kept_for_channels.lock() = keep;
+    /// Keep the finished messages that any of `keeps` names, for channels that this node has yet to hear of. Like history,
+    /// they give way before the disk is full.
+    pub fn await_channels(&self, keeps: Vec<Keep>) {
+        *self.shared().kept_for_channels.lock() = keeps;
     }
 
     /// Whether all messages are [kept for channels](Self::await_channels).
     pub fn awaits_channels(&self) -> bool {
-        *self.shared().kept_for_channels.lock() == Some(Keep::default())
+        self.shared().kept_for_channels.lock().contains(&Keep::default())
     }
 
     /// Bytes left for other nodes' history. They run out before this node declines replicas, gives up its own history or

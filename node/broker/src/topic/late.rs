@@ -3,7 +3,10 @@
 //! The node has gone on accepting messages. They are treated as if the news had come in time: a deletion takes only what was
 //! published before it, and a channel gets what was published after it was made.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bruit_journal::{Op, Run, Span, ranges::RangeSet};
 use bruit_wire::ChannelName;
@@ -114,5 +117,6 @@ impl Topic {
                 channel.restore(&Run { span, ..run }, Some(&RangeSet::default()), false);
             }
         }
+        self.shared.has_backdated.store(true, Ordering::Relaxed);
     }
 }
