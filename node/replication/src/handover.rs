@@ -133,7 +133,7 @@ impl Replication {
         let unfinished: u64 = keys.map(|key| self.broker.replica_unfinished(&key)).sum();
         if unfinished > 0 {
             awaited.backlog += unfinished;
-            awaited.reason.get_or_insert("the node that keeps the last copy to read it back");
+            awaited.reason.get_or_insert("their owner to read its own copies back");
         }
     }
 

@@ -71,7 +71,11 @@ impl Queue {
     /// put aside, for the cursor never goes back.
     fn finish_waiting(&mut self, ranges: &RangeSet, cause: Option<Cause>, tail: &Tail) {
         let parts = ranges.parts(self.cursor.next, tail.mark());
-        let Some(to) = parts.iter().rev().find(|part| part.2.is_some()).map(|part| part.1) else { return };
+        // Deferred messages are finished ahead of the cursor. For their sake, a backlog would be put behind a replay.
+        let is_ahead = |(first, end, finished): &&(u64, u64, Option<()>)| {
+            finished.is_some() && !tail.waiting(*first..*end).is_empty()
+        };
+        let Some(to) = parts.iter().rev().find(is_ahead).map(|part| part.1) else { return };
         let mut aside = Vec::new();
         for (first, end, finished) in parts.into_iter().filter(|part| part.0 < to) {
             for Range { start: first, end } in tail.waiting(first..end) {

@@ -1,5 +1,7 @@
 //! Whole ranges of messages that a channel is told to be done with.
 
+use std::time::Duration;
+
 use bruit_journal::ranges::RangeSet;
 
 use super::Fixture;
@@ -43,4 +45,18 @@ async fn a_finished_range_is_gone_from_its_consumer_and_after_a_crash() {
     assert_eq!(left, ["5", "6", "8"]);
     assert_eq!(after.consumer(&topic, "d").consume(8).await.len(), 8, "another channel has them all");
     assert_eq!(other.consume(8).await.len(), 8);
+}
+
+#[tokio::test]
+async fn a_deferred_message_that_is_finished_elsewhere_leaves_the_backlog_at_the_cursor() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let channel = node.consumer(&topic, "c").channel;
+    node.publish(&topic, &["1", "2"]).await;
+    let deferred = topic.publish([&b"3"[..]].into_iter(), Some(Duration::from_secs(600))).unwrap();
+    node.broker.settled(deferred).await.unwrap();
+
+    assert_eq!(channel.finish_ranges(&set(&[(3, 4)])), 1);
+    assert_eq!((channel.cursor_and_held().0, counts(&topic)), (1, (2, 0, 0)));
+    assert_eq!(counts(&node.killed().await.topic("t")), (2, 0, 0));
 }
