@@ -71,7 +71,8 @@ pub enum ExchangeError {
 /// When to exchange, and with whom.
 #[derive(Debug, Default)]
 pub(super) struct Exchanging {
-    busy: Option<Duration>,
+    /// With whom the current exchange is, and since when.
+    busy: Option<(NodeId, Duration)>,
     wanted: Option<Peer>,
     /// A peer may know something that this node lacks.
     behind: bool,
@@ -138,7 +139,11 @@ impl Mesh {
         if self.left {
             return;
         }
-        if self.exchange.busy.is_some_and(|since| now.elapsed < since + LOST) {
+        // A dead member takes seconds not to answer, and replication waits for what the others say about themselves.
+        let may_end_well = |(id, since): (NodeId, Duration)| {
+            now.elapsed < since + LOST && self.roster.best(id).is_none_or(Entry::is_active)
+        };
+        if self.exchange.busy.is_some_and(may_end_well) {
             self.timers.set(Due::Exchange, now.elapsed + APART);
             return;
         }
@@ -153,7 +158,7 @@ impl Mesh {
         let owner = missing.filter(|_| ask_owner).and_then(|owner| self.roster.best(owner));
         let wanted = wanted.or_else(|| owner.map(|entry| entry.peer));
         let Some(peer) = wanted.or_else(|| self.anybody()) else { return };
-        self.exchange.busy = Some(now.elapsed);
+        self.exchange.busy = Some((peer.id, now.elapsed));
         self.exchange.last = Some(now.elapsed);
         self.exchange.changes = 0;
         self.outputs.push_back(Output::Exchange { peer });
@@ -243,8 +248,9 @@ impl Mesh {
     }
 
     /// Report the end of an [`Output::Exchange`]: the bytes sent in both directions, or `None` if it failed.
-    pub fn exchange_over(&mut self, now: Now, _peer: &Peer, bytes: Option<u64>) {
-        self.exchange.busy = None;
+    pub fn exchange_over(&mut self, now: Now, peer: &Peer, bytes: Option<u64>) {
+        // Another one may have begun since this one was given up.
+        self.exchange.busy.take_if(|(id, _)| *id == peer.id);
         match bytes {
             Some(bytes) => {
                 self.tally.exchanges += 1;

@@ -26,6 +26,8 @@ struct Net {
     cut: BTreeSet<(SocketAddr, SocketAddr)>,
     /// Addresses whose host refuses connections.
     refusing: BTreeSet<SocketAddr>,
+    /// Addresses with which an exchange never ends.
+    hanging: BTreeSet<SocketAddr>,
     events: Vec<(SocketAddr, Event)>,
     commands: Vec<(SocketAddr, Command)>,
     exchanges: usize,
@@ -59,6 +61,7 @@ impl Net {
             sequence: 0,
             cut: BTreeSet::new(),
             refusing: BTreeSet::new(),
+            hanging: BTreeSet::new(),
             events: Vec::new(),
             commands: Vec::new(),
             exchanges: 0,
@@ -130,6 +133,7 @@ impl Net {
                     self.sequence += 1;
                     self.flying.insert((self.now + LATENCY, self.sequence), (from, to, id, datagram));
                 }
+                Output::Exchange { peer } if self.hanging.contains(&peer.gossip) => {}
                 Output::Exchange { peer } => {
                     let done = self.exchange(from, &peer);
                     let bytes = done.then_some(1);
@@ -499,6 +503,22 @@ fn a_node_that_will_not_come_back_is_forgotten_by_all_and_may_begin_anew() {
     net.join(3, 0);
     net.run(ms(10_000));
     assert_eq!(net.alive(2), [0, 1, 2, 3]);
+}
+
+#[test]
+fn an_exchange_with_a_member_that_has_died_holds_up_no_other() {
+    let mut net = Net::of(3);
+    let (dead, now) = (net.node(2).me, net.clock());
+    net.nodes.remove(&dead.gossip);
+    net.hanging.insert(dead.gossip);
+    net.node(0).want_exchange(now, Some(dead));
+    net.run(ms(10_000));
+    assert_eq!(net.alive(0), [0, 1]);
+
+    let (before, now) = (net.node(0).tally.exchanges, net.clock());
+    net.node(0).want_exchange(now, None);
+    net.run(ms(1_000));
+    assert!(net.node(0).tally.exchanges > before);
 }
 
 #[test]
