@@ -90,7 +90,10 @@ fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
 
         for (condition, sentence) in failing.iter().chain(pending.iter().filter(|_| is_at_rest)) {
             let has_cause = match condition.as_str() {
-                "accounted" => has_happened(&[Kind::Destroy, Kind::Restore, Kind::Clone]),
+                "accounted" => {
+                    has_happened(&[Kind::Destroy, Kind::Restore, Kind::Clone])
+                        || schedule.has_unwitnessed_drain(*at)
+                }
                 "records" | "disks" | "clocks" => !is_calm,
                 "copies" => !is_at_rest || is_replaying,
                 "nodes" | "served" | "zones" | "publishes" => !is_at_rest,

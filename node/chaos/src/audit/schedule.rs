@@ -126,6 +126,26 @@ impl<'a> Schedule<'a> {
         periods
     }
 
+    /// Whether a node has retired by `at` behind a partition, and all that could hear of it lost their disks before that ended.
+    pub(super) fn has_unwitnessed_drain(&self, at: u64) -> bool {
+        let outages = || self.ledger.outages.iter();
+        let drains = outages().filter(|it| it.kind == Kind::Drain && it.from_ms <= at);
+        drains.filter_map(|it| Some((self.position(&it.node)?, it.from_ms))).any(|(drained, left)| {
+            let mut partitions =
+                self.faults().filter(|(fault, lasts)| fault.kind == Kind::Partition && lasts.contains(&left));
+            partitions.any(|(partition, lasts)| {
+                let forgets = |node: usize| {
+                    outages().any(|it| {
+                        it.node == self.name(node) && it.kind.harms_disk() && lasts.contains(&it.from_ms)
+                    })
+                };
+                let (cut_off, witnesses): (Vec<usize>, Vec<usize>) =
+                    (0..self.plan.nodes.len()).partition(|node| partition.separates(drained, *node));
+                !cut_off.is_empty() && witnesses.into_iter().all(forgets)
+            })
+        })
+    }
+
     /// Whether a node went down or came back during `period`.
     pub(super) fn has_turnover(&self, period: &Period) -> bool {
         let changes = self.ledger.outages.iter().flat_map(|it| [Some(it.from_ms), it.until_ms]);

@@ -191,6 +191,20 @@ fn doctor_names_a_loss_or_a_missing_copy_only_after_a_fault_that_may_cause_it() 
 }
 
 #[test]
+fn a_retirement_looks_like_a_loss_only_if_no_node_is_left_that_has_heard_of_it() {
+    let checks = |second_drain: &str| {
+        let faults = format!("faults = ['9s partition n1 for 20s', '10s drain n2 for 1s', '{second_drain}']");
+        let mut scene = Scene::audited(&faults);
+        let answer = serde_json::json!({"findings": [{"condition": "accounted"}]});
+        scene.evidence().verdicts.push(Verdict::of(60_000, 0, &answer));
+        judged(&scene)
+    };
+    assert_eq!(checks("12s drain n3 for 1s"), []);
+    assert_eq!(checks("30s drain n3 for 1s"), [Check::FalseAlarm]);
+    assert_eq!(checks("12s restart n3 for 1s"), [Check::FalseAlarm]);
+}
+
+#[test]
 fn a_recent_replay_is_a_cause_for_missing_copies() {
     let checks = |replayed_ms| {
         let mut scene = Scene::audited("");
