@@ -146,6 +146,21 @@ impl<'a> Schedule<'a> {
         })
     }
 
+    /// Whether a node has come back from a drain as a new one, and been cut off from all others from then until `at`. The mesh
+    /// cannot know that it exists.
+    pub(super) fn is_stranger(&self, node: usize, at: u64) -> bool {
+        let drains =
+            self.ledger.outages.iter().filter(|it| it.kind == Kind::Drain && it.node == self.name(node));
+        let isolates = |fault: &Fault| {
+            let mut others = (0..self.plan.nodes.len()).filter(|other| *other != node);
+            fault.kind == Kind::Partition && others.all(|other| fault.separates(node, other))
+        };
+        drains.filter_map(|it| it.until_ms).any(|started| {
+            self.faults()
+                .any(|(fault, lasts)| isolates(fault) && lasts.contains(&started) && lasts.contains(&at))
+        })
+    }
+
     /// Whether a node went down or came back during `period`.
     pub(super) fn has_turnover(&self, period: &Period) -> bool {
         let changes = self.ledger.outages.iter().flat_map(|it| [Some(it.from_ms), it.until_ms]);

@@ -287,3 +287,18 @@ fn doctor_has_to_name_the_right_condition_once_warn_after_has_passed() {
         assert_eq!(judged(faults, copies, "nodes"), [check]);
     }
 }
+
+#[test]
+fn doctor_need_not_know_of_a_new_node_that_has_been_cut_off_since_its_start() {
+    let is_untold = |partition: &str, asked| {
+        let mut scene = Scene::audited(&format!("faults = ['1s drain n1 for 5s', '{partition}']"));
+        let answer = serde_json::json!({"findings": []});
+        scene.evidence().verdicts.push(crate::evidence::Verdict::of(120_000, asked, &answer));
+        audit_in(scene, Fixed(ONE, OPEN), 1, vec![]).contains(&Check::ToldAtRisk)
+    };
+    assert!(!is_untold("2s partition n1 for 9m", 2));
+    assert!(is_untold("2s partition n1 for 9m", 0));
+    for partition in ["8s partition n1 for 9m", "2s partition n1 for 30s", "2s partition n1 from n3 for 9m"] {
+        assert!(is_untold(partition, 2), "{partition}");
+    }
+}

@@ -42,6 +42,7 @@ impl Sighting<'_> {
             Check::ToldLost if self.is_loss_unknowable(since) => return None,
             // Until its node is replaced, nobody knows that the disk is gone.
             Check::ToldLost => (&["accounted", "served", "records"], "on no disk"),
+            Check::ToldAtRisk if self.is_hidden_from(verdict) => return None,
             Check::ToldAtRisk => (&["copies"], "on too few disks"),
             _ if self.is_unknown_to_neighbours(since) => (&["nodes"], "only on nodes that are down"),
             _ => (&["served"], "only on nodes that are down"),
@@ -76,6 +77,12 @@ impl Sighting<'_> {
         !has_witness
             || !owner.is_some_and(|owner| schedule.is_up(owner, &(sent..=sent + KNOWN_MS)))
             || schedule.any(&(sent..=since), hides)
+    }
+
+    /// Whether the message is only on a new node that the one which was asked has had no time to meet.
+    fn is_hidden_from(&self, verdict: &Verdict) -> bool {
+        let lately = verdict.at.saturating_sub(NOTICE_MS);
+        self.holders.iter().all(|node| *node != verdict.node && self.schedule.is_stranger(*node, lately))
     }
 
     fn is_loss_unknowable(&self, since: u64) -> bool {
