@@ -509,6 +509,10 @@ impl Control {
 
     /// Forget those holders of this node's copies that will not come back.
     pub fn write_off_holders(&mut self, is_written_off: impl Fn(NodeId) -> bool) {
+        // A replica that has retired has handed the copies on, and a returning node has yet to hear to whom.
+        if self.holds_back() && !self.facts.has_settled {
+            return;
+        }
         let Self { facts, lanes, .. } = self;
         let is_gone = |node: &NodeId| !facts.nodes.contains_key(node) && is_written_off(*node);
         lanes.entry(facts.me).or_default().holders.retain(|node| !is_gone(node));

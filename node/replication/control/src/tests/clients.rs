@@ -103,3 +103,21 @@ fn steps_come_soon_while_a_takeover_may_be_near() {
     scene.set_state(OWNER, MemberState::Down);
     assert_eq!(scene.time_until(|it| !it.control.is_busy()), 5000, "it is away");
 }
+
+#[test]
+fn a_returning_node_whose_replica_has_retired_waits_for_the_one_that_has_its_copies_now() {
+    let [retired, heir] = ranked(ME);
+    let mut scene = Scene::starting(1, &[], &[retired], &[]);
+    scene.control.write_off_holders(|_| true);
+    scene.wait(10);
+    assert!(scene.control.holds_back());
+
+    scene.join(heir, "");
+    scene.facts.announced.insert(ME, [heir].into());
+    scene.facts.has_settled = true;
+    scene.wait(10);
+    scene.control.write_off_holders(|_| true);
+    scene.wait(10);
+    assert!(scene.control.holds_back());
+    assert_eq!(scene.control.own_holders(), &[heir].into());
+}

@@ -433,6 +433,7 @@ fn a_resync_ends_the_streams_of_one_owner_in_both_directions() {
 fn a_holder_is_forgotten_only_if_it_is_written_off_and_no_member() {
     let [member, unknown, gone] = ranked(ME);
     let mut scene = Scene::starting(1, &[member], &[member, unknown, gone], &[]);
+    scene.facts.has_settled = true;
     scene.wait(0);
     scene.control.write_off_holders(|node| node != unknown);
     assert_eq!(scene.control.own_holders(), &[member, unknown].into());
