@@ -181,12 +181,22 @@ fn removals(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
 
     for (removal, answered) in operations().filter(removes).filter_map(|it| Some((it, it.answered?))) {
         let ignorance = schedule.ignorance_of(&(removal.sent..=answered + MOMENT_MS), REMOVE_MS);
+        // What is published after a deletion waits for the first channel, and removing one that is not there takes nothing.
+        let is_made_between = |deletion: &Operation| {
+            let between = deletion.sent..=removal.sent;
+            let mut creations = operations().filter(|it| it.verb == Verb::Create && it.channel.is_some());
+            creations.any(|it| it.answered.is_some_and(|at| between.contains(&at)))
+        };
+        let earlier = operations().filter(|it| it.verb == Verb::Delete && it.sent < removal.sent);
+        let missing_since =
+            earlier.filter(|it| removal.channel.is_some() && !is_made_between(it)).map(|it| it.sent).min();
+        let until = missing_since.unwrap_or(removal.sent);
         let is_back = |message: &&Delivered| {
             let keeps_news_away = |fault: &Fault| {
                 use Kind::{Clone, FailDisk, FillDisk, HangDisk, Partition, Restore, Stall};
                 matches!(fault.kind, Partition | Stall | HangDisk | FailDisk | FillDisk | Restore | Clone)
             };
-            message.published + margin < removal.sent
+            message.published + margin < until
                 && message.first > answered + REMOVE_MS
                 && schedule.is_up(removal.node, &(removal.sent..=answered + MOMENT_MS))
                 && !schedule.any(&(removal.sent..=message.first), keeps_news_away)

@@ -127,6 +127,23 @@ fn an_emptied_message_comes_back_only_from_a_node_that_could_not_hear_of_it() {
 }
 
 #[test]
+fn deleting_a_channel_that_has_not_been_made_again_takes_no_messages() {
+    let checks = |first: &[Verb]| {
+        let mut scene = Scene::audited("");
+        first.iter().for_each(|verb| scene.operate(*verb, BILLING));
+        scene.now = 10_000;
+        scene.operate(Verb::Delete, BILLING);
+        scene.now = 30_000;
+        scene.deliver(BILLING, "a");
+        judged(&scene)
+    };
+    assert_eq!(
+        [checks(&[Verb::Delete]), checks(&[Verb::Delete, Verb::Create])],
+        [vec![], vec![Check::Removed]]
+    );
+}
+
+#[test]
 fn a_node_goes_on_refusing_only_while_a_fault_lasts() {
     let consumers = "consumers.a.channel = 'orders/billing'\nconsumers.b.channel = 'orders/mail'";
     let checks = |lasts: &str| {
