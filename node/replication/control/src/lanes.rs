@@ -101,6 +101,12 @@ impl PassedOver {
         }
     }
 
+    /// Whether publishers do without a stream that was `opened` to it. Once the node is taken like any other, the plan may prefer
+    /// it to one that would answer, so they have to wait for it again.
+    fn doubts(&self, opened: Time) -> bool {
+        self.is_doubted && opened < self.until
+    }
+
     fn may_be_contacted(&self, now: Time) -> bool {
         now >= self.until.min(self.last_resort + CONTACT)
     }
@@ -430,7 +436,8 @@ impl Control {
         let is_about_to_count = |stream: &Stream| {
             let arrived = self.arrivals.get(&stream.peer.id).map_or(Time::ZERO, |(_, since)| *since);
             let deadline = stream.answered.map_or(short_since.max(arrived) + ANSWER, |at| at + HANDSHAKE);
-            let is_doubted = lane.passed_over.get(&stream.peer.id).is_some_and(|one| one.is_doubted);
+            let is_doubted =
+                lane.passed_over.get(&stream.peer.id).is_some_and(|one| one.doubts(stream.opened));
             stream.cargo[&me] == Share::Full && !stream.is_described && !is_doubted && now < deadline
         };
         let is_joining = now < ANSWER && !self.facts.has_settled && !self.facts.has_left;

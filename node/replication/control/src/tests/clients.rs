@@ -74,6 +74,24 @@ fn publishers_wait_for_a_broken_stream_only_if_it_had_worked_for_a_while() {
 }
 
 #[test]
+fn publishers_wait_for_a_node_that_has_let_them_down_once_it_is_no_longer_passed_over() {
+    let [first, second] = ranked(ME);
+    for (since_ms, is_awaited) in [(29_999, false), (30_000, true)] {
+        let mut scene = Scene::new(&[second]);
+        scene.end(ME, second, End::Failed);
+        scene.join(first, "");
+        scene.wait(0);
+        scene.complete(ME, first);
+        scene.wait(since_ms);
+        scene.set_state(first, MemberState::Down);
+        scene.wait(0);
+
+        assert_eq!(scene.share(ME, second), Some(Share::Full));
+        assert_eq!((scene.control.expects_replica(), scene.control.refuses()), (is_awaited, !is_awaited));
+    }
+}
+
+#[test]
 fn steps_come_soon_only_while_something_is_about_to_be_due() {
     let [replica] = ranked(ME);
     let mut scene = Scene::new(&[replica]);
