@@ -1,6 +1,6 @@
 //! Reads the messages that another node lacks back from the journal.
 
-use std::{io, sync::Arc};
+use std::{collections::VecDeque, io, sync::Arc};
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use crate::{log::chunk::Chunk, registry::Broker, topic::Topic};
 
-/// Bytes of messages in one piece, and the size from which a record takes no more.
+/// Bytes of messages from which a piece takes no more.
 const PIECE: usize = 256 * 1024;
 
 /// The messages of one topic that another node lacks.
@@ -17,6 +17,8 @@ pub struct CatchUp {
     topic: Arc<Topic>,
     /// The numbers that are still to be read.
     wanted: RangeSet,
+    /// Messages that were read with their run, and did not fit into the last piece.
+    read_ahead: VecDeque<ReadBack>,
     /// Whether this node serves the topic, and has to ask its replicas for what is damaged.
     is_served: bool,
     /// The last place whose segment was gone.
@@ -45,7 +47,7 @@ impl CatchUp {
 
     fn of(topic: Arc<Topic>, mut wanted: RangeSet, is_served: bool) -> Self {
         wanted.remove(topic.end(), u64::MAX);
-        Self { topic, wanted, is_served, gone: None }
+        Self { topic, wanted, read_ahead: VecDeque::new(), is_served, gone: None }
     }
 
     /// The topic that is being read.
@@ -72,38 +74,20 @@ impl CatchUp {
     /// # Errors
     /// The disk cannot be read.
     pub async fn read(&mut self, stamp: u64) -> io::Result<Option<Chunk>> {
-        let mut parts: Vec<Part> = Vec::new();
-        let mut size = 0;
-        while size < PIECE {
-            let next = self
-                .wanted
-                .iter()
-                .next()
-                .and_then(|(next, _)| self.topic.with_tail(|tail| tail.run_from(next)));
-            let Some(run) = next else { break };
-            let wanted: RangeSet = self.wanted.within(run.span.first, run.span.end()).collect();
-            if wanted.is_empty() {
-                self.wanted.remove(0, run.span.end());
-                continue;
-            }
-            let records = match self.topic.store().read(self.topic.key(), &run).await {
-                Ok(records) => records,
-                // The cleaner has moved the messages meanwhile. The index says where to, unless it is an old copy.
-                Err(error) if error.kind() == io::ErrorKind::NotFound && self.gone != Some(run) => {
-                    self.gone = Some(run);
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
-            self.wanted.remove(0, run.span.end());
-            if self.is_served {
-                // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
-                self.topic.note_unread(&run, &records);
-            }
-            for record in &records {
-                for (first, end) in wanted.within(record.span.first, record.span.end()) {
-                    size += add(&mut parts, record, first, end);
-                }
+        self.read_until(stamp, u64::MAX).await
+    }
+
+    /// Like [`Self::read`], but take no further commit once there are `enough` bytes.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn read_until(&mut self, stamp: u64, enough: u64) -> io::Result<Option<Chunk>> {
+        let (mut parts, mut size) = (Vec::new(), 0);
+        while size < PIECE && (size as u64) < enough {
+            match self.read_ahead.pop_front() {
+                Some(messages) => size += add(&mut parts, &messages),
+                None if self.read_run().await? => {}
+                None => break,
             }
         }
         if parts.is_empty() {
@@ -115,18 +99,49 @@ impl CatchUp {
         }
         Ok(Some(Chunk { stamp, records: records.freeze() }))
     }
+
+    /// Read ahead what is wanted of the next run, which may be nothing. Return false if no run is left.
+    async fn read_run(&mut self) -> io::Result<bool> {
+        let next = self.wanted.iter().next();
+        let Some(run) = next.and_then(|(next, _)| self.topic.with_tail(|tail| tail.run_from(next))) else {
+            return Ok(false);
+        };
+        let wanted: RangeSet = self.wanted.within(run.span.first, run.span.end()).collect();
+        if wanted.is_empty() {
+            self.wanted.remove(0, run.span.end());
+            return Ok(true);
+        }
+        let records = match self.topic.store().read(self.topic.key(), &run).await {
+            Ok(records) => records,
+            // The cleaner has moved the messages meanwhile. The index says where to, unless it is an old copy.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.gone != Some(run) => {
+                self.gone = Some(run);
+                return Ok(true);
+            }
+            Err(error) => return Err(error),
+        };
+        self.wanted.remove(0, run.span.end());
+        if self.is_served {
+            // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
+            self.topic.note_unread(&run, &records);
+        }
+        for record in &records {
+            // What is malformed cannot be delivered either.
+            let ranges = wanted.within(record.span.first, record.span.end());
+            self.read_ahead.extend(ranges.filter_map(|(first, end)| record.part(first, end)));
+        }
+        Ok(true)
+    }
 }
 
-/// Add the messages `first..end` of a record, and return their size.
-fn add(parts: &mut Vec<Part>, record: &ReadBack, first: u64, end: u64) -> usize {
-    // What is malformed cannot be delivered either.
-    let Some(ReadBack { span, frames, .. }) = record.part(first, end) else { return 0 };
+/// Add messages to the last part, or as a new one. Return their size.
+fn add(parts: &mut Vec<Part>, ReadBack { span, due, frames, .. }: &ReadBack) -> usize {
     match parts.last_mut() {
-        Some(last) if last.span.end() == first && last.due == record.due && last.frames.len() < PIECE => {
+        Some(last) if last.span.end() == span.first && last.due == *due => {
             last.span.count += span.count;
-            last.frames.extend_from_slice(&frames);
+            last.frames.extend_from_slice(frames);
         }
-        _ => parts.push(Part { span, due: record.due, frames: BytesMut::from(&frames[..]) }),
+        _ => parts.push(Part { span: *span, due: *due, frames: BytesMut::from(&frames[..]) }),
     }
     frames.len()
 }

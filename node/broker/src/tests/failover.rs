@@ -122,6 +122,26 @@ pub(super) async fn replicate(owner: &Fixture, topic: &Arc<Topic>, replica: &Fix
 }
 
 #[tokio::test]
+async fn a_run_is_sent_in_pieces_that_end_with_the_commit_that_fills_them() {
+    let owner = Fixture::start(Limits::default()).await;
+    let topic = owner.topic("t");
+    let _consumer = owner.consumer(&topic, "c");
+    let body = "x".repeat(1000);
+    for _ in 0..5 {
+        owner.publish(&topic, &[&body]).await;
+    }
+
+    let mut next = topic.backlog().iter().next().unwrap().0;
+    let (mut backlog, mut counts) = (CatchUp::new(Arc::clone(&topic), topic.backlog()), Vec::new());
+    while let Some(chunk) = backlog.read_until(1, 1500).await.unwrap() {
+        let Some(Record::Messages { span, .. }) = chunk.walk().next() else { panic!("no messages") };
+        assert_eq!(std::mem::replace(&mut next, span.end()), span.first);
+        counts.push(span.count);
+    }
+    assert_eq!(counts, [2, 2, 1]);
+}
+
+#[tokio::test]
 async fn messages_that_were_sent_again_are_read_only_from_their_new_record() {
     let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
     let topic = owner.topic("t");

@@ -238,7 +238,7 @@ impl Sender {
         let mut left: u64 = topics.iter().map(CatchUp::bytes).sum();
         let (mut next, mut window) = (Instant::now(), Window::new());
         for mut lacking in topics {
-            while let Some(chunk) = lacking.read(self.stamp).await? {
+            while let Some(chunk) = lacking.read_until(self.stamp, window.room()).await? {
                 self.task.bytes_left.store(left, Ordering::Relaxed);
                 if next > Instant::now() {
                     sleep_until(next).await;

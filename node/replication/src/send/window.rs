@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-/// The smallest and the largest window, bytes. The smallest is one piece of a backlog.
-const SIZE_MIN: u64 = 256 * 1024;
+/// The smallest and the largest window, bytes. The smallest passes a link of 1 Mbit/s in a quarter of a second.
+const SIZE_MIN: u64 = 32 * 1024;
 const SIZE_MAX: u64 = 8 * 1024 * 1024;
 /// How much longer than the quickest one a confirmation may take. The quickest one stands for the distance.
 const QUEUEING_MAX: Duration = Duration::from_millis(100);
@@ -22,6 +22,11 @@ pub(super) struct Window {
 impl Window {
     pub(super) const fn new() -> Self {
         Self { size: SIZE_MIN, unconfirmed: 0, quickest: Duration::MAX }
+    }
+
+    /// Bytes that may still be sent before the replica has to confirm them.
+    pub(super) const fn room(&self) -> u64 {
+        self.size.saturating_sub(self.unconfirmed)
     }
 
     /// Count bytes that are being sent. Return whether the replica has to confirm them before any more.
@@ -46,10 +51,8 @@ mod tests {
     fn catch_up(distance_ms: u64, bytes_per_ms: u64) -> (u64, u64) {
         let (mut window, mut longest, mut largest) = (Window::new(), 0, 0);
         for _ in 0..50 {
-            let mut bytes = 1024;
-            while !window.fill(1024) {
-                bytes += 1024;
-            }
+            let bytes = window.room();
+            assert!(!window.fill(bytes - 1) && window.room() == 1 && window.fill(1));
             let after = distance_ms + bytes / bytes_per_ms;
             window.confirmed(Duration::from_millis(after));
             (longest, largest) = (longest.max(after), largest.max(bytes));
@@ -59,7 +62,8 @@ mod tests {
 
     #[test]
     fn a_slow_replica_gets_little_at_a_time_and_a_distant_one_as_much_as_a_near_one() {
-        assert_eq!(catch_up(0, 4096), (256, 1024 * 1024));
+        assert_eq!(catch_up(0, 4096), (128, 512 * 1024));
+        assert_eq!(catch_up(0, 128), (512, 64 * 1024));
         assert_eq!([1, 300].map(|distance| catch_up(distance, 1 << 20).1), [SIZE_MAX; 2]);
     }
 }
