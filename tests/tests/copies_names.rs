@@ -257,6 +257,26 @@ fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels
 }
 
 #[test]
+fn a_new_node_retires_without_its_seed_once_another_new_one_keeps_its_messages_for_the_channels() {
+    let seed = Node::start();
+    ["first", "elsewhere"].into_iter().for_each(|channel| make_channel(&seed, channel));
+    seed.signal("STOP");
+    let mut node = Options::new().join(&seed).start();
+    let mut first = node.consumer("t", "first", 1);
+    node.client().publish("t", "early");
+    first.finish_messages(1);
+    node.wait_for("t", "first", "in_flight_count", 0);
+    node.http().post_ok("/mesh/drain", "");
+    assert_eq!(node.http().get("/mesh/drain").json()["left"], 1);
+
+    node.signal("USR2");
+    let _other = Options::new().join(&seed).join(&node).start();
+    assert_eq!(node.wait_for_exit().code(), Some(0));
+    seed.signal("CONT");
+    finish_all(&mut seed.consumer("t", "elsewhere", 1), ["early".to_owned()].into());
+}
+
+#[test]
 fn new_nodes_that_reach_only_each_other_keep_their_messages_for_the_channels_of_a_seed() {
     let seed = Node::start();
     ["known", "late", "unknown"].into_iter().for_each(|channel| make_channel(&seed, channel));

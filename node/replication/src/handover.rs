@@ -68,7 +68,9 @@ impl Replication {
 
     /// Find out what is still to be handed over. Looks at every topic.
     pub async fn handover(self: &Arc<Self>) -> Handover {
-        // The drain or a policy may be news, and then the comparisons so far do not count.
+        // The drain or a policy may be news, and then the comparisons so far do not count. So whatever reads the policies to
+        // wait for less does it before the step.
+        let owed = if self.may_owe_unknown_channels() { self.broker.stored_replicated() } else { 0 };
         self.step();
         let (own, bytes_left) = {
             let state = self.state.lock();
@@ -80,7 +82,6 @@ impl Replication {
 
         let mut awaited = Awaited::default();
         self.await_own(&own, &mut awaited).await;
-        let owed = if self.may_owe_unknown_channels() { self.broker.stored_replicated() } else { 0 };
         if owed > 0 {
             awaited.backlog = awaited.backlog.max(owed);
             awaited.reason = Some("the channels of its mesh, which this new node has yet to hear of");
@@ -105,12 +106,13 @@ impl Replication {
     }
 
     /// Whether channels that this node has yet to hear of may wait for any of its messages, also for finished ones. Once it has
-    /// met its mesh, they take a moment to come and to get those messages.
+    /// met its mesh, they take a moment to come and to get those messages. Among new nodes that wait for a seed, all messages are
+    /// history, and the replicas keep them for those channels.
     fn may_owe_unknown_channels(&self) -> bool {
         let is_unsettled = !self.mesh.has_settled();
         let mut state = self.state.lock();
         state.was_drained_unsettled |= is_unsettled;
-        state.was_drained_unsettled && self.broker.awaits_channels()
+        state.was_drained_unsettled && self.broker.awaits_channels() && !self.broker.policies().keeps_all()
     }
 
     async fn await_own(&self, safety: &Safety, awaited: &mut Awaited) {
