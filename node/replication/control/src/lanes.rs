@@ -7,7 +7,7 @@ use bruit_gossip::{NodeId, rank};
 use crate::{
     Action, Comparison, Control, Lane, Round, Share, Standing, Stream, StreamId, Time,
     facts::Node,
-    placement::{self, Candidate},
+    placement::{self, Candidate, Outlook},
 };
 
 /// How long a node may take to answer a new stream before another one is tried as well.
@@ -217,12 +217,14 @@ impl Control {
             stream.is_slow || (stream.answered.is_none() && now >= stream.opened + SILENCE)
         };
         let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);
-        Some(Candidate {
-            node,
-            is_last_resort: passed_over.is_some_and(|one| now < one.until)
-                || self.stream_to(owner, id).is_some_and(is_silent),
-            is_established: is_member || lane.holders.contains(&id),
-        })
+        let outlook = if self.stream_to(owner, id).is_some_and(is_silent) {
+            Outlook::Silent
+        } else if passed_over.is_some_and(|one| now < one.until) {
+            Outlook::PassedOver
+        } else {
+            Outlook::Good
+        };
+        Some(Candidate { node, outlook, is_established: is_member || lane.holders.contains(&id) })
     }
 
     /// Whether a node that takes copies would take this owner's from this node, sooner or later.

@@ -7,12 +7,21 @@ use bruit_gossip::{NodeId, rank};
 
 use crate::facts::Node;
 
+/// How likely a node is to confirm in time, the least likely first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Outlook {
+    /// It keeps this node waiting right now.
+    Silent,
+    /// Its stream ended a moment ago.
+    PassedOver,
+    Good,
+}
+
 /// A node that could keep the copies.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate<'a> {
     pub(crate) node: &'a Node,
-    /// Whether it was late or failed a moment ago. It is taken only if there is no other.
-    pub(crate) is_last_resort: bool,
+    pub(crate) outlook: Outlook,
     /// Whether it has copies already, or has been a member for a while. Copies do not move to a newcomer for its rank alone:
     /// it may be gone again in a minute.
     pub(crate) is_established: bool,
@@ -20,7 +29,7 @@ pub(crate) struct Candidate<'a> {
 
 /// The best `count` candidates for the copies that `server` has of `owner`, the best one first.
 ///
-/// Another host comes first, then the server's region, since publishers wait for it, then another zone.
+/// Among those with the best outlook, another host comes first, then the server's region, since publishers wait for it, then another zone.
 pub(crate) fn plan(
     owner: NodeId,
     server: &Node,
@@ -29,14 +38,13 @@ pub(crate) fn plan(
 ) -> Vec<NodeId> {
     let mut group = vec![server];
     while group.len() <= count {
-        let best = candidates.iter().enumerate().max_by_key(
-            |(_, Candidate { node, is_last_resort, is_established })| {
+        let best =
+            candidates.iter().enumerate().max_by_key(|(_, Candidate { node, outlook, is_established })| {
                 let is_elsewhere = group.iter().all(|other| other.peer.gossip.ip() != node.peer.gossip.ip());
                 let is_near = place(node).0 == place(server).0;
                 let is_apart = group.iter().all(|other| place(other) != place(node));
-                (!is_last_resort, is_elsewhere, is_near, is_apart, *is_established, rank(owner, node.peer.id))
-            },
-        );
+                (*outlook, is_elsewhere, is_near, is_apart, *is_established, rank(owner, node.peer.id))
+            });
         let Some((position, _)) = best else { break };
         group.push(candidates.swap_remove(position).node);
     }

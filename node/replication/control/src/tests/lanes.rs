@@ -73,6 +73,20 @@ fn a_slow_replica_gets_company_before_it_is_late() {
 }
 
 #[test]
+fn a_slow_replica_gets_company_also_from_a_node_that_is_passed_over() {
+    let [first, second] = ranked(ME);
+    let mut scene = Scene::new(&[second]);
+    scene.join(first, "");
+    scene.end(ME, second, End::Released);
+    scene.complete(ME, first);
+    assert_eq!(scene.share(ME, second), None);
+
+    scene.control.note_slow(&scene.control.counting());
+    scene.wait(0);
+    assert_eq!([first, second].map(|node| scene.share(ME, node)), [Some(Share::Full); 2]);
+}
+
+#[test]
 fn a_replica_that_is_slow_while_it_catches_up_keeps_what_it_has() {
     let (mut scene, near, far) = moving_to_another_zone();
     scene.control.note_slow(&[scene.stream(ME, far).unwrap().0]);
