@@ -110,6 +110,13 @@ impl Replicas {
         self.get(name).is_some_and(|topic| topic.channels.contains_key(channel))
     }
 
+    /// What a channel of a replica has finished. Nothing for one that gets only redeliveries.
+    pub fn finished(&self, name: &TopicKey, channel: &str) -> RangeSet {
+        let Some(topic) = self.get(name) else { return RangeSet::default() };
+        let channel = topic.channels.get(channel).filter(|channel| channel.follows());
+        channel.map(|channel| channel.finished.clone()).unwrap_or_default()
+    }
+
     /// The number of the latest change of a replica; 0 if there is no such replica.
     pub fn last_change(&self, name: &TopicKey) -> u64 {
         self.get(name).map_or(0, |topic| topic.state.control)

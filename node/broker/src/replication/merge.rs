@@ -118,6 +118,10 @@ impl Broker {
                 }
                 _ => {}
             }
+            // Each handshake repeats all of it, and publishers wait while it is written.
+            if !finished.is_empty() {
+                finished = finished.difference(&self.replicas.lock().finished(key, channel));
+            }
             // The numbers of a node begin far from 0. The highest ones are those that stand for messages.
             let end = finished.iter().last().map_or(0, |(_, end)| end);
             finished.remove(0, end.saturating_sub(SPANS_MAX as u64 / 2 * u64::from(u32::MAX)));

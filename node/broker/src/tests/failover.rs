@@ -268,7 +268,7 @@ async fn two_replicas_with_different_parts_merge_without_cancelling_a_replay() {
     let described = second.broker.describe_replica(&key).unwrap();
     let theirs = &Description::parse(&described)[&key];
     first.broker.merge(&serve(&first), theirs, |_| false).await.unwrap();
-    store(&first, first.broker.replica_news(&described, |_, _, _| true).unwrap()).await;
+    assert!(first.broker.replica_news(&described, |_, _, _| true).is_none(), "it would finish the replay");
     let mut missing =
         second.broker.read_replica(&key, &first.broker.missing_from_replica(&key, theirs).await).unwrap();
     store(&first, missing.read(1).await.unwrap().unwrap()).await;

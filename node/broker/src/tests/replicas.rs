@@ -10,7 +10,7 @@ use bruit_journal::{
 };
 use bruit_wire::TopicKey;
 
-use super::Fixture;
+use super::{Fixture, failover::store};
 use crate::{Chunk, Limits, ReplicaRecords, Signal};
 
 /// Describe a replica with these channels, of which each begins with the message of this number.
@@ -45,6 +45,21 @@ async fn channels_and_finishes_that_only_another_node_knows_are_taken_over_howev
     let other = described(&TopicKey::replica(8, &"t".parse().unwrap()).unwrap(), &[], 1);
     assert!(node.broker.replica_news(&other, |_, _, _| false).is_none(), "nobody wants it");
     assert!(node.broker.replica_news(&other, |_, _, _| true).is_some());
+}
+
+/// The numbers of a node begin far from 0, so everything below them takes tens of kilobytes for each channel.
+#[tokio::test]
+async fn what_is_finished_here_already_is_not_written_again() {
+    let node = Fixture::start(Limits::default()).await;
+    let (name, first) = (TopicKey::replica(7, &"t".parse().unwrap()).unwrap(), 1 << 44);
+    store(&node, described(&name, &[("c", first)], 1)).await;
+    let news = |next| node.broker.replica_news(&described(&name, &[("c", next)], 1), |_, _, _| true);
+    assert!(news(first).is_none());
+
+    let news = news(first + 3).unwrap();
+    assert!(news.records.len() < 100, "{} bytes", news.records.len());
+    store(&node, news).await;
+    assert_eq!(node.broker.replica_state(&name).unwrap().channels[0].finished, [(0, first + 3)]);
 }
 
 #[tokio::test]
