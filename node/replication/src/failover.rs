@@ -66,6 +66,7 @@ impl Replication {
         let view = self.apply_removals(owner, silent_since, &mut Vec::new()).await;
         let mut state = self.state.lock();
         if state.control.take_over(owner) {
+            self.broker.hold_back(state.control.holds_back());
             let topics = self.serve(owner, &view);
             // The events of a retired node are no news.
             if topics > 0 && self.left_of(owner) > Left::Events {

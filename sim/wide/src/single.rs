@@ -85,4 +85,25 @@ mod tests {
             assert!(report.published > 0 && report.findings.is_empty(), "{}", report.to_text());
         }
     }
+
+    /// n1 has the copies of n3 when it stops. They are finished while it is away, and only tombstones are left.
+    #[test]
+    fn a_replica_that_returns_does_not_repeat_what_a_retired_owner_has_left() {
+        let text = r#"
+            length = "45s"
+            faults = ["1s kill billing for 15s", "10s restart n1 for 25s", "12s drain n3 for 5s"]
+            audit = true
+            nodes.a = ["n1"]
+            nodes.b = ["n2", "n3", "n4"]
+            hosts.sync = "5ms"
+            topics.orders.channels = ["billing"]
+            consumers.billing = { channel = "orders/billing", count = 3 }
+            producers.web = { topic = "orders", rate = "5/s", at = "n3" }
+        "#;
+        let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation).unwrap();
+        for seed in 1..=6 {
+            let (report, _) = paths::simulate(&plan, seed, false).unwrap();
+            assert!(report.published > 0 && report.repeated == 0, "{}", report.to_text());
+        }
+    }
 }

@@ -519,7 +519,7 @@ impl Control {
     /// Forget those holders of this node's copies that will not come back.
     pub fn write_off_holders(&mut self, is_written_off: impl Fn(NodeId) -> bool) {
         // A replica that has retired has handed the copies on, and a returning node has yet to hear to whom.
-        if self.holds_back() && !self.facts.has_settled {
+        if self.returning_since.is_some() && !self.facts.has_settled {
             return;
         }
         let Self { facts, lanes, .. } = self;

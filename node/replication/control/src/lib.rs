@@ -273,8 +273,8 @@ impl Control {
     }
 
     /// Whether deliveries have to wait, because other nodes know better what is finished.
-    pub const fn holds_back(&self) -> bool {
-        self.returning_since.is_some()
+    pub fn holds_back(&self) -> bool {
+        self.returning_since.is_some() || self.owners.iter().any(|(id, it)| it.may_be_stale(*id, &self.facts))
     }
 
     /// Whether something is about to become due, so that the next step should come soon.

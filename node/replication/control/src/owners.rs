@@ -28,6 +28,8 @@ const KILLED_DELAY: Duration = Duration::from_millis(1500);
 const SECOND_IN_LINE: Duration = Duration::from_secs(2);
 /// How long after its start a node waits to hear whether somebody serves an owner already.
 const SETTLING: Duration = Duration::from_secs(1);
+/// How long tombstones have to answer the announcement of a takeover.
+const WAKING: Duration = Duration::from_secs(1);
 /// How long an absent owner with nothing left keeps its replicas, unless it has retired.
 const LINGERING: Duration = Duration::from_secs(60);
 /// How often to look at what is left of an owner that had no messages last time.
@@ -71,6 +73,8 @@ pub(crate) struct Owner {
     silent_since: Option<Time>,
     /// Since when it has, besides, not been serving them itself.
     away_since: Option<Time>,
+    /// When this node last took it over.
+    taken_over: Time,
     /// Whether its host has said that the process is dead. `None` until the host is asked.
     is_dead: Option<bool>,
     /// Whether it is known to have been a member. If it is none now, it has retired.
@@ -174,6 +178,17 @@ impl Owner {
             node.is_current() && self.server.is_some_and(|server| server != (id, node.peer.generation))
         };
         self.role == Role::Following && self.silent_since.is_some() && facts.working(id).is_some_and(is_back)
+    }
+
+    /// Whether its backlog is served from copies that date from before this node's start, and another node may be about to
+    /// say that it is finished. Nobody hears of a tombstone until a takeover has woken it.
+    pub(crate) fn may_be_stale(&self, id: NodeId, facts: &Facts) -> bool {
+        self.is_served()
+            && facts.now < self.taken_over + WAKING
+            && self.left == Left::Backlog
+            && self.server.is_none()
+            && !facts.nodes.contains_key(&id)
+            && facts.nodes.values().any(|node| node.peer.id != facts.me && node.is_live())
     }
 
     /// When to take over, if the owner is away and stays so.
@@ -326,7 +341,7 @@ impl Control {
         let Some(owner) = self.owners.get_mut(&id).filter(|owner| owner.role == Role::TakingOver) else {
             return false;
         };
-        owner.role = Role::Serving;
+        (owner.role, owner.taken_over) = (Role::Serving, self.facts.now);
         owner.has_grown();
         self.lanes.insert(id, Lane { holders: std::mem::take(&mut owner.peers), ..Lane::default() });
         true

@@ -22,6 +22,27 @@ fn deliveries_wait_after_a_start_for_the_replicas_and_the_names_but_two_seconds_
 }
 
 #[test]
+fn deliveries_wait_a_second_for_tombstones_if_a_retired_owner_is_served_from_copies_of_an_earlier_life() {
+    let [other] = ranked(ME);
+    let held_back_for = |others: &[NodeId], is_fed, left| {
+        let mut scene = Scene::starting(0, others, &[], &[OWNER]);
+        scene.facts.has_settled = true;
+        if is_fed {
+            scene.retire_owner(&[]);
+        }
+        scene.control.survey(Time::ZERO, |_| (left, true));
+        scene.wait(300);
+        scene.time_until(Scene::is_taking_over);
+        assert!(!scene.control.holds_back() && scene.takes_over(left));
+        scene.time_until(|it| !it.control.holds_back())
+    };
+    assert_eq!(held_back_for(&[other], false, Left::Backlog), 1000);
+    assert_eq!(held_back_for(&[other], true, Left::Backlog), 0, "it has heard what was finished");
+    assert_eq!(held_back_for(&[other], false, Left::History), 0, "nothing would be delivered");
+    assert_eq!(held_back_for(&[], false, Left::Backlog), 0, "nobody could tell it");
+}
+
+#[test]
 fn a_node_with_a_failed_disk_has_no_streams_and_delivers_only_while_nobody_else_can() {
     let [holder] = ranked(ME);
     let mut scene = Scene::new(&[holder]);
