@@ -93,6 +93,12 @@ impl Description {
         both.map(|(dead, source)| dead.removed.difference(&source.finished)).unwrap_or_default()
     }
 
+    /// The messages that it has, except those that every channel has finished.
+    pub(crate) fn backlog(&self) -> RangeSet {
+        let finished = self.channels.values().map(|channel| channel.finished.clone());
+        self.present.difference(&finished.reduce(|all, one| all.intersection(&one)).unwrap_or_default())
+    }
+
     /// The messages that any channel has to redeliver.
     pub(crate) fn redeliveries(&self) -> RangeSet {
         self.channels.values().flat_map(|channel| channel.redeliveries.iter()).collect()

@@ -58,9 +58,12 @@ impl Broker {
         if self.has_deleted_earlier_lives(topic.name()) {
             topic.with_tail(|tail| tail.lost = tail.lost.intersection(&tail.damaged));
         }
+        // History that has given way for lack of space would only fill the disk again.
+        let has_given_way = self.history_from.load(Ordering::Relaxed) > 0;
+        let worth_fetching = if has_given_way { theirs.backlog() } else { theirs.present.clone() };
         let needed_there =
             theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));
-        let needed_there: RangeSet = needed_there.chain(theirs.present.iter()).collect();
+        let needed_there: RangeSet = needed_there.chain(worth_fetching.iter()).collect();
         topic.close_gaps(theirs.change, |name| {
             theirs
                 .channels
@@ -70,8 +73,7 @@ impl Broker {
         });
 
         let mut useful = theirs.redeliveries();
-        // History that has given way for lack of space would only fill the disk again.
-        if self.history_from.load(Ordering::Relaxed) == 0 && self.room_for_history().await > 0 {
+        if !has_given_way && self.room_for_history().await > 0 {
             useful.extend(topic.retained().await.iter().next().map(|(first, _)| (first, u64::MAX)));
         }
         useful.remove(0, self.deleted_below(topic.name()));

@@ -1,6 +1,6 @@
 //! Replicas, and the topics that a node serves for an absent owner.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use bruit_consumer::wait_queue::WaitState;
 use bruit_env::AlignedBuf;
@@ -325,6 +325,30 @@ async fn history_stays_finished_when_its_fetch_is_interrupted() {
     let chunk = replica.broker.read_replica(&key, &missing).unwrap().read(1).await.unwrap().unwrap();
     owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
     assert_eq!((topic.retained().await.count(), consumer.channel.unfinished()), (3, 0));
+}
+
+/// The fetch would fail again and again, and the node would never get a replica.
+#[tokio::test]
+async fn lost_history_is_not_fetched_once_history_has_given_way_on_a_full_disk() {
+    let start = || Fixture::start(Limits::default());
+    let (owner, replica) = (start().await, start().await);
+    [&owner, &replica].into_iter().for_each(|node| follow(node, &[("t", "keep", "7d")]));
+    let topic = owner.topic("t");
+    let (fast, slow) = (owner.consumer(&topic, "fast"), owner.consumer(&topic, "slow"));
+    owner.publish(&topic, &["history", "waits for one", "waits for both"]).await;
+    fast.consume(2).await;
+    slow.consume(1).await;
+    replicate(&owner, &topic, &replica, (1, 4)).await;
+
+    for (history_from, fetched) in [(0, (1, 4)), (1, (2, 4))] {
+        let restored = start().await;
+        follow(&restored, &[("t", "keep", "7d")]);
+        restored.broker.history_from.store(history_from, Ordering::Relaxed);
+        let lost = restored.broker.topic_lost(topic.name()).unwrap();
+        lost.restore_channel(fast.channel.name());
+        let missing = restored.broker.missing_from_topic(&lost, &mut greeting(&replica, &topic).1).await;
+        assert_eq!(missing, RangeSet::from_iter([fetched]));
+    }
 }
 
 /// Found by the simulation: scenario `copies-all`, seed 696.
