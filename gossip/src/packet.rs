@@ -233,6 +233,8 @@ pub(crate) enum Item<'a> {
     Notes(u64),
     /// A member that has been down for this many seconds, for nodes that started since. Never passed on.
     Down { peer: Peer, seconds: u64 },
+    /// The same for one that has left, and not retired.
+    Stopped { peer: Peer, seconds: u64 },
     /// News that only newer nodes know.
     Later,
 }
@@ -255,6 +257,7 @@ impl<'a> Item<'a> {
             LATER => Self::Note(rest),
             5 => Self::Notes(u64::from_le_bytes(take(rest)?)),
             6 => Self::Down { seconds: take_varint(rest)?, peer: take_peer(rest)? },
+            7 => Self::Stopped { seconds: take_varint(rest)?, peer: take_peer(rest)? },
             _ => Self::Later,
         })
     }
@@ -289,8 +292,8 @@ impl<'a> Item<'a> {
                 out.push(5);
                 out.extend_from_slice(&hash.to_le_bytes());
             }
-            Self::Down { peer, seconds } => {
-                out.push(6);
+            Self::Down { peer, seconds } | Self::Stopped { peer, seconds } => {
+                out.push(if matches!(self, Self::Down { .. }) { 6 } else { 7 });
                 put_varint(&mut out, seconds);
                 put_peer(&mut out, &peer);
             }

@@ -136,6 +136,19 @@ fn a_node_that_does_not_come_back_from_a_power_cut_is_missed_until_it_is_forgott
 }
 
 #[test]
+fn a_node_that_was_stopped_is_missed_also_at_one_that_joins_later() {
+    let mut mesh = Mesh::start_with(2, &impatient());
+    let id = mesh[1].id();
+    mesh[1].terminate();
+    mesh[0].wait_for_state(&id, "left");
+    let late = impatient().join(&mesh[0]).start();
+    doctor_says(&late, 5, "has left and not returned");
+
+    assert_eq!(asked(&late, &["members", "--forget", &id]).code, Some(0));
+    doctor_says(&late, 0, "Nothing is wrong");
+}
+
+#[test]
 fn a_node_that_reaches_no_seed_is_named() {
     let seed = Node::start();
     seed.signal("STOP");

@@ -1,6 +1,6 @@
-//! Tells nodes about members that went down before they started.
+//! Tells nodes about members that went down or were stopped before they started.
 //!
-//! Summaries and exchanges compare only live members, so each ping names a few that are down. It also says for how
+//! Summaries and exchanges compare only live members, so each ping names a few that are away. It also says for how
 //! long: otherwise nodes that restart would remind each other of a dead member forever.
 
 use std::time::Duration;
@@ -20,26 +20,36 @@ const PER_PING: usize = 3;
 const TOLERANCE: Duration = Duration::from_secs(10);
 
 impl Mesh {
-    /// Name some random members that are down, if there is room.
+    /// Name some random members that are down or have left, if there is room.
     pub(super) fn add_down_members(&mut self, now: Now, builder: &mut Builder) {
         let down = self.roster.iter().filter(|entry| {
             !entry.is_active()
-                && !entry.left
+                && !self.catalogue.is_gone_for_good(&entry.peer)
                 && entry.peer.id != self.me.id
                 && entry.peer.gossip != self.me.gossip
                 && self.roster.best(entry.peer.id).is_some_and(|best| best.peer == entry.peer)
         });
         for entry in down.sample(&mut self.rng, PER_PING) {
-            let item = Item::Down { peer: entry.peer, seconds: entry.age(now).as_secs() }.to_bytes();
+            let (peer, seconds) = (entry.peer, entry.age(now).as_secs());
+            let item =
+                if entry.left { Item::Stopped { peer, seconds } } else { Item::Down { peer, seconds } };
+            let item = item.to_bytes();
             if item.len() <= builder.room() {
                 builder.push(&item);
             }
         }
     }
 
-    /// Take in such a member. This never changes the state of one that is known here.
-    pub(super) fn hear_down(&mut self, now: Now, sender: NodeId, peer: &Peer, age: Duration) {
-        if self.add_absent(now, peer, age) {
+    /// Take in such a member. This never changes the state of one that is live here.
+    pub(super) fn hear_absent(
+        &mut self,
+        now: Now,
+        sender: NodeId,
+        peer: &Peer,
+        age: Duration,
+        has_left: bool,
+    ) {
+        if self.add_absent(now, peer, age, has_left) {
             // The sender also knows which topics it had.
             self.want_exchange(now, self.roster.best(sender).map(|entry| entry.peer));
         }
@@ -47,11 +57,8 @@ impl Mesh {
 
     /// Take in a member that this node knew before its start, if nobody has spoken of it since.
     pub(super) fn recall(&mut self, now: Now, peer: &Peer, age: Duration, has_left: bool) {
-        if self.is_stranger(peer)
-            && self.add_absent(now, peer, age)
-            && let Some(entry) = self.roster.at_mut(peer.gossip)
-        {
-            entry.left = has_left;
+        if self.is_stranger(peer) {
+            self.add_absent(now, peer, age, has_left);
         }
     }
 
@@ -60,7 +67,7 @@ impl Mesh {
     }
 
     /// Note that a member has been away for some time. Return whether it was unknown until now.
-    fn add_absent(&mut self, now: Now, peer: &Peer, age: Duration) -> bool {
+    fn add_absent(&mut self, now: Now, peer: &Peer, age: Duration, has_left: bool) -> bool {
         if age >= REMEMBERED || peer.id == self.me.id || peer.gossip == self.me.gossip {
             return false;
         }
@@ -71,10 +78,14 @@ impl Mesh {
         if let Some(entry) = self.roster.at_mut(peer.gossip)
             && entry.peer == *peer
             && !entry.is_active()
-            && (is_new || age > entry.age(now) + TOLERANCE)
         {
-            (entry.since, entry.down_before) = (now, age);
-            self.members_version += 1;
+            let is_longer = is_new || age > entry.age(now) + TOLERANCE;
+            self.members_version += u64::from(is_longer || (has_left && !entry.left));
+            // SWIM may have told of it first, and knows only deaths.
+            entry.left |= has_left;
+            if is_longer {
+                (entry.since, entry.down_before) = (now, age);
+            }
         }
         is_new
     }

@@ -219,7 +219,11 @@ impl Mesh {
                     None
                 }
                 Some(Item::Down { peer, seconds }) => {
-                    self.hear_down(now, sender, &peer, Duration::from_secs(seconds));
+                    self.hear_absent(now, sender, &peer, Duration::from_secs(seconds), false);
+                    None
+                }
+                Some(Item::Stopped { peer, seconds }) => {
+                    self.hear_absent(now, sender, &peer, Duration::from_secs(seconds), true);
                     None
                 }
                 Some(Item::Later) => None,

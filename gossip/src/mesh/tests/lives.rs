@@ -179,12 +179,27 @@ fn a_restarted_node_learns_who_is_down_and_forgets_it_when_the_others_do() {
 }
 
 #[test]
+fn a_node_that_starts_later_learns_who_has_left() {
+    let mut net = Net::of(3);
+    net.input(address(2), Input::Leave);
+    net.run(ms(60_000));
+    net.start(3, 1);
+    net.join(3, 0);
+    net.run(ms(5_000));
+    assert_eq!(net.in_state(3, MemberState::Left), [2]);
+
+    net.join(2, 0);
+    net.run(ms(3_000));
+    assert_eq!(net.alive(3), [0, 1, 2, 3]);
+}
+
+#[test]
 fn a_ping_cannot_declare_a_live_member_down() {
     let mut net = Net::of(3);
     let (now, peer) = (net.clock(), net.node(2).me);
     for peer in [peer, Peer { generation: 9, ..peer }, Peer { id: NodeId::new(7), ..peer }] {
         for age in [ms(60_000), Duration::MAX] {
-            net.node(0).hear_down(now, NodeId::new(1_001), &peer, age);
+            net.node(0).hear_absent(now, NodeId::new(1_001), &peer, age, false);
         }
     }
     assert_eq!(net.alive(0), [0, 1, 2]);
