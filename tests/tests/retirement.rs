@@ -108,6 +108,23 @@ fn a_node_that_leaves_with_the_only_copy_of_a_message_has_not_retired() {
 }
 
 #[test]
+fn a_node_whose_drain_is_cancelled_stays_in_the_mesh_whether_it_is_told_to_leave_before_or_after() {
+    const LEAVE: &str = "/mesh/leave?for_good=1&if_safe=1";
+    let node = Node::start();
+    assert_eq!(node.http().post(LEAVE, "").status, 412);
+    for _ in 0..20 {
+        node.http().post_ok("/mesh/drain", "");
+        let leaving = node.http();
+        std::thread::scope(|scope| {
+            scope.spawn(|| assert!(matches!(leaving.post(LEAVE, "").status, 200 | 412)));
+            node.http().post_ok("/mesh/drain?cancel=1", "");
+        });
+        wait::until("it is a member", || node.members().into_values().eq(["alive"]));
+    }
+    node.client().publish("t", "still here");
+}
+
+#[test]
 fn a_node_that_leaves_while_only_events_are_unconfirmed_has_retired() {
     let mut mesh = copying(2, &Options::new());
     mesh[0].signal("STOP");

@@ -396,6 +396,11 @@ impl Broker {
         self.shared.admission.set_draining(draining);
     }
 
+    /// Whether publishes are refused [for that reason](Self::set_draining).
+    pub fn is_draining(&self) -> bool {
+        self.shared.admission.is_draining()
+    }
+
     /// Refuse all publishes and changes from now on.
     pub fn refuse(&self) {
         self.shared.admission.exit();

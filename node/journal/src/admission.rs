@@ -104,6 +104,11 @@ impl Admission {
         self.change(|reasons| reasons.draining = draining);
     }
 
+    /// Whether the node is being drained.
+    pub fn is_draining(&self) -> bool {
+        self.reasons.lock().draining
+    }
+
     /// Record that fewer nodes than are wanted can keep copies, or (`None`) that there are enough.
     pub fn set_alone(&self, wanted: Option<usize>) {
         self.change(|reasons| reasons.alone = wanted);

@@ -114,25 +114,39 @@ impl Retiring {
     }
 
     async fn retire(&self, dir: &Path) {
-        let Self { env, broker, mesh, replication } = self;
-        while let Err(error) = begin(env, dir, broker, mesh).await {
-            tracing::error!("cannot note in {} that the node is drained: {error}", dir.display());
-            sleep(SAY).await;
-        }
+        self.begin_patiently(dir).await;
         let mut said: Option<Instant> = None;
         loop {
-            let handover = replication.handover().await;
-            if handover.left == 0 || has_retired(env, dir).await.unwrap_or(false) {
+            let turn = self.replication.drain_turn().await;
+            let handover = self.replication.handover().await;
+            let is_done = handover.left == 0 || has_retired(&self.env, dir).await.unwrap_or(false);
+            if is_done && self.broker.is_draining() {
+                leave(&self.env, dir, &self.mesh).await;
                 break;
             }
-            if said.is_none_or(|at| at.elapsed() >= SAY) {
+            drop(turn);
+
+            if is_done {
+                // The drain was cancelled, but the process is to end. It must take no message with it.
+                self.begin_patiently(dir).await;
+            } else if said.is_none_or(|at| at.elapsed() >= SAY) {
                 said = Some(Instant::now());
                 tracing::info!("draining: {handover}");
             }
             sleep(LOOK).await;
         }
-        leave(env, dir, mesh).await;
         tracing::info!("nothing is left that only this node has: it has left the mesh, and its disk can go");
+    }
+
+    /// Begin the drain, and try again until the disk takes note of it.
+    async fn begin_patiently(&self, dir: &Path) {
+        loop {
+            let turn = self.replication.drain_turn().await;
+            let Err(error) = begin(&self.env, dir, &self.broker, &self.mesh).await else { return };
+            drop(turn);
+            tracing::error!("cannot note in {} that the node is drained: {error}", dir.display());
+            sleep(SAY).await;
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
 use bruit_control::Safety;
 use bruit_gossip::NodeId;
 use serde::Serialize;
+use tokio::sync::MutexGuard;
 
 use super::Replication;
 
@@ -64,6 +65,12 @@ impl Replication {
     pub(super) fn is_draining(&self) -> bool {
         let view = self.mesh.view();
         view.member(view.me()).and_then(|me| me.about.as_ref()).is_some_and(|about| about.draining)
+    }
+
+    /// Hold this to begin or cancel a drain, and from the last [`Self::handover`] until the node has left. A cancellation in
+    /// between would let a node that has retired take messages.
+    pub async fn drain_turn(&self) -> MutexGuard<'_, ()> {
+        self.drain_turn.lock().await
     }
 
     /// Find out what is still to be handed over. Looks at every topic.

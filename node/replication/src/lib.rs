@@ -65,6 +65,8 @@ pub struct Replication {
     leaving: Notify,
     /// The holders of this node's copies as the disk has them. Locked while the file is written.
     saved: tokio::sync::Mutex<BTreeSet<NodeId>>,
+    /// See [`Self::drain_turn`].
+    drain_turn: tokio::sync::Mutex<()>,
     /// Bytes of copies that may be stored before the free space is looked at again.
     room: AtomicI64,
 }
@@ -102,6 +104,7 @@ impl Replication {
             ticked: Notify::new(),
             leaving: Notify::new(),
             saved: holders.into(),
+            drain_turn: tokio::sync::Mutex::default(),
             room: AtomicI64::new(0),
         });
 

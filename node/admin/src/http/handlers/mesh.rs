@@ -75,15 +75,24 @@ pub(crate) async fn join(Call { state, query, .. }: Call) -> Answer {
 
 /// `POST /mesh/leave?for_good=&if_safe=`: announces that this node is leaving. It keeps serving its clients, alone.
 pub(crate) async fn leave(Call { state, query, .. }: Call) -> Answer {
-    match query.flag("for_good", false) {
-        true if state.replication.handover().await.is_safe => {
-            drain::leave(&state.env, &state.config.data_path, &state.mesh).await
+    if !query.flag("for_good", false) {
+        state.mesh.leave(false);
+        return Ok(reply::empty());
+    }
+
+    let _turn = state.replication.drain_turn().await;
+    let is_safe = state.replication.handover().await.is_safe;
+    match query.flag("if_safe", false) {
+        true if !state.broker.is_draining() => {
+            let why = "this node takes publishes: its drain was cancelled, or has not begun".to_owned();
+            return Err(ApiError::sentence(StatusCode::PRECONDITION_FAILED, why));
         }
-        true if query.flag("if_safe", false) => {
+        true if !is_safe => {
             let why = "this node has messages that it has not handed over".to_owned();
             return Err(ApiError::sentence(StatusCode::CONFLICT, why));
         }
-        for_good => state.mesh.leave(for_good),
+        _ if is_safe => drain::leave(&state.env, &state.config.data_path, &state.mesh).await,
+        _ => state.mesh.leave(true),
     }
     Ok(reply::empty())
 }
@@ -98,6 +107,7 @@ pub(crate) async fn disconnect(Call { state, query, .. }: Call) -> Answer {
 /// them again.
 pub(crate) async fn drain(Call { state, query, .. }: Call) -> Answer {
     let (env, dir) = (&state.env, &state.config.data_path);
+    let _turn = state.replication.drain_turn().await;
     let done = match query.flag("cancel", false) {
         false => drain::begin(env, dir, &state.broker, &state.mesh).await,
         true => drain::cancel(env, dir, &state.broker, &state.mesh).await,
