@@ -43,12 +43,13 @@ const STREAK_ENDS: Duration = Duration::from_secs(60);
 impl Mesh {
     /// Say hello to an address, and again a few times until it answers.
     pub(super) fn join(&mut self, now: Now, address: SocketAddr) {
+        // Whatever the address: a node that was alone knows none but its own.
+        if self.left {
+            self.rejoin(now);
+        }
         let address = plain(address);
         if address == self.me.gossip || address.port() == 0 || address.ip().is_unspecified() {
             return;
-        }
-        if self.left {
-            self.rejoin(now);
         }
         if self.is_active_at(address) {
             return;
