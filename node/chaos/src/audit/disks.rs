@@ -96,8 +96,10 @@ pub(crate) struct DiskAudit {
     /// The channels that have delivered a message before its `OK`, and how often each has finished it. A node that was
     /// stalled may give that `OK` after another one has taken the publisher's retry.
     early: BTreeMap<u64, BTreeMap<String, u64>>,
-    /// When each channel last delivered a message that had been waiting for long.
+    /// When each channel last delivered a message that had been waiting for long, or that a replay had brought back.
     catching_up: BTreeMap<String, u64>,
+    /// By channel and finished message: when the latest replay began after which it has come again.
+    replayed: BTreeMap<(String, u64), u64>,
 }
 
 /// One message, at one reading of the disks.
@@ -131,6 +133,7 @@ impl DiskAudit {
                 tracing::debug!("audit: {queue} delivers {body:x}");
                 let Some(message) = self.open.get_mut(&body).filter(|it| it.queues.contains_key(&queue))
                 else {
+                    self.note_replayed(schedule, &queue, body, now);
                     self.early.entry(body).or_default().entry(queue).or_insert(0);
                     return;
                 };
@@ -146,6 +149,17 @@ impl DiskAudit {
                     *self.early.entry(body).or_default().entry(queue.to_owned()).or_insert(0) += 1;
                 }
             }
+        }
+    }
+
+    /// Consumers that work through a replay are not idle. Each message counts once, so that repeats excuse nothing.
+    fn note_replayed(&mut self, schedule: &Schedule<'_>, queue: &str, body: u64, now: u64) {
+        let replays =
+            schedule.ledger.operations.iter().filter(|it| it.verb == Verb::Replay && it.is_about(queue));
+        if let Some(began) = replays.map(|it| it.sent).max()
+            && self.replayed.insert((queue.to_owned(), body), began) != Some(began)
+        {
+            self.catching_up.insert(queue.to_owned(), now);
         }
     }
 

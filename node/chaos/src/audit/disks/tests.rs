@@ -145,6 +145,29 @@ fn a_message_on_a_healthy_node_has_to_reach_a_consumer_that_is_there() {
 }
 
 #[test]
+fn consumers_are_not_idle_while_they_get_further_messages_of_a_replay() {
+    let checks = |replayed: &str, body_at: fn(u64) -> u64| {
+        let mut scene = Scene::audited(WITH_CONSUMER);
+        scene.operate(Verb::Replay, replayed);
+        scene.now = 10_000;
+        scene.publish("a");
+        let (mut audit, mut found, mut disks) =
+            (DiskAudit::default(), Violations::default(), Fixed(TWO, OPEN));
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        audit.hear(News::Acknowledged("orders".to_owned(), 0), &schedule, &mut disks, scene.now, &mut found);
+        for now in (scene.now..130_000).step_by(INTERVAL_MS as usize) {
+            let delivered = News::Delivered("orders/billing".to_owned(), body_at(now));
+            audit.hear(delivered, &schedule, &mut disks, now, &mut found);
+            audit.look(&schedule, &disks, now, &mut found);
+        }
+        found.checks()
+    };
+    assert_eq!(checks("orders/billing", |now| now), []);
+    assert_eq!(checks("orders/billing", |_| 1), [Check::Served], "the same one again and again");
+    assert_eq!(checks("orders/mail", |now| now), [Check::Served], "the replay of another channel");
+}
+
+#[test]
 fn a_body_that_is_acknowledged_twice_has_to_be_finished_twice_in_any_order() {
     let fins =
         || ["orders/billing", "orders/mail"].map(|queue| News::Finished(queue.to_owned(), fingerprint(b"a")));
