@@ -236,17 +236,23 @@ fn every_channel_gets_what_a_new_node_accepted_before_it_reached_its_mesh() {
     finish_all(&mut seed.consumer("t", "elsewhere", 100), bodies.into_iter().collect());
 }
 
-#[test]
-fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels_have_its_messages() {
+/// A paused seed with the channel `elsewhere`, and a new node that has finished "early" in another one and is being drained.
+fn drained_before_its_seed_answers() -> (Node, Node) {
     let seed = Node::start();
     ["first", "elsewhere"].into_iter().for_each(|channel| make_channel(&seed, channel));
     seed.signal("STOP");
-    let mut node = Options::new().join(&seed).start();
+    let node = Options::new().join(&seed).start();
     let mut first = node.consumer("t", "first", 1);
     node.client().publish("t", "early");
     first.finish_messages(1);
     node.wait_for("t", "first", "in_flight_count", 0);
     node.http().post_ok("/mesh/drain", "");
+    (seed, node)
+}
+
+#[test]
+fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels_have_its_messages() {
+    let (seed, mut node) = drained_before_its_seed_answers();
     let waiting = asked(&node, &["drain", "--wait", "--timeout=1ms"]);
     assert!(waiting.stderr.contains("1 message left; waiting for the channels of its mesh"), "{waiting:?}");
 
@@ -258,15 +264,7 @@ fn a_new_node_that_has_not_reached_its_mesh_retires_only_once_the_other_channels
 
 #[test]
 fn a_new_node_retires_without_its_seed_once_another_new_one_keeps_its_messages_for_the_channels() {
-    let seed = Node::start();
-    ["first", "elsewhere"].into_iter().for_each(|channel| make_channel(&seed, channel));
-    seed.signal("STOP");
-    let mut node = Options::new().join(&seed).start();
-    let mut first = node.consumer("t", "first", 1);
-    node.client().publish("t", "early");
-    first.finish_messages(1);
-    node.wait_for("t", "first", "in_flight_count", 0);
-    node.http().post_ok("/mesh/drain", "");
+    let (seed, mut node) = drained_before_its_seed_answers();
     assert_eq!(node.http().get("/mesh/drain").json()["left"], 1);
 
     node.signal("USR2");
