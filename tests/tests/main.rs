@@ -3,6 +3,7 @@
 mod auth;
 mod auth_optional;
 mod auth_tokens;
+mod backoff;
 mod backup;
 mod classic_lookupd;
 mod classic_names;

@@ -31,7 +31,6 @@ use crate::{
         in_order,
         window::NotYours,
     },
-    queued_at::QueuedAt,
     shared::Shared,
     timer::Timed,
 };
@@ -286,18 +285,14 @@ impl Channel {
         client.finish_count.fetch_add(finished, Ordering::Relaxed);
     }
 
-    /// Put a message back, for delivery at once or after `delay` ms.
+    /// Put a message back, for delivery after `delay` ms. Without a delay, the channel's backoff applies.
     ///
     /// # Errors
     /// The client does not hold the message, or too many messages are deferred.
     pub fn requeue(self: &Arc<Self>, client: &Client, sequence: u64, delay: u64) -> Result<(), RequeueError> {
-        // Both clocks round down to whole milliseconds. Add one, so that no delay is cut short.
-        let (now, wall) = (self.shared.clock.now() + 1, self.shared.clock.wall() + 1);
+        let now = self.now();
         let mut state = self.change();
-        let in_failover =
-            state.queue.since().at(sequence).is_some_and(|due| QueuedAt::decode(due).in_failover);
-        let wall = QueuedAt::after(wall.saturating_add(delay), in_failover).encode().saturating_sub(delay);
-        state.queue.requeue(Moment { node: now, wall }, sequence, client.id, delay, &self.tail.lock())?;
+        state.queue.requeue(now, sequence, client.id, delay, &self.tail.lock())?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
         self.dispatch_pending(&mut state);
@@ -332,10 +327,12 @@ impl Channel {
         sequence: u64,
         how: GiveBack,
     ) -> Result<(), NotYours> {
+        let now = self.now();
         let mut state = self.change();
-        state.queue.return_unanswered(sequence, client.id, how, &self.tail.lock())?;
+        state.queue.return_unanswered(now, sequence, client.id, how, &self.tail.lock())?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.dispatch_pending(&mut state);
+        self.schedule(&mut state);
         state.waiters.wake_next();
         Ok(())
     }
@@ -456,6 +453,10 @@ impl Channel {
         self.schedule(&mut self.state.lock());
     }
 
+    fn now(&self) -> Moment {
+        Moment { node: self.shared.clock.now(), wall: self.shared.clock.wall() }
+    }
+
     fn dispatch_pending(self: &Arc<Self>, state: &mut ChannelCore) {
         if !state.dirty && !state.queue.pending.is_empty() {
             state.dirty = true;
@@ -485,7 +486,7 @@ impl Timed for Channel {
     }
 
     fn expire(self: Arc<Self>) {
-        let now = self.shared.clock.now();
+        let now = self.now();
         let mut state = self.change();
         state.scheduled = u64::MAX;
         let lost = state.queue.expire(now, &self.tail.lock());
@@ -494,7 +495,7 @@ impl Timed for Channel {
                 client.lost(*count);
             }
         }
-        state.waiters.look_again(now);
+        state.waiters.look_again(now.node);
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
         state.waiters.wake_next();

@@ -13,7 +13,7 @@
 //! |---|---|---|
 //! | in [`flight`] (`F`) | a delivery | its consumer answers or goes, or its time is up |
 //! | [`requeued`] (`R`) | a failed delivery, or a delay that is over | it is delivered |
-//! | deferred (`D`) | REQ with a delay, DPUB, or a [key](key_order) that is busy | it is due, or its key is free |
+//! | deferred (`D`) | REQ with a delay, a backoff, DPUB, or a [key](key_order) that is busy | it is due, or its key is free |
 //! | [`redeliveries`] | a replay, a redrive, or a copy fetched from another node | it is delivered |
 //! | [`failed`] | the last attempt, or a bound | it has become a dead letter |
 //!
@@ -52,7 +52,7 @@ pub(crate) mod window;
 use std::collections::{BTreeMap, VecDeque};
 
 use bruit_journal::{checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
-use bruit_policy::{MaxAttempts, bounds::Bounds};
+use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
 use self::{
@@ -96,6 +96,7 @@ pub(crate) struct Queue {
     pub(super) paused: bool,
     turns: Turns,
     pub(super) max_attempts: MaxAttempts,
+    pub(super) backoff: Option<Backoff>,
     pub(super) bounds: Bounds,
     /// Messages with a lower stamp are too old to be delivered: ms since the epoch, or 0 if none is.
     pub(super) lowest_stamp: u64,

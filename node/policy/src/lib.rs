@@ -8,6 +8,7 @@ pub mod bounds;
 mod doubts;
 mod key;
 mod keyed;
+mod retries;
 mod written;
 
 use std::{cmp::Reverse, sync::Arc};
@@ -20,10 +21,16 @@ use self::bounds::Then;
 pub use self::{
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
+    retries::{Backoff, LEASE_MAX},
 };
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 10] = [
+pub const KEYS: [(&str, &str); 11] = [
+    (
+        "backoff",
+        "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
+         minutes, or 30s for always the same",
+    ),
     (
         "copies",
         "1 to keep messages only on the node that takes them, up to 7 for at least that many nodes, or \
@@ -104,6 +111,7 @@ pub struct Keep {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Value {
+    Backoff(Backoff),
     /// How many nodes keep each message; `None` for as many as `--copies` says.
     Copies(Option<usize>),
     Dedupe(Arc<Dedupe>),
@@ -158,6 +166,7 @@ impl Policy {
             return Err(format!("{key} is for {of}: write a pattern such as {example}"));
         }
         let parsed = match key.as_str() {
+            "backoff" => retries::backoff(value),
             "copies" if value == "default" => Some(Value::Copies(None)),
             "copies" => value
                 .parse()

@@ -54,6 +54,7 @@ impl Policy {
                 }
                 _ => time(value),
             },
+            "backoff" => Vec::from_iter(range(value).iter().map(|part| time(part))).join(" "),
             "start" => {
                 value.strip_prefix('-').map_or_else(|| value.to_owned(), |ago| format!("-{}", time(ago)))
             }
@@ -87,6 +88,15 @@ fn quantities(text: &str) -> Vec<String> {
         }
     }
     parts
+}
+
+/// The two ends of `1s 10m`, `1s..10m` or `1s-10m`.
+fn range(text: &str) -> Vec<String> {
+    let ends = ["..", " to ", ",", "-"].iter().find_map(|between| text.split_once(between));
+    match ends.filter(|(first, _)| !first.is_empty()) {
+        Some((first, last)) => [quantities(first), quantities(last)].concat(),
+        None => quantities(text),
+    }
 }
 
 /// A length of time with one unit. What is none stays as it is.

@@ -35,6 +35,7 @@ impl Channel {
         max.drop |= dead_letter_channel(self.topic.name(), &self.name).is_none();
         let mut state = self.change();
         state.queue.max_attempts = max;
+        state.queue.backoff = policies.backoff(topic, self.name.as_str());
         state.queue.bounds = self.bounds(policies);
         state.queue.follow(Rules::of(policies, topic, self.name.as_str()));
         state.queue.lowest_stamp = 0;

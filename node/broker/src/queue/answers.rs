@@ -6,7 +6,7 @@ use bruit_journal::{Held, checkpoint::HeldRange, ranges::RangeSet};
 use bruit_wire::relay::GiveBack;
 
 use super::{Deferred, DeferredKey, Moment, Queue, turns::FRONT, window::NotYours};
-use crate::{dead_letters::Cause, log::tail::Tail};
+use crate::{dead_letters::Cause, log::tail::Tail, queued_at::QueuedAt};
 
 /// Why a REQ is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -35,7 +35,7 @@ impl Queue {
         finished
     }
 
-    /// Put a message back, for delivery at once or `delay` ms after `now`.
+    /// Put a message back, for delivery `delay` ms after `now`. Without a delay, the channel's backoff applies.
     ///
     /// # Errors
     /// The client does not hold the message, or too many messages are deferred. Nothing has changed.
@@ -49,7 +49,7 @@ impl Queue {
     ) -> Result<(), RequeueError> {
         // Both refusals come before anything changes.
         self.flight.window.owned(sequence, client)?;
-        if delay > 0 && self.deferred.len() - self.blocked_by_key() >= self.storage.deferred_max {
+        if delay > 0 && !self.can_defer() {
             return Err(RequeueError::Full);
         }
 
@@ -57,17 +57,10 @@ impl Queue {
         self.requeue_count += 1;
         // A message that has had its last attempt does not wait to become a dead letter.
         if delay == 0 || self.max_attempts.is_reached(slot.attempts) {
-            self.retry_or_fail(sequence, slot.attempts, Cause::Requeued, tail);
-            return Ok(());
+            self.back_off_or_fail(now, sequence, slot.attempts, Cause::Requeued, tail);
+        } else {
+            self.retry_after(now, delay, sequence, slot.attempts);
         }
-
-        self.keep(sequence);
-        let due = now.wall + delay;
-        self.deferred.insert(
-            DeferredKey { at: now.node + delay, sequence },
-            Deferred { attempts: slot.attempts, due },
-        );
-        self.journal_held(sequence, due, slot.attempts);
         Ok(())
     }
 
@@ -101,6 +94,7 @@ impl Queue {
     /// The message is not in flight, or another client has it.
     pub(crate) fn return_unanswered(
         &mut self,
+        now: Moment,
         sequence: u64,
         client: u64,
         how: GiveBack,
@@ -112,21 +106,21 @@ impl Queue {
             // No consumer has had it, so that was no attempt.
             GiveBack::Unseen => self.make_available(sequence, slot.attempts - 1, tail),
             GiveBack::Lost => self.retry_or_fail(sequence, slot.attempts, Cause::ConnectionLost, tail),
-            GiveBack::TimedOut => self.retry_or_fail(sequence, slot.attempts, Cause::TimedOut, tail),
+            GiveBack::TimedOut => self.back_off_or_fail(now, sequence, slot.attempts, Cause::TimedOut, tail),
         }
         Ok(())
     }
 
     /// Put back messages that have timed out or are due. Return how many messages each client lost.
-    pub(crate) fn expire(&mut self, now: u64, tail: &Tail) -> BTreeMap<u64, u64> {
+    pub(crate) fn expire(&mut self, now: Moment, tail: &Tail) -> BTreeMap<u64, u64> {
         let mut lost = BTreeMap::new();
-        for (sequence, slot) in self.flight.expire(now) {
+        for (sequence, slot) in self.flight.expire(now.node) {
             self.timeout_count += 1;
             *lost.entry(slot.client).or_default() += 1;
-            self.retry_or_fail(sequence, slot.attempts, Cause::TimedOut, tail);
+            self.back_off_or_fail(now, sequence, slot.attempts, Cause::TimedOut, tail);
         }
 
-        while let Some(entry) = self.deferred.first_entry().filter(|entry| entry.key().at <= now) {
+        while let Some(entry) = self.deferred.first_entry().filter(|entry| entry.key().at <= now.node) {
             let (DeferredKey { sequence, .. }, Deferred { attempts, due }) = entry.remove_entry();
             self.line_up_behind(sequence, 1, attempts, tail);
             // The journal knows when a message that was published deferred was due. Here nothing else does.
@@ -135,8 +129,33 @@ impl Queue {
             }
         }
 
-        self.redeliveries.expire(now);
+        self.redeliveries.expire(now.node);
         lost
+    }
+
+    /// Whether there is room for one more deferred message.
+    fn can_defer(&self) -> bool {
+        self.deferred.len() - self.blocked_by_key() < self.storage.deferred_max
+    }
+
+    /// Like [`Self::retry_or_fail`], after the channel's backoff. Without room to defer it, the message comes at once.
+    fn back_off_or_fail(&mut self, now: Moment, sequence: u64, attempts: u16, cause: Cause, tail: &Tail) {
+        match self.backoff.filter(|_| !self.max_attempts.is_reached(attempts) && self.can_defer()) {
+            Some(backoff) => self.retry_after(now, backoff.delay(sequence, attempts), sequence, attempts),
+            None => self.retry_or_fail(sequence, attempts, cause, tail),
+        }
+    }
+
+    /// Defer a delivered message for `delay` ms.
+    fn retry_after(&mut self, now: Moment, delay: u64, sequence: u64, attempts: u16) {
+        // Both clocks round down to whole milliseconds. Add one, so that no delay is cut short.
+        let delay = delay.saturating_add(1);
+        let in_failover = self.since().at(sequence).is_some_and(|due| QueuedAt::decode(due).in_failover);
+        let due = QueuedAt::after(now.wall.saturating_add(delay), in_failover).encode();
+
+        self.keep(sequence);
+        self.deferred.insert(DeferredKey { at: now.node + delay, sequence }, Deferred { attempts, due });
+        self.journal_held(sequence, due, attempts);
     }
 
     /// Make a message available again whose delivery has failed, unless it has failed too often.

@@ -161,7 +161,7 @@ impl World {
         match answer {
             Answer::Hang => {
                 self.now += u64::from(TIMEOUT) + 100;
-                self.queue.expire(self.now, tail);
+                self.queue.expire(now, tail);
             }
             Answer::Leave => drop(self.queue.release(client, tail)),
             _ => {
@@ -172,7 +172,7 @@ impl World {
                         }
                         Answer::Unseen => self
                             .queue
-                            .return_unanswered(number, client, GiveBack::Unseen, tail)
+                            .return_unanswered(now, number, client, GiveBack::Unseen, tail)
                             .expect("it is in flight"),
                         _ => self.queue.requeue(now, number, client, 0, tail).expect("it is in flight"),
                     }

@@ -249,7 +249,7 @@ impl World {
                         &self.tail,
                     )
                     .expect("it is in flight");
-                let later = Status::Deferred { due: self.now + delay };
+                let later = Status::Deferred { due: self.now + delay + 1 };
                 self.places.insert(sequence, if delay > 0 { later } else { Status::Ready });
             }
             Step::Touch { nth } => {
@@ -328,7 +328,7 @@ impl World {
 
     fn pass(&mut self, ms: u64) {
         self.now += ms;
-        self.queue.expire(self.now, &self.tail);
+        self.queue.expire(super::Moment { node: self.now, wall: self.now }, &self.tail);
         let (queue, now) = (&self.queue, self.now);
         for (sequence, place) in &mut self.places {
             match *place {

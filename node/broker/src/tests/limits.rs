@@ -70,6 +70,21 @@ async fn a_message_is_not_put_back_for_later_while_too_many_are() {
 }
 
 #[tokio::test]
+async fn a_backoff_without_room_delivers_at_once() {
+    let node = Fixture::start(Limits { max_deferred: 1, ..Limits::default() }).await;
+    let policy = crate::Policy { pattern: "t/c".into(), key: "backoff".into(), value: "1h".into() };
+    node.broker.set_policies(crate::Policies::new([policy].into_iter()));
+    let topic = node.topic("t");
+    let reader = node.consumer(&topic, "c");
+    node.publish(&topic, &["1", "2"]).await;
+    for (number, _) in reader.hold(2).await {
+        reader.channel.requeue(&reader.client, number, 0).unwrap();
+    }
+    assert_eq!(reader.consume(1).await, ["2"]);
+    assert_eq!(reader.channel.stats().deferred_count, 1);
+}
+
+#[tokio::test]
 async fn topics_channels_and_consumers_beyond_the_limit_find_room_when_others_are_gone() {
     let limits = Limits { max_topics: 1, max_channels: 1, max_channel_consumers: 1, ..Limits::default() };
     let node = Fixture::start(limits).await;
