@@ -22,7 +22,7 @@ use std::{
 use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_env::{Conn, exit::Exit};
 use bruit_layers::Layered;
-use bruit_relay::Relays;
+use bruit_relay::{Relays, Subscription};
 use bruit_wire::{
     nsq::{self, ClientError, Decoder, FrameType, Need},
     trunk,
@@ -41,7 +41,6 @@ use super::{
     deadlines::{Deadlines, Due},
     outbox::Outbox,
     session::{ServerFacts, Session},
-    subscription::Subscription,
 };
 
 /// Size of the read buffer shared by all connections of a thread, bytes.
@@ -382,7 +381,7 @@ impl Connection {
             sample: if rate > 0 { Some(&mut sample) } else { None },
         };
         let before = self.outbox.frames.len();
-        let taken = subscription.take(self.broker.clock(), want, &mut self.outbox.frames);
+        let taken = subscription.take(want, &mut self.outbox.frames);
         self.outbox.count_from(before);
         taken > 0
     }
@@ -447,11 +446,8 @@ impl Connection {
         self.count_input();
         let counted = std::mem::take(&mut self.output_counted);
         self.broker.track_output(counted, 0);
-        if let Some(Subscription { topic, channel, feed, .. }) = self.subscription.take() {
-            if let Some(feed) = feed {
-                self.relays.leave(&feed, &self.client);
-            }
-            self.broker.leave(&topic, &channel, &self.client);
+        if let Some(subscription) = self.subscription.take() {
+            subscription.leave();
         }
         self.broker.disconnect(&self.client);
     }

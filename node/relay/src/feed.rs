@@ -32,7 +32,7 @@ const ALIASES_MAX: usize = 1_024;
 
 /// A channel's consumers here, and the links to its other owners.
 #[derive(Debug)]
-pub struct Feed {
+pub(super) struct Feed {
     pub(super) topic: TopicName,
     pub(super) channel: ChannelName,
     /// 16 bits of this node's id. No link uses them as its alias.
@@ -82,11 +82,11 @@ pub(crate) struct LinkStats {
 
 /// What a consumer was given, and what it may take next.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Handed {
+pub(super) struct Handed {
     /// Messages that the consumer was given from other nodes.
-    pub messages: u64,
+    pub(super) messages: u64,
     /// Messages that the consumer may take from the node's own channel.
-    pub own: u64,
+    pub(super) own: u64,
 }
 
 impl Feed {
@@ -95,7 +95,7 @@ impl Feed {
     }
 
     /// Whether any link is open. If none is, there is no need to ask the feed.
-    pub fn is_linked(&self) -> bool {
+    pub(super) fn is_linked(&self) -> bool {
         self.links.load(Ordering::Relaxed) > 0
     }
 
@@ -118,7 +118,13 @@ impl Feed {
 
     /// Give a consumer messages from other nodes, appended to `out`. Return how many, and how many it may also
     /// take from the node's own channel.
-    pub fn hand_over(&self, now: u64, client: &Client, want: &mut Want<'_>, out: &mut Output) -> Handed {
+    pub(super) fn hand_over(
+        &self,
+        now: u64,
+        client: &Client,
+        want: &mut Want<'_>,
+        out: &mut Output,
+    ) -> Handed {
         let mut state = self.state.lock();
         let mut messages = 0;
         // The owner served longest ago comes first, as with credit.
@@ -150,7 +156,7 @@ impl Feed {
 
     /// Divide the consumers' free capacity again. `own_waits` says whether messages wait in the node's own channel,
     /// `taken` how many were just taken from it.
-    pub fn balance(&self, own_waits: bool, taken: u64) {
+    pub(super) fn balance(&self, own_waits: bool, taken: u64) {
         let mut state = self.state.lock();
         state.own_waits = own_waits;
         if taken > 0 {
@@ -161,7 +167,12 @@ impl Feed {
     }
 
     /// Finish messages. `refused` gets those that the client does not hold.
-    pub fn finish(&self, client: &Client, ids: &[MessageId], mut refused: impl FnMut(MessageId, NotYours)) {
+    pub(super) fn finish(
+        &self,
+        client: &Client,
+        ids: &[MessageId],
+        mut refused: impl FnMut(MessageId, NotYours),
+    ) {
         let mut state = self.state.lock();
         let mut finished = 0;
         for run in ids.chunk_by(|last, next| last.node() == next.node()) {
@@ -181,7 +192,7 @@ impl Feed {
     ///
     /// # Errors
     /// The client does not hold the message.
-    pub fn requeue(&self, client: &Client, id: MessageId, delay: u64) -> Result<(), NotYours> {
+    pub(super) fn requeue(&self, client: &Client, id: MessageId, delay: u64) -> Result<(), NotYours> {
         let mut state = self.state.lock();
         let link = state.link_of(id).ok_or(NotYours::NotInFlight)?;
         link.inbound.requeue(id.sequence(), client.id, delay)?;
@@ -194,7 +205,7 @@ impl Feed {
     ///
     /// # Errors
     /// The client does not hold the message.
-    pub fn touch(
+    pub(super) fn touch(
         &self,
         now: u64,
         client: &Client,

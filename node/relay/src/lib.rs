@@ -1,10 +1,11 @@
 //! Subscribe anywhere: a consumer connected here gets its channel's messages from every node of the mesh.
 //!
-//! A [`feed`] is one channel with consumers here. It has a [`link`] to every other node that holds the topic. At
-//! the other end of a link, the [`owner`] treats this node as one more consumer. [`inbound`] is what a link has
-//! brought, [`grant`] the credit that it has, [`credit`] how credit is divided, [`keep_alive`] whether its connection
-//! still works, [`report`] what is shown of all this. This module keeps the wanted links: it compares them with
-//! the existing ones whenever the view of the mesh changes, a consumer comes or goes, or a backoff is over.
+//! A consumer has a [`subscription`]. A [`feed`] is one channel with consumers here. It has a [`link`] to every other
+//! node that holds the topic. At the other end of a link, the [`owner`] treats this node as one more consumer.
+//! [`inbound`] is what a link has brought, [`grant`] the credit that it has, [`credit`] how credit is divided,
+//! [`keep_alive`] whether its connection still works, [`report`] what is shown of all this. This module keeps the
+//! wanted links: it compares them with the existing ones whenever the view of the mesh changes, a consumer comes or
+//! goes, or a backoff is over.
 //!
 //! **Invariants:** a message stays with its owner until the consumer's FIN has reached it. A relay creates no
 //! topic, and creates a channel on another node only if the channel or its topic is `#ephemeral`. Consumers of
@@ -18,6 +19,7 @@ mod keep_alive;
 mod link;
 mod owner;
 mod report;
+mod subscription;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,14 +44,15 @@ use tokio::{
 };
 
 use self::{
+    feed::Feed,
     keep_alive::KeepAlives,
     link::{Ended, Stop},
     report::Totals,
 };
 
 pub use self::{
-    feed::{Feed, Handed},
     report::{LinkReport, PeerReport, RelayReport},
+    subscription::{NotSubscribed, Reach, Subscription},
 };
 
 /// Shortest and longest delay before a failed or lost link is tried again.
@@ -177,7 +180,7 @@ impl Relays {
     }
 
     /// Add a consumer to the feed of its channel.
-    pub fn join(&self, topic: &TopicName, channel: &ChannelName, client: &Arc<Client>) -> Arc<Feed> {
+    fn join(&self, topic: &TopicName, channel: &ChannelName, client: &Arc<Client>) -> Arc<Feed> {
         let mut channels = self.channels.lock();
         let fed = channels.entry((topic.clone(), channel.clone())).or_insert_with(|| Fed {
             feed: Arc::new(Feed::new(topic.clone(), channel.clone(), self.tag)),
@@ -189,7 +192,7 @@ impl Relays {
     }
 
     /// Remove a consumer from its feed.
-    pub fn leave(&self, feed: &Feed, client: &Client) {
+    fn leave(&self, feed: &Feed, client: &Client) {
         if feed.leave(client) {
             self.woken.notify_one();
         }

@@ -287,7 +287,7 @@ impl Connection {
 
     fn forbidden_subscription(&self) -> Option<Offence> {
         let (subscription, decision) = (self.subscription.as_ref()?, self.authorization.decision.as_ref()?);
-        let (topic, channel) = (subscription.topic.name().as_str(), subscription.channel.name().as_str());
+        let (topic, channel) = (subscription.topic().as_str(), subscription.channel().as_str());
         (!decision.grant.may_subscribe(topic, channel))
             .then(|| Offence::of("SUB", topic, Some(channel), true))
     }

@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use bruit_broker::{NotYours, Refused, RequeueError, SubscribeError, Ticket, Topic};
+use bruit_broker::{NotYours, Refused, RequeueError, Topic};
+use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
     nsq::{self, ClientError, Command, Decoded, FrameType, MAGIC_V2},
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Connection, clamp, upgrade::Upgrade};
-use crate::{outbox::refused, session::Identified, subscription::Subscription};
+use crate::{outbox::refused, session::Identified};
 
 /// Most bytes of publishes staged under one lock.
 const GROUP_MAX: usize = 256 * 1024;
@@ -209,50 +210,31 @@ impl Connection {
     }
 
     fn subscribe(&mut self, topic: &str, channel: &str) -> Result<(), ClientError> {
-        let failed = |why: Refused| refused("SUB", &why);
         let topic_name =
             TopicName::new(topic).map_err(|_| ClientError::bad_topic("SUB", topic.as_bytes()))?;
         let channel_name =
             ChannelName::new(channel).map_err(|_| ClientError::bad_channel(channel.as_bytes()))?;
-        // An ephemeral channel may be disappearing just now; the second attempt creates it again.
-        for _ in 0..2 {
-            let found = self.broker.topic_or_create(&topic_name).map_err(failed)?;
-            let known = found.channel(channel).is_some() || channel_name.is_ephemeral();
-            let entered = match found.channel_or_create(&channel_name) {
-                Ok(channel) => channel,
-                Err(Refused::Exiting) => continue,
-                Err(why) => return Err(failed(why)),
-            };
-            match entered.subscribe(&self.client) {
-                Ok(()) => {
-                    self.session.subscribed();
-                    self.client.state.store(self.session.state(), Ordering::Relaxed);
-                    let mut durable = Ticket::default();
-                    if !known {
-                        // The channel is new: `OK` means that it survives a restart.
-                        durable = self.broker.barrier();
-                        self.broker.commits().wake_after(durable, &self.client.signal);
-                    }
-                    self.outbox.acknowledge(durable, 1, "SUB");
-                    let relays = self.session.relays.then_some(&self.relays);
-                    let feed = relays.map(|relays| relays.join(&topic_name, &channel_name, &self.client));
-                    self.subscription = Some(Subscription {
-                        client: Arc::clone(&self.client),
-                        topic: found,
-                        channel: entered,
-                        feed,
-                        tag: self.broker.tag(),
-                    });
-                    return Ok(());
-                }
-                Err(SubscribeError::Deleted) => {}
-                Err(SubscribeError::TooManyConsumers) => {
-                    let limit = self.facts.limits.max_channel_consumers as u64;
-                    return Err(ClientError::too_many_consumers(topic, channel, limit));
-                }
-            }
+        let reach = if self.session.relays { Reach::Mesh } else { Reach::ThisNode };
+        let subscribed = self.relays.subscribe(&self.client, (&topic_name, &channel_name), reach);
+        let (subscription, created) = subscribed.map_err(|why| match why {
+            NotSubscribed::Refused(why) => refused("SUB", &why),
+            NotSubscribed::TooManyConsumers => ClientError::too_many_consumers(
+                topic,
+                channel,
+                self.facts.limits.max_channel_consumers as u64,
+            ),
+            NotSubscribed::Deleted => ClientError::subscribe_failed_deleted(),
+        })?;
+        self.subscription = Some(subscription);
+        self.session.subscribed();
+        self.client.state.store(self.session.state(), Ordering::Relaxed);
+
+        // If the channel is new, `OK` means that it survives a restart.
+        if let Some(created) = created {
+            self.broker.commits().wake_after(created, &self.client.signal);
         }
-        Err(ClientError::subscribe_failed_deleted())
+        self.outbox.acknowledge(created.unwrap_or_default(), 1, "SUB");
+        Ok(())
     }
 
     /// Finish a message, together with those whose FINs have already been read after it, under one lock. Return
@@ -295,7 +277,7 @@ impl Connection {
         let (subscription, id) = self.subscribed(id).map_err(failed)?;
         let timeout = clamp(self.session.msg_timeout);
         let max = clamp(self.facts.limits.max_msg_timeout);
-        subscription.touch(self.broker.clock().now(), id, timeout, max).map_err(failed)
+        subscription.touch(id, timeout, max).map_err(failed)
     }
 
     /// The connection's subscription, if it has one, and the id of a message.

@@ -1,0 +1,160 @@
+//! A consumer's channel: the part on this node, and the parts on other nodes.
+
+use std::sync::Arc;
+
+use bruit_broker::{
+    Channel, Client, NotYours, Output, Refused, RequeueError, SubscribeError, Ticket, Topic, WaitState, Want,
+};
+use bruit_wire::{ChannelName, MessageId, TopicName};
+
+use super::{Relays, feed::Feed};
+
+/// A consumer's subscription. It lasts until [`leave`](Self::leave).
+pub struct Subscription {
+    relays: Arc<Relays>,
+    client: Arc<Client>,
+    topic: Arc<Topic>,
+    channel: Arc<Channel>,
+    /// Messages from other nodes; `None` if nothing is relayed.
+    feed: Option<Arc<Feed>>,
+}
+
+/// Whose messages a subscription gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Those of all nodes.
+    Mesh,
+    /// Those that this node has accepted.
+    ThisNode,
+}
+
+/// Why there is no subscription.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NotSubscribed {
+    /// The topic or channel cannot be created.
+    Refused(Refused),
+    /// The channel has reached its limit of consumers.
+    TooManyConsumers,
+    /// The channel was deleted each time that it was found.
+    Deleted,
+}
+
+impl Relays {
+    /// Make `client` a consumer of a channel, and create what is missing. A new channel survives a restart once the
+    /// ticket is settled.
+    ///
+    /// # Errors
+    /// The client has not become a consumer.
+    pub fn subscribe(
+        self: &Arc<Self>,
+        client: &Arc<Client>,
+        (topic_name, channel_name): (&TopicName, &ChannelName),
+        reach: Reach,
+    ) -> Result<(Subscription, Option<Ticket>), NotSubscribed> {
+        // An ephemeral channel may be disappearing just now; the second attempt creates it again.
+        for _ in 0..2 {
+            let topic = self.broker.topic_or_create(topic_name).map_err(NotSubscribed::Refused)?;
+            let is_new = topic.channel(channel_name.as_str()).is_none() && !channel_name.is_ephemeral();
+            let channel = match topic.channel_or_create(channel_name) {
+                Ok(channel) => channel,
+                Err(Refused::Exiting) => continue,
+                Err(why) => return Err(NotSubscribed::Refused(why)),
+            };
+            match channel.subscribe(client) {
+                Ok(()) => {}
+                Err(SubscribeError::Deleted) => continue,
+                Err(SubscribeError::TooManyConsumers) => return Err(NotSubscribed::TooManyConsumers),
+            }
+            let created = is_new.then(|| self.broker.barrier());
+            let feed = (reach == Reach::Mesh).then(|| self.join(topic_name, channel_name, client));
+            let (relays, client) = (Arc::clone(self), Arc::clone(client));
+            return Ok((Subscription { relays, client, topic, channel, feed }, created));
+        }
+        Err(NotSubscribed::Deleted)
+    }
+}
+
+impl Subscription {
+    /// The name of the topic.
+    pub fn topic(&self) -> &TopicName {
+        self.topic.name()
+    }
+
+    /// The name of the channel.
+    pub fn channel(&self) -> &ChannelName {
+        self.channel.name()
+    }
+
+    /// Take the consumer off its channel. Messages that it had in flight are delivered again at once.
+    pub fn leave(&self) {
+        if let Some(feed) = &self.feed {
+            self.relays.leave(feed, &self.client);
+        }
+        self.relays.broker.leave(&self.topic, &self.channel, &self.client);
+    }
+
+    /// Take messages: first those received from other nodes, then this node's own. Return how many.
+    pub fn take(&self, mut want: Want<'_>, out: &mut Output) -> u64 {
+        let Some(feed) = self.feed.as_ref().filter(|feed| feed.is_linked()) else {
+            return self.channel.take(&self.client, want, out);
+        };
+        let handed = feed.hand_over(self.now(), &self.client, &mut want, out);
+        want.messages = want.messages.min(handed.own);
+        let taken = self.channel.take(&self.client, want, out);
+        feed.balance(self.client.wait_state() != WaitState::Waiting, taken);
+        handed.messages + taken
+    }
+
+    /// Finish messages, under one lock for this node's and one for all others. Call `refused` for those that the
+    /// client does not have.
+    pub fn finish(&self, ids: &[MessageId], mut refused: impl FnMut(MessageId, NotYours)) {
+        let (own, others): (Vec<MessageId>, Vec<MessageId>) = ids.iter().partition(|id| self.is_own(**id));
+        if !own.is_empty() {
+            let own: Vec<u64> = own.iter().map(|id| id.sequence()).collect();
+            let refused = |sequence, why| refused(MessageId::new(self.relays.tag, sequence), why);
+            self.channel.finish(&self.client, &own, refused);
+        }
+        match &self.feed {
+            _ if others.is_empty() => {}
+            Some(feed) => {
+                feed.finish(&self.client, &others, refused);
+                self.channel.moved();
+            }
+            None => others.iter().for_each(|id| refused(*id, NotYours::NotInFlight)),
+        }
+    }
+
+    /// Put a message back, at once or after `delay` ms.
+    ///
+    /// # Errors
+    /// The client does not have the message, or too many are deferred.
+    pub fn requeue(&self, id: MessageId, delay: u64) -> Result<(), RequeueError> {
+        if self.is_own(id) {
+            return self.channel.requeue(&self.client, id.sequence(), delay);
+        }
+        let feed = self.feed.as_ref().ok_or(NotYours::NotInFlight)?;
+        feed.requeue(&self.client, id, delay)?;
+        self.channel.moved();
+        Ok(())
+    }
+
+    /// Give the client `timeout` more ms for a message, at most `max` ms in total.
+    ///
+    /// # Errors
+    /// The client does not have the message.
+    pub fn touch(&self, id: MessageId, timeout: u32, max: u32) -> Result<(), NotYours> {
+        if self.is_own(id) {
+            return self.channel.touch(&self.client, id.sequence(), timeout, max);
+        }
+        let feed = self.feed.as_ref().ok_or(NotYours::NotInFlight)?;
+        feed.touch(self.now(), &self.client, id, timeout, max)
+    }
+
+    fn now(&self) -> u64 {
+        self.relays.broker.clock().now()
+    }
+
+    fn is_own(&self, id: MessageId) -> bool {
+        id.node() == self.relays.tag
+    }
+}
