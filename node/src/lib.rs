@@ -31,6 +31,7 @@ use bruit_gossip::NodeId;
 use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
 use bruit_lookupd::Registry;
+use bruit_pull::Pulls;
 use bruit_relay::Relays;
 use bruit_replication::{
     Replication,
@@ -156,6 +157,7 @@ fn run_boxed<'a>(
 /// A running node, with what is needed to stop it.
 struct Running {
     broker: Arc<Broker>,
+    pulls: Arc<Pulls>,
     tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
@@ -222,6 +224,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         replication.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
+    let pulls = Pulls::new(&config, &env, &broker, &relays, node_id);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {
         env.background.spawn(Box::pin(follow_certificate(acceptor, config.reload.clone(), exiting.clone())));
@@ -236,6 +239,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         broker: Arc::clone(&broker),
         mesh: mesh.clone(),
         relays: Arc::clone(&relays),
+        pulls: Arc::clone(&pulls),
         replication,
         auth,
     };
@@ -265,8 +269,19 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         mesh: mesh_ready,
         has_others,
     };
-    let node =
-        Running { broker, tasks, served, parted, exit, mesh_exit, commit_exit, data, retired, _peers: peers };
+    let node = Running {
+        broker,
+        pulls,
+        tasks,
+        served,
+        parted,
+        exit,
+        mesh_exit,
+        commit_exit,
+        data,
+        retired,
+        _peers: peers,
+    };
     Ok((node, says))
 }
 
@@ -276,6 +291,7 @@ impl Running {
     async fn stop(self, died: bool) -> Result<(), RunError> {
         let Self {
             broker,
+            pulls,
             mut tasks,
             served,
             parted,
@@ -286,6 +302,7 @@ impl Running {
             retired: _,
             _peers,
         } = self;
+        pulls.stop();
         exit.tell();
         broker.refuse();
         broker.close_clients();

@@ -140,6 +140,22 @@ fn the_clients_of_readme_and_manual_consume() {
 }
 
 #[test]
+fn curl_and_python_consume_over_http_as_the_manual_shows() {
+    if lacks(&[Need::Program("curl"), Need::Program("jq"), Need::Python]) {
+        return;
+    }
+    let node = Node::start();
+    let (script, printed) = example("node/manual/sidecar.md", "sh", "RECEIPT");
+    assert_eq!(shell(&script, &node, &std::env::temp_dir()), format!("OK{}", printed.trim()));
+
+    let _worker = Example::start("node/manual/sidecar.md", "python", "nack", &node);
+    node.wait_for("orders", "mail", "client_count", 1);
+    node.client().publish_all("orders", &["{}", "no JSON"]);
+    node.wait_for("orders", "mail", "deferred_count", 1);
+    node.wait_for("orders", "mail", "in_flight_count", 0);
+}
+
+#[test]
 fn the_producers_of_the_manual_publish() {
     if lacks(&[Need::Python, Need::JavaScript]) {
         return;

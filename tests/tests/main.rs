@@ -56,6 +56,7 @@ mod migration;
 mod parity;
 mod policies;
 mod protocol_errors;
+mod pull;
 mod registration;
 mod relay;
 mod relay_failures;

@@ -19,7 +19,10 @@ use std::ops::RangeInclusive;
 ///
 /// 1. The first release, which closes a [link](crate::relay) on which it receives anything that it does not know.
 /// 2. The same, but what is not known is skipped.
-pub const VERSIONS: RangeInclusive<u8> = 1..=2;
+/// 3. A link can [reject](crate::relay::GiveBack::Rejected) a message.
+pub const VERSIONS: RangeInclusive<u8> = 1..=3;
+/// The version that brought what consumers over HTTP need.
+pub const SIDECAR: u8 = 3;
 
 /// Version of the hello.
 const VERSION: u8 = 1;

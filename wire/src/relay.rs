@@ -98,7 +98,7 @@ pub enum Ask {
     Later,
 }
 
-/// Why a message is given back without an answer from its consumer.
+/// Why a message is given back, other than to be requeued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GiveBack {
     /// No consumer has seen it: this delivery does not count.
@@ -107,6 +107,8 @@ pub enum GiveBack {
     Lost,
     /// Its consumer did not answer in time.
     TimedOut,
+    /// Its consumer wants it to be a dead letter at once. Only from [version](crate::peer::SIDECAR) 3 on.
+    Rejected,
 }
 
 /// What the owner sends.
@@ -309,6 +311,7 @@ impl GiveBack {
             Self::Unseen => 0,
             Self::Lost => 1,
             Self::TimedOut => 2,
+            Self::Rejected => 3,
         }
     }
 
@@ -317,6 +320,7 @@ impl GiveBack {
             0 => Some(Self::Unseen),
             1 => Some(Self::Lost),
             2 => Some(Self::TimedOut),
+            3 => Some(Self::Rejected),
             _ => None,
         }
     }

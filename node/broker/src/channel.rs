@@ -20,6 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::latency::Latencies;
 use crate::{
     clock::millis,
+    dead_letters::dead_letter_channel,
     log::{
         commits::ChannelProgress,
         pending::Pending,
@@ -29,7 +30,7 @@ use crate::{
         Moment, Output, Queue, RequeueError,
         delivery::{Stop, Taken, Want},
         in_order,
-        window::NotYours,
+        window::{NotYours, Slot},
     },
     shared::Shared,
     timer::Timed,
@@ -317,7 +318,24 @@ impl Channel {
         (waiting, served)
     }
 
-    /// Take back a message that a client returns unanswered.
+    /// Whether its messages can become dead letters.
+    pub fn has_dead_letters(&self) -> bool {
+        dead_letter_channel(self.topic.name(), &self.name).is_some()
+    }
+
+    /// The delivery of a message, if the client holds it.
+    pub fn delivery(&self, client: &Client, sequence: u64) -> Option<Slot> {
+        self.state.lock().queue.flight.window.owned(sequence, client.id).ok().copied()
+    }
+
+    /// The messages that the client holds.
+    pub fn deliveries(&self, client: &Client) -> Vec<(u64, Slot)> {
+        let state = self.state.lock();
+        let held = state.queue.flight.window.iter().filter(|(_, slot)| slot.client == client.id);
+        held.map(|(sequence, slot)| (sequence, *slot)).collect()
+    }
+
+    /// Take back a message that a client returns unanswered, or rejects.
     ///
     /// # Errors
     /// The client does not hold the message.
@@ -327,6 +345,7 @@ impl Channel {
         sequence: u64,
         how: GiveBack,
     ) -> Result<(), NotYours> {
+        let how = if how == GiveBack::Rejected && !self.has_dead_letters() { GiveBack::Lost } else { how };
         let now = self.now();
         let mut state = self.change();
         state.queue.return_unanswered(now, sequence, client.id, how, &self.tail.lock())?;
@@ -337,13 +356,22 @@ impl Channel {
         Ok(())
     }
 
-    /// Give the client more time for a message.
+    /// Give the client `timeout` ms from now for a message, and at most `max` ms in all.
     ///
     /// # Errors
     /// The client does not hold the message.
-    pub fn touch(&self, client: &Client, sequence: u64, timeout: u32, max: u32) -> Result<(), NotYours> {
+    pub fn touch(
+        self: &Arc<Self>,
+        client: &Client,
+        sequence: u64,
+        timeout: u32,
+        max: u32,
+    ) -> Result<(), NotYours> {
         let now = self.shared.clock.now();
-        self.state.lock().queue.touch(now, sequence, client.id, timeout, max)
+        let mut state = self.state.lock();
+        state.queue.touch(now, sequence, client.id, timeout, max)?;
+        self.schedule(&mut state);
+        Ok(())
     }
 
     /// Accept the messages that the fan-out mark has passed, and wake a consumer. It has also passed so many `unused`

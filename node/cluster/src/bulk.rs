@@ -11,6 +11,7 @@ use quinn::{Connection, RecvStream, SendStream};
 use crate::{
     MeshHandle,
     quic::PeerStream,
+    tls,
     trunk::{self, mux},
 };
 
@@ -29,7 +30,10 @@ pub struct BulkStream {
 }
 
 /// The sending half of a stream.
-pub struct SendHalf(Over<mux::Outgoing, SendStream>);
+pub struct SendHalf {
+    over: Over<mux::Outgoing, SendStream>,
+    version: u8,
+}
 
 /// The receiving half of a stream.
 pub struct RecvHalf(Over<mux::Incoming, RecvStream>);
@@ -39,19 +43,30 @@ enum Over<T, Q> {
     Quic(Q),
 }
 
-impl From<mux::Stream> for BulkStream {
-    fn from((send, recv): mux::Stream) -> Self {
-        Self { send: SendHalf(Over::Trunk(send)), recv: RecvHalf(Over::Trunk(recv)), quic: None }
+impl BulkStream {
+    /// A stream of a trunk, which speaks the `version` of the QUIC connection over which it was granted.
+    pub(crate) fn of_trunk((send, recv): mux::Stream, version: u8) -> Self {
+        Self {
+            send: SendHalf { over: Over::Trunk(send), version },
+            recv: RecvHalf(Over::Trunk(recv)),
+            quic: None,
+        }
     }
 }
 
 impl From<PeerStream> for BulkStream {
     fn from(PeerStream { connection, send, recv }: PeerStream) -> Self {
-        Self { send: SendHalf(Over::Quic(send)), recv: RecvHalf(Over::Quic(recv)), quic: Some(connection) }
+        let send = SendHalf { over: Over::Quic(send), version: tls::version(&connection) };
+        Self { send, recv: RecvHalf(Over::Quic(recv)), quic: Some(connection) }
     }
 }
 
 impl SendHalf {
+    /// The [version](bruit_wire::peer::VERSIONS) of the peer protocol that both ends understand.
+    pub const fn version(&self) -> u8 {
+        self.version
+    }
+
     /// Send `bytes`.
     ///
     /// # Errors
@@ -65,7 +80,7 @@ impl SendHalf {
     /// # Errors
     /// The stream has ended.
     pub async fn write_pieces(&mut self, mut pieces: Vec<Bytes>) -> io::Result<()> {
-        match &mut self.0 {
+        match &mut self.over {
             Over::Trunk(send) => send.write(pieces).await,
             Over::Quic(send) => Ok(send.write_all_chunks(&mut pieces).await?),
         }
@@ -121,7 +136,7 @@ impl MeshHandle {
     pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
         // Boxed, or every link would keep the memory of a handshake.
         match Box::pin(trunk::open(self, peer, purpose)).await? {
-            Some(stream) => Ok(stream.into()),
+            Some(stream) => Ok(stream),
             None => Ok(self.core.pool()?.open(peer, purpose).await?.into()),
         }
     }

@@ -23,6 +23,7 @@ use bruit_layers::{
     certificates::{TlsError, Wall, certificates, invalid_file, private_key},
 };
 use bruit_wire::peer::VERSIONS;
+use quinn::crypto::rustls::HandshakeData;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -295,6 +296,13 @@ fn alpn(cluster_name: &str) -> Vec<Vec<u8>> {
     let hash = ring::digest::digest(&ring::digest::SHA256, cluster_name.as_bytes());
     let hash = bruit_gossip::hex::encode(&hash.as_ref()[..8]);
     VERSIONS.rev().map(|version| format!("bruit/{version}/{hash}").into_bytes()).collect()
+}
+
+/// The version of the peer protocol on which the ends of a connection have agreed.
+pub(crate) fn version(connection: &quinn::Connection) -> u8 {
+    let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    let protocol = handshake.and_then(|handshake| String::from_utf8(handshake.protocol?).ok());
+    protocol.and_then(|protocol| protocol.split('/').nth(1)?.parse().ok()).unwrap_or(*VERSIONS.start())
 }
 
 /// Describe a certificate error without the words that suit only a handshake.

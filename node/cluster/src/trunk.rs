@@ -36,8 +36,9 @@ use tokio::{
 
 use self::mux::Mux;
 use crate::{
-    MeshHandle,
+    BulkStream, MeshHandle,
     quic::{IDLE, PeerStream, STEP},
+    tls::version,
 };
 
 /// How long TCP may take to connect, beyond two round trips. Behind a firewall, a stream opens this much later.
@@ -64,14 +65,14 @@ type SharedRoute = Arc<tokio::sync::Mutex<Option<Route>>>;
 
 /// Which way new streams to a peer take.
 enum Route {
-    Trunk(Arc<Mux>),
+    Trunk { mux: Arc<Mux>, version: u8 },
     Quic { until: Instant },
 }
 
 impl Route {
     fn is_current(&self) -> bool {
         match self {
-            Self::Trunk(mux) => mux.is_open(),
+            Self::Trunk { mux, .. } => mux.is_open(),
             Self::Quic { until } => Instant::now() < *until,
         }
     }
@@ -111,21 +112,17 @@ impl Trunks {
 ///
 /// # Errors
 /// The peer cannot be reached over QUIC either.
-pub(super) async fn open(
-    mesh: &MeshHandle,
-    peer: &Peer,
-    purpose: Purpose,
-) -> io::Result<Option<mux::Stream>> {
+pub(super) async fn open(mesh: &MeshHandle, peer: &Peer, purpose: Purpose) -> io::Result<Option<BulkStream>> {
     let mut route = timeout(2 * STEP, mesh.trunks.route(peer).lock_owned()).await?;
     if !route.as_ref().is_some_and(Route::is_current) {
         let trunk = dial(mesh, peer).await?;
-        *route = Some(trunk.map_or(Route::Quic { until: Instant::now() + RETRY }, Route::Trunk));
+        *route = Some(trunk.unwrap_or(Route::Quic { until: Instant::now() + RETRY }));
     }
-    let Some(Route::Trunk(mux)) = &*route else { return Ok(None) };
-    Ok(mux.open(purpose))
+    let Some(Route::Trunk { mux, version }) = &*route else { return Ok(None) };
+    Ok(mux.open(purpose).map(|stream| BulkStream::of_trunk(stream, *version)))
 }
 
-async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
+async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Route>> {
     let (env, pool) = (&mesh.core.env, mesh.core.pool()?);
     let Some(place) = mesh.trunks.place() else { return Ok(None) };
     let mut granting = match pool.open(peer, Purpose::Trunk).await {
@@ -141,7 +138,7 @@ async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Arc<Mux>>> {
         Err(error) => Err(error),
     };
     match trunk {
-        Ok(mux) => Ok(Some(mux)),
+        Ok(mux) => Ok(Some(Route::Trunk { mux, version: version(&quic) })),
         Err(error) => {
             // If the whole network has just failed, that is no reason to avoid TCP later.
             pool.ping(&quic).await?;
@@ -237,7 +234,8 @@ fn start(
     mux.pad();
     mesh.trunks.open.fetch_add(1, Relaxed);
     spawn.spawn(Box::pin(async move {
-        let serve = |purpose, stream: mux::Stream| mesh.dispatch(peer, purpose, stream.into());
+        let version = version(&quic);
+        let serve = |purpose, stream| mesh.dispatch(peer, purpose, BulkStream::of_trunk(stream, version));
         if let Err(error) = mux.run(conn, serve, keep_until_closed(&mesh, &quic)).await {
             tracing::debug!("a trunk with node {peer} has ended: {error}");
         }

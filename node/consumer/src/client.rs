@@ -202,12 +202,13 @@ impl Client {
         self.waiter.set_rank(rank);
     }
 
-    /// Describe the client as a node that consumes for its own clients.
-    pub fn relays_for(&self, host: &str, region: &str, zone: &str) {
+    /// Describe a subscribed client that is a `part` of bruit, such as `relay`, and consumes for others.
+    pub fn stands_for(&self, part: &str, host: &str, region: &str, zone: &str) {
+        self.state.store(3, Ordering::Relaxed);
         let mut info = self.info.lock();
         host.clone_into(&mut info.client_id);
         host.clone_into(&mut info.hostname);
-        info.user_agent = concat!("bruit-relay/", env!("CARGO_PKG_VERSION")).to_owned();
+        info.user_agent = format!("bruit-{part}/{}", env!("CARGO_PKG_VERSION"));
         region.clone_into(&mut info.topology_region);
         zone.clone_into(&mut info.topology_zone);
     }

@@ -25,7 +25,7 @@ pub use self::{
 };
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 11] = [
+pub const KEYS: [(&str, &str); 12] = [
     (
         "backoff",
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
@@ -49,6 +49,7 @@ pub const KEYS: [(&str, &str); 11] = [
         "how old a message may be: 10m to drop what is older, or \"10m dead\" to make dead letters of it",
     ),
     ("keep", "how long or how much to keep of what everybody is done with: 7d, 50GiB, or \"7d 50GiB\""),
+    ("lease", "how long a worker that consumes over HTTP has for a message, such as 5m, up to 12h"),
     (
         "max-attempts",
         "after how many failed deliveries a message is a dead letter, such as 5, or \"5 drop\" to drop it",
@@ -119,6 +120,8 @@ enum Value {
     /// In ms.
     Expire(u64, Then),
     Keep(Keep),
+    /// In ms.
+    Lease(u32),
     MaxAttempts(MaxAttempts),
     MaxDepth(u64, Then),
     Only(Arc<Only>),
@@ -179,6 +182,7 @@ impl Policy {
                 _ => None,
             },
             "keep" => keep(value),
+            "lease" => retries::lease(value),
             "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
             "order" => Order::parse(value).map(|order| Value::Order(Arc::new(order))),
             "only" => Only::parse(value).map(|only| Value::Only(Arc::new(only))),

@@ -36,6 +36,18 @@ impl Policies {
             _ => None,
         })
     }
+
+    /// How long an HTTP worker has for a message of a channel, in ms, if a policy says so.
+    pub fn lease(&self, topic: &str, channel: &str) -> Option<u32> {
+        self.ranked.iter().find_map(|(policy, value)| match value {
+            Value::Lease(lease) if policy.is_about(topic, Some(channel)) => Some(*lease),
+            _ => None,
+        })
+    }
+}
+
+pub(super) fn lease(value: &str) -> Option<Value> {
+    span(value).filter(|lease| (1..=LEASE_MAX).contains(lease)).map(|lease| Value::Lease(lease as u32))
 }
 
 /// Parse `1s 10m`, or `30s` for a delay that does not grow.

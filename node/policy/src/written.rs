@@ -55,6 +55,7 @@ impl Policy {
                 _ => time(value),
             },
             "backoff" => Vec::from_iter(range(value).iter().map(|part| time(part))).join(" "),
+            "lease" => time(value),
             "start" => {
                 value.strip_prefix('-').map_or_else(|| value.to_owned(), |ago| format!("-{}", time(ago)))
             }

@@ -13,11 +13,12 @@ use std::{
     },
 };
 
-use bruit_broker::{Client, NotYours, Output, Signal, Want};
+use bruit_broker::{Client, NotYours, Output, Signal, Slot, Want};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
-    relay::{InvalidRelay, Tell},
+    peer::SIDECAR,
+    relay::{GiveBack, InvalidRelay, Tell},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -56,8 +57,20 @@ struct FeedState {
     own_turn: u64,
 }
 
+/// What is known of a link once it is open.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FarEnd {
+    /// The node that has accepted the messages, whichever one serves them.
+    pub(super) owner: NodeId,
+    /// What their ids begin with.
+    pub(super) tag: u16,
+    /// The version of the peer protocol.
+    pub(super) version: u8,
+}
+
 #[derive(Debug)]
 struct Link {
+    far_end: FarEnd,
     inbound: Inbound,
     /// Wakes the task that talks to the owner.
     signal: Arc<Signal>,
@@ -201,6 +214,40 @@ impl Feed {
         Ok(())
     }
 
+    /// Give a message that the client holds back to its owner.
+    ///
+    /// # Errors
+    /// The client does not hold the message.
+    pub(super) fn give_back(&self, client: &Client, id: MessageId, how: GiveBack) -> Result<(), NotYours> {
+        let mut state = self.state.lock();
+        let link = state.link_of(id).ok_or(NotYours::NotInFlight)?;
+        debug_assert!(
+            how != GiveBack::Rejected || link.far_end.version >= SIDECAR,
+            "it would close the link"
+        );
+        link.inbound.return_held(id.sequence(), client.id, how)?;
+        client.in_flight.fetch_sub(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The delivery of a message and the link that has brought it, if the client holds it.
+    pub(super) fn delivery(&self, client: &Client, id: MessageId) -> Option<(FarEnd, Slot)> {
+        let mut state = self.state.lock();
+        let link = state.link_of(id)?;
+        Some((link.far_end, link.inbound.delivery(id.sequence(), client.id)?))
+    }
+
+    /// The messages that the client holds.
+    pub(super) fn deliveries(&self, client: &Client) -> Vec<(MessageId, Slot)> {
+        self.state.lock().links.values().flat_map(|link| link.inbound.deliveries(client.id)).collect()
+    }
+
+    /// The number of open links, and whether an owner has said that messages wait.
+    pub(super) fn supply(&self) -> (usize, bool) {
+        let state = self.state.lock();
+        (state.links.len(), state.links.values().any(|link| link.inbound.waiting > 0))
+    }
+
     /// Give the client more time for a message.
     ///
     /// # Errors
@@ -218,11 +265,11 @@ impl Feed {
         link.inbound.touch(now, id.sequence(), client.id, timeout, max)
     }
 
-    /// Add an open link to an owner, whose message ids begin with `tag`.
-    pub(super) fn open(&self, owner: NodeId, tag: u16, signal: Arc<Signal>) {
+    /// Add an open link to an owner.
+    pub(super) fn open(&self, owner: NodeId, far_end: FarEnd, signal: Arc<Signal>) {
         let mut state = self.state.lock();
-        let alias = state.alias(owner, tag, self.tag);
-        state.links.insert(owner, Link { inbound: Inbound::new(tag, alias), signal, scheduled: u64::MAX });
+        let inbound = Inbound::new(far_end.tag, state.alias(owner, far_end.tag, self.tag));
+        state.links.insert(owner, Link { far_end, inbound, signal, scheduled: u64::MAX });
         self.links.store(state.links.len(), Ordering::Relaxed);
         state.balance();
     }

@@ -212,6 +212,27 @@ impl Inbound {
         Ok(())
     }
 
+    /// Give a consumer's message back to the owner.
+    ///
+    /// # Errors
+    /// The consumer does not hold the message.
+    pub(super) fn return_held(&mut self, sequence: u64, client: u64, how: GiveBack) -> Result<(), NotYours> {
+        self.flight.window.take(sequence, client)?;
+        self.put(Ask::GiveBack { sequence, how });
+        Ok(())
+    }
+
+    /// The delivery of a message, if the consumer holds it.
+    pub(super) fn delivery(&mut self, sequence: u64, client: u64) -> Option<Slot> {
+        self.flight.window.owned(sequence, client).ok().copied()
+    }
+
+    /// The messages that a consumer holds.
+    pub(super) fn deliveries(&self, client: u64) -> impl Iterator<Item = (MessageId, Slot)> {
+        let held = self.flight.window.iter().filter(move |(_, slot)| slot.client == client);
+        held.map(|(sequence, slot)| (MessageId::new(self.alias, sequence), *slot))
+    }
+
     /// Give a consumer more time for a message.
     ///
     /// # Errors

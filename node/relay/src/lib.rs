@@ -52,7 +52,7 @@ use self::{
 
 pub use self::{
     report::{LinkReport, PeerReport, RelayReport},
-    subscription::{NotSubscribed, Reach, Subscription},
+    subscription::{NotSubscribed, Prospect, Reach, Subscription},
 };
 
 /// Shortest and longest delay before a failed or lost link is tried again.

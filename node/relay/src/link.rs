@@ -26,7 +26,11 @@ use tokio::{
     time::{sleep_until, timeout},
 };
 
-use super::{Origin, Relays, feed::Feed, keep_alive::KeepAliveGuard};
+use super::{
+    Origin, Relays,
+    feed::{FarEnd, Feed},
+    keep_alive::KeepAliveGuard,
+};
 
 /// How long either end may take for its first message.
 pub(super) const STEP: Duration = Duration::from_secs(5);
@@ -92,7 +96,7 @@ pub(super) async fn run(
         Ok(None) => return Ended::Absent,
         Err(error) => return Ended::Lost(error),
     };
-    feed.open(link, tag, Arc::clone(&stop.signal));
+    feed.open(link, FarEnd { owner: origin.owner, tag, version: send.version() }, Arc::clone(&stop.signal));
     stood();
     let outcome = select! {
         biased;

@@ -3,7 +3,7 @@
 
 use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use bruit_broker::{Channel, Client, Output, SubscribeError, Topic, Want, millis};
+use bruit_broker::{Channel, Client, LEASE_MAX, Output, SubscribeError, Topic, Want, millis};
 use bruit_cluster::{BulkStream, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
 use bruit_wire::{
@@ -122,9 +122,8 @@ impl<'a> Guest<'a> {
         let address =
             view.member(from).map_or_else(|| from.to_string(), |member| member.peer.mesh().to_string());
         let client = relays.broker.connect(address, open.host.clone(), relays.wall_now());
-        client.relays_for(&open.host, &open.region, &open.zone);
+        client.stands_for("relay", &open.host, &open.region, &open.zone);
         client.locate(&relays.place, &open.region, &open.zone, true);
-        client.state.store(3, std::sync::atomic::Ordering::Relaxed);
         match channel.subscribe(&client) {
             Ok(()) => Some(Self { relays, topic, channel, client, account: Mutex::default() }),
             Err(SubscribeError::Deleted | SubscribeError::TooManyConsumers) => {
@@ -187,7 +186,9 @@ impl<'a> Guest<'a> {
                 }
             }
             Ask::Touch { sequence, timeout } => {
-                let max = u32::try_from(millis(self.relays.limits.max_msg_timeout)).unwrap_or(u32::MAX);
+                // The consumer's node has applied its own limit, which for a lease is the higher one.
+                let max = millis(self.relays.limits.max_msg_timeout).max(LEASE_MAX);
+                let max = u32::try_from(max).unwrap_or(u32::MAX);
                 let (timeout, max) = (timeout.saturating_add(GRACE), max.saturating_add(GRACE));
                 let _ = self.channel.touch(client, sequence, timeout, max);
             }

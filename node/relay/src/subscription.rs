@@ -1,11 +1,12 @@
 //! A consumer's channel: the part on this node, and the parts on other nodes.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use bruit_broker::{
     Channel, Client, NotYours, Output, Refused, RequeueError, SubscribeError, Ticket, Topic, WaitState, Want,
 };
-use bruit_wire::{ChannelName, MessageId, TopicName};
+use bruit_gossip::NodeId;
+use bruit_wire::{ChannelName, MessageId, TopicName, peer::SIDECAR, relay::GiveBack};
 
 use super::{Relays, feed::Feed};
 
@@ -26,6 +27,17 @@ pub enum Reach {
     Mesh,
     /// Those that this node has accepted.
     ThisNode,
+}
+
+/// Whether a consumer that has found no message may get one in a moment, although none is published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Prospect {
+    /// No.
+    Nothing,
+    /// Other nodes hold the topic. They have reported no message, but that may be a moment old.
+    Elsewhere,
+    /// Messages wait on disk or at another node, or a link is still opening.
+    Coming,
 }
 
 /// Why there is no subscription.
@@ -148,6 +160,62 @@ impl Subscription {
         }
         let feed = self.feed.as_ref().ok_or(NotYours::NotInFlight)?;
         feed.touch(self.now(), &self.client, id, timeout, max)
+    }
+
+    /// Give a message back without an answer.
+    ///
+    /// # Errors
+    /// The client does not have the message.
+    pub fn give_back(&self, id: MessageId, how: GiveBack) -> Result<(), NotYours> {
+        if self.is_own(id) {
+            return self.channel.give_back(&self.client, id.sequence(), how);
+        }
+        self.feed.as_ref().ok_or(NotYours::NotInFlight)?.give_back(&self.client, id, how)?;
+        self.channel.moved();
+        Ok(())
+    }
+
+    /// Make a message a dead letter now, and return whether that was done. It is not if the channel can have no dead
+    /// letters, or the message comes from a node that is too old to understand this.
+    pub fn reject(&self, id: MessageId) -> bool {
+        let far_end = || self.feed.as_ref()?.delivery(&self.client, id).map(|(far_end, _)| far_end);
+        let is_understood = self.is_own(id) || far_end().is_some_and(|far_end| far_end.version >= SIDECAR);
+        let is_rejected = is_understood
+            && self.channel.has_dead_letters()
+            && self.give_back(id, GiveBack::Rejected).is_ok();
+        self.client.requeue_count.fetch_add(u64::from(is_rejected), Ordering::Relaxed);
+        is_rejected
+    }
+
+    /// If the client has a message: its owner, and when the client got it, in ms of node time.
+    pub fn delivery(&self, id: MessageId) -> Option<(NodeId, u64)> {
+        if self.is_own(id) {
+            let slot = self.channel.delivery(&self.client, id.sequence())?;
+            return Some((self.relays.mesh.node_id(), slot.delivered));
+        }
+        let (far_end, slot) = self.feed.as_ref()?.delivery(&self.client, id)?;
+        Some((far_end.owner, slot.delivered))
+    }
+
+    /// The messages that the client has, each with the time at which it times out, in ms of node time.
+    pub fn deadlines(&self) -> Vec<(MessageId, u64)> {
+        let own = self.channel.deliveries(&self.client).into_iter();
+        let own = own.map(|(sequence, slot)| (MessageId::new(self.relays.tag, sequence), slot));
+        let others = self.feed.iter().flat_map(|feed| feed.deliveries(&self.client));
+        own.chain(others).map(|(id, slot)| (id, slot.deadline())).collect()
+    }
+
+    /// Whether it is worth waiting a moment, after [`take`](Self::take) has found nothing for a client with room.
+    pub fn prospect(&self) -> Prospect {
+        let owners = self.relays.owners(&self.relays.mesh.view(), self.topic.name()).len();
+        let (links, is_waiting) = self.feed.as_ref().map_or((owners, false), |feed| feed.supply());
+        if is_waiting || links < owners || self.client.wait_state() != WaitState::Waiting {
+            Prospect::Coming
+        } else if links > 0 {
+            Prospect::Elsewhere
+        } else {
+            Prospect::Nothing
+        }
     }
 
     fn now(&self) -> u64 {

@@ -23,6 +23,7 @@ use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::NodeId;
 use bruit_journal::Durability;
+use bruit_pull::Pulls;
 use bruit_relay::{RelayReport, Relays};
 use bruit_replication::{Replication, ReplicationReport};
 use tokio::time::Instant;
@@ -52,6 +53,7 @@ pub struct Sources {
     pub broker: Arc<Broker>,
     pub mesh: MeshHandle,
     pub relays: Arc<Relays>,
+    pub pulls: Arc<Pulls>,
     pub replication: Arc<Replication>,
     pub watch: Arc<Watch>,
     pub auth: Option<Arc<Auth>>,

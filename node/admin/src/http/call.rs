@@ -21,6 +21,9 @@ use super::{
     serve::ClientAddress,
 };
 
+/// Longest body of a request that should have none, in bytes.
+const STRAY_BODY_MAX: usize = 4096;
+
 /// Marks a request that came from another node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FromPeer;
@@ -45,6 +48,16 @@ impl Call {
     pub(super) async fn body(&self, limit: usize, too_big: &'static str) -> Result<Received, ApiError> {
         let body = mem::take(&mut *self.body.lock());
         self.state.bodies.take(&self.request.headers, body, limit, too_big).await
+    }
+
+    /// Check that there is no body. It might hold parameters, such as `dry=true`, which would be ignored.
+    pub(super) async fn refuse_body(&self) -> Result<(), ApiError> {
+        let body = self.body(STRAY_BODY_MAX, "BODY_TOO_BIG").await?;
+        // Some clients cannot send an empty body.
+        match [&b""[..], b"{}", b"null"].contains(&body.trim_ascii()) {
+            true => Ok(()),
+            false => Err(ApiError::bad("write the parameters into the URL: a body is not read here")),
+        }
     }
 
     /// Whether the request is for this node only, as every request from a peer is.

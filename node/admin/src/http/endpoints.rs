@@ -7,8 +7,8 @@ use super::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     handlers::{
         change::{self, Action},
-        dismiss, events, history, info, keys, lookup, mesh, names, nodes, options, ping, policies, probes,
-        publish, queues, stats, tail, unauthorized, usage,
+        dismiss, events, history, info, keys, leases, lookup, mesh, names, nodes, options, ping, policies,
+        probes, publish, pull, queues, stats, tail, unauthorized, usage,
     },
     parameters::{Parameter, flag, number, optional_number, text},
     route::{App, Route, get, post, put},
@@ -19,9 +19,12 @@ use super::{
 const SELECTION: [Parameter; 7] =
     [text("topic"), text("channel"), text("from"), text("to"), text("zone"), text("id"), text("contains")];
 
+/// The parameters that name pulled messages.
+const RECEIPTS: [Parameter; 3] = [text("topic"), text("channel"), text("receipt")];
+
 /// The node's HTTP port. Where nsqd and nsqlookupd share a path, it answers as nsqd.
 pub(super) fn app(state: HttpState) -> App {
-    App::new(state, [nsqd(), health(), discovery(), bruit()])
+    App::new(state, [nsqd(), workers(), health(), discovery(), bruit()])
 }
 
 /// A port that answers exactly as nsqlookupd.
@@ -50,6 +53,22 @@ fn nsqd() -> Vec<Route> {
         put("/config/{option}", Admin, options::write).lenient(),
         put("/debug/setblockrate", Admin, info::set_block_rate).lenient().unaudited(),
         post("/debug/freememory", Admin, info::free_memory).lenient().unaudited(),
+    ]
+}
+
+/// For applications that speak only HTTP.
+fn workers() -> Vec<Route> {
+    vec![
+        post("/pull", Consume, pull::pull).takes(&[
+            text("topic"),
+            text("channel"),
+            number("n"),
+            text("wait"),
+            text("lease"),
+        ]),
+        post("/ack", Consume, leases::ack).takes(&RECEIPTS),
+        post("/nack", Consume, leases::nack).takes(&RECEIPTS).takes(&[text("delay"), flag("dead")]),
+        post("/extend", Consume, leases::extend).takes(&RECEIPTS).takes(&[text("lease")]),
     ]
 }
 
@@ -140,14 +159,14 @@ mod tests {
 
     #[test]
     fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
-        for route in [nsqd(), discovery(), nsqlookupd(), health(), bruit()].iter().flatten() {
+        for route in [nsqd(), workers(), discovery(), nsqlookupd(), health(), bruit()].iter().flatten() {
             let expected = match route.path {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
                 path if probes::is_probe(path) => Anyone,
                 "/info" => Token,
                 "/pub" | "/mpub" => Publish,
                 "/lookup" => LookUp,
-                "/messages" | "/mesh/messages" => Consume,
+                "/messages" | "/mesh/messages" | "/pull" | "/ack" | "/nack" | "/extend" => Consume,
                 "/ui/data" | "/policies/losses" => Screen,
                 _ if route.method == "GET" => Read,
                 _ => Admin,
@@ -180,7 +199,8 @@ mod tests {
     fn the_manual_has_every_endpoint_with_its_right_and_parameters() {
         let path = &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../manual/http.md");
         let page = std::fs::read_to_string(path).unwrap();
-        let mut routes = Vec::from_iter([nsqd(), discovery(), health(), bruit()].into_iter().flatten());
+        let mut routes =
+            Vec::from_iter([nsqd(), workers(), discovery(), health(), bruit()].into_iter().flatten());
         let name = |route: &Route| format!("`{} {}`", route.method, route.path);
 
         let mut expected = String::new();

@@ -18,6 +18,7 @@ use bruit_env::{
     real,
 };
 use bruit_gossip::Identity;
+use bruit_pull::Pulls;
 use bruit_relay::Relays;
 use bruit_replication::Replication;
 use http_body_util::BodyExt;
@@ -109,6 +110,7 @@ impl Fixture {
         let watch = Watch::start(&env, &config, &broker, &mesh, &replication, exiting.clone());
         let relays = Relays::start(&config, &env, &broker, &mesh, exiting);
         let figures = Sources {
+            pulls: Pulls::new(&config, &env, &broker, &relays, mesh.node_id()),
             started: env.wall.now(),
             started_at: Instant::now(),
             env,

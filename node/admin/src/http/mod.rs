@@ -37,7 +37,7 @@ use bruit_config::Ports;
 use bruit_env::LogThrottle;
 use bruit_lookupd::Lookups;
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use self::{
     endpoints::app,
@@ -77,6 +77,8 @@ pub struct HttpState {
     ports: Ports,
     bodies: Bodies,
     expensive: Arc<Expensive>,
+    /// One permit for each pull that may wait. The other connections are for acks and probes.
+    pull_places: Arc<Semaphore>,
     options: Arc<LiveOptions>,
     refusals: Arc<LogThrottle>,
     guard: Option<Arc<Guard>>,
@@ -102,6 +104,9 @@ impl HttpState {
             expensive: Arc::new(Expensive::new(
                 node.env.queries.clone(),
                 node.config.limits.max_http_answers,
+            )),
+            pull_places: Arc::new(Semaphore::new(
+                (node.config.limits.max_http_connections as usize * 3 / 4).max(1),
             )),
             options: Arc::new(LiveOptions::new(log.level.clone(), Arc::clone(&log.set), lookups)),
             guard: Guard::new(&node),

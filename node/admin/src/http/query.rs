@@ -1,5 +1,8 @@
 //! The parameters of a request. They come only from the query string, by Go's rules, as in NSQ.
 
+use std::{ops::RangeInclusive, str::FromStr, time::Duration};
+
+use bruit_wire::{InvalidName, parse_duration, show_duration};
 use http::Uri;
 use percent_encoding::percent_decode_str;
 
@@ -42,8 +45,32 @@ impl Query {
         self.first(key).filter(|value| !value.is_empty())
     }
 
-    pub(super) fn number<T: std::str::FromStr>(&self, key: &str) -> Option<T> {
+    pub(super) fn number<T: FromStr>(&self, key: &str) -> Option<T> {
         self.first(key)?.parse().ok()
+    }
+
+    /// The name of a topic or channel, for endpoints that explain their errors.
+    pub(super) fn name<T: FromStr<Err = InvalidName>>(&self, key: &str) -> Result<T, ApiError> {
+        let name =
+            self.text(key).ok_or_else(|| ApiError::invalid(format!("write {key}=NAME into the URL")))?;
+        name.parse().map_err(|error| ApiError::invalid(format!("{key}: {error}")))
+    }
+
+    /// A duration that has to be in the range `allowed`. `None` if it is absent or empty.
+    pub(super) fn duration(
+        &self,
+        key: &str,
+        allowed: RangeInclusive<Duration>,
+    ) -> Result<Option<Duration>, ApiError> {
+        let Some(text) = self.text(key) else { return Ok(None) };
+        match parse_duration(&text) {
+            Ok(duration) if allowed.contains(&duration) => Ok(Some(duration)),
+            Ok(_) => {
+                let (least, most) = (show_duration(*allowed.start()), show_duration(*allowed.end()));
+                Err(ApiError::invalid(format!("{key}={text} is out of range: write {least} to {most}")))
+            }
+            Err(error) => Err(ApiError::invalid(format!("{key}={text} {error}"))),
+        }
     }
 
     pub(super) fn is(&self, key: &str, value: &str) -> bool {

@@ -9,7 +9,7 @@ use bruit_policy::{
 
 use super::{Channel, ChannelCore};
 use crate::{
-    dead_letters::{Cause, dead_letter_channel},
+    dead_letters::Cause,
     log::tail::Tail,
     queue::{Queue, filter::Rules},
 };
@@ -32,7 +32,7 @@ impl Channel {
         let topic = self.topic.name().as_str();
         let mut max = policies.max_attempts(topic, self.name.as_str());
         // Where there can be no dead letters, the messages are dropped.
-        max.drop |= dead_letter_channel(self.topic.name(), &self.name).is_none();
+        max.drop |= !self.has_dead_letters();
         let mut state = self.change();
         state.queue.max_attempts = max;
         state.queue.backoff = policies.backoff(topic, self.name.as_str());
@@ -53,11 +53,7 @@ impl Channel {
             // Nobody publishes to what an absent node has left.
             bounds.max_depth = bounds.max_depth.filter(|(_, then)| *then != Then::Refuse);
         }
-        if dead_letter_channel(self.topic.name(), &self.name).is_some() {
-            bounds
-        } else {
-            bounds.without_dead_letters()
-        }
+        if self.has_dead_letters() { bounds } else { bounds.without_dead_letters() }
     }
 
     /// Before a delivery: note which messages are too old now.

@@ -107,6 +107,10 @@ impl Queue {
             GiveBack::Unseen => self.make_available(sequence, slot.attempts - 1, tail),
             GiveBack::Lost => self.retry_or_fail(sequence, slot.attempts, Cause::ConnectionLost, tail),
             GiveBack::TimedOut => self.back_off_or_fail(now, sequence, slot.attempts, Cause::TimedOut, tail),
+            GiveBack::Rejected => {
+                self.requeue_count += 1;
+                self.fail(sequence, slot.attempts, Cause::Requeued);
+            }
         }
         Ok(())
     }
@@ -166,10 +170,15 @@ impl Queue {
             self.complete(sequence);
             self.dropped_count += 1;
         } else {
-            self.failed.add(sequence, sequence + 1, attempts, cause);
-            self.release_keys(sequence, sequence + 1);
-            self.journal_waiting(sequence, attempts);
+            self.fail(sequence, attempts, cause);
         }
+    }
+
+    /// Have a delivered message become a dead letter.
+    fn fail(&mut self, sequence: u64, attempts: u16, cause: Cause) {
+        self.failed.add(sequence, sequence + 1, attempts, cause);
+        self.release_keys(sequence, sequence + 1);
+        self.journal_waiting(sequence, attempts);
     }
 
     /// Make a delivered message available again, and keep its attempts across a restart.

@@ -19,7 +19,7 @@ impl Flight {
         self.note(slot.deadline(), first, count);
     }
 
-    /// Extend a delivery to `timeout` ms after `now`, but to at most `max` ms after it was made.
+    /// End a delivery `timeout` ms after `now`, but at most `max` ms after it was made.
     ///
     /// # Errors
     /// The message is not in flight, or another client has it.
@@ -33,7 +33,13 @@ impl Flight {
     ) -> Result<(), NotYours> {
         let slot = self.window.owned(sequence, client)?;
         let extended = (now + u64::from(timeout)).saturating_sub(slot.delivered);
+        let before = slot.deadline();
         slot.timeout = u32::try_from(extended).unwrap_or(u32::MAX).min(max);
+        // A later deadline is found when the noted one comes.
+        let deadline = slot.deadline();
+        if deadline < before {
+            self.note(deadline, sequence, 1);
+        }
         Ok(())
     }
 

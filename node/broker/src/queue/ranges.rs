@@ -129,11 +129,20 @@ impl Queue {
 
     /// Count the messages in `ranges` that the channel is not done with.
     pub(crate) fn count(&self, ranges: &RangeSet, tail: &Tail) -> u64 {
+        self.unfinished_within(ranges, tail).map(|range| range.end - range.start).sum()
+    }
+
+    /// The messages in `ranges` that the channel is not done with, unsorted.
+    pub(crate) fn unfinished_within(
+        &self,
+        ranges: &RangeSet,
+        tail: &Tail,
+    ) -> impl Iterator<Item = Range<u64>> {
         let held = self.held().into_iter();
         let held = held.flat_map(|held| ranges.within(held.first, held.first + held.count));
         let waiting = ranges.within(self.cursor.next, tail.mark());
         let waiting = waiting.flat_map(|(first, end)| tail.waiting(first..end));
-        held.map(|(first, end)| first..end).chain(waiting).map(|range| range.end - range.start).sum()
+        held.map(|(first, end)| first..end).chain(waiting)
     }
 
     /// The messages in `ranges` that the channel is done with, and that the topic still has.

@@ -28,7 +28,7 @@ impl Slot {
     const FREE: Self = Self { client: 0, attempts: 0, delivered: 0, timeout: 0 };
 
     /// When the delivery times out, node time in ms.
-    pub(crate) fn deadline(&self) -> u64 {
+    pub fn deadline(&self) -> u64 {
         self.delivered + u64::from(self.timeout)
     }
 }
@@ -92,7 +92,7 @@ impl Window {
     ///
     /// # Errors
     /// The message is not in flight, or another client has it.
-    pub(crate) fn owned(&mut self, sequence: u64, client: u64) -> Result<&mut Slot, NotYours> {
+    pub fn owned(&mut self, sequence: u64, client: u64) -> Result<&mut Slot, NotYours> {
         let chunk = self.chunks.get_mut(&(sequence / CHUNK)).ok_or(NotYours::NotInFlight)?;
         let slot = &mut chunk.slots[index(sequence)];
         match slot.client {

@@ -41,6 +41,7 @@ const PAGES: [Page; 30] = [
     page!("mesh", "Nodes that find each other: start, addresses and ports"),
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
+    page!("sidecar", "Consume over HTTP, without a client library"),
     page!("http", "Every endpoint, with its parameters and the right that it needs"),
     page!("policies", "Settings for topics and channels, by pattern"),
     page!("history", "Replay, skip and keep messages; dead letters"),

@@ -106,10 +106,11 @@ fn alpn_tells_clusters_with_one_authority_apart() {
 fn the_highest_version_that_both_ends_speak_holds() {
     const FIRST: &[u8] = b"bruit/1/2e7d2c03a9507ae2";
     const SECOND: &[u8] = b"bruit/2/2e7d2c03a9507ae2";
-    for (ours, theirs, agreed) in [(2_usize, 2_usize, SECOND), (2, 1, FIRST), (1, 2, FIRST)] {
+    const THIRD: &[u8] = b"bruit/3/2e7d2c03a9507ae2";
+    for (ours, theirs, agreed) in [(3_usize, 3_usize, THIRD), (3, 2, SECOND), (3, 1, FIRST), (1, 3, FIRST)] {
         let (mut server, mut client) = node_of("c", &keyring(&[1]), A);
         // The first release offers only version 1.
-        let cut = |protocols: &mut Vec<Vec<u8>>, version| drop(protocols.drain(..2 - version));
+        let cut = |protocols: &mut Vec<Vec<u8>>, version| drop(protocols.drain(..3 - version));
         cut(&mut client.alpn_protocols, ours);
         cut(&mut server.alpn_protocols, theirs);
         for end in connect(client, server, &server_name(A)).unwrap() {

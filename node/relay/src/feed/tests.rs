@@ -39,7 +39,7 @@ fn client(number: u64, ready: u64) -> Arc<Client> {
 
 fn feed(owners: u64) -> Feed {
     let feed = Feed::new(TopicName::new("t").unwrap(), ChannelName::new("c").unwrap(), 999);
-    (1..=owners).for_each(|owner| feed.open(id(owner), owner as u16, Arc::default()));
+    (1..=owners).for_each(|owner| feed.open(id(owner), far_end(owner, owner as u16), Arc::default()));
     feed
 }
 
@@ -191,7 +191,7 @@ fn no_two_links_have_messages_of_one_id() {
     let client = client(1, 100);
     feed.join(&client);
     for owner in 1..=3 {
-        feed.open(id(owner), if owner == 1 { 999 } else { 7 }, Arc::default());
+        feed.open(id(owner), far_end(owner, if owner == 1 { 999 } else { 7 }), Arc::default());
     }
     feed.balance(false, 0);
     for (owner, tag) in [(1, 999), (2, 7), (3, 7)] {
@@ -253,4 +253,8 @@ proptest! {
         let finished: Vec<u64> = owners.iter().map(|owner| owner.finished).collect();
         prop_assert_eq!(finished, backlogs);
     }
+}
+
+fn far_end(owner: u64, tag: u16) -> FarEnd {
+    FarEnd { owner: id(owner), tag, version: SIDECAR }
 }

@@ -32,8 +32,6 @@ use crate::{
 
 /// How many messages to show by default.
 const SHOWN: usize = 20;
-/// Longest request body, in bytes. It should be empty.
-const BODY_MAX: usize = 4096;
 
 /// Most ids, and most characters of a text, that the audit trail repeats.
 const IDS_NAMED: usize = 5;
@@ -167,11 +165,7 @@ async fn change(call: Call, verb: Verb) -> Answer {
     if wanted.channel.is_none() {
         return Err(ApiError::bad("MISSING_ARG_CHANNEL"));
     }
-    let body = wanted.call.body(BODY_MAX, "BODY_TOO_BIG").await?;
-    // Some clients cannot send an empty body. Anything more might be a `dry=true` that would be ignored.
-    if ![&b""[..], b"{}", b"null"].contains(&body.trim_ascii()) {
-        return Err(ApiError::bad("write the parameters into the URL: a body is not read here"));
-    }
+    wanted.call.refuse_body().await?;
     change_everywhere(wanted, verb).await
 }
 

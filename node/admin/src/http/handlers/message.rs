@@ -38,6 +38,9 @@ pub struct Message {
     /// The length of the whole body, if it was truncated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<usize>,
+    /// What a worker that has pulled it answers with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receipt: Option<String>,
 }
 
 impl Message {

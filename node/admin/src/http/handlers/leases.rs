@@ -1,0 +1,129 @@
+//! `/ack`, `/nack` and `/extend`: a worker's answers for pulled messages, at any node.
+//!
+//! Every node does for a receipt what it can. The one that a worker asks passes the rest on: first to the nodes that have
+//! issued them, and then, for an ack, to those that serve the messages.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use bruit_access::http_client::escaped;
+use bruit_broker::millis;
+use bruit_cluster::ask::{Missing, NORMAL, Who};
+use bruit_gossip::{Member, NodeId};
+use bruit_pull::{Outcome, Queue, Receipt, Via};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::pull::{BATCH_MAX, lease, queue};
+use crate::http::{
+    call::Call,
+    query::Query,
+    reply::{self, Answer, ApiError},
+};
+
+#[derive(Serialize, Deserialize)]
+struct Settled {
+    /// How many receipts were acted on.
+    done: usize,
+    /// The others. They hold no message any more.
+    expired: Vec<String>,
+}
+
+/// `POST /ack?topic=&channel=&receipt=`
+pub(crate) async fn ack(call: Call) -> Answer {
+    settle(call, Outcome::Finish).await
+}
+
+/// `POST /nack?topic=&channel=&receipt=&delay=&dead=`
+pub(crate) async fn nack(call: Call) -> Answer {
+    // The node that the worker has asked has applied its own limit.
+    let longest = if call.is_from_peer() { Duration::MAX } else { call.state.config.limits.max_req_timeout };
+    let delay = call.query.duration("delay", Duration::ZERO..=longest);
+    let delay = delay.map_err(|error| error.because("--max-req-timeout sets the longest delay"))?;
+    // A delay of 0 wins over the backoff, like any other that a worker names.
+    let delay = delay.map_or(0, |delay| millis(delay).max(1));
+    let is_dead = call.query.flag("dead", false);
+    settle(call, if is_dead { Outcome::Reject { or_delay: delay } } else { Outcome::Requeue { delay } }).await
+}
+
+/// `POST /extend?topic=&channel=&receipt=&lease=`
+pub(crate) async fn extend(call: Call) -> Answer {
+    let queue = queue(&call.query)?;
+    let lease = lease(&call.query, Duration::ZERO)?.unwrap_or_else(|| call.state.pulls.lease(&queue));
+    settle(call, Outcome::Extend { lease }).await
+}
+
+async fn settle(mut call: Call, outcome: Outcome) -> Answer {
+    let queue = queue(&call.query)?;
+    let receipts = receipts(&call.query, &queue)?;
+    call.refuse_body().await?;
+    let mut left = call.state.pulls.settle(&queue, Via::Pull, &receipts, outcome);
+
+    if !left.is_empty() && !call.is_local() {
+        let issuers = left.iter().map(|receipt| receipt.issuer).collect();
+        let silent = pass_on(&mut call, &queue, issuers, &mut left).await;
+        if outcome == Outcome::Finish {
+            let servers = servers(&call, &left);
+            pass_on(&mut call, &queue, servers, &mut left).await;
+        }
+        // Such a lease may still hold, so it must not be called expired.
+        let is_needed = |missing: &&Missing| left.iter().any(|receipt| receipt.issuer == missing.at.node);
+        if let Some(Missing { at, why }) = silent.iter().find(is_needed) {
+            let why = format!("{at} has handed out some of these messages, and {why}: try again");
+            return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why));
+        }
+    }
+    let expired = left.iter().map(|receipt| receipt.to_text(&queue)).collect();
+    Ok(reply::json(&Settled { done: receipts.len() - left.len(), expired }))
+}
+
+/// The receipts of a request, each once, in an order in which neighbouring messages are finished together.
+fn receipts(query: &Query, queue: &Queue) -> Result<Vec<Receipt>, ApiError> {
+    let listed = query.first("receipt").unwrap_or_default();
+    let texts = Vec::from_iter(listed.split(',').map(str::trim).filter(|text| !text.is_empty()));
+    if !(1..=BATCH_MAX).contains(&(texts.len() as u64)) {
+        let why = format!(
+            "write receipt= into the URL, with 1 to {BATCH_MAX} receipts of /pull, separated by commas"
+        );
+        return Err(ApiError::invalid(why));
+    }
+    let parse = |(text, number): (&str, usize)| {
+        Receipt::parse(text, queue).map_err(|why| {
+            ApiError::invalid(format!(
+                "receipt {number} {why} than {queue}: send it as /pull gave it. Nothing was done"
+            ))
+        })
+    };
+    let mut receipts = texts.into_iter().zip(1..).map(parse).collect::<Result<Vec<_>, _>>()?;
+    receipts.sort_unstable();
+    receipts.dedup();
+    Ok(receipts)
+}
+
+/// The nodes that may serve these messages: their owners, and the replicas of owners that are away.
+fn servers(call: &Call, receipts: &[Receipt]) -> BTreeSet<NodeId> {
+    let view = call.state.mesh.view();
+    let owners: BTreeSet<NodeId> = receipts.iter().map(|receipt| receipt.owner).collect();
+    let replicas = owners.iter().flat_map(|owner| view.failover_nodes(*owner)).map(|member| member.peer.id);
+    replicas.chain(owners.iter().copied()).collect()
+}
+
+/// Have those of `nodes` that are alive answer for the receipts that are `left`, and remove those that one of them has acted
+/// on. Return the nodes that did not answer.
+async fn pass_on(
+    call: &mut Call,
+    queue: &Queue,
+    nodes: BTreeSet<NodeId>,
+    left: &mut Vec<Receipt>,
+) -> Vec<Missing> {
+    let view = call.state.mesh.view();
+    let alive = Vec::from_iter(nodes.into_iter().filter(|id| view.member(*id).is_some_and(Member::is_live)));
+    let texts = Vec::from_iter(left.iter().map(|receipt| receipt.to_text(queue)));
+    call.peer_query = format!("receipt={}", texts.join(","));
+    for key in ["topic", "channel", "delay", "dead", "lease"] {
+        call.peer_query.extend(call.query.text(key).map(|value| format!("&{key}={}", escaped(value))));
+    }
+    let answers = call.ask::<Settled>(Who::Only(&alive), NORMAL, None).await;
+    let is_left = |text: &String| answers.nodes.iter().all(|node| node.value.expired.contains(text));
+    left.retain(|receipt| is_left(&receipt.to_text(queue)));
+    answers.missing
+}

@@ -1,0 +1,109 @@
+//! `/pull`: messages for workers that speak only HTTP. `leases` takes their answers.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::body::Body;
+use bruit_broker::{Broker, LEASE_MAX, millis};
+use bruit_pull::{Leased, Pull, PullError, Queue, Via};
+use bruit_wire::nsq::MessageView;
+use bytes::Bytes;
+use http::StatusCode;
+use serde::Serialize;
+
+use super::message::{BYTES_MAX, Message};
+use crate::http::{
+    call::Call,
+    query::Query,
+    reply::{self, Answer, ApiError},
+};
+
+/// Most messages in one answer, and receipts in one request.
+pub(crate) const BATCH_MAX: u64 = 100;
+/// How long a pull waits by default, and at most. Proxies give up after a minute.
+const WAIT: Duration = Duration::from_secs(10);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The size of an answer while too much output waits for clients. It has at least one message.
+const BYTES_TIGHT: usize = 16 * 1024;
+
+#[derive(Serialize)]
+struct Pulled {
+    messages: Vec<Message>,
+}
+
+/// `POST /pull?topic=&channel=&n=&wait=&lease=`
+pub(crate) async fn pull(call: Call) -> Answer {
+    let (state, query) = (&call.state, &call.query);
+    let queue = queue(query)?;
+    let pull = Pull {
+        messages: count(query)?,
+        bytes: if state.broker.is_output_tight() { BYTES_TIGHT } else { BYTES_MAX },
+        wait: query.duration("wait", Duration::ZERO..=WAIT_MAX)?.unwrap_or(WAIT),
+        lease: lease(query, Duration::from_millis(1))?.unwrap_or_else(|| state.pulls.lease(&queue)),
+    };
+    // The server notices that a client has hung up only once it has read the whole request.
+    call.refuse_body().await?;
+    let Ok(_place) = state.pull_places.try_acquire() else {
+        let why = "too many pulls are waiting: pull with a larger n from fewer connections, or raise --max-http-connections";
+        return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
+    };
+    let leased = state.pulls.pull(&queue, Via::Pull, pull).await.map_err(refusal)?;
+
+    let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
+    let json = serde_json::to_vec(&Pulled { messages }).map_err(|_| ApiError::internal())?;
+    Ok(reply::json_bytes(Body::from(Bytes::from_owner(WaitingOutput::new(&state.broker, json)))))
+}
+
+fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message> {
+    let message = Message::new(&MessageView::parse_frame(frame)?, usize::MAX);
+    Some(Message { attempts: receipt.attempts, receipt: Some(receipt.to_text(queue)), ..message })
+}
+
+/// The channel that a request names. It need not exist.
+pub(super) fn queue(query: &Query) -> Result<Queue, ApiError> {
+    Ok(Queue { topic: query.name("topic")?, channel: query.name("channel")? })
+}
+
+fn count(query: &Query) -> Result<u64, ApiError> {
+    match query.number("n").unwrap_or(1) {
+        count @ 1..=BATCH_MAX => Ok(count),
+        count => Err(ApiError::invalid(format!("n={count} is out of range: write 1 to {BATCH_MAX}"))),
+    }
+}
+
+/// The lease that a request names, in ms.
+pub(super) fn lease(query: &Query, shortest: Duration) -> Result<Option<u32>, ApiError> {
+    let lease = query.duration("lease", shortest..=Duration::from_millis(LEASE_MAX))?;
+    Ok(lease.map(|lease| millis(lease) as u32))
+}
+
+fn refusal(error: PullError) -> ApiError {
+    match error {
+        PullError::Refused(refused) => refused.into(),
+        other => ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
+    }
+}
+
+/// An answer that counts against `--max-waiting-output` until its client has read it.
+struct WaitingOutput {
+    broker: Arc<Broker>,
+    bytes: Vec<u8>,
+}
+
+impl WaitingOutput {
+    fn new(broker: &Arc<Broker>, bytes: Vec<u8>) -> Self {
+        broker.track_output(0, bytes.len());
+        Self { broker: Arc::clone(broker), bytes }
+    }
+}
+
+impl AsRef<[u8]> for WaitingOutput {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for WaitingOutput {
+    fn drop(&mut self) {
+        self.broker.track_output(self.bytes.len(), 0);
+    }
+}

@@ -1,0 +1,283 @@
+//! One channel's consumer without a socket: the requests that wait for messages, and the leases that they got.
+//!
+//! Requests stand in line, and the first one takes messages for itself. Nothing is fetched ahead and nothing is passed from
+//! task to task, so a request can be dropped at any await without losing a message or counting an attempt.
+
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::Poll,
+    time::Duration,
+};
+
+use bruit_broker::{Client, LEASE_MAX, Output, Want};
+use bruit_relay::{Prospect, Subscription};
+use bruit_wire::{
+    MessageId,
+    nsq::{self, MessageView},
+    relay::GiveBack,
+};
+use parking_lot::Mutex;
+use tokio::{
+    select,
+    sync::Notify,
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::{Issuer, Leased, Outcome, Pull, receipt::Receipt};
+
+/// Most messages in flight. Further pulls wait, as they do in Amazon SQS.
+const LEASES_MAX: u64 = 120_000;
+/// A consumer leaves its channel after this long without a request and without a message in flight.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// How long even a pull that does not wait gives other nodes to offer a message.
+const ROUND_TRIP: Duration = Duration::from_millis(50);
+/// The same while links are opening, or messages are known to be on their way.
+const COMING: Duration = Duration::from_millis(500);
+/// How often such a pull looks whether that still holds.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+pub(crate) struct PullConsumer {
+    issuer: Issuer,
+    client: Arc<Client>,
+    subscription: Subscription,
+    /// Held while messages are taken or answered: a lease that was checked is still the same when it is answered.
+    state: Mutex<State>,
+    /// The line of requests. Tokio's lock is fair, so the oldest is first.
+    turn: tokio::sync::Mutex<()>,
+    /// Tells the first request to look again.
+    changed: Notify,
+}
+
+struct State {
+    /// Messages that all requests together have room for.
+    wanted: u64,
+    last_used: Instant,
+    /// Whether the consumer has left its channel, and must take nothing more.
+    has_left: bool,
+}
+
+/// A request's place in the line. Dropping it withdraws the request.
+pub(crate) struct Request {
+    consumer: Arc<PullConsumer>,
+    pull: Pull,
+}
+
+impl PullConsumer {
+    pub(crate) fn new(issuer: Issuer, client: Arc<Client>, subscription: Subscription) -> Arc<Self> {
+        let state = Mutex::new(State { wanted: 0, last_used: Instant::now(), has_left: false });
+        Arc::new(Self {
+            issuer,
+            client,
+            subscription,
+            state,
+            turn: Default::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    /// Join the line. `None` if the consumer has left or is about to.
+    pub(crate) fn request(self: &Arc<Self>, pull: Pull) -> Option<Request> {
+        let mut state = self.state.lock();
+        if state.has_left || self.client.is_closing() {
+            return None;
+        }
+        if state.wanted > 0 {
+            // The first request tells the channel and other nodes how many are wanted in all.
+            self.changed.notify_one();
+        }
+        state.wanted += pull.messages;
+        Some(Request { consumer: Arc::clone(self), pull })
+    }
+
+    /// Follow the channel until it is deleted or nobody uses the consumer any more, and then leave.
+    pub(crate) async fn run(&self) {
+        let mut closed = pin!(poll_fn(|cx| {
+            self.client.signal.register(cx);
+            let state = self.state.lock();
+            if state.has_left || self.client.is_closing() {
+                return Poll::Ready(());
+            }
+            self.look_again(&state);
+            Poll::Pending
+        }));
+        loop {
+            select! {
+                biased;
+                () = &mut closed => return self.leave(&mut self.state.lock()),
+                () = sleep(IDLE_MAX / 4) => {}
+            }
+            let mut state = self.state.lock();
+            if state.wanted == 0 && self.in_flight() == 0 && state.last_used.elapsed() >= IDLE_MAX {
+                return self.leave(&mut state);
+            }
+        }
+    }
+
+    /// Leave because the node stops. Each leased message comes back only when its lease would have ended, so that its
+    /// worker can still acknowledge it, at another node or after the restart.
+    pub(crate) fn stop(&self, now: u64) {
+        let mut state = self.state.lock();
+        if !state.has_left {
+            for (id, deadline) in self.subscription.deadlines() {
+                self.requeue(id, deadline.saturating_sub(now).max(1));
+            }
+        }
+        self.leave(&mut state);
+    }
+
+    fn leave(&self, state: &mut State) {
+        if !std::mem::replace(&mut state.has_left, true) {
+            self.subscription.leave();
+            self.issuer.broker.disconnect(&self.client);
+            self.client.signal.wake();
+            self.changed.notify_one();
+        }
+    }
+
+    /// Answer for the messages whose leases hold. Return the other receipts.
+    pub(crate) fn settle(&self, receipts: &[Receipt], outcome: Outcome) -> Vec<Receipt> {
+        let mut state = self.state.lock();
+        if state.has_left {
+            return receipts.to_vec();
+        }
+        let (held, expired): (Vec<&Receipt>, _) = receipts.iter().partition(|receipt| self.holds(receipt));
+        let ids = held.iter().map(|receipt| receipt.id);
+
+        // A lease may still time out in between. The answer is then lost, as it would have been a moment later.
+        match outcome {
+            Outcome::Finish => self.subscription.finish(&Vec::from_iter(ids), |_, _| {}),
+            Outcome::Requeue { delay } => ids.for_each(|id| self.requeue(id, delay)),
+            Outcome::Reject { or_delay } => {
+                ids.filter(|id| !self.subscription.reject(*id)).for_each(|id| self.requeue(id, or_delay));
+            }
+            Outcome::Unseen => ids.for_each(|id| self.give_back(id, GiveBack::Unseen)),
+            Outcome::Extend { lease } => ids.for_each(|id| self.extend(id, lease)),
+        }
+        state.last_used = Instant::now();
+        self.look_again(&state);
+        expired.into_iter().copied().collect()
+    }
+
+    fn holds(&self, receipt: &Receipt) -> bool {
+        let is_mine = (receipt.issuer, receipt.start) == (self.issuer.node, self.issuer.start);
+        is_mine && self.subscription.delivery(receipt.id) == Some((receipt.owner, receipt.delivered))
+    }
+
+    fn requeue(&self, id: MessageId, delay: u64) {
+        if self.subscription.requeue(id, delay).is_err() {
+            // Too many messages are deferred already: deliver this one again at once.
+            self.give_back(id, GiveBack::Lost);
+        }
+    }
+
+    fn give_back(&self, id: MessageId, how: GiveBack) {
+        let _ = self.subscription.give_back(id, how);
+    }
+
+    fn extend(&self, id: MessageId, lease: u32) {
+        let _ = self.subscription.touch(id, lease, LEASE_MAX as u32);
+    }
+
+    /// Have the first request look for messages. Without a request, take none: that passes a call of the channel on to
+    /// other consumers, takes credit back from other nodes, and sends them the answers that wait.
+    fn look_again(&self, state: &State) {
+        if state.has_left {
+            return;
+        }
+        if state.wanted > 0 {
+            return self.changed.notify_one();
+        }
+        self.client.ready.store(self.in_flight(), Relaxed);
+        let nothing = Want { client: self.client.id, messages: 0, bytes: 0, timeout: 0, sample: None };
+        self.subscription.take(nothing, &mut Output::new());
+    }
+
+    /// Take what is there for a request. `None` if it has to wait.
+    fn take(&self, pull: &Pull) -> Option<Vec<Leased>> {
+        let state = self.state.lock();
+        if state.has_left {
+            // The next request in line will find the same.
+            return Some(Vec::new());
+        }
+        let in_flight = self.in_flight();
+        self.client.ready.store((in_flight + state.wanted).min(LEASES_MAX), Relaxed);
+        let messages = pull.messages.min(LEASES_MAX.saturating_sub(in_flight));
+        let want =
+            Want { client: self.client.id, messages, bytes: pull.bytes, timeout: pull.lease, sample: None };
+        let mut slices = Output::new();
+        let count = self.subscription.take(want, &mut slices);
+
+        let mut leased = Vec::with_capacity(count as usize);
+        for slice in &slices {
+            for frame in nsq::message_frames(slice) {
+                let receipt = self.receipt(frame, pull.lease);
+                leased.extend(receipt.map(|receipt| Leased { frame: slice.slice_ref(frame), receipt }));
+            }
+        }
+        (!leased.is_empty()).then_some(leased)
+    }
+
+    /// The receipt for a message that was just taken. `None` if its lease is over already.
+    fn receipt(&self, frame: &[u8], lease: u32) -> Option<Receipt> {
+        let MessageView { id, attempts, .. } = MessageView::parse_frame(frame)?;
+        let id = MessageId::from_hex(id)?;
+        let (owner, delivered) = self.subscription.delivery(id)?;
+        // Another node would end the delivery by the usual timeout, which is all that its link has told it.
+        if owner != self.issuer.node && lease > self.client.msg_timeout.load(Relaxed) {
+            self.extend(id, lease);
+        }
+        Some(Receipt { issuer: self.issuer.node, start: self.issuer.start, owner, id, attempts, delivered })
+    }
+
+    fn in_flight(&self) -> u64 {
+        self.client.in_flight.load(Relaxed)
+    }
+
+    /// How long a request waits at least, so that an empty answer means that there is nothing.
+    fn least_wait(&self) -> Duration {
+        match self.subscription.prospect() {
+            Prospect::Nothing => Duration::ZERO,
+            Prospect::Elsewhere => ROUND_TRIP,
+            Prospect::Coming => COMING,
+        }
+    }
+}
+
+impl Request {
+    /// Wait for messages. Return as soon as there is one, and none if the time is up or the consumer has left.
+    pub(crate) async fn messages(self) -> Vec<Leased> {
+        let (consumer, began) = (&self.consumer, Instant::now());
+        let mut taking = pin!(async {
+            let _first = consumer.turn.lock().await;
+            loop {
+                match consumer.take(&self.pull) {
+                    Some(leased) => return leased,
+                    None => consumer.changed.notified().await,
+                }
+            }
+        });
+        let mut until = began + self.pull.wait;
+        loop {
+            select! {
+                biased;
+                leased = &mut taking => return leased,
+                () = sleep_until(until) => {}
+            }
+            if began.elapsed() >= consumer.least_wait() {
+                return Vec::new();
+            }
+            until = Instant::now() + LOOK_EVERY;
+        }
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        let mut state = self.consumer.state.lock();
+        state.wanted -= self.pull.messages;
+        state.last_used = Instant::now();
+        self.consumer.look_again(&state);
+    }
+}

@@ -1,0 +1,278 @@
+//! Consumers without a socket: a worker asks for messages, gets each with a lease, and answers with its [`receipt`].
+//!
+//! A node has one [`consumer`] for each channel that is used this way. To the broker and the relay that is a consumer like
+//! any other, so it gets the messages of the whole mesh and every policy applies. A lease is a message in flight, and its end
+//! an ordinary timeout. HTTP pull and push are thin layers over this crate.
+//!
+//! **Invariants:** no message is taken before a request wants it. A receipt answers for one delivery, never for a later
+//! one that another worker has. Nothing here is stored.
+
+mod consumer;
+mod receipt;
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bruit_broker::{Broker, LEASE_MAX, Location, Refused, Ticket, millis};
+use bruit_config::Config;
+use bruit_env::Env;
+use bruit_gossip::NodeId;
+use bruit_relay::{NotSubscribed, Reach, Relays};
+use bruit_wire::{ChannelName, TopicName};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use self::consumer::{PullConsumer, Request};
+pub use self::receipt::{InvalidReceipt, Receipt};
+
+/// Most consumers of this kind on a node.
+const CONSUMERS_MAX: usize = 10_000;
+
+/// A channel of a topic.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Queue {
+    pub topic: TopicName,
+    pub channel: ChannelName,
+}
+
+/// How messages reach their workers. Each way has a consumer of its own, so that figures tell them apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Via {
+    Pull,
+    Push,
+}
+
+/// A request for messages.
+#[derive(Debug, Clone, Copy)]
+pub struct Pull {
+    /// Most messages; at least 1.
+    pub messages: u64,
+    /// No further message is added once they have this many bytes.
+    pub bytes: usize,
+    /// How long to wait for the first one.
+    pub wait: Duration,
+    /// How long the worker has for each, in ms.
+    pub lease: u32,
+}
+
+/// A message that a worker has to answer for.
+#[derive(Debug)]
+pub struct Leased {
+    /// The message as it is stored.
+    pub frame: Bytes,
+    pub receipt: Receipt,
+}
+
+/// A worker's answer. Times are in ms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Finish,
+    /// Deliver it again after this delay. With 0, the channel's backoff applies.
+    Requeue {
+        delay: u64,
+    },
+    /// Make it a dead letter now. Where that cannot be done, requeue it.
+    Reject {
+        or_delay: u64,
+    },
+    /// No worker has seen it, so this delivery counts as no attempt.
+    Unseen,
+    /// End the lease this long from now.
+    Extend {
+        lease: u32,
+    },
+}
+
+/// Why a pull is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum PullError {
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    #[error(
+        "this node already serves {CONSUMERS_MAX} channels over HTTP: use another node, or an NSQ client"
+    )]
+    TooManyChannels,
+    #[error("the channel has as many consumers as --max-channel-consumers allows")]
+    TooManyConsumers,
+    #[error("the channel is being deleted: try again")]
+    Deleted,
+}
+
+/// This start of this node, as receipts name it.
+#[derive(Clone)]
+struct Issuer {
+    broker: Arc<Broker>,
+    node: NodeId,
+    start: u32,
+}
+
+/// A node's consumers without a socket.
+pub struct Pulls {
+    env: Env,
+    issuer: Issuer,
+    relays: Arc<Relays>,
+    host: String,
+    place: Location,
+    /// `--msg-timeout`, in ms.
+    usual_lease: u32,
+    /// `None` once the node stops.
+    consumers: Mutex<Option<Consumers>>,
+}
+
+type Consumers = BTreeMap<(Queue, Via), Arc<PullConsumer>>;
+
+impl Pulls {
+    pub fn new(
+        config: &Config,
+        env: &Env,
+        broker: &Arc<Broker>,
+        relays: &Arc<Relays>,
+        node: NodeId,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            env: env.clone(),
+            // The lowest bits of the time differ from start to start, even if the data directory was restored.
+            issuer: Issuer { broker: Arc::clone(broker), node, start: broker.clock().wall() as u32 },
+            relays: Arc::clone(relays),
+            host: config.hostname.clone(),
+            place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
+            usual_lease: millis(config.limits.msg_timeout).min(LEASE_MAX) as u32,
+            consumers: Mutex::new(Some(Consumers::new())),
+        })
+    }
+
+    /// The lease of a channel's messages unless a worker names one, in ms.
+    pub fn lease(&self, queue: &Queue) -> u32 {
+        let policies = self.issuer.broker.policies();
+        policies.lease(queue.topic.as_str(), queue.channel.as_str()).unwrap_or(self.usual_lease)
+    }
+
+    /// Take messages of a channel, and create it if it is missing. Safe to cancel.
+    ///
+    /// # Errors
+    /// This node cannot consume the channel now.
+    pub async fn pull(
+        self: &Arc<Self>,
+        queue: &Queue,
+        via: Via,
+        pull: Pull,
+    ) -> Result<Vec<Leased>, PullError> {
+        debug_assert!(pull.messages > 0 && pull.bytes > 0, "it would wait in vain");
+        let (request, created) = self.request((queue.clone(), via), pull)?;
+        if let Some(created) = created {
+            // An answer, even an empty one, means that the channel survives a restart.
+            self.issuer.broker.settled(created).await?;
+        }
+        Ok(request.messages().await)
+    }
+
+    /// Join the line of a consumer, which may have to be made first.
+    fn request(
+        self: &Arc<Self>,
+        key: (Queue, Via),
+        pull: Pull,
+    ) -> Result<(Request, Option<Ticket>), PullError> {
+        let mut consumers = self.consumers.lock();
+        let consumers = consumers.as_mut().ok_or(Refused::Exiting)?;
+        if let Some(request) = consumers.get(&key).and_then(|consumer| consumer.request(pull)) {
+            return Ok((request, None));
+        }
+        if consumers.len() >= CONSUMERS_MAX && !consumers.contains_key(&key) {
+            return Err(PullError::TooManyChannels);
+        }
+        let (consumer, created) = self.subscribe(&key.0, key.1)?;
+        consumers.insert(key.clone(), Arc::clone(&consumer));
+
+        let (pulls, running) = (Arc::clone(self), Arc::clone(&consumer));
+        // On the thread of the requests, so that passing a call on to them wakes no other thread.
+        self.env.background.spawn(Box::pin(async move {
+            running.run().await;
+            pulls.forget(&key, &running);
+        }));
+        Ok((consumer.request(pull).ok_or(PullError::Deleted)?, created))
+    }
+
+    fn subscribe(&self, queue: &Queue, via: Via) -> Result<(Arc<PullConsumer>, Option<Ticket>), PullError> {
+        let broker = &self.issuer.broker;
+        let client = broker.connect(format!("{via}:{queue}"), self.host.clone(), self.env.wall.now());
+        client.stands_for(&via.to_string(), &self.host, &self.place.region, &self.place.zone);
+        client.locate(&self.place, &self.place.region, &self.place.zone, false);
+        client.msg_timeout.store(self.usual_lease, Relaxed);
+        let subscribed = self.relays.subscribe(&client, (&queue.topic, &queue.channel), Reach::Mesh);
+        let (subscription, created) = subscribed.map_err(|why| {
+            broker.disconnect(&client);
+            match why {
+                NotSubscribed::Refused(why) => PullError::Refused(why),
+                NotSubscribed::TooManyConsumers => PullError::TooManyConsumers,
+                NotSubscribed::Deleted => PullError::Deleted,
+            }
+        })?;
+        Ok((PullConsumer::new(self.issuer.clone(), client, subscription), created))
+    }
+
+    /// Forget a consumer that has left, unless another one has taken its place.
+    fn forget(&self, key: &(Queue, Via), left: &Arc<PullConsumer>) {
+        if let Some(consumers) = &mut *self.consumers.lock()
+            && consumers.get(key).is_some_and(|consumer| Arc::ptr_eq(consumer, left))
+        {
+            consumers.remove(key);
+        }
+    }
+
+    /// Answer for messages, as far as this node can. Return the receipts for which it could do nothing: their leases are
+    /// over, or at other nodes.
+    ///
+    /// A message whose lease is over is still finished if this node serves it and no consumer has it. Its work is done.
+    pub fn settle(&self, queue: &Queue, via: Via, receipts: &[Receipt], outcome: Outcome) -> Vec<Receipt> {
+        let key = (queue.clone(), via);
+        let consumer = self.consumers.lock().as_ref().and_then(|consumers| consumers.get(&key).cloned());
+        let mut left =
+            consumer.map_or_else(|| receipts.to_vec(), |consumer| consumer.settle(receipts, outcome));
+        if outcome == Outcome::Finish && !left.is_empty() {
+            self.finish_late(queue, &mut left);
+        }
+        left
+    }
+
+    /// Finish the messages that wait here to be delivered again, and remove their receipts.
+    fn finish_late(&self, queue: &Queue, receipts: &mut Vec<Receipt>) {
+        for topic in self.issuer.broker.topics_named(queue.topic.as_str()) {
+            let Some(channel) = topic.channel(queue.channel.as_str()) else { continue };
+            let owner = topic.key().owner().map_or(self.issuer.node, NodeId::new);
+            let of_owner = receipts.iter().filter(|receipt| receipt.owner == owner);
+            let finished = channel.finish_idle(of_owner.map(|receipt| receipt.id.sequence()));
+            receipts.retain(|receipt| receipt.owner != owner || !finished.contains(receipt.id.sequence()));
+        }
+    }
+
+    /// End all waiting pulls without messages, and refuse further ones. Call this while links and journal still work.
+    pub fn stop(&self) {
+        let consumers = self.consumers.lock().take().unwrap_or_default();
+        consumers.values().for_each(|consumer| consumer.stop(self.issuer.broker.clock().now()));
+    }
+}
+
+impl fmt::Display for Queue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.topic, self.channel)
+    }
+}
+
+impl fmt::Display for Via {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Pull => "pull",
+            Self::Push => "push",
+        })
+    }
+}
+
+impl fmt::Debug for Pulls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pulls").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,325 @@
+//! Consuming over HTTP: `/pull`, `/ack`, `/nack` and `/extend`.
+
+use std::{collections::BTreeSet, io::Write, net::TcpStream, thread};
+
+use bruit_tests::{Mesh, Node, Options, read_reply, wait};
+use serde_json::{Value, json};
+
+use crate::copies::{copying, wait_until_safe};
+
+/// Pull from `t/c`.
+pub(crate) fn pull(node: &Node, parameters: &str) -> Vec<Value> {
+    let reply = node.http().post(&format!("/pull?topic=t&channel=c&{parameters}"), "");
+    assert_eq!(reply.status, 200, "{}", reply.text());
+    reply.json()["messages"].as_array().expect("there are messages").clone()
+}
+
+/// Pull until there is a message.
+pub(crate) fn pull_one(node: &Node, parameters: &str) -> Value {
+    let mut found = None;
+    wait::until("a message comes", || {
+        found = pull(node, &format!("wait=1s&{parameters}")).pop();
+        found.is_some()
+    });
+    found.expect("there is one")
+}
+
+/// Answer for messages of `t/c`. `verb` is the path, and may have parameters.
+pub(crate) fn answer(node: &Node, verb: &str, messages: &[Value]) -> Value {
+    let (path, parameters) = verb.split_once('?').unwrap_or((verb, ""));
+    let receipts = Vec::from_iter(messages.iter().map(receipt)).join(",");
+    node.http().post(&format!("{path}?topic=t&channel=c&receipt={receipts}&{parameters}"), "").json()
+}
+
+fn receipt(message: &Value) -> &str {
+    message["receipt"].as_str().expect("it has a receipt")
+}
+
+pub(crate) fn done(count: usize) -> Value {
+    json!({ "done": count, "expired": [] })
+}
+
+fn expired(message: &Value) -> Value {
+    json!({ "done": 0, "expired": [receipt(message)] })
+}
+
+/// Send a pull, and return once the node has it in line.
+fn waiting_pull(node: &Node, ready: u64) -> TcpStream {
+    let mut stream = node.http().connect();
+    stream
+        .write_all(b"POST /pull?topic=t&channel=c&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n")
+        .expect("it is sent");
+    wait_for_ready(node, ready);
+    stream
+}
+
+fn wait_for_ready(node: &Node, count: u64) {
+    let ready = || node.channel_stats("t", "c")?["clients"][0]["ready_count"].as_u64();
+    wait::until("the consumer wants as many", || ready() == Some(count));
+}
+
+#[test]
+fn a_pulled_message_is_leased_until_it_is_acknowledged() {
+    let node = Node::start();
+    assert_eq!(pull(&node, "wait=0"), [Value::Null; 0]);
+    node.client().publish_all("t", &[&b"one"[..], b"\xff", b"three"]);
+    let messages = pull(&node, "n=2");
+    assert_eq!((&messages[0]["body"], &messages[0]["attempts"]), (&json!("one"), &json!(1)));
+    assert_eq!(messages[1]["body_base64"], "/w==");
+    let stats = node.channel_stats("t", "c").expect("the first pull has made the channel");
+    assert_eq!(
+        (&stats["depth"], &stats["in_flight_count"]),
+        (&json!(1), &json!(2)),
+        "nothing is fetched ahead"
+    );
+    assert!(stats["clients"][0]["user_agent"].as_str().is_some_and(|agent| agent.starts_with("bruit-pull/")));
+
+    assert_eq!(answer(&node, "/ack", &messages), done(2));
+    assert_eq!(answer(&node, "/ack", &messages[..1]), expired(&messages[0]));
+    node.wait_for("t", "c", "in_flight_count", 0);
+}
+
+#[test]
+fn workers_at_all_nodes_share_the_messages_of_the_whole_mesh() {
+    let mesh = Mesh::start(3);
+    for (node, name) in mesh.iter().zip(["a", "b"]) {
+        node.client().publish_all("t", &Vec::from_iter((0..150).map(|number| format!("{name}{number}"))));
+    }
+    mesh.wait_for_producers("t", &[0, 1]);
+    let bodies = std::sync::Mutex::new(Vec::new());
+    thread::scope(|scope| {
+        for (place, count) in [(1, 1), (2, 7), (2, 100), (2, 3)] {
+            let (mesh, bodies) = (&mesh, &bodies);
+            scope.spawn(move || {
+                wait::until("all messages have come", || {
+                    let messages = pull(&mesh[place], &format!("n={count}&wait=100ms&lease=1h"));
+                    // A load balancer may take the ack to any node.
+                    assert!(
+                        messages.is_empty() || answer(&mesh[0], "/ack", &messages) == done(messages.len())
+                    );
+                    let mut bodies = bodies.lock().unwrap();
+                    bodies.extend(messages.iter().map(|message| message["body"].to_string()));
+                    bodies.len() >= 300
+                });
+            });
+        }
+    });
+    let bodies = bodies.into_inner().unwrap();
+    assert_eq!((bodies.len(), BTreeSet::from_iter(&bodies).len()), (300, 300));
+    mesh.iter().for_each(|node| node.wait_until_done("t", "c"));
+}
+
+/// Run a test with the worker beside the messages, and again with the worker at another node.
+fn here_and_relayed(options: &Options, test: impl Fn(&Node, &Node)) {
+    let node = options.clone().start();
+    test(&node, &node);
+    let mesh = Mesh::start_with(2, options);
+    test(&mesh[0], &mesh[1]);
+}
+
+#[test]
+fn a_slow_worker_cannot_answer_for_the_next_delivery() {
+    here_and_relayed(&Options::new().arg("--policy=t/c: lease=50ms"), |owner, worker| {
+        owner.client().publish("t", "x");
+        let slow = [pull_one(worker, "")];
+        let next = [pull_one(worker, "lease=1h")];
+        assert_eq!(next[0]["attempts"], 2);
+        for verb in ["/ack", "/nack", "/extend"] {
+            assert_eq!(answer(worker, verb, &slow), expired(&slow[0]), "{verb}");
+        }
+        owner.wait_for("t", "c", "in_flight_count", 1);
+        assert_eq!(answer(worker, "/ack", &next), done(1));
+        owner.wait_until_done("t", "c");
+    });
+}
+
+#[test]
+fn a_lease_can_be_shortened_and_a_late_ack_finishes_what_nobody_has() {
+    here_and_relayed(&Options::new(), |owner, worker| {
+        owner.client().publish("t", "x");
+        let messages = [pull_one(worker, "lease=12h")];
+        assert_eq!(answer(owner, "/extend?lease=10ms", &messages), done(1));
+        owner.wait_for("t", "c", "timeout_count", 1);
+        assert_eq!(answer(worker, "/ack", &messages), done(1));
+        owner.wait_until_done("t", "c");
+    });
+}
+
+#[test]
+fn a_long_lease_outlasts_the_time_outs_of_the_owner() {
+    let mesh = Mesh::start_with(2, &Options::new().arg("--msg-timeout=1s").arg("--max-msg-timeout=1s"));
+    mesh[0].client().publish("t", "x");
+    let messages = [pull_one(&mesh[1], "lease=1h")];
+    // The owner would have ended the delivery after three seconds.
+    assert_eq!(pull(&mesh[0], "wait=4s"), [Value::Null; 0]);
+    assert_eq!(answer(&mesh[1], "/extend", &messages), done(1));
+}
+
+#[test]
+fn a_nack_retries_delays_or_makes_a_dead_letter() {
+    here_and_relayed(&Options::new().arg("--policy=t/c: backoff=1h"), |owner, worker| {
+        owner.client().publish_all("t", &["a", "b"]);
+        assert_eq!(answer(worker, "/nack", &[pull_one(worker, "")]), done(1));
+        owner.wait_for("t", "c", "deferred_count", 1);
+        assert_eq!(answer(worker, "/nack?delay=0s", &[pull_one(worker, "")]), done(1));
+        let again = [pull_one(worker, "")];
+        assert_eq!((&again[0]["body"], &again[0]["attempts"]), (&json!("b"), &json!(2)));
+        assert_eq!(answer(owner, "/nack?dead=true", &again), done(1));
+        owner.wait_for("t", "c.dead", "depth", 1);
+
+        // A dead letter cannot die again.
+        let post = |target: &str| owner.http().post(&format!("{target}&topic=t&channel=c.dead"), "").json();
+        let letter = post("/pull?n=1")["messages"][0].clone();
+        assert_eq!(post(&format!("/nack?dead=true&receipt={}", receipt(&letter))), done(1));
+        assert_eq!(post("/pull?n=1")["messages"][0]["body"], "b");
+    });
+}
+
+#[test]
+fn a_client_that_hangs_up_costs_no_attempt_and_the_oldest_request_comes_first() {
+    let node = Node::start();
+    let (gone, mut first, mut second) =
+        (waiting_pull(&node, 1), node.http().connect(), node.http().connect());
+    for stream in [&mut first, &mut second] {
+        stream
+            .write_all(b"POST /pull?topic=t&channel=c&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n")
+            .expect("it is sent");
+        node.http().get("/ping");
+    }
+    wait_for_ready(&node, 3);
+    drop(gone);
+    wait_for_ready(&node, 2);
+    node.client().publish_all("t", &["a", "b"]);
+    for (stream, body) in [(&mut first, "a"), (&mut second, "b")] {
+        let message = read_reply(stream).json()["messages"][0].clone();
+        assert_eq!((&message["body"], &message["attempts"]), (&json!(body), &json!(1)));
+    }
+}
+
+#[test]
+fn an_idle_pull_consumer_holds_up_no_nsq_consumer() {
+    let node = Node::start();
+    pull(&node, "wait=0");
+    let mut consumer = node.consumer("t", "c", 1);
+    node.client().publish_all("t", &["a", "b"]);
+    assert_eq!(consumer.finish_messages(2).len(), 2);
+}
+
+#[test]
+fn a_stop_ends_waiting_pulls_and_leaves_workers_their_time() {
+    let mut node = Node::start();
+    node.client().publish("t", "x");
+    let messages = [pull_one(&node, "lease=30m")];
+    let mut waiting = waiting_pull(&node, 2);
+    node.restart();
+    assert_eq!(read_reply(&mut waiting).json(), json!({ "messages": [] }));
+    assert_eq!(pull(&node, "wait=0"), [Value::Null; 0]);
+    node.wait_for("t", "c", "deferred_count", 1);
+    assert_eq!(answer(&node, "/ack", &messages), done(1));
+    node.wait_until_done("t", "c");
+}
+
+#[test]
+fn messages_are_acknowledged_at_a_replica_when_their_issuer_and_owner_is_dead() {
+    let mut mesh = copying(2, &Options::new());
+    pull(&mesh[0], "wait=0");
+    mesh[0].client().publish_all("t", &["done", "not done"]);
+    wait_until_safe(&mesh[0]);
+    let messages = pull(&mesh[0], "n=2&lease=1h");
+    mesh[0].kill();
+    wait::until("the replica takes the ack", || answer(&mesh[1], "/ack", &messages[..1]) == done(1));
+    assert_eq!(pull_one(&mesh[1], "n=2")["body"], "not done");
+    assert_eq!(pull(&mesh[1], "wait=0"), [Value::Null; 0]);
+}
+
+#[test]
+fn an_issuer_that_does_not_answer_is_no_expired_lease() {
+    let mesh = Mesh::start_with(2, &Options::new().arg("--gossip-profile=wan"));
+    mesh[0].client().publish("t", "x");
+    let messages = [pull_one(&mesh[0], "lease=1h")];
+    mesh[0].signal("STOP");
+    let refusal = answer(&mesh[1], "/extend", &messages);
+    mesh[0].signal("CONT");
+    assert!(refusal["message"].as_str().is_some_and(|why| why.ends_with("try again")), "{refusal}");
+    wait::until("it answers", || answer(&mesh[1], "/ack", &messages) == done(1));
+}
+
+#[test]
+fn deleting_the_channel_ends_its_pulls() {
+    let node = Node::start();
+    let mut waiting = waiting_pull(&node, 1);
+    node.http().post_ok("/channel/delete?topic=t&channel=c", "");
+    assert_eq!(read_reply(&mut waiting).json(), json!({ "messages": [] }));
+    assert_eq!(node.channel_stats("t", "c"), None);
+    node.client().publish("t", "x");
+    assert_eq!(pull_one(&node, "")["body"], "x");
+}
+
+#[test]
+fn waiting_pulls_leave_connections_for_acks_and_large_answers_are_cut() {
+    let node = Options::new().arg("--max-http-connections=12").start();
+    node.client().publish_all("t", &vec![vec![b'x'; 800_000]; 4]);
+    let mut messages = pull(&node, "n=100");
+    assert_eq!(messages.len(), 3);
+    messages.extend(pull(&node, "n=100"));
+
+    let waiting = Vec::from_iter((1..=9).map(|count| waiting_pull(&node, 4 + count)));
+    let refused = node.http().post("/pull?topic=t&channel=c", "");
+    assert!(refused.status == 503 && refused.text().contains("--max-http-connections"), "{refused:?}");
+    assert_eq!(answer(&node, "/ack", &messages), done(4));
+    drop(waiting);
+}
+
+#[test]
+fn bad_requests_say_what_to_write_and_do_nothing() {
+    let node = Node::start();
+    node.client().publish("t", "x");
+    let message = pull_one(&node, "");
+    let good = receipt(&message);
+    for (target, says) in [
+        ("/pull?topic=t".to_owned(), "write channel=NAME"),
+        ("/pull?topic=a+b&channel=c".to_owned(), "not a valid name"),
+        ("/pull?topic=t&channel=c&n=0".to_owned(), "write 1 to 100"),
+        ("/pull?topic=t&channel=c&n=101".to_owned(), "write 1 to 100"),
+        ("/pull?topic=t&channel=c&n=-1".to_owned(), "not a number"),
+        ("/pull?topic=t&channel=c&wait=61s".to_owned(), "write 0s to 1m"),
+        ("/pull?topic=t&channel=c&wait=5".to_owned(), "write 5s for seconds"),
+        ("/pull?topic=t&channel=c&lease=13h".to_owned(), "write 1ms to 12h"),
+        ("/pull?topic=t&channel=c&leas=1m".to_owned(), "did you mean lease?"),
+        ("/ack?topic=t&channel=c".to_owned(), "write receipt="),
+        (format!("/ack?topic=t&channel=c&receipt={}", vec![good; 101].join(",")), "1 to 100 receipts"),
+        (format!("/ack?topic=t&channel=c&receipt={good},{}", &good[1..]), "receipt 2 is damaged"),
+        (format!("/ack?topic=t&channel=d&receipt={good}"), "another channel than t/d"),
+        (format!("/nack?topic=t&channel=c&receipt={good}&delay=2h"), "write 0s to 1h"),
+        (format!("/nack?topic=t&channel=c&receipt={good}&dead=maybe"), "write dead=true"),
+    ] {
+        let reply = node.http().post(&target, "");
+        assert!(reply.status == 400 && reply.text().contains(says), "{target}: {}", reply.text());
+    }
+    let with_body = node.http().post("/pull?topic=t&channel=c", r#"{"n":5}"#);
+    assert!(with_body.status == 400 && with_body.text().contains("into the URL"), "{with_body:?}");
+    assert_eq!(answer(&node, "/ack", &[message.clone(), message]), done(1));
+}
+
+#[test]
+fn a_token_has_to_allow_the_very_channel() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let tokens = directory.path().join("tokens.toml");
+    let grant = "[[tokens]]\ntoken = \"worker\"\n[[tokens.authorizations]]\ntopic = \"^t$\"\nchannels = [\"^c$\"]\n\
+                 permissions = [\"subscribe\"]\n";
+    std::fs::write(&tokens, grant).expect("a file can be written");
+    let node = Options::new()
+        .arg(format!("--auth-tokens-file={}", tokens.display()))
+        .arg("--http-auth=changes")
+        .start();
+    let status = |target: &str, token: &str| {
+        let request = format!("POST {target} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n");
+        node.http().exchange(request.as_bytes()).status
+    };
+    assert_eq!(status("/pull?topic=t&channel=c&wait=0", "worker"), 200);
+    for path in ["/pull", "/ack", "/nack", "/extend"] {
+        assert_eq!(status(&format!("{path}?topic=t&channel=c"), "stranger"), 401, "{path}");
+        assert_eq!(status(&format!("{path}?topic=t&channel=other"), "worker"), 403, "{path}");
+        assert_eq!(status(&format!("{path}?topic=t&channel="), "worker"), 400, "{path}");
+    }
+}
