@@ -8,7 +8,7 @@ use crate::history::said;
 
 const MINUTE: u64 = 60_000;
 
-fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
 }
 

@@ -13,6 +13,9 @@ const NUMBERS: &str =
 const TESTS: &[(&str, &str)] = &[
     ("message size", SIZES),
     ("body of MPUB, IDENTIFY and `/mpub`", SIZES),
+    ("headers of a message", "headers::bad_headers_are_refused"),
+    ("their names and values, and 6 bytes for each", "headers::bad_headers_are_refused"),
+    ("a header's name", "headers::bad_headers_are_refused"),
     ("topic or channel name", SIZES),
     ("each name in IDENTIFY, such as `user_agent`", "memory::overlong_names_are_cut"),
     ("RDY", SIZES),
@@ -23,6 +26,7 @@ const TESTS: &[(&str, &str)] = &[
     ),
     ("delay of REQ", "delivery::a_requeue_delay_beyond_the_limit"),
     ("delay of DPUB and `defer`", SIZES),
+    ("how far ahead `at` may lie", "headers::bad_headers_are_refused"),
     (
         "delayed messages of a channel, for REQ",
         "node/broker/src/tests/limits.rs::a_message_is_not_put_back_for_later",
@@ -79,6 +83,12 @@ const TESTS: &[(&str, &str)] = &[
     ("a pause in a body", "node/admin/src/http/body.rs::a_body_that_stalls"),
     ("a whole body", "node/admin/src/http/body.rs::a_body_that_only_trickles"),
     ("a pause in reading the reply", "node/admin/src/http/serve.rs::a_reply_that_nobody_reads"),
+    ("pulls that wait", "pull::waiting_pulls_leave_connections"),
+    ("the wait of a pull", "pull::bad_requests_say_what_to_write"),
+    ("messages in a pull, and receipts in a request", "pull::bad_requests_say_what_to_write"),
+    ("a lease", "pull::bad_requests_say_what_to_write"),
+    ("leases of a channel at one node", "pull::pulls_wait_while_too_many"),
+    ("channels that a node serves over HTTP", "pull::a_channel_too_many_is_refused"),
     ("levels of a field in the filter of a live tail", "requests::a_deep_body_is_searched"),
     ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
     (

@@ -30,6 +30,7 @@ mod examples;
 mod failing;
 mod failover;
 mod findings;
+mod headers;
 mod health;
 mod history;
 mod hostile;

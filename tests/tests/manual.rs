@@ -10,6 +10,9 @@ const UPDATE: &str = "UPDATE_MANUAL=1 cargo test --workspace --test black_box ma
 
 /// Limits without a setting: the name in `limits.md`, and the constant after the name of its file.
 const FIXED: &[(&str, &str)] = &[
+    ("headers of a message", "headers::HEADERS_MAX"),
+    ("their names and values, and 6 bytes for each", "headers::HEADER_BLOCK_MAX bytes"),
+    ("a header's name", "headers::HEADER_NAME_MAX bytes"),
     ("topic or channel name", "name::NAME_LEN_MAX bytes"),
     ("each name in IDENTIFY, such as `user_agent`", "identify::CLIENT_TEXT_MAX bytes"),
     ("delayed messages of a channel, for REQ", "config::DEFERRED_MAX"),

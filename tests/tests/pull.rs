@@ -270,6 +270,59 @@ fn waiting_pulls_leave_connections_for_acks_and_large_answers_are_cut() {
     drop(waiting);
 }
 
+/// Send POST requests over one connection, and return their statuses.
+fn statuses(node: &Node, targets: impl Iterator<Item = String>) -> BTreeSet<u16> {
+    let mut stream = node.http().connect();
+    let status = |target| {
+        stream
+            .write_all(format!("POST {target} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
+            .expect("it is sent");
+        read_reply(&mut stream).status
+    };
+    targets.map(status).collect()
+}
+
+#[test]
+fn pulls_wait_while_too_many_leases_are_open() {
+    let node = Node::start();
+    node.client().publish_all("t", &vec!["x"; 120_100]);
+    let first = pull(&node, "n=100&lease=1h");
+    let pulls = (1..1200).map(|_| "/pull?topic=t&channel=c&n=100&lease=1h".to_owned());
+    assert_eq!(statuses(&node, pulls), [200].into());
+    assert_eq!(pull(&node, "wait=0"), [Value::Null; 0]);
+    assert_eq!(answer(&node, "/ack", &first[..3]), done(3));
+    assert_eq!(pull(&node, "n=100").len(), 3);
+}
+
+#[test]
+fn a_channel_too_many_is_refused_until_another_is_gone() {
+    let node = Options::new().arg("--events=false").start();
+    thread::scope(|scope| {
+        for topic in 0..20 {
+            let node = &node;
+            scope.spawn(move || {
+                // A lease keeps each consumer from leaving, however long this takes.
+                let post =
+                    |path: &str, channel| format!("{path}?topic=t{topic}%23ephemeral&channel={channel}");
+                node.http().post_ok(&format!("/topic/create?topic=t{topic}%23ephemeral"), "");
+                assert_eq!(
+                    statuses(node, (0..500).map(|channel| post("/channel/create", channel))),
+                    [200].into()
+                );
+                node.client().publish(&format!("t{topic}#ephemeral"), "x");
+                assert_eq!(
+                    statuses(node, (0..500).map(|channel| post("/pull", channel) + "&lease=1h")),
+                    [200].into()
+                );
+            });
+        }
+    });
+    let one_more = || node.http().post("/pull?topic=t&channel=c&wait=0", "");
+    assert!(one_more().text().contains("10000 channels"));
+    node.http().post_ok("/channel/delete?topic=t0%23ephemeral&channel=0", "");
+    wait::until("there is room", || one_more().status == 200);
+}
+
 #[test]
 fn bad_requests_say_what_to_write_and_do_nothing() {
     let node = Node::start();

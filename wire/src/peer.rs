@@ -19,10 +19,15 @@ use std::ops::RangeInclusive;
 ///
 /// 1. The first release, which closes a [link](crate::relay) on which it receives anything that it does not know.
 /// 2. The same, but what is not known is skipped.
-/// 3. A link can [reject](crate::relay::GiveBack::Rejected) a message.
+/// 3. Messages may have [headers](crate::nsq::Headers), and a link can [reject](crate::relay::GiveBack::Rejected) a message.
 pub const VERSIONS: RangeInclusive<u8> = 1..=3;
-/// The version that brought what consumers over HTTP need.
+/// The version that brought headers and rejections.
 pub const SIDECAR: u8 = 3;
+
+/// Whether the release that gossip names for a node speaks only versions before [`SIDECAR`].
+pub fn drops_headers(release: &str) -> bool {
+    release.starts_with("0.1.")
+}
 
 /// Version of the hello.
 const VERSION: u8 = 1;

@@ -5,3 +5,4 @@
 
 pub mod auth;
 pub mod http_client;
+pub mod message_headers;

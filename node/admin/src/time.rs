@@ -17,6 +17,8 @@ use jiff::{
 const DASHES: [char; 3] = ['-', '\u{2013}', '\u{2212}'];
 /// Furthest that a number of seconds may lie ahead: two years, in ms. Beyond that it is a date in disguise, such as `2026060110`.
 const AHEAD_MAX: u64 = 2 * 366 * 86_400_000;
+/// The year 2200, in ms: no time that somebody means lies ahead of it.
+const LATE_MS: u64 = 7_258_118_400_000;
 /// Seconds that scripts write for "no end", besides round numbers: the ends of 31 bits, 32 bits and ten digits, and the year 2100.
 const NO_END: [u64; 4] = [2_147_483_647, 4_294_967_295, 9_999_999_999, 4_102_444_800];
 
@@ -74,6 +76,21 @@ pub(crate) fn zone(text: &str) -> Result<TimeZone, String> {
     // The database of the system may be missing, and would have to be read.
     let found = DateTimeParser::new().parse_time_zone_with(&TimeZoneDatabase::bundled(), &text);
     found.map_err(|_| format!("{text:?} is not a time zone: write one such as Europe/Berlin, +01:00 or UTC"))
+}
+
+/// Parse a time that means the same whenever it is read, in UTC unless it names a zone. Return milliseconds since 1970.
+///
+/// # Errors
+/// The text is no such time. The error says what to write.
+pub(crate) fn absolute(text: &str) -> Result<u64, String> {
+    // `10:15` and `monday` would be read as the last such time, and the message would be due at once.
+    let has_year =
+        text.trim().as_bytes().first_chunk::<4>().is_some_and(|year| year.iter().all(u8::is_ascii_digit));
+    let at = |now_ms| parse(text, now_ms, &TimeZone::UTC).ok().map(|time| time.ms);
+    let same = at(LATE_MS).filter(|ms| has_year && at(LATE_MS + 8 * 86_400_000) == Some(*ms));
+    same.ok_or_else(|| {
+        format!("{text:?} is no date with a time: write 2027-01-04T09:00Z, or seconds since 1970. For a delay, write delay=90s")
+    })
 }
 
 /// A point in time with its date and zone: `2026-12-22 23:45 +01:00`.

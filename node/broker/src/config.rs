@@ -41,6 +41,8 @@ pub struct Limits {
     pub max_req_timeout: Duration,
     /// Longest DPUB or `defer` delay. Longer ones are refused.
     pub max_defer_timeout: Duration,
+    /// Furthest ahead that `at` may lie. Later times are refused.
+    pub max_schedule: Duration,
     /// A client that is silent for this long is given up. The default heartbeat interval is half of it.
     pub client_timeout: Duration,
     /// Longest negotiable heartbeat interval.
@@ -119,6 +121,7 @@ impl Default for Limits {
             max_msg_timeout: Duration::from_secs(15 * 60),
             max_req_timeout: Duration::from_secs(3600),
             max_defer_timeout: Duration::from_secs(3600),
+            max_schedule: Duration::from_secs(366 * 86_400),
             client_timeout: Duration::from_secs(60),
             max_heartbeat_interval: Duration::from_secs(60),
             max_output_buffer_size: 64 * 1024,

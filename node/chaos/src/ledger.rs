@@ -193,7 +193,7 @@ impl Ledger {
     }
 
     pub(crate) fn delivered(&mut self, queue: &str, message: &MessageView<'_>, party: &Arc<Party>, now: u64) {
-        let MessageView { timestamp, attempts, id, body } = *message;
+        let MessageView { timestamp, attempts, id, body, .. } = *message;
         let published = self.clock(timestamp.unsigned_abs() / 1_000_000).min(now);
         let print = fingerprint(body);
         if self.channel(queue).get(id).is_some_and(|known| known.body != print) {

@@ -69,7 +69,13 @@ impl Recording {
     /// A consumer at `node` has received a message.
     pub fn delivered(&mut self, queue: &str, message: Numbered, attempts: u16, node: usize, at: Duration) {
         let id = &id(message.number);
-        let view = MessageView { timestamp: message.sent.as_nanos() as i64, attempts, id, body: id };
+        let view = MessageView {
+            timestamp: message.sent.as_nanos() as i64,
+            attempts,
+            id,
+            headers: Default::default(),
+            body: id,
+        };
         self.ledger.delivered(queue, &view, &self.parties[node], millis(at));
     }
 

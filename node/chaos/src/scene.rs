@@ -66,7 +66,8 @@ impl Scene {
     }
 
     pub(crate) fn deliver_as(&mut self, queue: &str, body: &str, id: &Id) {
-        let message = MessageView { timestamp: 0, attempts: 1, id, body: body.as_bytes() };
+        let message =
+            MessageView { timestamp: 0, attempts: 1, id, headers: Default::default(), body: body.as_bytes() };
         self.ledger.delivered(queue, &message, &self.party, self.now);
     }
 

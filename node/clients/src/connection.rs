@@ -382,6 +382,11 @@ impl Connection {
         };
         let before = self.outbox.frames.len();
         let taken = subscription.take(want, &mut self.outbox.frames);
+        for slice in self.outbox.frames.range_mut(before..).filter(|slice| nsq::has_headers(slice)) {
+            if !(self.session.has_headers && nsq::are_headers_intact(slice)) {
+                *slice = nsq::without_headers(slice).freeze();
+            }
+        }
         self.outbox.count_from(before);
         taken > 0
     }

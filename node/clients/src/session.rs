@@ -7,7 +7,7 @@ use bruit_broker::{Limits, Location, millis};
 use bruit_layers::TlsAcceptor;
 use bruit_wire::{
     compress::Compression,
-    nsq::{ClientError, Identify, IdentifyLimits, IdentifyReply, Phase, Rules},
+    nsq::{ClientError, HEADER_LENGTH_LEN, Identify, IdentifyLimits, IdentifyReply, Phase, Rules},
 };
 
 /// What every session knows about the node.
@@ -66,6 +66,8 @@ pub(super) struct Session {
     pub(super) sample_rate: u8,
     /// Whether the client also gets the messages of other nodes.
     pub(super) relays: bool,
+    /// Whether the client sends and receives headers.
+    pub(super) has_headers: bool,
     /// The client's last RDY.
     pub(super) ready: u64,
     identified: bool,
@@ -117,6 +119,7 @@ impl Session {
             msg_timeout,
             sample_rate: 0,
             relays: true,
+            has_headers: false,
             ready: 0,
             identified: false,
             layers: Granted::default(),
@@ -126,7 +129,13 @@ impl Session {
     /// The decoder's rules for an authorised client.
     pub(super) fn trusting_rules(&self) -> Rules {
         let limits = &self.facts.limits;
-        Rules { max_msg_size: limits.max_msg_size, max_body_size: limits.max_body_size, ..self.rules }
+        let max_msg_size = limits.max_msg_size + self.framing();
+        Rules { max_msg_size, max_body_size: limits.max_body_size, ..self.rules }
+    }
+
+    /// The bytes of a published message that are neither headers nor body, and so do not count against its limit.
+    const fn framing(&self) -> usize {
+        if self.has_headers { HEADER_LENGTH_LEN } else { 0 }
     }
 
     /// Lift the limits for strangers, because the client is authorised.
@@ -177,6 +186,9 @@ impl Session {
             self.msg_timeout = identify.msg_timeout;
             self.sample_rate = identify.sample_rate;
             self.relays = identify.relay;
+            // Only a client that negotiates can learn that they are granted.
+            self.has_headers = identify.headers && identify.feature_negotiation;
+            self.rules.max_msg_size += self.framing();
         }
         if !identify.feature_negotiation {
             return Ok(Identified { identify, reply: b"OK".to_vec(), granted: Granted::default() });
@@ -248,6 +260,7 @@ impl Session {
             auth_required: self.facts.requires_auth()
                 || (auth_optional && may_be_asked(&identify.user_agent)),
             auth_optional,
+            headers: self.has_headers,
             output_buffer_size: identify.output_buffer_size,
             output_buffer_timeout: identify.output_buffer_timeout.map_or(0, millis),
             topology_region: &self.facts.location.region,

@@ -1,15 +1,20 @@
 //! The state of every topic and channel at a segment boundary, so that a start need not replay the whole
 //! journal (see `FORMAT.md`). Encoding and decoding are pure.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
     record::OPTIONAL,
-    segment::{FORMAT, FORMATS},
+    segment::{FORMAT, FORMATS, LATER},
 };
 
 const MAGIC: [u8; 8] = *b"bruitchk";
 const HEADER_LEN: usize = 24;
+/// The part that names the listed segments with headers. A start reads only the index of such a segment, so without this
+/// part a version that does not know headers would open the directory, and skip those messages.
+const PART_WITH_HEADERS: u8 = 1;
 
 /// The state from which replay starts.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -60,6 +65,9 @@ pub struct SealedSegment {
     pub end: u64,
     /// Where its index records start, bytes; 0 if it has none and must be read in full.
     pub index: u64,
+    /// Whether it may hold messages with headers.
+    #[serde(skip)]
+    pub has_headers: bool,
 }
 
 /// The state of a topic.
@@ -135,9 +143,19 @@ impl Checkpoint {
         let head = (replay_from, control, sequence_floor, segments, topics.len() + encoded.count);
         let mut bytes = topics.iter().fold(extended(vec![0; HEADER_LEN], &head), extended);
         bytes.extend_from_slice(&encoded.bytes);
+
+        let with_headers = Vec::from_iter(segments.iter().filter(|it| it.has_headers).map(|it| it.number));
+        let format = if with_headers.is_empty() { FORMAT } else { LATER };
+        if !with_headers.is_empty() {
+            let content = extended(Vec::new(), &with_headers);
+            bytes.push(PART_WITH_HEADERS);
+            bytes.extend_from_slice(&(content.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(&content);
+        }
+
         let len = (bytes.len() - HEADER_LEN) as u64;
         bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+        bytes[8..12].copy_from_slice(&format.to_le_bytes());
         bytes[16..24].copy_from_slice(&len.to_le_bytes());
         let crc = Self::crc(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -161,11 +179,15 @@ impl Checkpoint {
         if !FORMATS.contains(&format) {
             return Err(CheckpointError::OtherFormat(format));
         }
-        let (checkpoint, mut parts) =
+        let (mut checkpoint, mut parts): (Self, _) =
             postcard::take_from_bytes(body).map_err(|_| CheckpointError::Damaged)?;
         while !parts.is_empty() {
-            let (kind, rest) = split_part(parts).ok_or(CheckpointError::Damaged)?;
-            if kind & OPTIONAL == 0 {
+            let (kind, content, rest) = split_part(parts).ok_or(CheckpointError::Damaged)?;
+            if kind == PART_WITH_HEADERS {
+                let numbers: BTreeSet<u64> =
+                    postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
+                checkpoint.segments.iter_mut().for_each(|it| it.has_headers = numbers.contains(&it.number));
+            } else if kind & OPTIONAL == 0 {
                 return Err(CheckpointError::UnknownPart(kind));
             }
             parts = rest;
@@ -182,11 +204,12 @@ impl Checkpoint {
     }
 }
 
-/// Split off the first part of `bytes`: return its kind, and the bytes after it.
-fn split_part(bytes: &[u8]) -> Option<(u8, &[u8])> {
+/// Split off the first part of `bytes`: return its kind, its content, and the bytes after it.
+fn split_part(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&kind, rest) = bytes.split_first()?;
     let (len, rest) = rest.split_first_chunk()?;
-    Some((kind, rest.get(u32::from_le_bytes(*len) as usize..)?))
+    let (content, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+    Some((kind, content, rest))
 }
 
 #[cfg(test)]
@@ -199,7 +222,13 @@ mod tests {
             control: 4,
             sequence_floor: 77,
             encoded: EncodedTopics::default(),
-            segments: vec![SealedSegment { number: 8, stamp: 0xabcd, end: 65_536, index: 60_000 }],
+            segments: vec![SealedSegment {
+                number: 8,
+                stamp: 0xabcd,
+                end: 65_536,
+                index: 60_000,
+                has_headers: false,
+            }],
             topics: vec![TopicState {
                 name: "t".into(),
                 next: 300,
@@ -275,8 +304,8 @@ mod tests {
     #[test]
     fn parts_of_a_newer_version_are_left_out_if_they_may_be() {
         assert_eq!(newer(2, b"\x41\x03\0\0\0why\x42\0\0\0\0"), Ok(sample()));
-        let owners = b"\x41\x03\0\0\0why\x01\x06\0\0\0owners";
-        assert_eq!(newer(2, owners), Err(CheckpointError::UnknownPart(1)));
+        let owners = b"\x41\x03\0\0\0why\x02\x06\0\0\0owners";
+        assert_eq!(newer(2, owners), Err(CheckpointError::UnknownPart(2)));
         for cut in 9..owners.len() {
             let read = newer(2, &owners[..cut]);
             assert_eq!(read, Err(CheckpointError::Damaged), "cut at {cut}");

@@ -341,6 +341,7 @@ impl Opening {
         let bytes = self.read_file(&name).await?;
         let Some(stamp) = self.stamp_of(&name, number, &bytes, newest)? else { return Ok(false) };
         let mut walk = Walk::new(&bytes, stamp, ALIGNMENT);
+        let mut has_headers = false;
         for found in walk.by_ref() {
             match found {
                 Found::Record { offset, record: Record::Unknown { kind, change }, .. } => {
@@ -348,6 +349,7 @@ impl Opening {
                 }
                 Found::Record { offset, len, record } => {
                     self.report.records += 1;
+                    has_headers |= record.has_headers();
                     replay.record(number, place(offset), place(len), &record);
                 }
                 Found::Damage { offset, len } => {
@@ -358,7 +360,7 @@ impl Opening {
             }
         }
         let end = walk.offset() as u64;
-        let sealed = SealedSegment { number, stamp, end, index: 0 };
+        let sealed = SealedSegment { number, stamp, end, index: 0, has_headers };
         self.store.add(sealed, true, bytes.len() as u64);
         // What was read may not be durable yet, but deliveries will rely on it.
         let synced = async {

@@ -21,8 +21,8 @@ pub(super) fn of_comparison(key: &str, values: &str, is_spaced: bool) -> Option<
         || (!is_spaced && !is_tag && !is_operator(values) && values.starts_with(['<', '>', '=', '~']));
     if before || behind {
         return Some(
-            "only compares one key, and only for equality: list the values, such as \"json:/country = de,at\". Put a value \
-             in quotation marks if it begins with such a sign"
+            "only compares one key: list the values, such as \"json:/country = de,at\", or patterns without =, such as \
+             \"json:/type ~ order.*\". Put a value in quotation marks if it begins with such a sign"
                 .to_owned(),
         );
     }
@@ -31,6 +31,18 @@ pub(super) fn of_comparison(key: &str, values: &str, is_spaced: bool) -> Option<
     braced
         .filter(|inner| !inner.is_empty() && !inner.contains(':') && !is_guid(inner))
         .map(|_| literal(values))
+}
+
+/// What is doubtful about `KEY ~ PATTERNS`: a regular expression, or SQL's `%`, would match nothing.
+pub(super) fn of_patterns(text: &str) -> Option<String> {
+    let (_, patterns) = text.split_once(" ~ ")?;
+    let is_foreign = patterns.contains(['^', '$', '\\', '|', '[', '(', '%', '?']) || patterns.contains(".+");
+    is_foreign.then(|| {
+        format!(
+            "only takes no regular expression such as {patterns}: write * for any characters and commas between patterns, \
+             such as \"header:type ~ order.*,invoice.*\""
+        )
+    })
 }
 
 /// What is doubtful about one value of `only`.

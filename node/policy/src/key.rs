@@ -1,10 +1,11 @@
-//! The key of a message: a part of its body that policies compare. Pure.
+//! The key of a message: a header, or a part of its body, that policies compare. Pure.
 //!
 //! Reading stops at the key. Neither a long nor a deep body costs more than the way there, and what stands behind the key
 //! does not matter.
 
 use std::{borrow::Cow, fmt};
 
+use bruit_wire::nsq::{Content, is_header_name};
 use memchr::memmem;
 use serde::{
     Deserialize, Deserializer,
@@ -17,6 +18,8 @@ use serde_json::value::RawValue;
 pub enum Key {
     /// The whole body.
     Body,
+    /// The header with this name.
+    Header(String),
     /// Where a JSON pointer leads: the names on the way.
     Json(Vec<String>),
     /// What stands before the first occurrence of this text.
@@ -24,10 +27,13 @@ pub enum Key {
 }
 
 impl Key {
-    /// Parse `body`, `json:/a/b` or `upto:|`.
+    /// Parse `body`, `header:name`, `json:/a/b` or `upto:|`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         if text == "body" {
             return Some(Self::Body);
+        }
+        if let Some(name) = text.strip_prefix("header:") {
+            return is_header_name(name.as_bytes()).then(|| Self::Header(name.to_owned()));
         }
         if let Some(end) = text.strip_prefix("upto:") {
             return (!end.is_empty()).then(|| Self::UpTo(end.to_owned()));
@@ -36,10 +42,12 @@ impl Key {
         Some(Self::Json(names.map(|name| name.replace("~1", "/").replace("~0", "~")).collect()))
     }
 
-    /// The key of a message. `None` if its body has none: it is not JSON up to there, or nothing is there, or something
+    /// The key of a message. `None` if it has none: nothing is there, the body is not JSON up to there, or has something
     /// other than a text, a number, `true` or `false`.
-    pub fn read<'a>(&self, body: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    pub fn read<'a>(&self, content: impl Into<Content<'a>>) -> Option<Cow<'a, [u8]>> {
+        let Content { headers, body } = content.into();
         let names = match self {
+            Self::Header(name) => return headers.get(name).map(Cow::from),
             Self::Body => return Some(body.into()),
             Self::UpTo(end) => return memmem::find(body, end.as_bytes()).map(|at| body[..at].into()),
             Self::Json(names) => names,
@@ -190,7 +198,7 @@ mod tests {
         #[test]
         fn no_body_makes_it_panic(body in prop::collection::vec(prop_oneof![Just(b'{'), Just(b'"'), Just(b'a'), Just(b':'), Just(b','), Just(b'\\'), any::<u8>()], 0..40)) {
             for key in ["json:/a", "json:/a/0", "upto:a"] {
-                let _ = Key::parse(key).unwrap().read(&body);
+                let _ = Key::parse(key).unwrap().read(&*body);
             }
         }
     }

@@ -5,6 +5,9 @@ use std::{
     sync::Arc,
 };
 
+use bruit_journal::matches;
+use bruit_wire::nsq::Content;
+
 use super::{Policies, Policy, TIME_MAX, Value, key::Key, span};
 
 /// Which messages a channel wants.
@@ -12,24 +15,37 @@ use super::{Policies, Policy, TIME_MAX, Value, key::Key, span};
 pub struct Only {
     key: Key,
     values: Vec<String>,
+    /// Whether `*` in a value stands for any characters.
+    are_patterns: bool,
 }
 
 impl Only {
-    /// Parse `KEY = a,b`, or `where KEY = "a, b", "c"`: the first release has only the former.
+    /// Parse `KEY = a,b`, or `where KEY = "a, b", "c"`: the first release has only the former. `KEY ~ a*,b*` has
+    /// patterns. They contain no `=`, at which earlier releases would split the text, and then filter out everything.
     pub(super) fn parse(value: &str) -> Option<Self> {
         if let Some((key, values)) = value.strip_prefix("where ").and_then(|rest| rest.split_once(" = ")) {
             let values = serde_json::from_str(&format!("[{values}]")).ok()?;
-            return Some(Self { key: Key::parse(key)?, values });
+            return Some(Self { key: Key::parse(key)?, values, are_patterns: false });
         }
-        let (key, values) = value.split_once(" = ").or_else(|| value.split_once('='))?;
+        let are_patterns = !value.contains('=');
+        let (key, values) = [" = ", "=", " ~ "].iter().find_map(|sign| value.split_once(sign))?;
         let values: Vec<String> = values.split(',').map(|value| value.trim().to_owned()).collect();
         let key = Key::parse(key.trim())?;
-        values.iter().all(|value| !value.is_empty()).then_some(Self { key, values })
+        values.iter().all(|value| !value.is_empty()).then_some(Self { key, values, are_patterns })
     }
 
-    pub fn fits(&self, body: &[u8]) -> bool {
-        let key = self.key.read(body);
-        key.is_some_and(|key| self.values.iter().any(|value| *value.as_bytes() == *key))
+    pub fn fits<'a>(&self, content: impl Into<Content<'a>>) -> bool {
+        let Some(key) = self.key.read(content) else { return false };
+        if self.are_patterns {
+            let key = String::from_utf8_lossy(&key);
+            return self.values.iter().any(|pattern| matches(pattern, &key));
+        }
+        self.values.iter().any(|value| *value.as_bytes() == *key)
+    }
+
+    /// Whether it looks at a header.
+    pub const fn needs_headers(&self) -> bool {
+        matches!(self.key, Key::Header(_))
     }
 }
 
@@ -47,10 +63,10 @@ impl Order {
     }
 
     /// The same number for all messages with one key. `None` if a message has no key, and so needs to wait for none.
-    pub fn key_hash(&self, body: &[u8]) -> Option<u64> {
+    pub fn key_hash<'a>(&self, content: impl Into<Content<'a>>) -> Option<u64> {
         let Some(key) = &self.0 else { return Some(0) };
         let mut hasher = DefaultHasher::new();
-        hasher.write(&key.read(body)?);
+        hasher.write(&key.read(content)?);
         Some(hasher.finish())
     }
 }

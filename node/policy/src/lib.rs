@@ -61,7 +61,7 @@ pub const KEYS: [(&str, &str); 12] = [
     ),
     (
         "only",
-        "which messages a channel gets, such as \"json:/country = de,at\": the others are finished unseen",
+        "which messages a channel gets, such as \"json:/country = de,at\" or \"header:type ~ order.*\": the others are finished unseen",
     ),
     (
         "order",

@@ -28,6 +28,7 @@ impl Policy {
     pub fn doubt(&self) -> Option<String> {
         let value = self.value.trim();
         match self.key.as_str() {
+            "only" if patterns(value).is_some() => doubts::of_patterns(value),
             "only" if !is_exact(value) => comparison(value).ok()?.doubt,
             "keep" => doubts::of_keep(value),
             "order" | "dedupe" => doubts::of_key(value),
@@ -135,6 +136,9 @@ fn only(text: &str) -> Result<String, String> {
     if is_exact(text) {
         return Ok(text.to_owned());
     }
+    if let Some((key, patterns)) = patterns(text) {
+        return Ok(format!("{key} ~ {}", patterns.join(",")));
+    }
     let Comparison { key, values, doubt } = comparison(text)?;
     let is_plain = |value: &String| !value.is_empty() && !value.contains(',') && value.trim() == value;
     let plain = format!("{key} = {}", values.join(","));
@@ -147,6 +151,13 @@ fn only(text: &str) -> Result<String, String> {
     let values: Vec<String> =
         values.iter().map(|value| serde_json::Value::from(value.as_str()).to_string()).collect();
     Ok(format!("where {key} = {}", values.join(", ")))
+}
+
+/// The key and the patterns of `header:ce-type ~ order.*`. A text with `=` is a comparison, as it has always been.
+fn patterns(text: &str) -> Option<(&str, Vec<&str>)> {
+    let (key, patterns) = text.split_once(" ~ ").filter(|_| !text.contains('='))?;
+    let patterns = patterns.split(',').map(str::trim).map(|it| quoted(it).map_or(it, |(inner, _)| inner));
+    Some((key.trim(), patterns.collect()))
 }
 
 /// Understand `json:/country = de,at` with other signs, quotes and brackets.
@@ -228,7 +239,7 @@ fn sides(text: &str) -> Result<(&str, &str, bool), String> {
             "only cannot leave values out: write all that the channel is to get, such as \"json:/country = de,at\"".to_owned(),
         ),
         Some((at, sign)) => Ok((text[..at].trim(), text[at + sign.len()..].trim(), sign.starts_with(' '))),
-        None => Err("only needs a key and values, such as \"json:/country = de,at\"".to_owned()),
+        None => Err("only needs a key and values, such as \"json:/country = de,at\", or patterns, such as \"header:type ~ order.*\"".to_owned()),
     }
 }
 

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bruit_broker::{Flight, NotYours, Output, Slot, Want};
 use bruit_wire::{
-    MessageId,
-    nsq::{self, MessageView},
+    MessageId, nsq,
     relay::{Ask, FINISH_MAX, GiveBack, InvalidRelay},
 };
 use bytes::{Bytes, BytesMut};
@@ -115,11 +114,10 @@ impl Inbound {
 
     /// Copy messages, with ids that no other link's messages have.
     fn renamed(&self, first: u64, frames: &[u8]) -> Bytes {
-        let mut copy = BytesMut::with_capacity(frames.len());
-        for (view, sequence) in nsq::message_frames(frames).filter_map(MessageView::parse_frame).zip(first..)
-        {
-            let id = MessageId::new(self.alias, sequence);
-            nsq::put_message(&mut copy, view.timestamp, view.attempts, id, view.body);
+        let (mut copy, mut at) = (BytesMut::from(frames), 0);
+        for (frame, sequence) in nsq::message_frames(frames).zip(first..) {
+            nsq::set_id(&mut copy[at..], MessageId::new(self.alias, sequence));
+            at += frame.len();
         }
         copy.freeze()
     }
@@ -315,6 +313,7 @@ impl Inbound {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bruit_wire::nsq::MessageView;
 
     const TAG: u16 = 7;
 

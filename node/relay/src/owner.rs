@@ -7,7 +7,8 @@ use bruit_broker::{Channel, Client, LEASE_MAX, Output, SubscribeError, Topic, Wa
 use bruit_cluster::{BulkStream, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
 use bruit_wire::{
-    ChannelName,
+    ChannelName, nsq,
+    peer::SIDECAR,
     relay::{Ask, FINISH_MAX, GiveBack, OPEN_MAX, Open, Tell},
 };
 use bytes::{Buf, Bytes, BytesMut};
@@ -214,6 +215,10 @@ impl<'a> Guest<'a> {
             let Some((count, state)) = next.await else { return Ok(()) };
             let mut chunks: Vec<Bytes> = Vec::with_capacity(frames.len() + 2);
             if count > 0 {
+                if send.version() < SIDECAR {
+                    let with_headers = frames.iter_mut().filter(|slice| nsq::has_headers(slice));
+                    with_headers.for_each(|slice| *slice = nsq::without_headers(slice).freeze());
+                }
                 let len = frames.iter().map(Bytes::len).sum::<usize>();
                 let (count, len) = (u32::try_from(count), u32::try_from(len));
                 let (Ok(count), Ok(len)) = (count, len) else {

@@ -5,7 +5,7 @@ use std::io;
 use bruit_broker::{Chunk, Refused, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_control::End;
-use bruit_wire::{replication::Frame, trunk::DATA_MAX};
+use bruit_wire::{peer::SIDECAR, replication::Frame, trunk::DATA_MAX};
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Longest stretch of records that is accepted, bytes. Servers send about a megabyte at once, unless one publish is
@@ -60,7 +60,7 @@ pub(super) async fn put(send: &mut SendHalf, frames: &[Frame]) -> io::Result<()>
     send.write(encode(frames)).await
 }
 
-/// Send records, and a mark behind them.
+/// Send records, and a mark behind them. A node that knows no headers gets the messages without them.
 ///
 /// # Errors
 /// The stream has ended.
@@ -71,7 +71,10 @@ pub(super) async fn put_records(
 ) -> io::Result<()> {
     let (mut pieces, mut waiting) = (Vec::<Bytes>::new(), 0);
     for chunk in chunks {
-        let chunk: Scattered = chunk.into();
+        let mut chunk: Scattered = chunk.into();
+        if send.version() < SIDECAR {
+            chunk = chunk.joined().without_headers().into();
+        }
         // A large chunk ends its write, so that the next one arrives in one piece too.
         if waiting >= DATA_MAX as usize {
             send.write_pieces(std::mem::take(&mut pieces)).await?;

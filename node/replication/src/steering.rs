@@ -187,6 +187,7 @@ impl Replication {
             has_settled: self.mesh.has_settled(),
             has_left: self.mesh.has_left(),
             has_failed,
+            has_headers: self.broker.has_headers(),
             extra_copies: policies.most_copies().saturating_sub(self.broker.commits().outbox.config().copies),
             ..Facts::of(view)
         }

@@ -195,6 +195,11 @@ impl ClientError {
         Self::fatal("E_BAD_MESSAGE", format!("{command} message too big {size} > {max}"))
     }
 
+    /// A message's headers are not allowed. nsqd has no such error.
+    pub fn bad_headers(command: &str, why: &super::InvalidHeaders) -> Self {
+        Self::fatal("E_BAD_MESSAGE", format!("{command} {why}"))
+    }
+
     /// A body of `size` bytes is longer than `max`, the limit for one command.
     pub fn body_too_big(command: &str, size: usize, max: usize) -> Self {
         Self::fatal("E_BAD_BODY", format!("{command} body too big {size} > {max}"))

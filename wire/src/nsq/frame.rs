@@ -45,6 +45,7 @@ pub struct Frame<'b> {
 #[derive(Clone, Copy, Debug)]
 pub struct FrameDecoder {
     frame_size_max: usize,
+    takes_headers: bool,
 }
 
 /// The peer does not speak V2, or sends more than the caller is ready to hold. Close the connection.
@@ -72,7 +73,13 @@ pub enum FrameError {
 impl FrameDecoder {
     /// Create a decoder that refuses frames whose size field (type and body, in bytes) is above `frame_size_max`.
     pub fn new(frame_size_max: usize) -> Self {
-        Self { frame_size_max }
+        Self { frame_size_max, takes_headers: false }
+    }
+
+    /// Also accept messages with headers. [`MessageView::parse_frame`](super::MessageView::parse_frame) reads those.
+    #[must_use]
+    pub const fn with_headers(self) -> Self {
+        Self { takes_headers: true, ..self }
     }
 
     /// Return the first frame of `input` and how many bytes it took, or `None` if it is incomplete. Fail as soon
@@ -92,6 +99,7 @@ impl FrameDecoder {
             0 => FrameType::Response,
             1 => FrameType::Error,
             2 => FrameType::Message,
+            other if self.takes_headers && other as u8 == FrameType::Message as u8 => FrameType::Message,
             other => return Err(FrameError::UnknownType(other)),
         };
         Ok(rest.get(..body_len).map(|body| (Frame { kind, body }, FRAME_HEADER + body_len)))

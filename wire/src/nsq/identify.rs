@@ -76,6 +76,8 @@ pub struct Identify {
     pub topology_zone: String,
     /// Whether the client also wants what other nodes of the mesh hold. bruit's own; `true` unless it says `false`.
     pub relay: bool,
+    /// Whether the client asks to send and receive headers. bruit's own.
+    pub headers: bool,
 }
 
 impl Identify {
@@ -119,6 +121,7 @@ impl Identify {
             topology_region: asked.topology_region.unwrap_or_default(),
             topology_zone: asked.topology_zone.unwrap_or_default(),
             relay: asked.relay.unwrap_or(true),
+            headers: asked.headers.is_some_and(|asked| asked.get() == "true"),
         })
     }
 }
@@ -159,6 +162,9 @@ pub struct IdentifyReply<'a> {
     /// Whether the client may `AUTH` although it need not. This is bruit's own, and left out if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub auth_optional: bool,
+    /// Whether messages have headers on this connection, in both directions. bruit's own, and left out if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub headers: bool,
 }
 
 impl IdentifyReply<'_> {
@@ -222,7 +228,7 @@ fn between(asked_ms: i64, min: Duration, max: Duration) -> Option<Duration> {
 
 go_object! {
     /// The fields as they were sent. The integers are as wide as nsqd's: there, a number that does not fit is bad
-    /// JSON, not a bad value.
+    /// JSON, not a bad value. `headers` has any type, since nsqd and earlier releases ignore it.
     struct Asked {
         client_id: Option<String>,
         hostname: Option<String>,
@@ -240,6 +246,7 @@ go_object! {
         topology_region: Option<String>,
         topology_zone: Option<String>,
         relay: Option<bool>,
+        headers: Option<Box<serde_json::value::RawValue>>,
     }
 }
 

@@ -3,21 +3,28 @@
 //!
 //! ```text
 //!  0   4  size, which counts all that follows it
-//!  4   4  frame type, 2
+//!  4   3  h, the length of the header block
+//!  7   1  frame type, 2
 //!  8   8  timestamp, nanoseconds since 1970, set when published
 //! 16   2  attempts, 1 on the first delivery
 //! 18  16  id, lower-case hex
-//! 34   n  body
+//! 34   h  [headers](super::Headers)
+//!      n  body
 //! ```
+//!
+//! With h = 0 this is NSQ's frame, and NSQ's clients get no other. No publisher controls h, so no body can pass for headers.
+//!
+//! **Invariant:** the frames of a journal record, and so of any slice of one, all have a header block, or none has.
 
-use super::FrameType;
+use super::{Content, FrameType, Headers};
 use crate::{MessageId, id::SEQUENCE_MASK};
 use bytes::BytesMut;
 
-/// The bytes of a message's frame that are not its body.
+/// The bytes of a message's frame that are neither headers nor body.
 pub const MESSAGE_OVERHEAD: usize = 34;
 
 const ATTEMPTS_OFFSET: usize = 16;
+const ID_OFFSET: usize = 18;
 
 /// Append the frame of a message. `timestamp` is nanoseconds since 1970. `body` must be shorter than 2 GiB less
 /// the overhead, which the decoder's `max_msg_size` ensures.
@@ -31,6 +38,56 @@ pub fn put_message(out: &mut BytesMut, timestamp: i64, attempts: u16, id: Messag
     out.extend_from_slice(&attempts.to_be_bytes());
     out.extend_from_slice(&id.to_hex());
     out.extend_from_slice(body);
+}
+
+/// Like [`put_message`], for a frame with a header block. That is padding if there are no headers.
+pub fn put_message_with_headers(
+    out: &mut BytesMut,
+    timestamp: i64,
+    attempts: u16,
+    id: MessageId,
+    content: Content<'_>,
+) {
+    let headers = if content.headers.as_bytes().is_empty() { Headers::PADDING } else { content.headers };
+    let block = headers.as_bytes();
+    let len = MESSAGE_OVERHEAD + block.len() + content.body.len();
+    debug_assert!(len <= i32::MAX as usize && block.len() < 1 << 24);
+    out.reserve(len);
+    out.extend_from_slice(&((len - 4) as u32).to_be_bytes());
+    out.extend_from_slice(&((block.len() as u32) << 8 | FrameType::Message as u32).to_be_bytes());
+    out.extend_from_slice(&timestamp.to_be_bytes());
+    out.extend_from_slice(&attempts.to_be_bytes());
+    out.extend_from_slice(&id.to_hex());
+    out.extend_from_slice(block);
+    out.extend_from_slice(content.body);
+}
+
+/// Whether the first frame in `frames` has a header block.
+#[inline]
+pub fn has_headers(frames: &[u8]) -> bool {
+    header_block_len(frames) > 0
+}
+
+#[inline]
+fn header_block_len(frame: &[u8]) -> usize {
+    let word = frame.get(4..).and_then(<[u8]>::first_chunk);
+    word.map_or(0, |word| u32::from_be_bytes(*word) as usize >> 8)
+}
+
+/// Whether all header blocks in `frames` are well formed.
+pub fn are_headers_intact(frames: &[u8]) -> bool {
+    let read = |frame| MessageView::parse_frame(frame).map(|message| message.headers.as_bytes().len());
+    message_frames(frames).all(|frame| read(frame) == Some(header_block_len(frame)))
+}
+
+/// Copy the messages in `frames` into frames that NSQ's clients and earlier releases can read.
+pub fn without_headers(frames: &[u8]) -> BytesMut {
+    let mut plain = BytesMut::with_capacity(frames.len());
+    for message in message_frames(frames).filter_map(MessageView::parse_frame) {
+        let id = MessageId::from_hex(message.id).unwrap_or_default();
+        put_message(&mut plain, message.timestamp, message.attempts, id, message.body);
+    }
+    plain
 }
 
 /// The length in bytes of the first message frame in `frames`, or `None` if it is incomplete or its size cannot be
@@ -51,19 +108,29 @@ pub fn messages_len(frames: &[u8], count: u64) -> Option<usize> {
     (0..count).map(|_| each.next().map(<[u8]>::len)).sum()
 }
 
-/// The messages with consecutive ids at the front of `frames`: the first id, their number, and their length in bytes.
+/// The messages at the front of `frames` that have consecutive ids, and all a header block or none: the first id, their
+/// number, and their length in bytes.
 pub fn consecutive_messages(frames: &[u8]) -> Option<(MessageId, u64, usize)> {
-    let mut messages = message_frames(frames).map_while(MessageView::parse_frame).peekable();
-    let first = MessageId::from_hex(messages.peek()?.id)?;
+    let first = MessageId::from_hex(MessageView::parse_frame(message_frames(frames).next()?)?.id)?;
     let (mut count, mut len) = (0, 0);
-    for (message, sequence) in messages.zip(first.sequence()..=SEQUENCE_MASK) {
-        if *message.id != MessageId::new(first.node(), sequence).to_hex() {
+    for (frame, sequence) in message_frames(frames).zip(first.sequence()..=SEQUENCE_MASK) {
+        let id = MessageId::new(first.node(), sequence).to_hex();
+        let is_next = MessageView::parse_frame(frame).is_some_and(|message| *message.id == id);
+        if !is_next || has_headers(frame) != has_headers(frames) {
             break;
         }
         count += 1;
-        len += MESSAGE_OVERHEAD + message.body.len();
+        len += frame.len();
     }
     Some((first, count, len))
+}
+
+/// Overwrite the id of the message whose frame starts at `frame`'s first byte.
+pub fn set_id(frame: &mut [u8], id: MessageId) {
+    debug_assert!(frame.len() >= MESSAGE_OVERHEAD);
+    if let Some(field) = frame.get_mut(ID_OFFSET..MESSAGE_OVERHEAD) {
+        field.copy_from_slice(&id.to_hex());
+    }
 }
 
 /// Overwrite the attempts of the message whose frame starts at `frame`'s first byte. Do nothing if `frame` is too
@@ -84,26 +151,45 @@ pub struct MessageView<'a> {
     pub attempts: u16,
     /// Its id, 16 characters that name it in `FIN`, `REQ` and `TOUCH`.
     pub id: &'a [u8; 16],
+    /// The publisher's headers.
+    pub headers: Headers<'a>,
     /// What the publisher sent.
     pub body: &'a [u8],
 }
 
 impl<'a> MessageView<'a> {
-    /// Read the body of a frame of type [`FrameType::Message`]; `None` if it is too short to be one.
+    /// Read the body of a frame of type [`FrameType::Message`] that has no headers; `None` if it is too short to be one.
     pub fn parse_payload(payload: &'a [u8]) -> Option<Self> {
         let (timestamp, rest) = payload.split_first_chunk()?;
         let (attempts, rest) = rest.split_first_chunk()?;
         let (id, body) = rest.split_first_chunk()?;
         let timestamp = i64::from_be_bytes(*timestamp);
-        Some(Self { timestamp, attempts: u16::from_be_bytes(*attempts), id, body })
+        Some(Self {
+            timestamp,
+            attempts: u16::from_be_bytes(*attempts),
+            id,
+            headers: Headers::default(),
+            body,
+        })
     }
 
     /// Read a frame that is exactly one message; `None` if its size or type says otherwise.
+    #[inline]
     pub fn parse_frame(frame: &'a [u8]) -> Option<Self> {
         let is_whole = message_frame_len(frame)? == frame.len();
-        let (kind, payload) = frame.get(4..)?.split_first_chunk()?;
-        let is_message = u32::from_be_bytes(*kind) == FrameType::Message as u32;
-        if is_whole && is_message { Self::parse_payload(payload) } else { None }
+        let ([.., kind], payload) = frame.get(4..)?.split_first_chunk::<4>()?;
+        let message =
+            Self::parse_payload(payload).filter(|_| is_whole && *kind == FrameType::Message as u8)?;
+        match message.body.split_at_checked(header_block_len(frame)) {
+            Some((block @ [_, ..], body)) => Some(Self { headers: Headers::stored(block), body, ..message }),
+            // A block that claims more than the frame has is none.
+            _ => Some(message),
+        }
+    }
+
+    /// Its headers and body.
+    pub const fn content(&self) -> Content<'a> {
+        Content { headers: self.headers, body: self.body }
     }
 }
 
@@ -189,7 +275,7 @@ mod tests {
             let mut out = BytesMut::new();
             put_message(&mut out, timestamp, attempts, id, &body);
             prop_assert_eq!(out.len(), body.len() + MESSAGE_OVERHEAD);
-            let expected = MessageView { timestamp, attempts, id: &id.to_hex(), body: &body };
+            let expected = MessageView { timestamp, attempts, id: &id.to_hex(), headers: Headers::default(), body: &body };
             prop_assert_eq!(MessageView::parse_frame(&out), Some(expected));
         }
 

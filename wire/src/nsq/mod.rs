@@ -10,6 +10,7 @@ mod decode;
 mod encode;
 mod error;
 mod frame;
+mod headers;
 mod identify;
 mod message;
 mod publish;
@@ -24,10 +25,15 @@ pub use error::ClientError;
 pub use frame::{
     CLOSE_WAIT_FRAME, Frame, FrameDecoder, FrameError, FrameType, HEARTBEAT_FRAME, OK_FRAME, put_frame,
 };
+pub use headers::{
+    Content, HEADER_BLOCK_MAX, HEADER_LENGTH_LEN, HEADER_NAME_MAX, HEADERS_MAX, HeaderBlock, Headers,
+    InvalidHeaders, is_header_name,
+};
 pub use identify::{Identify, IdentifyLimits, IdentifyReply};
 pub use message::{
-    MESSAGE_OVERHEAD, MessageView, consecutive_messages, message_frame_len, message_frames, messages_len,
-    put_message, set_attempts,
+    MESSAGE_OVERHEAD, MessageView, are_headers_intact, consecutive_messages, has_headers, message_frame_len,
+    message_frames, messages_len, put_message, put_message_with_headers, set_attempts, set_id,
+    without_headers,
 };
 
 /// What a client must send before its first command.

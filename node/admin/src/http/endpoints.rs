@@ -59,6 +59,7 @@ fn nsqd() -> Vec<Route> {
 /// For applications that speak only HTTP.
 fn workers() -> Vec<Route> {
     vec![
+        post("/publish", Publish, publish::publish_with_headers).takes(&["topic", "delay", "at"].map(text)),
         post("/pull", Consume, pull::pull).takes(&[
             text("topic"),
             text("channel"),
@@ -164,7 +165,7 @@ mod tests {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
                 path if probes::is_probe(path) => Anyone,
                 "/info" => Token,
-                "/pub" | "/mpub" => Publish,
+                "/pub" | "/mpub" | "/publish" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/mesh/messages" | "/pull" | "/ack" | "/nack" | "/extend" => Consume,
                 "/ui/data" | "/policies/losses" => Screen,

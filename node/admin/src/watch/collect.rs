@@ -131,6 +131,7 @@ impl Watch {
             min_free_bytes: self.config.journal.min_free_bytes,
             refusing: journal.refusing.or_else(|| ailment.clone().filter(|_| !is_stalled)),
             disk_fault: ailment.filter(|_| is_stalled),
+            has_headers: self.broker.has_headers(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             guards: Some(self.guards()),
             now_ms: self.now_ms(),

@@ -146,6 +146,8 @@ pub(crate) struct HostFigures {
     pub(crate) disk_fault: Option<String>,
     /// Whether it has nodes to join, and has reached none since it started.
     pub(crate) is_seeking: bool,
+    /// Whether it stores messages with headers.
+    pub(crate) has_headers: bool,
     /// `None` for earlier releases.
     pub(crate) guards: Option<Guards>,
     /// The node's clock, in milliseconds since 1970.

@@ -37,7 +37,7 @@ impl Channel {
         state.queue.max_attempts = max;
         state.queue.backoff = policies.backoff(topic, self.name.as_str());
         state.queue.bounds = self.bounds(policies);
-        state.queue.follow(Rules::of(policies, topic, self.name.as_str()));
+        state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
         state.queue.lowest_stamp = 0;
         self.watch_depth(&mut state);
     }

@@ -6,6 +6,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bruit_policy::Dedupe;
+use bruit_wire::nsq::Content;
 use hashbrown::{HashTable, hash_table::Entry};
 use siphasher::sip128::SipHasher13;
 
@@ -54,8 +55,8 @@ impl DedupeWindow {
     }
 
     /// The hash of a message's key; `None` if it has no key, and repeats nothing.
-    pub(crate) fn hash(&self, body: &[u8]) -> Option<u128> {
-        let key = self.policy.key.read(body)?;
+    pub(crate) fn hash<'a>(&self, content: impl Into<Content<'a>>) -> Option<u128> {
+        let key = self.policy.key.read(content)?;
         Some(SipHasher13::new_with_key(&self.secret).hash(&key).as_u128())
     }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bruit_consumer::Signal;
 use bruit_journal::Span;
 use bruit_policy::Dedupe;
-use bruit_wire::{MessageId, nsq};
+use bruit_wire::{
+    MessageId,
+    nsq::{self, Content},
+};
 use bytes::BytesMut;
 
 use super::{dedupe::DedupeWindow, tail::Committed};
@@ -20,10 +23,10 @@ pub(crate) struct Stage {
     /// The records that are complete, and their size in bytes.
     parts: Vec<Committed>,
     parts_len: usize,
-    /// The record that is being filled: its frames, the number of its first message, and its due time.
+    /// The record that is being filled: its frames, the number of its first message, and what they have in common.
     frames: BytesMut,
     first: u64,
-    due: u64,
+    kind: RecordKind,
     /// Size of the previous record, which is the best guess for the next one.
     expected_len: usize,
     /// The sequence number of the next message.
@@ -37,6 +40,15 @@ pub(crate) struct Stage {
     pub(crate) closed: bool,
     /// Finds publishes that repeat an earlier one, if the topic has such a policy.
     pub(crate) dedupe: Option<Box<DedupeWindow>>,
+}
+
+/// What all messages of a record have in common.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RecordKind {
+    /// When they are due, in ms since the epoch; 0 for at once.
+    pub(crate) due: u64,
+    /// Whether their frames have header blocks.
+    pub(crate) has_headers: bool,
 }
 
 /// The content of a staging buffer, taken for a commit.
@@ -56,7 +68,7 @@ impl Stage {
             parts_len: 0,
             frames: BytesMut::new(),
             first: next,
-            due: 0,
+            kind: RecordKind::default(),
             expected_len: 0,
             next,
             batch: 0,
@@ -86,20 +98,30 @@ impl Stage {
         (self.first, self.next) = (next, next);
     }
 
-    /// Stage `bodies` as one unit: they go into one record, of which a crash keeps all or nothing.
-    pub(crate) fn push<'a>(&mut self, timestamp: i64, due: u64, bodies: impl Iterator<Item = &'a [u8]>) {
-        if due != self.due {
+    /// Stage `messages` as one unit: they go into one record, of which a crash keeps all or nothing.
+    pub(crate) fn push<'a>(
+        &mut self,
+        timestamp: i64,
+        kind: RecordKind,
+        messages: impl Iterator<Item = impl Into<Content<'a>>>,
+    ) {
+        if kind != self.kind {
             self.end_record();
-            self.due = due;
+            self.kind = kind;
         }
         self.reserve(0, 0);
         let before = self.next;
-        for body in bodies {
+        for content in messages.map(Into::into) {
             let id = MessageId::new(self.node, self.next);
-            nsq::put_message(&mut self.frames, timestamp, 1, id, body);
+            if kind.has_headers {
+                nsq::put_message_with_headers(&mut self.frames, timestamp, 1, id, content);
+            } else {
+                debug_assert!(content.headers.is_empty(), "they would be lost");
+                nsq::put_message(&mut self.frames, timestamp, 1, id, content.body);
+            }
             self.next += 1;
         }
-        if due > 0 {
+        if kind.due > 0 {
             self.deferrable = self.deferrable.saturating_sub((self.next - before) as usize);
         }
         if self.frames.len() >= RECORD_SOFT_MAX {
@@ -119,7 +141,7 @@ impl Stage {
         self.first = self.next;
         self.parts_len += frames.len();
         self.expected_len = frames.len().min(2 * RECORD_SOFT_MAX);
-        self.parts.push(Committed { span, due: self.due, frames, run: None });
+        self.parts.push(Committed { span, due: self.kind.due, frames, run: None });
     }
 
     /// Number of staged bytes.
@@ -165,7 +187,7 @@ mod tests {
         let mut stage = Stage::new(7, 100);
         let body = vec![b'x'; 100 * 1024];
         for _ in 0..5 {
-            stage.push(1, 0, one(&body));
+            stage.push(1, RecordKind { due: 0, has_headers: false }, one(&body));
         }
         let staged = stage.take();
         let spans: Vec<_> = staged
@@ -181,8 +203,8 @@ mod tests {
     fn one_unit_is_never_cut() {
         let mut stage = Stage::new(7, 1);
         let bodies = vec![vec![b'x'; 64 * 1024]; 16];
-        stage.push(1, 0, bodies.iter().map(Vec::as_slice));
-        stage.push(1, 0, one(b"y"));
+        stage.push(1, RecordKind { due: 0, has_headers: false }, bodies.iter().map(Vec::as_slice));
+        stage.push(1, RecordKind { due: 0, has_headers: false }, one(b"y"));
         let counts: Vec<_> = stage.take().parts.iter().map(|part| part.span.count).collect();
         assert_eq!(counts, [16, 1]);
     }
@@ -191,7 +213,7 @@ mod tests {
     fn another_due_time_is_another_record() {
         let mut stage = Stage::new(7, 1);
         for due in [0, 5, 5, 6, 0] {
-            stage.push(1, due, one(b"x"));
+            stage.push(1, RecordKind { due, has_headers: false }, one(b"x"));
         }
         let parts: Vec<_> = stage
             .take()
@@ -215,7 +237,7 @@ mod tests {
                 if reserves {
                     stage.reserve(count, count * len);
                 }
-                stage.push(1, due, std::iter::repeat_n(body.as_slice(), count));
+                stage.push(1, RecordKind { due, has_headers: false }, std::iter::repeat_n(body.as_slice(), count));
                 expected.extend(std::iter::repeat_n((due, body), count));
             }
             let staged = stage.take();

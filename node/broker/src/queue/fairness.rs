@@ -83,7 +83,7 @@ impl World {
         let mut queue = Queue::new(&tail, storage);
         let policy = Policy { pattern: "t/*".into(), key: "order".into(), value: "by upto:|".into() };
         let policies = Policies::new(channel.is_ordered.then_some(policy).into_iter());
-        queue.follow(Rules::of(&policies, "t", "c"));
+        queue.follow(Rules::of(&policies, &bruit_wire::TopicKey::parse("t").unwrap(), "c"));
         let (disk, waiting, out) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         Self { channel, queue, tail, now: 5, next: 1, disk, waiting, out, most_held: 0 }
     }

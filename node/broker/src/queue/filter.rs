@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use bruit_journal::Span;
 use bruit_policy::{Only, Policies};
-use bruit_wire::nsq::{self, MESSAGE_OVERHEAD};
+use bruit_wire::{
+    TopicKey,
+    nsq::{self, MessageView},
+};
 use bytes::Bytes;
 
 use super::{
@@ -28,6 +31,8 @@ pub(crate) struct Rules {
     only: Option<Arc<Only>>,
     /// Those that it delivers one after the other; `None` if it delivers them as they come.
     key_order: Option<KeyOrder>,
+    /// Whether messages may have lost their headers: they come from copies, which a node of an earlier release may have made.
+    may_lack_headers: bool,
     /// Bytes that it may still look at in this turn.
     room: usize,
 }
@@ -46,22 +51,26 @@ enum Fate {
 
 impl Rules {
     /// What the policies want of a channel, if it has to look at its messages for that.
-    pub(crate) fn of(policies: &Policies, topic: &str, channel: &str) -> Option<Self> {
+    pub(crate) fn of(policies: &Policies, topic: &TopicKey, channel: &str) -> Option<Self> {
+        let (may_lack_headers, topic) = (topic.is_replica(), topic.name().as_str());
         let (only, order) = (policies.only(topic, channel), policies.order(topic, channel));
         let is_needed = only.is_some() || order.is_some();
-        is_needed.then(|| Self { only, key_order: order.map(KeyOrder::new), room: 0 })
+        is_needed.then(|| Self { only, key_order: order.map(KeyOrder::new), may_lack_headers, room: 0 })
     }
 
     /// Decide about a message. One that the channel `has_passed` cannot stay where it is.
     fn decide(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
-        let body = frame.get(MESSAGE_OVERHEAD..).unwrap_or_default();
-        if self.only.as_ref().is_some_and(|only| !only.fits(body)) {
+        let content = MessageView::parse_frame(frame).map(|message| message.content()).unwrap_or_default();
+        // To filter such a message out might be to lose it.
+        let is_unknown =
+            |only: &Only| only.needs_headers() && self.may_lack_headers && !nsq::has_headers(frame);
+        if self.only.as_ref().is_some_and(|only| !only.fits(content) && !is_unknown(only)) {
             return Fate::Finish;
         }
         match self
             .key_order
             .as_mut()
-            .map_or(Turn::Now, |key_order| key_order.enter(sequence, body, has_passed))
+            .map_or(Turn::Now, |key_order| key_order.enter(sequence, content, has_passed))
         {
             Turn::Now => Fate::Deliver,
             Turn::Later => Fate::Wait,

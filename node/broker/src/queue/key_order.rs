@@ -9,6 +9,7 @@ use std::{
 };
 
 use bruit_policy::Order;
+use bruit_wire::nsq::Content;
 
 /// Messages of a channel that wait behind others, before its cursor waits too.
 const BEHIND_MAX: usize = 10_000;
@@ -53,8 +54,8 @@ impl KeyOrder {
 
     /// Return `Now` if no other message with this key is outstanding. Otherwise queue the message and return `Later`, or
     /// `Stuck` if too many are queued already. `must_wait` queues it regardless of that limit.
-    pub(super) fn enter(&mut self, sequence: u64, body: &[u8], must_wait: bool) -> Turn {
-        let Some(key_hash) = self.order.key_hash(body) else { return Turn::Now };
+    pub(super) fn enter(&mut self, sequence: u64, content: Content<'_>, must_wait: bool) -> Turn {
+        let Some(key_hash) = self.order.key_hash(content) else { return Turn::Now };
         match self.key_order.entry(key_hash) {
             Entry::Vacant(free) => drop(free.insert(KeyQueue { out: sequence, behind: BTreeSet::new() })),
             Entry::Occupied(taken) if taken.get().out == sequence => {}
@@ -125,12 +126,15 @@ mod tests {
     #[test]
     fn one_key_that_is_never_done_stops_the_cursor_but_not_the_other_keys() {
         let mut key_order = KeyOrder::new(Arc::new(Order::parse("by body").unwrap()));
-        assert_eq!(key_order.enter(0, b"hot", false), Turn::Now);
+        assert_eq!(key_order.enter(0, b"hot".into(), false), Turn::Now);
         let most = BEHIND_MAX as u64;
-        assert!((1..=most).all(|sequence| key_order.enter(sequence, b"hot", false) == Turn::Later));
-        assert_eq!((key_order.enter(most + 1, b"hot", false), key_order.is_stuck()), (Turn::Stuck, true));
-        assert_eq!(key_order.enter(most + 1, b"cold", false), Turn::Now);
-        assert_eq!(key_order.enter(most + 2, b"hot", true), Turn::Later, "it was delivered before");
+        assert!((1..=most).all(|sequence| key_order.enter(sequence, b"hot".into(), false) == Turn::Later));
+        assert_eq!(
+            (key_order.enter(most + 1, b"hot".into(), false), key_order.is_stuck()),
+            (Turn::Stuck, true)
+        );
+        assert_eq!(key_order.enter(most + 1, b"cold".into(), false), Turn::Now);
+        assert_eq!(key_order.enter(most + 2, b"hot".into(), true), Turn::Later, "it was delivered before");
         key_order.complete(0, 1);
         assert_eq!(
             (key_order.take_wakeup(), key_order.is_stuck(), key_order.take_next()),

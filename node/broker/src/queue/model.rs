@@ -117,7 +117,7 @@ impl World {
     fn follow(&mut self) {
         let policy = Policy { pattern: "t/*".into(), key: "order".into(), value: "by upto:|".into() };
         let policies = Policies::new(self.is_ordered.then_some(policy).into_iter());
-        self.queue.follow(Rules::of(&policies, "t", "c"));
+        self.queue.follow(Rules::of(&policies, &bruit_wire::TopicKey::parse("t").unwrap(), "c"));
     }
 
     fn publish(&mut self, count: u32, delay: u64) {

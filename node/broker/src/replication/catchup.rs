@@ -4,7 +4,7 @@ use std::{collections::VecDeque, io, sync::Arc};
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
-use bruit_wire::TopicKey;
+use bruit_wire::{TopicKey, nsq::has_headers};
 use bytes::BytesMut;
 
 use crate::{log::chunk::Chunk, registry::Broker, topic::Topic};
@@ -136,8 +136,9 @@ impl CatchUp {
 
 /// Add messages to the last part, or as a new one. Return their size.
 fn add(parts: &mut Vec<Part>, ReadBack { span, due, frames, .. }: &ReadBack) -> usize {
+    let is_alike = |last: &Part| last.due == *due && has_headers(&last.frames) == has_headers(frames);
     match parts.last_mut() {
-        Some(last) if last.span.end() == span.first && last.due == *due => {
+        Some(last) if last.span.end() == span.first && is_alike(last) => {
             last.span.count += span.count;
             last.frames.extend_from_slice(frames);
         }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
 use bruit_policy::{Keep, Policies, Policy, bounds::Then};
-use bruit_wire::nsq::MESSAGE_OVERHEAD;
+use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -121,10 +121,9 @@ impl Broker {
             let first = topic.last(SIFTED.1);
             // What cannot be read says nothing.
             let last = topic.browse(first, usize::MAX, SIFTED.2).await.unwrap_or_default();
-            let bodies = last.messages.iter().filter_map(|(_, frame)| frame.get(MESSAGE_OVERHEAD..));
-            for body in bodies {
+            for message in last.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame)) {
                 sifted.messages += 1;
-                sifted.fit += u64::from(only.fits(body));
+                sifted.fit += u64::from(only.fits(message.content()));
             }
         }
         Some(sifted)

@@ -43,7 +43,7 @@ impl Topic {
                     browsed.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame))
                 {
                     let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
-                    if let Some(hash) = dedupe.hash(message.body) {
+                    if let Some(hash) = dedupe.hash(message.content()) {
                         dedupe.add_earlier(clock.now(), hash, clock.wall().saturating_sub(published));
                     }
                 }

@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn the_emptiest_segment_is_cleaned_once_there_is_slack() {
-        let sealed = |number| SealedSegment { number, stamp: 1, end: 1000, index: 0 };
+        let sealed = |number| SealedSegment { number, stamp: 1, end: 1000, index: 0, has_headers: false };
         let live = |bytes: &[u64]| (1..).zip(bytes.iter().copied()).collect();
         let segments: Vec<_> = (1..=5).map(sealed).collect();
         assert_eq!(worst(&segments, &live(&[900, 100, 50, 900, 900]), 1000), None);
@@ -398,8 +398,13 @@ mod tests {
 
     #[test]
     fn history_goes_on_giving_way_behind_segments_that_unfinished_messages_keep() {
-        let sealed =
-            Vec::from_iter((1..=12).map(|number| SealedSegment { number, stamp: 1, end: 1000, index: 0 }));
+        let sealed = Vec::from_iter((1..=12).map(|number| SealedSegment {
+            number,
+            stamp: 1,
+            end: 1000,
+            index: 0,
+            has_headers: false,
+        }));
         let steps = [0, 4, 8, 12].map(|from| history_after_eviction(&sealed, from));
         assert_eq!(steps, [Some(4), Some(8), Some(12), None]);
     }

@@ -4,12 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_consumer::Signal;
 use bruit_journal::admission::Refused;
+use bruit_wire::{
+    MessageId,
+    nsq::{Content, Headers},
+};
 use parking_lot::MutexGuard;
 
 use super::Topic;
 use crate::{
     clock::millis,
-    log::{commits::Ticket, stage::Stage},
+    log::{
+        commits::Ticket,
+        stage::{RecordKind, Stage},
+    },
 };
 
 /// Stages messages of one topic, and holds the lock for that.
@@ -23,8 +30,9 @@ pub struct Stager<'a> {
 
 /// A message that repeats one that is still being written.
 struct Again {
+    header_block: Vec<u8>,
     body: Vec<u8>,
-    due: u64,
+    kind: RecordKind,
     hash: u128,
     batch: u64,
 }
@@ -38,34 +46,51 @@ impl<'a> Stager<'a> {
     /// Stage `bodies` as one unit, of which a crash keeps all or nothing. `due` is in ms since the epoch, or 0 for
     /// delivery at once.
     pub fn push<'b>(&mut self, due: u64, bodies: impl Iterator<Item = &'b [u8]>) {
+        self.push_unit(RecordKind { due, has_headers: false }, bodies.map(Content::from));
+    }
+
+    /// Like [`push`](Self::push), for messages of which any may have headers.
+    pub fn push_with_headers(&mut self, due: u64, messages: &[Content<'_>]) {
+        let has_headers = messages.iter().any(|content| !content.headers.is_empty());
+        self.push_unit(RecordKind { due, has_headers }, messages.iter().copied());
+    }
+
+    fn push_unit<'b>(&mut self, kind: RecordKind, messages: impl Iterator<Item = Content<'b>>) {
         let Some(dedupe) = &self.stage.dedupe else {
-            return self.stage.push(self.timestamp, due, bodies);
+            return self.stage.push(self.timestamp, kind, messages);
         };
         let now = self.topic.shared().clock.now();
-        let mut keyed: Vec<_> = bodies.map(|body| (body, dedupe.hash(body), None)).collect();
+        let mut keyed: Vec<_> = messages.map(|content| (content, dedupe.hash(content), None)).collect();
         // With nothing in between, the processor waits for the memory of many keys at once.
         for (_, hash, known) in &mut keyed {
             *known = hash.and_then(|hash| dedupe.find(now, hash));
         }
-        let admit = |(body, hash, known): &(&[u8], Option<u128>, Option<u64>)| {
-            hash.is_none_or(|hash| self.admit(now, (due, body), hash, *known))
+        let admit = |(content, hash, known): &(Content<'_>, Option<u128>, Option<u64>)| {
+            hash.is_none_or(|hash| self.admit(now, (kind, *content), hash, *known))
         };
-        let new: Vec<&[u8]> = keyed.into_iter().filter(admit).map(|(body, ..)| body).collect();
+        let new: Vec<Content<'_>> = keyed.into_iter().filter(admit).map(|(content, ..)| content).collect();
         if !new.is_empty() {
-            self.stage.push(self.timestamp, due, new.into_iter());
+            self.stage.push(self.timestamp, kind, new.into_iter());
         }
     }
 
     /// Whether a message repeats no earlier one that is written, or shares the fate of this batch. `known` is the batch of an
     /// earlier one from before this unit.
-    fn admit(&mut self, now: u64, (due, body): (u64, &[u8]), hash: u128, known: Option<u64>) -> bool {
+    fn admit(
+        &mut self,
+        now: u64,
+        (kind, content): (RecordKind, Content<'_>),
+        hash: u128,
+        known: Option<u64>,
+    ) -> bool {
         let current = self.batch();
         let Some(dedupe) = &mut self.stage.dedupe else { return true };
         if let Some(batch) = known {
             let (commits, ticket) = (&self.topic.shared().commits, self.topic.ticket(batch));
             let is_settled = batch == 0 || commits.settled().covers(ticket);
             if batch != current && !is_settled {
-                self.again.push(Again { body: body.to_vec(), due, hash, batch });
+                let (header_block, body) = (content.headers.as_bytes().to_vec(), content.body.to_vec());
+                self.again.push(Again { header_block, body, kind, hash, batch });
                 return false;
             }
             if batch == current || batch == 0 || commits.outcome(ticket).is_ok() {
@@ -120,12 +145,13 @@ impl<'a> Stager<'a> {
     /// Stage what repeats messages that are still being written: one ticket cannot stand for several batches.
     fn push_again(&mut self) {
         let now = self.topic.shared().clock.now();
-        for Again { body, due, hash, .. } in std::mem::take(&mut self.again) {
+        for Again { header_block, body, kind, hash, .. } in std::mem::take(&mut self.again) {
             let batch = self.batch();
             if let Some(dedupe) = &mut self.stage.dedupe {
                 dedupe.add(now, hash, batch);
             }
-            self.stage.push(self.timestamp, due, std::iter::once(&body[..]));
+            let content = Content { headers: Headers::stored(&header_block), body: &body };
+            self.stage.push(self.timestamp, kind, std::iter::once(content));
         }
     }
 }
@@ -167,5 +193,23 @@ impl Topic {
         let mut stager = self.stager(self.shared().clock.timestamp())?;
         stager.push(due, bodies);
         Ok(stager.finish(None))
+    }
+
+    /// Like [`publish`](Self::publish), for one message that may have headers. Also return its id, or `None` if it repeats
+    /// an earlier one.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub fn publish_one(
+        self: &Arc<Self>,
+        content: Content<'_>,
+        delay: Duration,
+    ) -> Result<(Ticket, Option<MessageId>), Refused> {
+        let due = self.due(millis(delay))?;
+        let mut stager = self.stager(self.shared().clock.timestamp())?;
+        let sequence = stager.stage.next();
+        stager.push_with_headers(due, &[content]);
+        let id = (stager.stage.next() > sequence).then(|| MessageId::new(self.shared().node, sequence));
+        Ok((stager.finish(None), id))
     }
 }

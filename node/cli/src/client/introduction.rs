@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Access, Client, TIMEOUT, access::LEVEL, options::Options};
+use super::{Access, Client, TIMEOUT, access::LEVEL, options::Options, payload};
 use crate::system::hostname;
 
 /// Bytes of a frame's type, which the frame's size includes.
@@ -59,6 +59,12 @@ impl Introduction {
         self
     }
 
+    /// Ask to send and receive headers. [`Client::has_headers`] says whether the node can do that.
+    pub(crate) fn with_headers(mut self) -> Self {
+        self.fields.insert("headers".to_owned(), true.into());
+        self
+    }
+
     fn identify(&self) -> Vec<u8> {
         let (access, mut fields) = (&self.access, self.fields.clone());
         fields.insert("feature_negotiation".to_owned(), true.into());
@@ -95,6 +101,7 @@ impl Client {
             }
         };
         self.msg_timeout = granted["msg_timeout"].as_u64().map_or(self.msg_timeout, Duration::from_millis);
+        self.has_headers = granted["headers"] == true;
         let access = &introduction.access;
         self.agree(access, &granted).await?;
         if granted["auth_required"] == true || (granted["auth_optional"] == true && access.token.is_some()) {
@@ -203,8 +210,11 @@ impl Client {
         let answer = timeout(AUTH_TIMEOUT, self.wait_for(Self::take_frame)).await;
         match answer.ok().transpose()? {
             Some((FrameType::Response, _)) => Ok(()),
-            Some((_, text)) => {
-                bail!("the node at {address} does not take the token: {}", String::from_utf8_lossy(&text))
+            Some((_, frame)) => {
+                bail!(
+                    "the node at {address} does not take the token: {}",
+                    String::from_utf8_lossy(payload(&frame))
+                )
             }
             None => bail!("the node at {address} does not say whether it takes the token"),
         }

@@ -29,7 +29,7 @@ use bruit_wire::{
     Endpoint, InvalidEndpoint,
     nsq::{self, FrameDecoder, FrameType, MAGIC_V2, MessageView},
 };
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tokio::{
     io::{AsyncReadExt, AsyncWrite},
     runtime::Handle,
@@ -76,6 +76,8 @@ pub(super) struct Client {
     broken: Option<io::Error>,
     /// How long the node waits for the answer to a message.
     pub(super) msg_timeout: Duration,
+    /// Whether the node has granted headers. Every published body must then begin with a header block.
+    pub(super) has_headers: bool,
     heard: Instant,
     /// Fires no later than the silence becomes too long.
     silence: Pin<Box<Sleep>>,
@@ -101,6 +103,8 @@ pub(super) struct Delivery {
     pub(super) id: [u8; 16],
     /// Its deliveries, this one included.
     pub(super) attempts: u16,
+    /// Its header block; empty unless headers were granted.
+    pub(super) headers: Bytes,
     pub(super) body: Bytes,
 }
 
@@ -125,6 +129,7 @@ impl Client {
             broken: None,
             // nsqd's default, until the node has named its own.
             msg_timeout: Duration::from_secs(60),
+            has_headers: false,
             heard: Instant::now(),
             silence: Box::pin(sleep(SILENCE)),
         };
@@ -235,21 +240,22 @@ impl Client {
     /// # Errors
     /// The received bytes are not NSQ's protocol.
     pub(super) fn take(&mut self) -> anyhow::Result<Option<Reply>> {
-        let Some((kind, body)) = self.take_frame()? else { return Ok(None) };
-        Ok(Some(match (kind, &body[..]) {
+        let Some((kind, frame)) = self.take_frame()? else { return Ok(None) };
+        Ok(Some(match (kind, payload(&frame)) {
             (FrameType::Response, b"OK") => Reply::Ok,
             (FrameType::Response, b"CLOSE_WAIT") => Reply::CloseWait,
             (FrameType::Response, other) => {
                 bail!("the node at {} sent an unexpected response: {other:?}", self.address)
             }
             (FrameType::Error, text) => Reply::Error(String::from_utf8_lossy(text).into_owned()),
-            (FrameType::Message, payload) => {
-                let message = MessageView::parse_payload(payload);
+            (FrameType::Message, _) => {
+                let message = MessageView::parse_frame(&frame);
                 let message = message.ok_or_else(|| self.not_nsq("a message is too short"))?;
                 Reply::Message(Delivery {
                     id: *message.id,
                     attempts: message.attempts,
-                    body: body.slice_ref(message.body),
+                    headers: frame.slice_ref(message.headers.as_bytes()),
+                    body: frame.slice_ref(message.body),
                 })
             }
         }))
@@ -281,14 +287,13 @@ impl Client {
 
     /// Take the next frame that is not a heartbeat, if it has arrived.
     fn take_frame(&mut self) -> anyhow::Result<Option<(FrameType, Bytes)>> {
-        let decoder = FrameDecoder::new(FRAME_MAX);
+        let decoder = FrameDecoder::new(FRAME_MAX).with_headers();
         while let Some((frame, consumed)) =
             decoder.decode(&self.received).map_err(|error| self.not_nsq(&error.to_string()))?
         {
-            let (kind, header) = (frame.kind, consumed - frame.body.len());
-            let mut bytes = self.received.split_to(consumed).freeze();
-            bytes.advance(header);
-            if kind != FrameType::Response || &bytes[..] != b"_heartbeat_" {
+            let kind = frame.kind;
+            let bytes = self.received.split_to(consumed).freeze();
+            if bytes != nsq::HEARTBEAT_FRAME[..] {
                 return Ok(Some((kind, bytes)));
             }
             nsq::put_nop(&mut self.out);
@@ -303,6 +308,11 @@ impl Client {
     fn not_nsq(&self, why: &str) -> anyhow::Error {
         anyhow!("what answers at {} does not speak NSQ ({why}): is it the TCP port of a node?", self.address)
     }
+}
+
+/// A frame without its size and type.
+fn payload(frame: &[u8]) -> &[u8] {
+    frame.get(8..).unwrap_or_default()
 }
 
 async fn connect(address: &Endpoint) -> io::Result<Conn> {

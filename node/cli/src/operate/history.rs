@@ -209,7 +209,15 @@ fn merge(document: &mut Value, mut part: Value, count: usize) -> Option<u64> {
 }
 
 fn shown(messages: &[At<Message>], whole: bool) -> String {
-    let mut table = Table::new(&["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY"]);
+    // Scripts cut the table into columns, so it stays as it was for messages without headers.
+    let has_headers = messages.iter().any(|message| !headers(&message.value).is_empty());
+    let columns = ["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY", "HEADERS"];
+    let columns = &columns[..columns.len() - usize::from(!has_headers)];
+    let mut table = Table::new(columns);
+    let cut = |text: String| match text.char_indices().nth(BODY_SHOWN).filter(|_| !whole) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text,
+    };
     for At { at, value: message } in messages {
         let time = moment(message.timestamp.into(), "%F %T%.3f");
         let state = match (&message.died, message.died_ms) {
@@ -222,18 +230,17 @@ fn shown(messages: &[At<Message>], whole: bool) -> String {
             }
         };
         let body = message.body.clone().or_else(|| message.body_base64.clone()).unwrap_or_default();
-        let shown: String = body.chars().take(if whole { usize::MAX } else { BODY_SHOWN }).collect();
-        let more = if shown.len() < body.len() { "..." } else { "" };
-        table.row([
-            time,
-            message.id.clone(),
-            state,
-            message.attempts.to_string(),
-            at.to_string(),
-            format!("{shown}{more}"),
-        ]);
+        let (id, attempts) = (message.id.clone(), message.attempts.to_string());
+        let cells = [time, id, state, attempts, at.to_string(), cut(body), cut(headers(message))];
+        table.row(cells.into_iter().take(columns.len()));
     }
     table.render()
+}
+
+/// `content-type: text/plain, country: de`
+fn headers(message: &Message) -> String {
+    let all = [&message.headers, &message.headers_base64].into_iter().flatten().flatten();
+    Vec::from_iter(all.map(|(name, value)| format!("{name}: {value}"))).join(", ")
 }
 
 fn moment(nanoseconds: i128, format: &str) -> String {

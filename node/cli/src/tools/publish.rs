@@ -13,8 +13,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, anyhow};
-use bruit_wire::{Encoding, Endpoint, TopicName, nsq, parse_duration};
+use anyhow::{Context, anyhow, bail};
+use bruit_wire::{
+    Encoding, Endpoint, TopicName,
+    nsq::{self, Content, HeaderBlock},
+    parse_duration,
+};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::{select, sync::mpsc, time::Instant};
@@ -62,6 +66,9 @@ pub(crate) struct PublishArgs {
     /// Deliver the messages after this time, such as 30s or 10m; at most the node's --max-defer-timeout
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     defer: Option<Duration>,
+    /// A header for every message; may be repeated
+    #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
+    headers: Vec<String>,
     /// Most messages in one MPUB, which is stored completely or not at all; 1 sends a PUB for each
     #[arg(long, value_name = "N", default_value = "200", hide_short_help = true)]
     batch: NonZeroUsize,
@@ -113,18 +120,29 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     };
     let topic = args.topic.as_ref().or(args.named_topic.as_ref()).context("name a topic")?;
     let options = Options::of_producer(&args.producer_opt)?;
-    let introduction = Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION"))).with(&options)?;
+    let mut introduction =
+        Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION"))).with(&options)?;
+    let headers = args.header_block()?;
+    if !args.headers.is_empty() {
+        introduction = introduction.with_headers();
+    }
     let address = match &args.nsqd_tcp_address {
         Some(address) => address.clone(),
         None => args.node.tcp_address().await?,
     };
     let client = Client::connect(&address, &introduction).await?;
+    if !args.headers.is_empty() && !client.has_headers {
+        bail!(
+            "the node at {address} is an nsqd or an earlier release, and would lose the headers: upgrade it, or leave out -H"
+        );
+    }
     let (name, size, chunks) = (input.name.clone(), input.size, input.read(args.format()));
 
     let defer_ms = args.defer.map_or(0, bruit_broker::millis);
     let mut publisher = Publisher {
         client,
         topic: topic.clone(),
+        headers,
         // The protocol has no command that defers several messages.
         batch: if defer_ms > 0 { 1 } else { args.batch.get() },
         defer_ms,
@@ -164,6 +182,17 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
 }
 
 impl PublishArgs {
+    fn header_block(&self) -> anyhow::Result<HeaderBlock> {
+        let mut block = HeaderBlock::default();
+        for header in &self.headers {
+            let at = header.find([':', '=']).with_context(|| format!("-H {header:?}: write NAME: VALUE"))?;
+            // In lower case, as over HTTP, so that workers find a header under one name.
+            let (name, value) = (header[..at].trim().to_ascii_lowercase(), header[at + 1..].trim());
+            block.add(&name, value.as_bytes()).context("-H")?;
+        }
+        Ok(block)
+    }
+
     fn format(&self) -> Format {
         Format {
             delimiter: self.delimiter.unwrap_or(b'\n'),
@@ -189,6 +218,7 @@ fn progress_bar(size: Option<u64>) -> ProgressBar {
 struct Publisher {
     client: Client,
     topic: TopicName,
+    headers: HeaderBlock,
     batch: usize,
     defer_ms: u64,
     pace: Option<Pace>,
@@ -353,16 +383,18 @@ impl Publisher {
 
     /// Put at most `count` lines into one command, and return their number and their bytes.
     fn put(&mut self, count: usize) -> (usize, usize) {
-        let (topic, out) = (self.topic.as_str(), self.client.out());
+        let headers = self.headers.headers();
+        // Each message repeats the headers.
+        let count = count.min(BATCH_SIZE / headers.as_bytes().len().max(1));
         let bodies = self.chunk.peek(count, BATCH_SIZE);
-        let messages = bodies.len();
-        let size = bodies.clone().map(|body| body.len() + 1).sum();
-        match bodies.clone().next() {
-            Some(body) if self.defer_ms > 0 => nsq::put_deferred_publish(out, topic, self.defer_ms, body),
-            Some(body) if messages == 1 => nsq::put_publish(out, topic, body),
-            _ => nsq::put_multi_publish(out, topic, bodies),
+        let sent = (bodies.len(), bodies.clone().map(|body| body.len() + 1).sum());
+        if self.client.has_headers {
+            let published = Vec::from_iter(bodies.map(|body| Content { headers, body }.to_published()));
+            put_command(self.client.out(), &self.topic, self.defer_ms, published.iter().map(Vec::as_slice));
+        } else {
+            put_command(self.client.out(), &self.topic, self.defer_ms, bodies);
         }
-        (messages, size)
+        sent
     }
 
     /// After `separator`, say which line to continue from. Arguments are few enough to be given again.
@@ -376,6 +408,20 @@ impl Publisher {
             self.through + 1,
             self.through
         )
+    }
+}
+
+/// Append the command that publishes `bodies`.
+fn put_command<'a>(
+    out: &mut Vec<u8>,
+    topic: &TopicName,
+    defer_ms: u64,
+    bodies: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+) {
+    match bodies.clone().next() {
+        Some(body) if defer_ms > 0 => nsq::put_deferred_publish(out, topic.as_str(), defer_ms, body),
+        Some(body) if bodies.len() == 1 => nsq::put_publish(out, topic.as_str(), body),
+        _ => nsq::put_multi_publish(out, topic.as_str(), bodies),
     }
 }
 

@@ -99,7 +99,7 @@ async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write
     if let [lookup] = &args.from.lookups()[..] {
         ask(lookup, &topics).await?;
     }
-    let behaviour = Behaviour { look: LOOKUP_INTERVAL, gives_up, turns: false };
+    let behaviour = Behaviour { look: LOOKUP_INTERVAL, gives_up, turns: false, headers: false };
     let mut consumer = Consumer::start(&args.from, channel, "bruit-tail", behaviour).await?;
     let mut left = if args.count == 0 { u64::MAX } else { args.count };
     consumer.pace.limit(left);

@@ -6,7 +6,7 @@ use bruit_broker::{NotYours, Refused, RequeueError, Topic};
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
-    nsq::{self, ClientError, Command, Decoded, FrameType, MAGIC_V2},
+    nsq::{self, ClientError, Command, Content, Decoded, FrameType, MAGIC_V2},
     trunk,
 };
 use bytes::Bytes;
@@ -92,6 +92,9 @@ impl Connection {
                 taken = self.finish(id, behind);
                 Ok(())
             }
+            Command::Publish { topic, body } if self.session.has_headers => {
+                self.stage(topic, 0, std::iter::once(body), "PUB", (1, body.len()))
+            }
             Command::Publish { topic, body } => self.publish(topic, body, behind).map(|more| taken = more),
             Command::DeferredPublish { topic, delay_ms, body } => {
                 self.stage(topic, delay_ms, std::iter::once(body), "DPUB", (1, body.len()))
@@ -173,16 +176,23 @@ impl Connection {
         &mut self,
         name: &str,
         delay: u64,
-        bodies: impl Iterator<Item = &'a [u8]>,
+        bodies: impl Iterator<Item = &'a [u8]> + Clone,
         command: &'static str,
         (count, bytes): (usize, usize),
     ) -> Result<(), ClientError> {
         let failed = |why: Refused| refused(command, &why);
+        let read = || bodies.clone().map(Content::published).collect::<Result<Vec<_>, _>>();
+        let with_headers = self.session.has_headers.then(read).transpose();
+        let with_headers = with_headers.map_err(|why| ClientError::bad_headers(command, &why))?;
+
         let topic = self.topic(name).map_err(failed)?;
         let due = topic.due(delay).map_err(failed)?;
         let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
         stager.reserve(count, bytes);
-        stager.push(due, bodies);
+        match with_headers {
+            Some(messages) => stager.push_with_headers(due, &messages),
+            None => stager.push(due, bodies),
+        }
         let ticket = stager.finish(Some(&self.client.signal));
         self.outbox.acknowledge(ticket, 1, command);
         self.published += count as u64;

@@ -180,7 +180,7 @@ async fn a_record_of_a_newer_version_is_left_out_if_that_loses_nothing_and_refus
     // Each is a known record, with the bytes for its kind and its change overwritten. The bit 0x40 of the kind lets a reader skip it.
     let cases = [
         // Kinds that do not exist.
-        (finished, 7, 0),
+        (finished, 8, 0),
         (messages, 0x81, 0),
         // A change that does not exist, and a known one with an unknown value.
         (created(0), 4, 10),
@@ -292,7 +292,7 @@ prop_compose! {
         let stamp = stamp_of_first(&golden()[&segment_name(number)]).unwrap();
         let name = "orders".to_owned();
         let topic = TopicState { name, next, mark, paused, control, message_count, message_bytes, channels };
-        let segments = vec![SealedSegment { number, stamp, end, index }];
+        let segments = vec![SealedSegment { number, stamp, end, index, has_headers: false }];
         Checkpoint { replay_from, control, sequence_floor, segments, topics: vec![topic], ..Checkpoint::default() }
     }
 }

@@ -26,6 +26,8 @@ pub struct Facts {
     pub has_failed: bool,
     /// How many more replicas than usual the policies want of some topic.
     pub extra_copies: usize,
+    /// Whether this node stores messages with headers.
+    pub has_headers: bool,
 }
 
 /// A member of the mesh.
@@ -49,6 +51,7 @@ impl Facts {
             has_left: false,
             has_failed: false,
             extra_copies: 0,
+            has_headers: false,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bruit_gossip::{NodeId, rank};
+use bruit_wire::peer::drops_headers;
 
 use crate::{
     Action, Comparison, Control, Lane, Round, Share, Standing, Stream, StreamId, Time,
@@ -224,7 +225,13 @@ impl Control {
         } else {
             Outlook::Good
         };
-        Some(Candidate { node, outlook, is_established: is_member || lane.holders.contains(&id) })
+        let is_older = node.about.as_ref().is_some_and(|about| drops_headers(&about.version));
+        Some(Candidate {
+            node,
+            outlook,
+            drops_headers: self.facts.has_headers && is_older,
+            is_established: is_member || lane.holders.contains(&id),
+        })
     }
 
     /// Whether a node that takes copies would take this owner's from this node, sooner or later.

@@ -25,11 +25,14 @@ pub(crate) struct Candidate<'a> {
     /// Whether it has copies already, or has been a member for a while. Copies do not move to a newcomer for its rank alone:
     /// it may be gone again in a minute.
     pub(crate) is_established: bool,
+    /// Whether there are headers, and its release would keep the messages without them.
+    pub(crate) drops_headers: bool,
 }
 
 /// The best `count` candidates for the copies that `server` has of `owner`, the best one first.
 ///
-/// Among those with the best outlook, another host comes first, then the server's region, since publishers wait for it, then another zone.
+/// Among those with the best outlook, another host comes first, then the server's region, since publishers wait for it, then another zone,
+/// then a release that keeps headers.
 pub(crate) fn plan(
     owner: NodeId,
     server: &Node,
@@ -38,13 +41,22 @@ pub(crate) fn plan(
 ) -> Vec<NodeId> {
     let mut group = vec![server];
     while group.len() <= count {
-        let best =
-            candidates.iter().enumerate().max_by_key(|(_, Candidate { node, outlook, is_established })| {
+        let best = candidates.iter().enumerate().max_by_key(
+            |(_, Candidate { node, outlook, is_established, drops_headers })| {
                 let is_elsewhere = group.iter().all(|other| other.peer.gossip.ip() != node.peer.gossip.ip());
                 let is_near = place(node).0 == place(server).0;
                 let is_apart = group.iter().all(|other| place(other) != place(node));
-                (*outlook, is_elsewhere, is_near, is_apart, *is_established, rank(owner, node.peer.id))
-            });
+                (
+                    *outlook,
+                    is_elsewhere,
+                    is_near,
+                    is_apart,
+                    !drops_headers,
+                    *is_established,
+                    rank(owner, node.peer.id),
+                )
+            },
+        );
         let Some((position, _)) = best else { break };
         group.push(candidates.swap_remove(position).node);
     }

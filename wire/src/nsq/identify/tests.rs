@@ -44,6 +44,7 @@ fn an_empty_object_and_null_get_the_defaults() {
         topology_region: String::new(),
         topology_zone: String::new(),
         relay: true,
+        headers: false,
     };
     assert_eq!(parse("{}"), defaults);
     assert_eq!(parse(" null\n"), defaults);
@@ -79,6 +80,7 @@ fn every_field_is_read() {
         topology_region: "r".to_owned(),
         topology_zone: "z".to_owned(),
         relay: true,
+        headers: false,
     };
     assert_eq!(identify, expected);
 }
@@ -197,6 +199,7 @@ fn the_first_bad_value_in_order_is_the_one_told() {
 #[test]
 fn golden_reply() {
     let reply = IdentifyReply {
+        headers: false,
         max_rdy_count: 2500,
         version: "1.3.0",
         max_msg_timeout: 900_000,

@@ -1,5 +1,7 @@
 //! A message as JSON. Peeking, tailing, the web UI and the commands all use this one form.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bruit_broker::{Seen, Whereabouts};
 use bruit_wire::nsq::MessageView;
@@ -31,6 +33,11 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub died_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers: Option<BTreeMap<String, String>>,
+    /// The headers whose values are not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers_base64: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
     /// Replaces `body` if that is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +52,10 @@ pub struct Message {
 
 impl Message {
     /// Describe a message with at most `cut` bytes of its body.
-    pub(crate) fn new(&MessageView { timestamp, id, body, .. }: &MessageView<'_>, cut: usize) -> Self {
+    pub(crate) fn new(
+        &MessageView { timestamp, id, headers, body, .. }: &MessageView<'_>,
+        cut: usize,
+    ) -> Self {
         let shown = &body[..cut.min(body.len())];
         let size = (shown.len() < body.len()).then_some(body.len());
         let text = match str::from_utf8(shown) {
@@ -56,14 +66,16 @@ impl Message {
             text => text.ok(),
         };
         let (body, body_base64) = (text.map(str::to_owned), text.is_none().then(|| BASE64.encode(shown)));
-        Self {
-            id: String::from_utf8_lossy(id).into_owned(),
-            timestamp,
-            body,
-            body_base64,
-            size,
-            ..Self::default()
+        let id = String::from_utf8_lossy(id).into_owned();
+        let mut message = Self { id, timestamp, body, body_base64, size, ..Self::default() };
+        for (name, value) in headers.iter() {
+            let (list, value) = match str::from_utf8(value) {
+                Ok(text) => (&mut message.headers, text.to_owned()),
+                Err(_) => (&mut message.headers_base64, BASE64.encode(value)),
+            };
+            list.get_or_insert_default().insert(name.to_owned(), value);
         }
+        message
     }
 
     pub(crate) fn with_state(seen: &Seen) -> Option<Self> {

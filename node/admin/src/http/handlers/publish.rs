@@ -1,11 +1,13 @@
-//! `/pub` and `/mpub`: publishing over HTTP.
+//! Publishing over HTTP: NSQ's `/pub` and `/mpub`, and `/publish`, which also takes headers and a time.
 
 use std::{iter, time::Duration};
 
 use axum::response::{IntoResponse, Response};
-use bruit_broker::{Limits, Refused};
-use bruit_wire::TopicName;
+use bruit_access::message_headers;
+use bruit_broker::{Limits, Refused, Ticket};
+use bruit_wire::{TopicName, nsq::Content, show_duration};
 use http::{HeaderValue, StatusCode};
+use serde_json::json;
 
 use crate::http::{
     HttpState,
@@ -13,6 +15,7 @@ use crate::http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
+use crate::time;
 
 /// `POST /pub?topic=&defer=`: the body is one message.
 pub(crate) async fn publish(call: Call) -> Answer {
@@ -59,6 +62,56 @@ pub(crate) async fn multi_publish(call: Call) -> Answer {
     store(state, &topic, lines, delay).await
 }
 
+/// `POST /publish?topic=&delay=&at=`: the body is one message, and some of the request's headers are its headers.
+pub(crate) async fn publish_with_headers(call: Call) -> Answer {
+    let (state, limits) = (&call.state, &call.state.config.limits);
+    let topic: TopicName = call.query.name("topic")?;
+    let block = message_headers::from_http(&call.request.headers).map_err(ApiError::invalid)?;
+    let headers = block.headers();
+    let too_big = || {
+        let why =
+            format!("headers and body may have {} bytes together (--max-msg-size)", limits.max_msg_size);
+        ApiError::sentence(StatusCode::PAYLOAD_TOO_LARGE, why)
+    };
+    let room = limits.max_msg_size.saturating_sub(headers.as_bytes().len());
+    let body = call.body(room, "MSG_TOO_BIG").await;
+    let body =
+        body.map_err(|error| if error.status == StatusCode::PAYLOAD_TOO_LARGE { too_big() } else { error })?;
+    if body.is_empty() {
+        return Err(ApiError::bad("the message is empty: send it as the body of the request"));
+    }
+
+    state.broker.wait_to_publish().await;
+    // Only now, or the time that the body and the wait have taken would be added to `at`.
+    let delay = schedule(&call.query, limits, state.broker.clock().wall())?;
+    let topic = state.broker.topic_or_create(&topic);
+    let staged = topic.and_then(|topic| topic.publish_one(Content { headers, body: &body }, delay));
+    let answer = |id: Option<_>| {
+        id.map_or_else(|| json!({ "duplicate": true }), |id| json!({ "id": format!("{id}") }))
+    };
+    Ok(once_durable(state, staged.map(|(ticket, id)| (ticket, reply::json(&answer(id))))).await)
+}
+
+/// How long from now a message of `/publish` is due.
+fn schedule(query: &Query, limits: &Limits, now_ms: u64) -> Result<Duration, ApiError> {
+    let delay = query.duration("delay", Duration::ZERO..=limits.max_defer_timeout);
+    let delay =
+        delay.map_err(|error| error.because("--max-defer-timeout limits delay; at= reaches further"))?;
+    let Some(at) = query.text("at") else { return Ok(delay.unwrap_or_default()) };
+    if delay.is_some() {
+        return Err(ApiError::bad("write either delay or at, not both"));
+    }
+    let due_ms = time::absolute(&at).map_err(|why| ApiError::invalid(format!("at: {why}")))?;
+    let delay = Duration::from_millis(due_ms.saturating_sub(now_ms));
+    if delay > limits.max_schedule {
+        let most = show_duration(limits.max_schedule);
+        return Err(ApiError::invalid(format!(
+            "at={at} is too far ahead: write a time within {most} (--max-schedule)"
+        )));
+    }
+    Ok(delay)
+}
+
 /// Store `bodies` as one batch, and answer once they are as durable as the topic promises.
 async fn store<'a>(
     state: &HttpState,
@@ -68,20 +121,21 @@ async fn store<'a>(
 ) -> Answer {
     state.broker.wait_to_publish().await;
     let staged = state.broker.topic_or_create(topic).and_then(|topic| topic.publish(bodies, delay));
-    let stored = match staged {
-        Ok(ticket) => {
-            state.broker.settled(ticket).await.map(|()| state.broker.commits().too_few_copies(ticket))
-        }
-        Err(refused) => Err(refused),
+    Ok(once_durable(state, staged.map(|ticket| (ticket, reply::text("OK")))).await)
+}
+
+/// Wait until a publish is as durable as its topic promises, and return its answer or a refusal.
+async fn once_durable(state: &HttpState, staged: Result<(Ticket, Response), Refused>) -> Response {
+    let (ticket, answer) = match staged {
+        Ok(staged) => staged,
+        Err(refused) => return refusal(state, &refused),
     };
-    Ok(match stored {
-        Ok(None) => reply::text("OK"),
+    match state.broker.settled(ticket).await.map(|()| state.broker.commits().too_few_copies(ticket)) {
+        Ok(None) => answer,
         // The body has to be nsqd's.
-        Ok(Some(copies)) => {
-            ([("x-bruit-copies", HeaderValue::from(copies))], reply::text("OK")).into_response()
-        }
+        Ok(Some(copies)) => ([("x-bruit-copies", HeaderValue::from(copies))], answer).into_response(),
         Err(refused) => refusal(state, &refused),
-    })
+    }
 }
 
 /// nsqd has one answer for a publish that cannot be stored, whatever the reason: a status and `EXITING`. Clients read the

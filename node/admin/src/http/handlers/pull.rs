@@ -54,7 +54,9 @@ pub(crate) async fn pull(call: Call) -> Answer {
 }
 
 fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message> {
-    let message = Message::new(&MessageView::parse_frame(frame)?, usize::MAX);
+    let mut message = Message::new(&MessageView::parse_frame(frame)?, usize::MAX);
+    // Workers need not test for it.
+    message.headers.get_or_insert_default();
     Some(Message { attempts: receipt.attempts, receipt: Some(receipt.to_text(queue)), ..message })
 }
 

@@ -1,9 +1,9 @@
-//! Trying a policy on the bodies of messages, before it is set.
+//! Trying a policy on messages, before it is set.
 
 use std::sync::Arc;
 
 use bruit_broker::{Policies, Policy, Selector, Sifted, Topic, Whereabouts};
-use bruit_wire::nsq::MESSAGE_OVERHEAD;
+use bruit_wire::nsq::{Content, MessageView};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +53,8 @@ pub(crate) async fn filtered(
             is_part |= seen.len() >= WAITING_MAX.0 || size >= WAITING_MAX.1;
             let waiting =
                 seen.iter().filter(|seen| !matches!(seen.whereabouts, Some(Whereabouts::InFlight(_))));
-            let is_lost = |body: &&[u8]| !new.fits(body) && old.as_ref().is_none_or(|old| old.fits(body));
-            let messages = waiting.map(|seen| body(&seen.frame)).filter(is_lost).count() as u64;
+            let is_lost = |it: &Content<'_>| !new.fits(*it) && old.as_ref().is_none_or(|old| old.fits(*it));
+            let messages = waiting.map(|seen| content(&seen.frame)).filter(is_lost).count() as u64;
             if messages > 0 {
                 found.push(Lost {
                     topic: names.0.to_owned(),
@@ -78,13 +78,13 @@ pub(crate) async fn keyed(topics: &[Arc<Topic>], policy: &Policy) -> Option<Sift
         for (_, frame) in latest.unwrap_or_default().messages {
             room = room.saturating_sub(frame.len());
             sifted.messages += 1;
-            sifted.fit += u64::from(key.read(body(&frame)).is_some());
+            sifted.fit += u64::from(key.read(content(&frame)).is_some());
         }
         tokio::task::yield_now().await;
     }
     Some(sifted)
 }
 
-fn body(frame: &Bytes) -> &[u8] {
-    frame.get(MESSAGE_OVERHEAD..).unwrap_or_default()
+fn content(frame: &Bytes) -> Content<'_> {
+    MessageView::parse_frame(frame).map(|message| message.content()).unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_wire::human::counted;
+use bruit_wire::{human::counted, peer::drops_headers};
 
 use super::Outcome;
 use crate::watch::{
@@ -61,6 +61,15 @@ pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
             let says = format!("has {} with too few copies.", counted(messages, "unread message"));
             let finding = node.finding(Severity::Warn, "at_risk", says, for_ms);
             outcome.lapse(Finding { messages: Some(messages), ..finding });
+        }
+
+        let is_replica =
+            |other: &&NodeRow| node.copies.holders.iter().any(|it| it.node.to_string() == other.id);
+        let older = mesh.nodes.iter().filter(is_replica).find(|other| drops_headers(&other.version));
+        if let Some(older) = older.filter(|_| node.figures.has_headers) {
+            let says =
+                format!("has messages whose copies on {} lack their headers. Upgrade that node.", older.host);
+            outcome.findings.push(node.finding(Severity::Warn, "headers_at_risk", says, None));
         }
     }
 }

@@ -81,13 +81,13 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
                     );
                     nsq::put_finish(client.out(), &id);
                 }
-                Reply::Message(Delivery { id, attempts, body }) => {
+                Reply::Message(Delivery { id, attempts, headers, body }) => {
                     in_flight += 1;
                     if in_flight > OVERRUN_FACTOR * most {
                         bail!("the node delivers more than was asked for");
                     }
                     let (topic, answers, pace) = (topic.clone(), answers.clone(), Arc::clone(pace));
-                    let message = Message { topic, body, answer_by, id, attempts, answers, pace };
+                    let message = Message { topic, headers, body, answer_by, id, attempts, answers, pace };
                     if shared.messages.send(message).is_err() {
                         return close(client, answered).await;
                     }

@@ -173,11 +173,14 @@ pub(crate) struct Behaviour {
     pub(crate) gives_up: bool,
     /// Whether connections take turns if there are more of them than messages allowed in flight.
     pub(crate) turns: bool,
+    /// Whether messages come with their headers.
+    pub(crate) headers: bool,
 }
 
 impl Behaviour {
     /// The behaviour of a service that never gives up, as NSQ's tools do.
-    pub(crate) const SERVICE: Self = Self { look: Duration::from_secs(60), gives_up: false, turns: true };
+    pub(crate) const SERVICE: Self =
+        Self { look: Duration::from_secs(60), gives_up: false, turns: true, headers: false };
 }
 
 /// A running consumer. Its connections end when it is dropped.
@@ -192,6 +195,8 @@ pub(crate) struct Consumer {
 #[derive(Debug)]
 pub(crate) struct Message {
     pub(crate) topic: TopicName,
+    /// Its header block; empty unless the [`Behaviour`] asks for headers.
+    pub(crate) headers: Bytes,
     pub(crate) body: Bytes,
     /// Halfway to the time at which the node delivers it again.
     pub(crate) answer_by: Instant,
@@ -224,6 +229,9 @@ impl Consumer {
         let mut introduction = introduction.with(&options)?;
         if from.is_without_relay() {
             introduction = introduction.without_relay();
+        }
+        if behaviour.headers {
+            introduction = introduction.with_headers();
         }
         let (messages, incoming) = mpsc::unbounded_channel();
         let (topics, wanted) = mpsc::unbounded_channel();

@@ -3,7 +3,10 @@
 use std::collections::VecDeque;
 
 use bruit_env::Backoff;
-use bruit_wire::{Endpoint, TopicName, nsq};
+use bruit_wire::{
+    Endpoint, TopicName,
+    nsq::{self, Content, Headers},
+};
 use bytes::Bytes;
 use tokio::{
     runtime::Handle,
@@ -22,6 +25,7 @@ const UNSENT_MAX: usize = 4 << 20;
 /// A message, and the channel for its outcome.
 struct Request {
     topic: TopicName,
+    headers: Bytes,
     body: Bytes,
     done: oneshot::Sender<Result<(), String>>,
 }
@@ -41,9 +45,9 @@ impl Destination {
     ///
     /// # Errors
     /// Why the message was not acknowledged.
-    pub(super) async fn publish(&self, topic: TopicName, body: Bytes) -> Result<(), String> {
+    pub(super) async fn publish(&self, topic: TopicName, headers: Bytes, body: Bytes) -> Result<(), String> {
         let (done, outcome) = oneshot::channel();
-        if self.0.send(Request { topic, body, done }).is_err() {
+        if self.0.send(Request { topic, headers, body, done }).is_err() {
             return Err("the command ends".to_owned());
         }
         outcome.await.unwrap_or_else(|_| Err("the connection was lost before the answer".to_owned()))
@@ -84,6 +88,7 @@ async fn keep(address: Endpoint, introduction: Introduction, mut requests: mpsc:
 /// Publish the wanted messages in order, until the [`Destination`] is dropped.
 async fn publish(mut client: Client, requests: &mut mpsc::UnboundedReceiver<Request>) -> anyhow::Result<()> {
     let mut waiting: VecDeque<oneshot::Sender<Result<(), String>>> = VecDeque::new();
+    let mut has_warned = false;
     loop {
         while let Some(reply) = client.take()? {
             let outcome = match reply {
@@ -104,8 +109,16 @@ async fn publish(mut client: Client, requests: &mut mpsc::UnboundedReceiver<Requ
         select! {
             biased;
             request = requests.recv(), if has_room => match request {
-                Some(Request { topic, body, done }) => {
-                    nsq::put_publish(client.out(), topic.as_str(), &body);
+                Some(Request { topic, headers, body, done }) => {
+                    let content = Content { headers: Headers::stored(&headers), body: &body };
+                    if client.has_headers {
+                        nsq::put_publish(client.out(), topic.as_str(), &content.to_published());
+                    } else {
+                        if !content.headers.is_empty() && !std::mem::replace(&mut has_warned, true) {
+                            eprintln!("bruit: a destination is an nsqd or an earlier release, and gets messages without their headers");
+                        }
+                        nsq::put_publish(client.out(), topic.as_str(), &body);
+                    }
                     waiting.push_back(done);
                 }
                 None => return Ok(()),

@@ -68,7 +68,7 @@ pub(crate) async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let introduction = Introduction::new(concat!("nsq_to_nsq/", env!("CARGO_PKG_VERSION")));
-    let introduction = introduction.with(&Options::of_producer(&args.producer_opt)?)?;
+    let introduction = introduction.with(&Options::of_producer(&args.producer_opt)?)?.with_headers();
     let destinations = args.destination_nsqd_tcp_address.iter();
     let destinations: Vec<Destination> =
         destinations.map(|address| Destination::start(address, &introduction)).collect();
@@ -81,7 +81,8 @@ pub(crate) async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
     });
     let targets = Targets::new(&args.destination_nsqd_tcp_address, args.destination_topic.as_ref());
     let from = args.from.clone().towards(targets);
-    let consumer = Consumer::start(&from, &args.channel, "nsq_to_nsq", Behaviour::SERVICE).await?;
+    let behaviour = Behaviour { headers: true, ..Behaviour::SERVICE };
+    let consumer = Consumer::start(&from, &args.channel, "nsq_to_nsq", behaviour).await?;
     let publish = |message| Arc::clone(&publisher).publish(message);
     // Take as many messages as the nodes deliver.
     forward(consumer, &args.topics, usize::MAX, args.status_every, publish).await
@@ -105,7 +106,9 @@ impl Publisher {
             Verdict::Retry => return message.requeue(self.requeued_for),
         };
         let topic = self.topic.as_ref().unwrap_or(&message.topic).clone();
-        let publish = |place: usize| self.destinations[place].publish(topic.clone(), body.clone());
+        let publish = |place: usize| {
+            self.destinations[place].publish(topic.clone(), message.headers.clone(), body.clone())
+        };
         if self.upstreams.deliver(publish).await {
             message.finish()
         } else {

@@ -39,6 +39,13 @@ const step = (piece) => ('{['.includes(piece) ? 1 : '}]'.includes(piece) ? -1 : 
 /** What a string or a name says. */
 const said = (piece) => (piece.startsWith('"') ? JSON.parse(piece.replace(/\s*:$/, '')) : piece)
 
+/** The headers of a message, a line each, or nothing if it has none. */
+export function headerLines({ headers, headers_base64 }) {
+  const binary = Object.entries(headers_base64 ?? {}).map(([name, value]) => [name, `${value} (base64)`])
+  const all = [...Object.entries(headers ?? {}), ...binary]
+  return all.length > 0 && h('pre.headers', { tabindex: '0' }, all.map(([name, value]) => [h('i', `${name}:`), ` ${value}\n`]))
+}
+
 /** A body over several lines, names of fields in the background. */
 export function whole({ text, pieces, binary, cut }) {
   if (binary) return dump(binary.slice(0, BYTES))

@@ -3,7 +3,7 @@
 import { h } from './dom.js'
 import { clock, count } from './format.js'
 import { ask, query } from './live.js'
-import { brief, read, size, whole } from './messages.js'
+import { brief, headerLines, read, size, whole } from './messages.js'
 import { button, icon, panel, search } from './parts.js'
 
 const EVERY = 1000
@@ -101,7 +101,7 @@ export function liveTail(topic, set) {
             h('code', brief(one)),
           ),
           open === one.id &&
-            h('div', h('pre', whole(one)), h('p.note', `${one.id} · ${size(one)}`)),
+            h('div', headerLines(one), h('pre', whole(one)), h('p.note', `${one.id} · ${size(one)}`)),
         ),
       ),
       messages.length === 0 &&

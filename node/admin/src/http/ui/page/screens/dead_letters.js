@@ -2,7 +2,7 @@ import { h } from '../dom.js'
 import { clock, count, counted, span } from '../format.js'
 import { purging, redriving } from '../history.js'
 import { aside, query } from '../live.js'
-import { brief, common, read, size, whole } from '../messages.js'
+import { brief, common, headerLines, read, size, whole } from '../messages.js'
 import { address, button, facts, heading, link, may, panel, table } from '../parts.js'
 
 /** Messages that are compared, and recent ones of the topic to which they are compared. */
@@ -125,6 +125,7 @@ const deadLetter = (one, { topic, channel, held_in }, data, set, tools) => {
       ['Channel', link(['topics', topic, channel], `${topic} / ${channel}`)],
       ['Id', h('code', one.id)],
     ]),
+    headerLines(one) && [h('h3', 'Headers'), headerLines(one)],
     h('h3', 'Body ', h('span.faint', size(one))),
     h('pre', { tabindex: '0' }, whole(one)),
   )

@@ -1,0 +1,121 @@
+//! How a message's headers travel as HTTP headers: from a publisher to the node, and from the node to an application. Pure.
+//!
+//! Trace context, CloudEvents and the content type keep their names, so their libraries work unchanged. Every other name gets
+//! a prefix. So clients store nothing by accident, and a publisher cannot forge `Authorization` or `Host`.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bruit_wire::nsq::{HeaderBlock, Headers};
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+const PREFIX: &str = "bruit-header-";
+/// For a value that HTTP cannot carry.
+const BASE64_PREFIX: &str = "bruit-base64-";
+/// W3C's lists. They may come in several lines, which mean the same as one line with commas.
+const LISTS: [&str; 2] = ["tracestate", "baggage"];
+
+/// Whether a header has the same name in HTTP. `name` is in lower case.
+fn keeps_its_name(name: &str) -> bool {
+    ["content-type", "traceparent"].contains(&name) || LISTS.contains(&name) || name.starts_with("ce-")
+}
+
+/// The headers to store with a message that was published with these HTTP headers.
+///
+/// # Errors
+/// A sentence that says what to write.
+pub fn from_http(request: &HeaderMap) -> Result<HeaderBlock, String> {
+    let mut block = HeaderBlock::default();
+    let mut add = |name: &str, value: &[u8]| block.add(name, value).map_err(|why| why.to_string());
+    for key in request.keys() {
+        let (name, mut values) = (key.as_str(), request.get_all(key).iter().map(HeaderValue::as_bytes));
+        if LISTS.contains(&name) {
+            add(name, &Vec::from_iter(values).join(&b','))?;
+        } else if let Some(name) = name.strip_prefix(BASE64_PREFIX) {
+            let wrong = |_| format!("{key} is not base64: for text, write Bruit-Header-{name}");
+            values.try_for_each(|value| add(name, &BASE64_STANDARD.decode(value).map_err(wrong)?))?;
+        } else if let Some(name) = name.strip_prefix(PREFIX).or(keeps_its_name(name).then_some(name)) {
+            values.try_for_each(|value| add(name, value))?;
+        }
+    }
+    Ok(block)
+}
+
+/// Add a message's headers to those of a request.
+pub fn to_http(headers: Headers<'_>, request: &mut HeaderMap) {
+    for (name, value) in headers.iter() {
+        let name = name.to_ascii_lowercase();
+        // Servers trim blanks, and read other bytes than ASCII each in their own way.
+        let is_plain = value.iter().all(|byte| (b' '..=b'~').contains(byte)) && value.trim_ascii() == value;
+        let (name, value) = match is_plain {
+            true if keeps_its_name(&name) => (name, HeaderValue::from_bytes(value)),
+            true => (format!("{PREFIX}{name}"), HeaderValue::from_bytes(value)),
+            false => (format!("{BASE64_PREFIX}{name}"), HeaderValue::try_from(BASE64_STANDARD.encode(value))),
+        };
+        // A name from another node may be anything.
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), value) {
+            let _ = request.try_insert(name, value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(request: &[(&str, &str)]) -> Result<Vec<(String, Vec<u8>)>, String> {
+        let request = request.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        let block = from_http(&request.collect())?;
+        Ok(block.headers().iter().map(|(name, value)| (name.to_owned(), value.to_vec())).collect())
+    }
+
+    #[test]
+    fn only_what_is_meant_for_the_message_is_stored() {
+        let request = [
+            ("Authorization", "Bearer x"),
+            ("Content-Type", "text/plain"),
+            ("Bruit-Header-Country", "de"),
+            ("baggage", "a=1"),
+            ("baggage", "b=2"),
+            ("Bruit-Base64-Raw", "/wo="),
+            ("ce-id", "7"),
+        ];
+        let expected: [(&str, &[u8]); 5] = [
+            ("content-type", b"text/plain"),
+            ("country", b"de"),
+            ("baggage", b"a=1,b=2"),
+            ("raw", b"\xff\n"),
+            ("ce-id", b"7"),
+        ];
+        assert_eq!(
+            stored(&request),
+            Ok(expected.map(|(name, value)| (name.to_owned(), value.to_vec())).to_vec())
+        );
+        for (request, says) in [
+            (&[("ce-id", "1"), ("Bruit-Header-Ce-Id", "2")][..], "given twice"),
+            (&[("Bruit-Header-", "1")], "no name"),
+            (&[("Bruit-Base64-A", "ü")], "not base64"),
+        ] {
+            assert!(stored(request).is_err_and(|why| why.contains(says)), "{request:?}");
+        }
+    }
+
+    #[test]
+    fn any_headers_reach_an_application_whole_and_forge_nothing() {
+        let mut block = HeaderBlock::default();
+        let headers: [(&str, &[u8]); 5] = [
+            ("host", b"evil"),
+            ("ce-id", b"1"),
+            ("a", b"x\r\nHost: evil"),
+            ("b", b" x"),
+            ("c", "ü".as_bytes()),
+        ];
+        headers.iter().for_each(|(name, value)| block.add(name, value).unwrap());
+        let mut request = HeaderMap::new();
+        to_http(block.headers(), &mut request);
+        let names = Vec::from_iter(request.keys().map(HeaderName::as_str));
+        assert_eq!(
+            names,
+            ["bruit-header-host", "ce-id", "bruit-base64-a", "bruit-base64-b", "bruit-base64-c"]
+        );
+        assert_eq!(from_http(&request), Ok(block));
+    }
+}
