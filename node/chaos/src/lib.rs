@@ -36,6 +36,7 @@ mod leftovers;
 mod link;
 mod load;
 pub mod loss;
+mod message;
 mod nemesis;
 mod observer;
 mod operations;
@@ -43,6 +44,7 @@ mod passage;
 mod plan;
 mod process;
 mod program;
+mod pulling;
 mod real;
 mod recording;
 mod render;
@@ -64,7 +66,7 @@ pub use self::{
     host::{Host, Software},
     ledger::fingerprint,
     link::pipe,
-    load::Message,
+    message::Message,
     nemesis::Nemesis,
     plan::{KEYS, Mode, Plan},
     program::Program,

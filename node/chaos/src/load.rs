@@ -16,16 +16,15 @@ use tokio::{
 use crate::{
     board::Board,
     fault::{Fault, Kind},
-    ledger::{Id, fingerprint},
     link::arrival,
+    message::{Message, REQUEUE_MS, TIMEOUT},
     observer::Observer,
     plan::{Consumer, Producer},
+    pulling::pull_at,
     tap::SIZE_MAX,
     valve::Valve,
 };
 
-/// A node that is silent for this long is given up.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a consumer and its node show each other that they are alive.
 const HEARTBEAT: Duration = Duration::from_secs(4);
 /// How often a producer publishes what has become due.
@@ -36,38 +35,6 @@ const SLACK: Duration = Duration::from_millis(10);
 const BATCH_MAX: usize = 1 << 20;
 /// Most messages in a batch that is deferred.
 const DEFERRED_BATCH_MAX: usize = 1000;
-/// After how long a message that a consumer has failed at comes again.
-const REQUEUE_MS: u64 = 100;
-
-/// A message as a consumer receives it.
-#[derive(Debug, Clone)]
-pub struct Message {
-    pub(crate) id: Id,
-    attempts: u16,
-    body: Vec<u8>,
-}
-
-impl Message {
-    /// Its id, which stays the same when it is delivered again. A publish that was retried may arrive under two ids.
-    pub fn id(&self) -> &str {
-        str::from_utf8(&self.id).unwrap_or_default()
-    }
-
-    /// How often it has been delivered, from 1.
-    pub const fn attempts(&self) -> u16 {
-        self.attempts
-    }
-
-    /// Its body.
-    pub fn body(&self) -> &[u8] {
-        &self.body
-    }
-
-    /// Its body, up to the first byte that is not UTF-8.
-    pub fn text(&self) -> &str {
-        self.body.utf8_chunks().next().map_or("", |chunk| chunk.valid())
-    }
-}
 
 /// The numbers of a producer's messages that no node has accepted yet.
 #[derive(Default)]
@@ -230,7 +197,10 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
         let life = async {
             for node in nearest.iter().cycle() {
                 // Every error means the same: try the next node.
-                let _ = consume_at(board, consumer, *node, &mut work).await;
+                let _ = match consumer.pulls {
+                    true => pull_at(board, consumer, *node, &mut work).await,
+                    false => consume_at(board, consumer, *node, &mut work).await,
+                };
                 sleep(consumer.reconnect.max(TICK)).await;
             }
         };
@@ -274,21 +244,19 @@ async fn consume_at<F: Future<Output = ()>>(
         if kind != FrameType::Message as u32 {
             continue;
         }
-        let MessageView { id, attempts, body, .. } =
-            MessageView::parse_payload(&payload).context("a short message")?;
+        let message = Message::of(&MessageView::parse_payload(&payload).context("a short message")?);
+        let (id, fails) = (message.id, message.fails(consumer));
         let begun = board.clock().saturating_sub(blur_ms);
-        board.ledger.lock().begun(&consumer.queue, id, begun);
-        let mut working = pin!(work(Message { id: *id, attempts, body: body.to_vec() }));
+        board.ledger.lock().begun(&consumer.queue, &id, begun);
+        let mut working = pin!(work(message));
         while timeout(heartbeat, &mut working).await.is_err() {
             // The work goes on without a connection, as it does with real libraries.
             let _ = connection.writer.write_all(b"NOP\n").await;
         }
-        // Whether it fails follows from the message, so leaving out a fault changes nothing about that.
-        if consumer.fails > 0 && fingerprint(&[body, &attempts.to_le_bytes()].concat()) % 100 < consumer.fails
-        {
-            nsq::put_requeue(&mut connection.out, id, REQUEUE_MS);
+        if fails {
+            nsq::put_requeue(&mut connection.out, &id, REQUEUE_MS);
         } else {
-            nsq::put_finish(&mut connection.out, id);
+            nsq::put_finish(&mut connection.out, &id);
         }
     }
 }

@@ -57,6 +57,11 @@ fn a_race_between_two_consumers_is_found_and_explained() {
 }
 
 #[test]
+fn workers_that_pull_over_http_finish_every_message_whichever_node_fails() {
+    simulate("tests/pull.toml", 6, async |mesh: Mesh| mesh.settled().await);
+}
+
+#[test]
 fn with_a_lock_around_each_order_it_is_charged_once() {
     let seeds = std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
     simulate("tests/rough.toml", seeds, |mesh| {

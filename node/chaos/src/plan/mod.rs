@@ -110,6 +110,8 @@ pub(crate) struct Consumer {
     pub(crate) reconnect: Duration,
     /// How many of a hundred deliveries it requeues.
     pub(crate) fails: u64,
+    /// Whether it pulls over HTTP, instead of speaking NSQ's protocol.
+    pub(crate) pulls: bool,
 }
 
 impl Consumer {
@@ -124,6 +126,7 @@ impl Consumer {
             ready: 25,
             reconnect: Duration::from_secs(1),
             fails: 0,
+            pulls: false,
         }
     }
 }

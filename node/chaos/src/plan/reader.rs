@@ -349,7 +349,7 @@ impl<'a> Reader<'a> {
     }
 
     fn consumer(&mut self, name: &str, value: &'a Value<'a>) {
-        let table = self.table(Some(value), "channel count takes ready reconnect fails");
+        let table = self.table(Some(value), "channel count takes ready reconnect fails protocol");
         let queue = table.get("channel").map_or("", |channel| self.text_of(channel)).to_owned();
         if !self.plan.channels.contains(&queue) {
             self.complain(
@@ -364,7 +364,12 @@ impl<'a> Reader<'a> {
             let percent = text.strip_suffix('%').and_then(|percent| number(0..=100)(percent.trim_end()).ok());
             percent.ok_or_else(|| "write a whole percentage, such as \"5%\"".to_owned())
         };
+        let pulls = |text: &str| match text {
+            "nsq" | "http" => Ok(text == "http"),
+            _ => Err("write \"nsq\", or \"http\" to pull".to_owned()),
+        };
         let consumer = Consumer {
+            pulls: self.field(&table, "protocol", pulls).unwrap_or(usual.pulls),
             count: self.field(&table, "count", number(1..=1000)).unwrap_or(usual.count),
             takes: self.field(&table, "takes", time).unwrap_or_default(),
             ready: self.field(&table, "ready", number(1..=2500)).unwrap_or(usual.ready),

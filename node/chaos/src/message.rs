@@ -1,0 +1,55 @@
+//! What the consumers of a plan or a Rust test work on.
+
+use std::time::Duration;
+
+use bruit_wire::nsq::MessageView;
+
+use crate::{
+    ledger::{Id, fingerprint},
+    plan::Consumer,
+};
+
+/// A node that is silent for this long is given up.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+/// After how long a message that a consumer has failed at comes again.
+pub(crate) const REQUEUE_MS: u64 = 100;
+
+/// A message as a consumer receives it.
+#[derive(Debug, Clone)]
+pub struct Message {
+    pub(crate) id: Id,
+    attempts: u16,
+    body: Vec<u8>,
+}
+
+impl Message {
+    pub(crate) fn of(&MessageView { id, attempts, body, .. }: &MessageView<'_>) -> Self {
+        Self { id: *id, attempts, body: body.to_vec() }
+    }
+
+    /// Whether the consumer fails at it. That follows from the message, so leaving out a fault changes nothing about it.
+    pub(crate) fn fails(&self, consumer: &Consumer) -> bool {
+        consumer.fails > 0
+            && fingerprint(&[&self.body[..], &self.attempts.to_le_bytes()].concat()) % 100 < consumer.fails
+    }
+
+    /// Its id, which stays the same when it is delivered again. A publish that was retried may arrive under two ids.
+    pub fn id(&self) -> &str {
+        str::from_utf8(&self.id).unwrap_or_default()
+    }
+
+    /// How often it has been delivered, from 1.
+    pub const fn attempts(&self) -> u16 {
+        self.attempts
+    }
+
+    /// Its body.
+    pub fn body(&self) -> &[u8] {
+        &self.body
+    }
+
+    /// Its body, up to the first byte that is not UTF-8.
+    pub fn text(&self) -> &str {
+        self.body.utf8_chunks().next().map_or("", |chunk| chunk.valid())
+    }
+}

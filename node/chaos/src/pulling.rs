@@ -1,0 +1,87 @@
+//! A consumer of a plan that pulls over HTTP.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use bruit_access::http_client::escaped;
+use bruit_wire::nsq::{Headers, MessageView};
+use http::Method;
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use crate::{
+    board::Board,
+    ledger::{Id, Party},
+    message::{Message, REQUEUE_MS, TIMEOUT},
+    observer::Observer,
+    plan::Consumer,
+};
+
+/// Most messages in one pull.
+const BATCH_MAX: u64 = 100;
+
+#[derive(Deserialize)]
+struct Pulled {
+    messages: Vec<Leased>,
+}
+
+#[derive(Deserialize)]
+struct Leased {
+    id: String,
+    timestamp: i64,
+    attempts: u16,
+    body: String,
+    receipt: String,
+}
+
+/// Pull at a node until that fails, do the `work` of one message at a time, and answer for each batch.
+pub(crate) async fn pull_at<F: Future<Output = ()>>(
+    board: &Arc<Board>,
+    consumer: &Consumer,
+    node: usize,
+    work: &mut impl FnMut(Message) -> F,
+) -> Result<()> {
+    let (topic, channel) = consumer.queue.split_once('/').unwrap_or_default();
+    let queue = format!("topic={}&channel={}", escaped(topic), escaped(channel));
+    let party = Arc::new(Party { client: consumer.name.clone(), node: board.plan.nodes[node].0.clone() });
+    let observer = Observer::new(board);
+    let post = async |path: &str, parameters: String| {
+        let address = board.now.lock().running.get(&node).context("the node is down")?.http;
+        timeout(TIMEOUT, observer.ask(Method::POST, address, &format!("{path}?{queue}&{parameters}"))).await?
+    };
+    board.ledger.lock().channel(&consumer.queue);
+
+    loop {
+        let pulled = post("/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX))).await?;
+        let Pulled { messages } = serde_json::from_value(pulled)?;
+        let mut batch = Vec::new();
+        for leased in &messages {
+            let id = Id::try_from(leased.id.as_bytes())?;
+            let (timestamp, attempts, body) = (leased.timestamp, leased.attempts, leased.body.as_bytes());
+            let view = MessageView { timestamp, attempts, id: &id, headers: Headers::default(), body };
+            let now = board.clock();
+            board.ledger.lock().delivered(&consumer.queue, &view, &party, now);
+            batch.push((Message::of(&view), leased.receipt.as_str()));
+        }
+
+        let (mut done, mut failed) = (Vec::new(), Vec::new());
+        for (message, receipt) in batch {
+            let (id, fails, now) = (message.id, message.fails(consumer), board.clock());
+            board.ledger.lock().begun(&consumer.queue, &id, now);
+            work(message).await;
+            if fails { &mut failed } else { &mut done }.push((id, receipt));
+        }
+
+        // Like a FIN, an ack counts once it is sent.
+        let now = board.clock();
+        done.iter().for_each(|(id, _)| board.ledger.lock().finished(&consumer.queue, id, &party, now));
+        let delay = format!("&delay={REQUEUE_MS}ms");
+        for (path, answered, more) in [("/ack", done, ""), ("/nack", failed, &delay)] {
+            let receipts = Vec::from_iter(answered.iter().map(|(_, receipt)| *receipt)).join(",");
+            if !receipts.is_empty() {
+                let answer = post(path, format!("receipt={receipts}{more}")).await?;
+                ensure!(answer["done"].is_u64(), "{path} answers {answer}");
+            }
+        }
+    }
+}
