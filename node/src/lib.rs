@@ -32,6 +32,7 @@ use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
 use bruit_lookupd::Registry;
 use bruit_pull::Pulls;
+use bruit_push::Pushes;
 use bruit_relay::Relays;
 use bruit_replication::{
     Replication,
@@ -49,8 +50,8 @@ pub use bruit_admin::listen::ListenError;
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
-    Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, Relay, Reload, ReplicationConfig, Role,
-    SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, WhenAlone,
+    Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, PushTarget, Relay, Reload, ReplicationConfig,
+    Role, SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, WhenAlone,
 };
 
 /// How long connections may take to close when the node stops.
@@ -158,6 +159,7 @@ fn run_boxed<'a>(
 struct Running {
     broker: Arc<Broker>,
     pulls: Arc<Pulls>,
+    pushes: Arc<Pushes>,
     tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
@@ -225,6 +227,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
     let pulls = Pulls::new(&config, &env, &broker, &relays, node_id);
+    let pushes = Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {
         env.background.spawn(Box::pin(follow_certificate(acceptor, config.reload.clone(), exiting.clone())));
@@ -234,7 +237,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         started: env.wall.now(),
         started_at: Instant::now(),
         env: env.clone(),
-        watch: Watch::start(&env, &config, &broker, &mesh, &replication, exiting.clone()),
+        watch: Watch::start(&env, &config, &broker, &mesh, &replication, &pushes, exiting.clone()),
         config,
         broker: Arc::clone(&broker),
         mesh: mesh.clone(),
@@ -272,6 +275,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let node = Running {
         broker,
         pulls,
+        pushes,
         tasks,
         served,
         parted,
@@ -292,6 +296,7 @@ impl Running {
         let Self {
             broker,
             pulls,
+            pushes,
             mut tasks,
             served,
             parted,
@@ -302,6 +307,7 @@ impl Running {
             retired: _,
             _peers,
         } = self;
+        pushes.stop().await;
         pulls.stop();
         exit.tell();
         broker.refuse();

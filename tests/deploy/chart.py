@@ -112,6 +112,14 @@ class Manual(unittest.TestCase):
         fields = {name for name, value in pods(render(SIDECAR))["Deployment"]["spec"].items() if value} - {"containers"}
         self.assertLessEqual(fields | {"fsGroup"}, set(re.findall(r"`(\w+)`", section)))
 
+    def test_only_sidecars_push(self) -> None:
+        push = {"orders/billing": {"url": "http://127.0.0.1:8080/orders", "concurrency": 4}}
+        app = {"podSpec": {"containers": [{"name": "app", "image": "app"}]}, "push": push}
+        specs = pods(render({"mode": "sidecar", "app": app}))
+        flag = "--push=orders/billing=http://127.0.0.1:8080/orders concurrency=4"
+        self.assertIn(flag, specs["Deployment"]["spec"]["initContainers"][0]["args"])
+        self.assertNotIn(flag, specs["StatefulSet"]["spec"]["containers"][0]["args"])
+
     def test_the_values_for_service_meshes_reach_every_pod(self) -> None:
         examples = re.findall("```yaml\n(.*?)```", (ROOT / "node/manual/service-meshes.md").read_text(), re.DOTALL)
         modes = [{}, {"mode": "daemonset"}, SIDECAR]

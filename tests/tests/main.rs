@@ -58,6 +58,7 @@ mod parity;
 mod policies;
 mod protocol_errors;
 mod pull;
+mod push;
 mod registration;
 mod relay;
 mod relay_failures;

@@ -29,7 +29,7 @@ use http::{
     HeaderValue, Request, Response, Uri,
     header::{AUTHORIZATION, HOST, USER_AGENT},
 };
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -163,6 +163,8 @@ impl Display for HttpServer {
 pub struct HttpClient {
     env: Env,
     trust: Trust,
+    /// Whether a long answer is cut off, and no error.
+    cuts_answers: bool,
     /// The configuration made from `trust` on first use.
     tls: OnceCell<Arc<ClientConfig>>,
     /// Idle connections, the most recently used last.
@@ -179,7 +181,13 @@ impl HttpClient {
     /// Create a client that trusts servers according to `trust`.
     #[must_use]
     pub fn new(env: &Env, trust: Trust) -> Self {
-        Self { env: env.clone(), trust, tls: OnceCell::new(), kept: Mutex::default() }
+        Self { env: env.clone(), trust, cuts_answers: false, tls: OnceCell::new(), kept: Mutex::default() }
+    }
+
+    /// Return the beginning of an answer that is too long, for callers to whom its status matters most.
+    #[must_use]
+    pub fn cutting_answers(self) -> Self {
+        Self { cuts_answers: true, ..self }
     }
 
     /// Read the files that say which servers to trust. Otherwise, the first HTTPS request reads them.
@@ -228,16 +236,27 @@ impl HttpClient {
     ) -> Result<Response<Bytes>, RequestError> {
         let answering = async {
             sender.ready().await.map_err(failed)?;
-            let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
-            let body = Limited::new(body, bounds.body_max).collect().await;
-            let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-                true => RequestError::TooLong(bounds.body_max),
-                false => RequestError::Lost(error.to_string()),
-            });
-            Ok::<_, RequestError>(Response::from_parts(head, body?.to_bytes()))
+            let (head, mut incoming) = sender.send_request(request).await.map_err(failed)?.into_parts();
+            let mut body = Vec::new();
+            while let Some(frame) = incoming.frame().await {
+                let data = frame
+                    .map_err(|error| RequestError::Lost(error.to_string()))?
+                    .into_data()
+                    .unwrap_or_default();
+                let room = bounds.body_max - body.len();
+                body.extend_from_slice(&data[..data.len().min(room)]);
+                if data.len() > room {
+                    return Ok((Response::from_parts(head, body.into()), false));
+                }
+            }
+            Ok::<_, RequestError>((Response::from_parts(head, body.into()), true))
         };
         let answered = timeout(bounds.answer, answering).await;
-        let answer = answered.map_err(|_| RequestError::AnswerTimeout(bounds.answer))??;
+        let (answer, is_whole) = answered.map_err(|_| RequestError::AnswerTimeout(bounds.answer))??;
+        if !is_whole {
+            // The connection ends with the rest of the answer.
+            return if self.cuts_answers { Ok(answer) } else { Err(RequestError::TooLong(bounds.body_max)) };
+        }
         let mut kept = self.kept.lock();
         // Redirects can name any number of servers.
         if kept.len() >= SERVERS_MAX && !kept.contains_key(server) {

@@ -16,7 +16,7 @@ pub use bruit_env::Reload;
 use bruit_gossip::{Profile, Secret};
 pub use bruit_journal::{Durability, DurabilityRule, JournalConfig};
 pub use bruit_layers::{ClientAuth, TlsConfig, TlsRequired, TlsVersion};
-use bruit_wire::Endpoint;
+use bruit_wire::{ChannelName, Endpoint};
 
 pub use self::seed_source::SeedSource;
 pub use self::version::{BRUIT_VERSION, NSQ_VERSION};
@@ -79,6 +79,8 @@ pub struct Config {
     pub copies: ReplicationConfig,
     /// What this node does with queues whose names match a pattern, unless the mesh says otherwise.
     pub policies: Vec<Policy>,
+    /// The channels whose messages this node posts to an application.
+    pub push: Vec<PushTarget>,
     /// Which latencies are kept.
     pub latency: LatencyConfig,
     /// When something is wrong with a queue.
@@ -107,6 +109,17 @@ pub struct Config {
     pub drain_on_stop: bool,
     /// The service manager that watches the node, if there is one.
     pub supervisor: Option<Supervisor>,
+}
+
+/// Where the messages of a channel are posted.
+#[derive(Debug, Clone)]
+pub struct PushTarget {
+    /// A topic, or a pattern with `*`.
+    pub topic: String,
+    pub channel: ChannelName,
+    pub url: Url,
+    /// Most requests at a time, for each topic.
+    pub concurrency: usize,
 }
 
 /// Unix sockets to listen on instead of ports.
@@ -227,6 +240,7 @@ impl Default for Config {
             journal: JournalConfig::default(),
             copies: ReplicationConfig::default(),
             policies: Vec::new(),
+            push: Vec::new(),
             latency: LatencyConfig::default(),
             alarms: Alarms::default(),
             events: true,

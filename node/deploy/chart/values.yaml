@@ -45,6 +45,8 @@ app:
   replicas: 1
   podLabels: {}
   podSpec: {}
+  # Channels that each sidecar posts to its application, such as `orders/billing: {url: "http://127.0.0.1:8080/orders"}`.
+  push: {}
 
 monitoring:
   # A PodMonitor and a PrometheusRule, for the Prometheus Operator.

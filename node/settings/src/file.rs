@@ -9,7 +9,7 @@ use toml::{
 };
 
 use super::{
-    Given, Origin, Texts, policies,
+    Given, Origin, Texts, policies, push,
     table::{SETTINGS, Setting, Shape},
 };
 
@@ -86,10 +86,10 @@ fn line_of(content: &str, offset: usize) -> usize {
 
 /// The value in the form that a flag takes.
 fn text(setting: &Setting, value: &Spanned<DeValue<'_>>) -> Result<String, String> {
-    if let DeValue::Table(table) = value.get_ref()
-        && setting.name == "policy"
-    {
-        return policies::of_table(table);
+    match (value.get_ref(), setting.name) {
+        (DeValue::Table(table), "policy") => return policies::of_table(table),
+        (DeValue::Table(table), "push") => return push::of_table(table),
+        _ => {}
     }
     let DeValue::Array(values) = value.get_ref() else { return scalar(value.get_ref()) };
     if setting.shape != Shape::Many {

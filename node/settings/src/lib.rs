@@ -16,6 +16,7 @@ mod memory;
 mod mesh;
 mod persona;
 mod policies;
+mod push;
 mod table;
 pub mod text;
 mod tls;

@@ -15,6 +15,7 @@ use super::{
     },
     mesh::{self, cluster_name},
     policies::Policies,
+    push::PushTargets,
 };
 
 pub(super) struct Setting {
@@ -246,6 +247,9 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("policy", "PATTERN: KEY=VALUE", Policies, Many, policies,
         "What this node does with the topics or channels that match, such as 'orders/*: max-attempts=5', unless \
          the mesh has a policy for the same (`bruit help policies`). May be repeated").with_file_key("policies"),
+    applied!("push", "TOPIC/CHANNEL=URL", PushTargets, Many, push,
+        "Post the messages of a channel to an application, 16 at a time unless ' concurrency=N' follows the URL \
+         (`bruit help push`). May be repeated"),
     applied!("segment-size", "SIZE", Size, One, journal.segment_size,
         "Size of a journal file, a multiple of 4KiB"),
     applied!("cache-size", "SIZE", Size, One, journal.cache_bytes,

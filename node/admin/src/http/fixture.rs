@@ -107,10 +107,12 @@ impl Fixture {
         config.log.set = Arc::new(|_| true);
         let config = Arc::new(config);
         let replication = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await.unwrap();
-        let watch = Watch::start(&env, &config, &broker, &mesh, &replication, exiting.clone());
-        let relays = Relays::start(&config, &env, &broker, &mesh, exiting);
+        let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
+        let pulls = Pulls::new(&config, &env, &broker, &relays, mesh.node_id());
+        let pushes = bruit_push::Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
+        let watch = Watch::start(&env, &config, &broker, &mesh, &replication, &pushes, exiting);
         let figures = Sources {
-            pulls: Pulls::new(&config, &env, &broker, &relays, mesh.node_id()),
+            pulls,
             started: env.wall.now(),
             started_at: Instant::now(),
             env,

@@ -132,6 +132,7 @@ impl Watch {
             refusing: journal.refusing.or_else(|| ailment.clone().filter(|_| !is_stalled)),
             disk_fault: ailment.filter(|_| is_stalled),
             has_headers: self.broker.has_headers(),
+            paused_pushes: self.pushes.paused(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             guards: Some(self.guards()),
             now_ms: self.now_ms(),

@@ -39,6 +39,7 @@ use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::{Env, LogThrottle, exit::Exiting};
 use bruit_gossip::NodeId;
+use bruit_push::Pushes;
 use bruit_replication::Replication;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -66,6 +67,7 @@ pub struct Watch {
     mesh: MeshHandle,
     started: Instant,
     replication: Arc<Replication>,
+    pushes: Arc<Pushes>,
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,
@@ -87,6 +89,7 @@ impl Watch {
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
         replication: &Arc<Replication>,
+        pushes: &Arc<Pushes>,
         exit: Exiting,
     ) -> Arc<Self> {
         let watch = Arc::new(Self {
@@ -96,6 +99,7 @@ impl Watch {
             mesh: mesh.clone(),
             started: Instant::now(),
             replication: Arc::clone(replication),
+            pushes: Arc::clone(pushes),
             rates: Mutex::default(),
             charts: Mutex::default(),
             active: Mutex::default(),

@@ -4,6 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use bruit_gossip::{NodeId, View};
+use bruit_push::PausedPush;
 use bruit_replication::{Owner, ReplicationReport};
 use serde::{Deserialize, Serialize};
 
@@ -148,6 +149,8 @@ pub(crate) struct HostFigures {
     pub(crate) is_seeking: bool,
     /// Whether it stores messages with headers.
     pub(crate) has_headers: bool,
+    /// The channels that it pushes, and that wait for their application.
+    pub(crate) paused_pushes: Vec<PausedPush>,
     /// `None` for earlier releases.
     pub(crate) guards: Option<Guards>,
     /// The node's clock, in milliseconds since 1970.

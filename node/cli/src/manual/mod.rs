@@ -35,13 +35,14 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 32] = [
+const PAGES: [Page; 33] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("installing", "Packages, tarball, container image, and from source"),
     page!("mesh", "Nodes that find each other: start, addresses and ports"),
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("sidecar", "Consume over HTTP, without a client library"),
+    page!("push", "Have the node post messages to your application"),
     page!("headers", "Publish with headers, or for a later time"),
     page!("http", "Every endpoint, with its parameters and the right that it needs"),
     page!("policies", "Settings for topics and channels, by pattern"),

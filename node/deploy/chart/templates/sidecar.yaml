@@ -4,6 +4,12 @@
 {{- /* The disk goes with the pod, so the node always drains, and keeps no copies for others.
        A preStop hook would be too early: it runs while the application may still publish. */}}
 {{- $settings := dict "hold-copies" false "remember-drain" false "drain-on-stop" true }}
+{{- $push := list }}
+{{- range $queue, $to := .Values.app.push }}
+{{- $url := required (printf "app.push needs a url for %s" $queue) $to.url }}
+{{- $push = append $push (printf "%s=%s concurrency=%d" $queue $url (int ($to.concurrency | default 16))) }}
+{{- end }}
+{{- if $push }}{{ $_ := set $settings "push" $push }}{{ end }}
 {{- $node := dict "root" . "user" 65532 "settings" $settings }}
 {{- $sidecar := set (include "bruit.container" $node | fromYaml) "restartPolicy" "Always" }}
 {{- /* A node that refuses publishes must not take the application out of its own Services. */}}

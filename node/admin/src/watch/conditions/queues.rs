@@ -29,6 +29,19 @@ pub(super) fn unsettled(mesh: &Snapshot, alarms: &Alarms) -> Vec<String> {
 
 pub(super) fn consumed(mesh: &Snapshot, outcome: &mut Outcome) {
     outcome.findings.extend(mesh.topics.iter().flat_map(of_topic));
+    for node in mesh.answering() {
+        // One finding for each node: a pattern may match thousands of topics.
+        let paused = &node.figures.paused_pushes;
+        if let Some(first) = paused.iter().max_by_key(|push| push.for_ms) {
+            let others =
+                if paused.len() > 1 { format!(" and {} more", paused.len() - 1) } else { String::new() };
+            let says = format!(
+                "cannot push {}/{}{others} to {}: {}.",
+                first.topic, first.channel, first.server, first.error
+            );
+            outcome.lapse(node.finding(Severity::Warn, "push_paused", says, Some(first.for_ms)));
+        }
+    }
     if !mesh.unsettled.is_empty() {
         outcome.unsettled.push(format!("{} started just now", mesh.unsettled.join(", ")));
     }

@@ -1,0 +1,241 @@
+//! Push: the node posts messages to an application.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{BufRead, BufReader, Read, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    sync::{Arc, Mutex},
+};
+
+use bruit_tests::{Node, Options, wait};
+
+use crate::{
+    cli_mesh::asked,
+    copies::{copying, destroy, fill, wait_until_safe},
+    headers::publish,
+};
+
+/// A request's headers, with names in lower case, and its `path` and `body`.
+type Request = BTreeMap<String, String>;
+/// Gives the status, further headers and the body of the answer.
+type Handler = fn(&Request) -> (u16, &'static str, String);
+
+pub(crate) struct App {
+    address: SocketAddr,
+    requests: Arc<Mutex<Vec<Request>>>,
+}
+
+impl App {
+    pub(crate) fn start(handler: Handler) -> Self {
+        Self::start_at("127.0.0.1:0", handler)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a server beside the node")]
+    fn start_at(address: &str, handler: Handler) -> Self {
+        let listener = TcpListener::bind(address).unwrap();
+        let app = Self { address: listener.local_addr().unwrap(), requests: Arc::default() };
+        let requests = Arc::clone(&app.requests);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let requests = Arc::clone(&requests);
+                std::thread::spawn(move || serve(&stream, handler, &requests));
+            }
+        });
+        app
+    }
+
+    /// The options of a node that pushes `queue` to this application.
+    pub(crate) fn options(&self, queue: &str) -> Options {
+        Options::new().arg(format!("--push={queue}=http://{}/hook?a=1,2", self.address))
+    }
+
+    fn all(&self, key: &str) -> Vec<String> {
+        self.requests.lock().unwrap().iter().map(|request| request[key].clone()).collect()
+    }
+
+    fn wait_for(&self, count: usize) -> Vec<Request> {
+        wait::until("the requests have come", || self.all("body").len() >= count);
+        self.requests.lock().unwrap().clone()
+    }
+}
+
+fn serve(mut stream: &TcpStream, handler: Handler, requests: &Mutex<Vec<Request>>) -> Option<()> {
+    let mut reader = BufReader::new(stream);
+    loop {
+        let head =
+            Vec::from_iter(reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
+        let headers = head.iter().filter_map(|line| line.split_once(": "));
+        let mut request =
+            Request::from_iter(headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())));
+        let mut body = vec![0; request.get("content-length")?.parse().ok()?];
+        reader.read_exact(&mut body).ok()?;
+        request.insert("path".into(), head[0].split(' ').nth(1)?.into());
+        request.insert("body".into(), String::from_utf8(body).ok()?);
+        requests.lock().unwrap().push(request.clone());
+        let (status, headers, body) = handler(&request);
+        let answer = format!("HTTP/1.1 {status} X\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(answer.as_bytes()).ok()?;
+    }
+}
+
+fn accepts(_: &Request) -> (u16, &'static str, String) {
+    (200, "", String::new())
+}
+
+#[test]
+fn a_message_of_another_node_arrives_with_its_headers_and_forges_none() {
+    let (app, owner) = (App::start(accepts), Node::start());
+    let pusher = Options::new().arg(format!("--push=t/c=http://me:secret@{}/hook?key=a,hidden", app.address));
+    let pusher = pusher.join(&owner).start();
+    let headers = ["traceparent: 00-ab-cd-01", "ce-type: paid", "Bruit-Header-Authorization: forged"];
+    let id = publish(&owner, "", &headers, "hello").json()["id"].clone();
+    let request = app.wait_for(1).remove(0);
+    for (name, value) in [
+        ("path", "/hook?key=a,hidden"),
+        ("body", "hello"),
+        ("bruit-id", id.as_str().unwrap()),
+        ("bruit-topic", "t"),
+        ("bruit-channel", "c"),
+        ("bruit-attempts", "1"),
+        ("traceparent", "00-ab-cd-01"),
+        ("ce-type", "paid"),
+        ("bruit-header-authorization", "forged"),
+        ("authorization", "Basic bWU6c2VjcmV0"),
+    ] {
+        assert_eq!(request[name], value, "{name}");
+    }
+    owner.wait_until_done("t", "c");
+    let settings = pusher.http().get("/mesh/settings").json().to_string();
+    assert!(
+        settings.contains("t/c=http://") && !settings.contains("me:secret") && !settings.contains("hidden\""),
+        "{settings}"
+    );
+}
+
+#[test]
+fn each_answer_decides_about_its_own_message_alone() {
+    let app = App::start(|request| match (&*request["body"], &*request["bruit-attempts"]) {
+        ("invalid", _) => (422, "", String::new()),
+        ("broken", _) => (500, "", String::new()),
+        ("moved", "1") => (307, "Location: /elsewhere\r\n", String::new()),
+        ("later", _) => (500, "Retry-After: 3000\r\n", String::new()),
+        ("busy", "1") => (429, "", String::new()),
+        _ => (200, "", "x".repeat(200_000)),
+    });
+    let node = app.options("t/c").arg("--policy=t/c: backoff=10ms,t/c: max-attempts=3").start();
+    node.client().publish_all("t", &["invalid", "broken", "moved", "later", "busy", "good"]);
+    node.wait_for("t", "c.dead", "depth", 2);
+    app.wait_for(10);
+    for (key, count) in [("depth", 0), ("in_flight_count", 0), ("deferred_count", 1)] {
+        node.wait_for("t", "c", key, count);
+    }
+    let mut bodies = app.all("body");
+    bodies.sort();
+    assert_eq!(bodies.join(" "), "broken broken broken busy busy good invalid later moved moved");
+    assert!(app.all("path").iter().all(|path| path == "/hook?a=1,2"));
+}
+
+#[test]
+fn an_application_that_is_down_is_reported_and_makes_no_dead_letters() {
+    // No other test listens on this address, so its port stays free.
+    let address = TcpListener::bind("127.0.0.34:0").unwrap().local_addr().unwrap().to_string();
+    let options =
+        Options::new().arg(format!("--push=t/c=http://{address}/")).arg("--policy=t/c: max-attempts=1");
+    let node = options.arg("--warn-after=1s").start();
+    node.client().publish_all("t", &["a", "b", "c"]);
+    let says = format!("cannot push t/c to http://{address}: cannot connect");
+    wait::until("doctor says so", || asked(&node, &["doctor"]).stdout.contains(&says));
+
+    let app = App::start_at(&address, accepts);
+    app.wait_for(3);
+    assert_eq!(app.all("bruit-attempts"), ["1"; 3]);
+    node.wait_until_done("t", "c");
+    assert_eq!(node.channel_stats("t", "c.dead"), None);
+    wait::until("doctor is content", || !asked(&node, &["doctor"]).stdout.contains("cannot push"));
+}
+
+#[test]
+fn a_request_that_takes_longer_than_the_lease_is_retried_and_concurrency_holds() {
+    let app = App::start(|request| {
+        while request["bruit-attempts"] == "1" {
+            std::thread::park();
+        }
+        accepts(request)
+    });
+    let push = format!("--push=t/c=http://{}/ concurrency=2", app.address);
+    let node = Options::new().arg(&push).arg("--policy=t/c: lease=1h").start();
+    node.client().publish_all("t", &["a", "b", "c"]);
+    app.wait_for(2);
+    node.wait_for("t", "c", "in_flight_count", 2);
+    node.wait_for("t", "c", "depth", 1);
+
+    let node = Options::new().arg(push).arg("--policy=t/c: lease=500ms,t/c: backoff=1ms").start();
+    node.client().publish("t", "slow");
+    wait::until("it is retried", || app.all("bruit-attempts").contains(&"2".to_owned()));
+    node.wait_until_done("t", "c");
+}
+
+#[test]
+fn a_pattern_follows_topics_as_they_come_and_go() {
+    let (app, owner) = (App::start(accepts), Node::start());
+    let pusher = app.options("shop.*/audit").join(&owner).start();
+    for topic in ["shop.a", "other", "shop.b"] {
+        owner.client().publish(topic, topic);
+    }
+    app.wait_for(2);
+    assert_eq!(
+        BTreeSet::from_iter(app.all("bruit-topic")),
+        ["shop.a".to_owned(), "shop.b".to_owned()].into()
+    );
+
+    owner.http().post_ok("/topic/delete?topic=shop.a", "");
+    pusher.wait_until_unknown("shop.a");
+    owner.client().publish("shop.b", "again");
+    app.wait_for(3);
+    assert_eq!(pusher.topic_stats("shop.a"), None);
+}
+
+#[test]
+fn a_node_that_dies_while_it_pushes_loses_nothing() {
+    let app = App::start(|request| {
+        wait::pause(std::time::Duration::from_millis(50));
+        accepts(request)
+    });
+    let mut mesh = copying(2, &app.options("t/c"));
+    mesh[0].http().post_ok("/channel/pause?topic=t&channel=c", "");
+    let bodies = fill(&mesh[0], "t", 500);
+    wait_until_safe(&mesh[0]);
+    mesh[0].http().post_ok("/channel/unpause?topic=t&channel=c", "");
+    app.wait_for(50);
+    destroy(&mut mesh[0]);
+    wait::until("every message has come", || BTreeSet::from_iter(app.all("body")) == bodies);
+}
+
+#[test]
+fn a_settings_file_names_applications_and_a_bad_entry_stops_the_start() {
+    let (app, directory) = (App::start(accepts), tempfile::tempdir().unwrap());
+    let file = directory.path().join("bruit.toml");
+    std::fs::write(
+        &file,
+        format!("[push]\n\"t/c\" = {{ url = \"http://{}/a\", concurrency = 4 }}\n", app.address),
+    )
+    .unwrap();
+    let node = Options::new().arg(format!("--config={}", file.display())).start();
+    node.client().publish("t", "x");
+    assert_eq!(app.wait_for(1)[0]["path"], "/a");
+
+    for (entry, says) in [
+        ("t=http://127.0.0.1:1/", "TOPIC/CHANNEL=URL"),
+        ("t/c=127.0.0.1:1", "begin it with http://"),
+        ("t/*=http://127.0.0.1:1/", "one channel, without *"),
+        ("t/c=http://127.0.0.1:1/ concurrency=0", "from 1 to 1000"),
+        ("t/c=http://127.0.0.1:1/ concurrency=1001", "from 1 to 1000"),
+        ("t/c=http://127.0.0.1:1/,t/c=http://127.0.0.1:2/", "twice"),
+    ] {
+        let (status, log) = Options::new()
+            .data_path(directory.path().join("data"))
+            .arg(format!("--push={entry}"))
+            .start_refused();
+        assert!(!status.success() && log.contains(says), "{entry}: {log}");
+    }
+}
