@@ -226,7 +226,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         replication.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
-    let pulls = Pulls::new(&config, &env, &broker, &relays, node_id);
+    let pulls = Pulls::start(&config, &env, &broker, &relays, node_id, &exiting);
     let pushes = Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {

@@ -20,6 +20,7 @@ mod copies_names;
 mod copies_restored;
 mod data_directory;
 mod dead;
+mod dead_errors;
 mod debug_bundle;
 mod delivery;
 mod deploy;

@@ -38,7 +38,9 @@ pub use bruit_consumer::{
     wait_queue::WaitState,
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering};
-pub use bruit_policy::{Backoff, EVENTS, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at, span};
+pub use bruit_policy::{
+    Backoff, ERRORS, EVENTS, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at, span,
+};
 
 pub use self::{
     changes::{ChangedNames, Changes},

@@ -57,6 +57,8 @@ pub struct Topic {
     is_replicated: AtomicBool,
     /// Whether it was made for messages that other nodes had, and not by a user.
     is_restored: bool,
+    /// Whether the node writes to it, so that clients may not.
+    is_claimed: AtomicBool,
     shared: Arc<Shared>,
     pub(super) stage: Mutex<Stage>,
     core: Mutex<Core>,
@@ -119,7 +121,19 @@ impl Topic {
         let syncs = AtomicBool::new(shared.syncs(key.name(), &policies));
         let is_replicated = AtomicBool::new(shared.replicates(&key, &policies));
         let (core, moves) = (Mutex::new(Core { first: next, ..Core::default() }), Arc::default());
-        Arc::new(Self { number, key, syncs, is_replicated, is_restored, shared, stage, core, tail, moves })
+        Arc::new(Self {
+            number,
+            key,
+            syncs,
+            is_replicated,
+            is_restored,
+            is_claimed: AtomicBool::new(false),
+            shared,
+            stage,
+            core,
+            tail,
+            moves,
+        })
     }
 
     /// Restore a topic from the journal.

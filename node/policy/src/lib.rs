@@ -231,7 +231,9 @@ impl Policy {
 
 /// The topic in which nodes record the events of the mesh.
 pub const EVENTS: &str = "bruit.events";
-/// What each node keeps of it, unless a policy names that very topic.
+/// The topic in which nodes record what applications have said about dead letters.
+pub const ERRORS: &str = "bruit.errors";
+/// What each node keeps of either, unless a policy names that very topic.
 const EVENTS_KEEP: Keep = Keep { age: Some(30 * 86_400_000), bytes: Some(16 << 20) };
 
 impl Policies {
@@ -266,7 +268,8 @@ impl Policies {
 
     /// What the policy `keep` retains of a topic, on its owner and on replicas.
     pub fn history(&self, topic: &str) -> Option<Keep> {
-        if self.keeps_all && topic != EVENTS {
+        let is_bruits = topic == EVENTS || topic == ERRORS;
+        if self.keeps_all && !is_bruits {
             return Some(Keep::default());
         }
         let keep = self.ranked.iter().find_map(|(policy, value)| match value {
@@ -274,7 +277,7 @@ impl Policies {
             Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
             _ => None,
         });
-        keep.or((topic == EVENTS).then_some(EVENTS_KEEP))
+        keep.or(is_bruits.then_some(EVENTS_KEEP))
     }
 
     /// What an owner retains: the topic's history, or else the messages from which `dedupe` recovers after a restart.

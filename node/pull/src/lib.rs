@@ -5,9 +5,10 @@
 //! an ordinary timeout. HTTP pull and push are thin layers over this crate.
 //!
 //! **Invariants:** no message is taken before a request wants it. A receipt answers for one delivery, never for a later
-//! one that another worker has. Nothing here is stored.
+//! one that another worker has. Nothing here is stored but the [`errors`] of dead letters.
 
 mod consumer;
+mod errors;
 mod receipt;
 
 use std::{
@@ -19,7 +20,7 @@ use std::{
 
 use bruit_broker::{Broker, LEASE_MAX, Location, Refused, Ticket, millis};
 use bruit_config::Config;
-use bruit_env::Env;
+use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::NodeId;
 use bruit_relay::{NotSubscribed, Reach, Relays};
 use bruit_wire::{ChannelName, TopicName};
@@ -27,7 +28,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::consumer::{PullConsumer, Request};
-pub use self::receipt::{InvalidReceipt, Receipt};
+pub use self::{
+    errors::{ErrorLog, Failure},
+    receipt::{InvalidReceipt, Receipt},
+};
 
 /// Most consumers of this kind on a node.
 const CONSUMERS_MAX: usize = 10_000;
@@ -112,6 +116,7 @@ struct Issuer {
 
 /// A node's consumers without a socket.
 pub struct Pulls {
+    pub errors: Arc<ErrorLog>,
     env: Env,
     issuer: Issuer,
     relays: Arc<Relays>,
@@ -126,14 +131,18 @@ pub struct Pulls {
 type Consumers = BTreeMap<(Queue, Via), Arc<PullConsumer>>;
 
 impl Pulls {
-    pub fn new(
+    pub fn start(
         config: &Config,
         env: &Env,
         broker: &Arc<Broker>,
         relays: &Arc<Relays>,
         node: NodeId,
+        exit: &Exiting,
     ) -> Arc<Self> {
+        let errors = ErrorLog::new(broker);
+        env.spawn_until(exit, Arc::clone(&errors).run());
         Arc::new(Self {
+            errors,
             env: env.clone(),
             // The lowest bits of the time differ from start to start, even if the data directory was restored.
             issuer: Issuer { broker: Arc::clone(broker), node, start: broker.clock().wall() as u32 },

@@ -14,7 +14,7 @@ mod verdict;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_access::http_client::HttpClient;
-use bruit_broker::{Broker, EVENTS, millis};
+use bruit_broker::{Broker, ERRORS, EVENTS, millis};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, PushTarget};
 use bruit_env::{
@@ -170,7 +170,8 @@ fn wanted<'a>(targets: &'a [PushTarget], topics: &[TopicName]) -> BTreeMap<Queue
     let mut wanted = BTreeMap::new();
     for target in targets {
         // A consumer would keep an ephemeral topic alive for good.
-        let is_users = |topic: &&TopicName| topic.as_str() != EVENTS && !topic.is_ephemeral();
+        let is_users =
+            |topic: &&TopicName| ![EVENTS, ERRORS].contains(&topic.as_str()) && !topic.is_ephemeral();
         let matched = topics.iter().filter(is_users).filter(|topic| matches(&target.topic, topic.as_str()));
         for topic in matched.cloned().chain(TopicName::new(&target.topic)) {
             wanted.insert(Queue { topic, channel: target.channel.clone() }, target);

@@ -173,7 +173,10 @@ impl Pusher {
                 Fate::Unseen => Outcome::Unseen,
             };
             // A message whose lease is over comes again anyway.
-            pulls.settle(&self.queue, Via::Push, &[receipt], outcome);
+            let is_settled = pulls.settle(&self.queue, Via::Push, &[receipt], outcome).is_empty();
+            if is_settled && verdict.fate != Fate::Unseen {
+                pulls.errors.record(&self.queue, &receipt, verdict.fate == Fate::Reject, &verdict.error);
+            }
         }
         if !finished.is_empty() {
             pulls.settle(&self.queue, Via::Push, &finished, Outcome::Finish);

@@ -7,8 +7,8 @@ use super::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     handlers::{
         change::{self, Action},
-        dismiss, events, history, info, keys, leases, lookup, mesh, names, nodes, options, ping, policies,
-        probes, publish, pull, queues, stats, tail, unauthorized, usage,
+        dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options, ping,
+        policies, probes, publish, pull, queues, stats, tail, unauthorized, usage,
     },
     parameters::{Parameter, flag, number, optional_number, text},
     route::{App, Route, get, post, put},
@@ -68,7 +68,11 @@ fn workers() -> Vec<Route> {
             text("lease"),
         ]),
         post("/ack", Consume, leases::ack).takes(&RECEIPTS),
-        post("/nack", Consume, leases::nack).takes(&RECEIPTS).takes(&[text("delay"), flag("dead")]),
+        post("/nack", Consume, leases::nack).takes(&RECEIPTS).takes(&[
+            text("delay"),
+            flag("dead"),
+            text("error"),
+        ]),
         post("/extend", Consume, leases::extend).takes(&RECEIPTS).takes(&[text("lease")]),
     ]
 }
@@ -115,6 +119,7 @@ fn bruit() -> Vec<Route> {
         post("/ui/logout", Anyone, ui::logout).lenient(),
         get("/ui/{*file}", Anyone, ui::file).lenient(),
         get("/messages", Consume, history::peek).takes(&SELECTION).takes(&[text("state"), number("n")]),
+        get("/messages/errors", Consume, errors::errors).takes(&["topic", "channel"].map(text)),
         post("/messages/finish", Admin, history::skip).expensive().takes(&SELECTION).takes(&[flag("dry")]),
         post("/messages/give", Admin, history::redeliver)
             .expensive()
@@ -167,7 +172,8 @@ mod tests {
                 "/info" => Token,
                 "/pub" | "/mpub" | "/publish" => Publish,
                 "/lookup" => LookUp,
-                "/messages" | "/mesh/messages" | "/pull" | "/ack" | "/nack" | "/extend" => Consume,
+                "/messages" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack" | "/nack"
+                | "/extend" => Consume,
                 "/ui/data" | "/policies/losses" => Screen,
                 _ if route.method == "GET" => Read,
                 _ => Admin,

@@ -108,7 +108,7 @@ impl Fixture {
         let config = Arc::new(config);
         let replication = Replication::start(&config, &env, &broker, &mesh, exiting.clone()).await.unwrap();
         let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
-        let pulls = Pulls::new(&config, &env, &broker, &relays, mesh.node_id());
+        let pulls = Pulls::start(&config, &env, &broker, &relays, mesh.node_id(), &exiting);
         let pushes = bruit_push::Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
         let watch = Watch::start(&env, &config, &broker, &mesh, &replication, &pushes, exiting);
         let figures = Sources {

@@ -60,6 +60,7 @@ pub use self::{
 pub use self::handlers::{
     change::{Affected, Report},
     dismiss::Dismissed,
+    errors::{ErrorGroup, ErrorGroups, error_kind},
     events::Events,
     history::{Gone, Messages, Outcome},
     message::{MESSAGES_MAX, Message},

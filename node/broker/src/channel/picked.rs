@@ -232,6 +232,16 @@ impl Channel {
         (deaths.iter().map(|(cause, _)| *cause).collect(), deaths.iter().map(|(_, at)| *at).min())
     }
 
+    /// The dead letters in this channel, as ranges. Those that a consumer has failed at come with the time of their death, in ms
+    /// since 1970.
+    pub fn dead_letters(&self) -> Vec<(u64, u64, Option<u64>)> {
+        let holding = self.holding();
+        let failed_at = |due| QueuedAt::decode(due).death().filter(|(cause, _)| *cause == Cause::Requeued);
+        let ranges = holding.ranges(None, u64::MAX);
+        let parts = ranges.iter().flat_map(|(first, end)| holding.since.parts(first, end));
+        parts.map(|(first, end, due)| (first, end, due.and_then(failed_at).map(|(_, at)| at))).collect()
+    }
+
     /// Whether the channel was deleted.
     pub(crate) fn is_deleted(&self) -> bool {
         self.state.lock().deleted

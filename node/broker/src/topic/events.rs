@@ -14,6 +14,11 @@ impl Topic {
         self.name().as_str() == EVENTS && self.shared.reserves_events.load(Ordering::Relaxed)
     }
 
+    /// Refuse the publishes of clients, or take them again. The node may then [publish](Self::publish_events) to it.
+    pub fn claim(&self, is_claimed: bool) {
+        self.is_claimed.store(is_claimed, Ordering::Relaxed);
+    }
+
     /// Whether lists leave this topic out. The events topic appears once somebody consumes it.
     pub fn is_hidden(&self) -> bool {
         self.is_reserved() && self.core.lock().channels.is_empty()
@@ -38,7 +43,7 @@ impl Topic {
     }
 
     /// Turn the messages that wait for a first channel into history, so that they are no backlog and expire by `keep`.
-    pub(crate) fn make_history(&self) {
+    pub fn make_history(&self) {
         let mut core = self.core.lock();
         if core.deleted
             || self.with_tail(|tail| tail.mark() == tail.end())

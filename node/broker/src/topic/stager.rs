@@ -1,6 +1,9 @@
 //! Stages publishes of one topic, except those that repeat an earlier one, if the topic has such a policy.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bruit_consumer::Signal;
 use bruit_journal::admission::Refused;
@@ -162,7 +165,7 @@ impl Topic {
     /// # Errors
     /// Publishes are currently refused, or the topic is being deleted.
     pub fn stager(self: &Arc<Self>, timestamp: i64) -> Result<Stager<'_>, Refused> {
-        if self.is_reserved() {
+        if self.is_reserved() || self.is_claimed.load(Ordering::Relaxed) {
             return Err(Refused::Reserved);
         }
         self.shared().full.check(self.name())?;

@@ -4,9 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use bruit_access::http_client::escaped;
+use bruit_admin::{
+    http::{ErrorGroups, error_kind},
+    selection::Selection,
+};
 use bruit_broker::{dead_letter_channel, is_dead_letter_channel, source_channel};
+use bruit_cluster::ask::Missing;
 use bruit_wire::{
-    ChannelName,
+    ChannelName, MessageId,
     human::{age, grouped},
 };
 use clap::{Args, Subcommand};
@@ -15,14 +20,20 @@ use serde_json::{Map, Value, json};
 use super::history::{self, SelectorArgs};
 use crate::{
     client::{
-        http::Http,
+        http::{self, Http},
         node::NodeArgs,
         queue_name::QueueName,
         queues::{self, Queues},
         show::ShowArgs,
     },
-    terminal::table::Table,
+    terminal::{
+        exit::IN_PART,
+        table::{self, Table},
+    },
 };
+
+/// Most ids in one request: its URL has a limit.
+const IDS_AT_ONCE: usize = 1000;
 
 /// Arguments of `bruit dead`.
 #[derive(Debug, Args)]
@@ -35,6 +46,9 @@ use crate::{
 pub(crate) struct DeadArgs {
     #[command(subcommand)]
     action: Option<Action>,
+    /// Group the dead letters of this channel by their application's error: TOPIC/CHANNEL
+    #[arg(value_parser = QueueName::parse_channel)]
+    channel: Option<QueueName>,
     #[command(flatten)]
     show: ShowArgs,
 }
@@ -48,6 +62,9 @@ enum Action {
         channel: QueueName,
         #[command(flatten)]
         selector: SelectorArgs,
+        /// Only the group with this error, as `bruit dead TOPIC/CHANNEL` shows it, or with a part of it
+        #[arg(long, value_name = "TEXT", conflicts_with = "id")]
+        error: Option<String>,
         /// Deliver at most this many a second on each node, such as 50/s
         #[arg(long, value_name = "N", value_parser = history::rate)]
         rate: Option<u64>,
@@ -87,13 +104,26 @@ enum Action {
 /// The node cannot be reached, or refuses.
 pub(crate) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
     match &args.action {
-        None => list(args).await,
-        Some(Action::Redrive { channel, selector, rate, into, dry_run, node, .. }) => {
+        None => match &args.channel {
+            Some(channel) => list_errors(args, channel).await,
+            None => list(args).await,
+        },
+        Some(Action::Redrive { channel, selector, error, rate, into, dry_run, node, .. }) => {
             let (http, selection) = (node.http(), selector.read()?);
             let (own, dead) = both(&http, channel).await?;
             let target = QueueName::new(&channel.topic, into.as_ref().or(Some(&own)));
             let more = format!("&create=true&out_of={}", escaped(dead.as_str()));
-            history::redeliver(&http, &target, &selection, *rate, *dry_run, &more).await
+            let Some(error) = error else {
+                return history::redeliver(&http, &target, &[selection], *rate, *dry_run, &more).await;
+            };
+            let (_, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(&dead))).await?;
+            let parts = Vec::from_iter(
+                ids_with(&found, error, channel)?
+                    .chunks(IDS_AT_ONCE)
+                    .map(|ids| Selection { ids: Some(ids.to_vec()), ..selection.clone() }),
+            );
+            let code = history::redeliver(&http, &target, &parts, *rate, *dry_run, &more).await?;
+            Ok(tell_missing(&found).unwrap_or(code))
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
             let (http, selection) = (node.http(), selector.read()?);
@@ -120,6 +150,58 @@ async fn both(http: &Http, named: &QueueName) -> anyhow::Result<(ChannelName, Ch
     let channels: Vec<ChannelName> = channels.collect();
     let own = source_channel(channel, &channels).unwrap_or(channel.as_str());
     Ok((ChannelName::new(own)?, channel.clone()))
+}
+
+/// The dead letters of a dead-letter channel by their errors, as the node sent them and parsed.
+async fn error_groups(http: &Http, dead: &QueueName) -> anyhow::Result<(Value, ErrorGroups)> {
+    let document = http.json_if_known(&format!("/messages/errors?{}", dead.query())).await?;
+    let document =
+        document.context("this node runs an earlier release, which keeps no errors of dead letters")?;
+    let groups = http::read(&document, "groups its dead letters")?;
+    Ok((document, groups))
+}
+
+/// The ids of the group that `error` names, or else of all whose text contains it.
+fn ids_with(found: &ErrorGroups, error: &str, channel: &QueueName) -> anyhow::Result<Vec<MessageId>> {
+    anyhow::ensure!(!error.trim().is_empty(), "--error is empty: leave it out to redrive all dead letters");
+    let with = |is_meant: &dyn Fn(&str) -> bool| {
+        let ids = found.groups.iter().filter(|group| is_meant(&group.error)).flat_map(|group| &group.ids);
+        Vec::from_iter(ids.filter_map(|id| MessageId::from_hex(id.as_bytes().try_into().ok()?)))
+    };
+    let candidates =
+        [with(&|text| error_kind(text) == error_kind(error)), with(&|text| text.contains(error))];
+    let ids = candidates.into_iter().find(|ids| !ids.is_empty());
+    ids.with_context(|| format!("no dead letter has the error {error:?}: `bruit dead {channel}` lists them"))
+}
+
+/// Name the nodes that did not answer, and return the exit code if there are any.
+fn tell_missing(found: &ErrorGroups) -> Option<ExitCode> {
+    for Missing { at, why } in &found.missing {
+        eprintln!("bruit: {at} {why}, so its dead letters and errors are missing");
+    }
+    (!found.missing.is_empty()).then(|| ExitCode::from(IN_PART))
+}
+
+async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<ExitCode> {
+    let http = args.show.node.http();
+    let (own, dead) = both(&http, channel).await?;
+    // A misspelt name must not look like a channel without dead letters.
+    let own = QueueName::new(&channel.topic, Some(&own));
+    queues::known(&http, &own, http.json_if_known(&format!("/messages?{}&n=0", own.query())).await?).await?;
+
+    let (document, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(&dead))).await?;
+    args.show.print(&document, |_| {
+        let explained = found.groups.iter().map(|group| (group.messages, group.error.as_str()));
+        let rows = Vec::from_iter(
+            explained.chain([(found.unexplained, "(no error text)")]).filter(|(count, _)| *count > 0),
+        );
+        let Some(most) = rows.iter().map(|(count, _)| *count).max() else {
+            return "no dead letters\n".to_owned();
+        };
+        let width = most.to_string().len();
+        rows.iter().map(|(count, error)| format!("{count:>width$}  {}\n", table::printable(error))).collect()
+    })?;
+    Ok(tell_missing(&found).unwrap_or(ExitCode::SUCCESS))
 }
 
 async fn list(args: &DeadArgs) -> anyhow::Result<ExitCode> {

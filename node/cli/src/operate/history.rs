@@ -293,24 +293,33 @@ pub(crate) async fn drop_selected(
 pub(crate) async fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
     let more = if args.create { "&create=true" } else { "" };
     let http = args.node.http();
-    redeliver(&http, &args.channel, &args.selector.read()?, args.rate, args.dry_run, more).await
+    redeliver(&http, &args.channel, &[args.selector.read()?], args.rate, args.dry_run, more).await
 }
 
-/// Have a channel deliver messages. `more` are further parameters.
+/// Have a channel deliver the messages of selections that differ only in their ids. `more` are further parameters.
 ///
 /// # Errors
 /// As [`peek`].
 pub(crate) async fn redeliver(
     http: &Http,
     channel: &QueueName,
-    selection: &Selection,
+    selections: &[Selection],
     rate: Option<u64>,
     dry_run: bool,
     more: &str,
 ) -> anyhow::Result<ExitCode> {
     let done = if dry_run { "would deliver" } else { "delivering" };
     let target = format!("/messages/give?{}&rate={}{more}", channel.query(), rate.unwrap_or(0));
-    report(channel, &send(http, channel, &target, selection, dry_run).await?, done, selection)
+    let mut all = (Report::default(), Search::default());
+    for selection in selections {
+        let (report, search) = send(http, channel, &target, selection, dry_run).await?;
+        all.0.done.extend(report.done);
+        // The part that a node has missed decides about the exit code.
+        if all.1.missing.is_empty() {
+            all.1 = search;
+        }
+    }
+    report(channel, &all, done, selections.first().unwrap_or(&Selection::default()))
 }
 
 /// Repeat a request until it has covered the whole selection.

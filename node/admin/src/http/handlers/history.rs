@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bruit_access::http_client::escaped;
-use bruit_broker::{Channel, MessageState, Picked, Policies, Selector, Topic};
+use bruit_broker::{Cause, Channel, MessageState, Picked, Policies, Selector, Topic};
 use bruit_cluster::{
     ask::{Answers, At, Missing, SCAN, Who},
     policies,
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     change::Report,
+    errors,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     publish::topic_name,
 };
@@ -139,7 +140,21 @@ pub(crate) async fn peek(call: Call) -> Answer {
     let last = all.messages.last().filter(|_| all.messages.len() == count);
     let last_ms = last.and_then(|last| u64::try_from(last.value.timestamp / 1_000_000).ok());
     all.next_ms = all.next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
+    if let Some(channel) = wanted.channel.filter(|_| !wanted.call.is_from_peer()) {
+        explain(&wanted.call, &bruit_pull::Queue { topic: wanted.topic, channel }, &mut all.messages).await;
+    }
     Ok(reply::json(&all))
+}
+
+/// Add the application's error to each dead letter that has one.
+async fn explain(call: &Call, queue: &bruit_pull::Queue, messages: &mut [At<Message>]) {
+    let has_failed = |message: &&mut Message| message.died.as_deref() == Some(Cause::Requeued.name());
+    let failed = Vec::from_iter(messages.iter_mut().map(|message| &mut message.value).filter(has_failed));
+    if !failed.is_empty() {
+        let deaths = Vec::from_iter(failed.iter().map(|it| (it.id.as_str(), it.died_ms.unwrap_or_default())));
+        let texts = errors::texts_of(&call.state, queue, &deaths).await;
+        failed.into_iter().zip(texts).for_each(|(message, text)| message.error = text);
+    }
 }
 
 impl Messages {

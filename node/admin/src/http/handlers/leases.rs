@@ -33,7 +33,7 @@ pub(crate) async fn ack(call: Call) -> Answer {
     settle(call, Outcome::Finish).await
 }
 
-/// `POST /nack?topic=&channel=&receipt=&delay=&dead=`
+/// `POST /nack?topic=&channel=&receipt=&delay=&dead=&error=`
 pub(crate) async fn nack(call: Call) -> Answer {
     // The node that the worker has asked has applied its own limit.
     let longest = if call.is_from_peer() { Duration::MAX } else { call.state.config.limits.max_req_timeout };
@@ -70,6 +70,13 @@ async fn settle(mut call: Call, outcome: Outcome) -> Answer {
         if let Some(Missing { at, why }) = silent.iter().find(is_needed) {
             let why = format!("{at} has handed out some of these messages, and {why}: try again");
             return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why));
+        }
+    }
+    // Peers do not get the text, so it is recorded once.
+    if let Some(error) = call.query.text("error") {
+        let rejects = matches!(outcome, Outcome::Reject { .. });
+        for receipt in receipts.iter().filter(|receipt| !left.contains(receipt)) {
+            call.state.pulls.errors.record(&queue, receipt, rejects, &error);
         }
     }
     let expired = left.iter().map(|receipt| receipt.to_text(&queue)).collect();

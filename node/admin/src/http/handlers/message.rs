@@ -32,6 +32,9 @@ pub struct Message {
     pub died: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub died_ms: Option<u64>,
+    /// What the application said when it failed last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub headers: Option<BTreeMap<String, String>>,
     /// The headers whose values are not UTF-8.

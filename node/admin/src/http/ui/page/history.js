@@ -140,7 +140,7 @@ export const skipping = (tools, topic, channel, channels) => {
 const deadLetters = ({ topic, held_in, text, id }) => ({ topic, channel: held_in, contains: text, id })
 
 export const redriving = (tools, chosen) => {
-  const { topic, channel, text, id } = chosen
+  const { topic, channel, text, id, error } = chosen
   const values = (form) => ({ into: channel, rate: '50', ...form })
   return picking(
     {
@@ -156,7 +156,7 @@ export const redriving = (tools, chosen) => {
       told: (number) => `${counted(number, 'dead letter')} will be delivered again.`,
       command: (form) => {
         const { into, rate } = values(form)
-        const more = { contains: text, id, rate: rate && `${rate}/s`, into: into !== channel && into }
+        const more = { contains: text, id: !error && id, error, rate: rate && `${rate}/s`, into: into !== channel && into }
         return `bruit dead redrive ${topic}/${channel}${flags(more)}`
       },
       doing: 'Redrive',
@@ -171,7 +171,7 @@ export const purging = (tools, chosen) =>
     ...tools,
     title: `Purge dead letters of ${chosen.channel}?`,
     verb: 'finish',
-    typed: chosen.id ? null : chosen.channel,
+    typed: chosen.id && !chosen.error ? null : chosen.channel,
     wanted: () => deadLetters(chosen),
     tells: (number) => `${counted(number, 'dead letter')} will be dropped on all nodes. This cannot be undone.`,
     told: (number) => `${counted(number, 'dead letter')} dropped.`,

@@ -8,6 +8,9 @@ import { address, button, facts, heading, link, may, panel, table } from '../par
 /** Messages that are compared, and recent ones of the topic to which they are compared. */
 const [COMPARED, RECENT] = [1000, 200]
 
+/** Groups of errors that are shown. */
+const ERRORS = 8
+
 /** What failed for good, and what the failures have in common. */
 export const deadLetters = {
   ask: () => ({}),
@@ -66,26 +69,39 @@ function chosen({ topic, channel, held_in, count: number }, data, state, set, to
   const path = `../messages?${query({ topic, channel: held_in, n: COMPARED })}`
   const { said, refused } = aside(path, set)
   const { messages, shared } = compare(said, aside(`../mesh/messages?${query({ topic, last: RECENT })}`, set).said)
-  const alike = shared.find((one) => one.text === state.shared)
-  const rows = alike ? messages.filter((one) => one.text.includes(alike.text)) : messages
+  const errors = aside(`../messages/errors?${query({ topic, channel: held_in })}`, set).said?.groups ?? []
+  const failed = errors.find((one) => one.error === state.error)
+  const ids = new Set(failed?.ids)
+  const alike = failed ? null : shared.find((one) => one.text === state.shared)
+  const rows = messages.filter((one) => (failed ? ids.has(one.id) : !alike || one.text.includes(alike.text)))
   const open = rows.find((one) => one.id === state.chosen) ?? rows[0]
-  const which = { topic, channel, held_in, text: alike?.text }
+  const which = { topic, channel, held_in, text: alike?.text, id: failed?.ids.slice(0, COMPARED).join(','), error: failed?.error }
   const away = said?.missing.map(({ host }) => host).join(', ')
   return [
     panel(
       {
-        title: alike ? `${count(alike.count)} with ${alike.name} ${alike.value}` : counted(number, 'message'),
+        title: failed ? `${count(failed.messages)} with this error` : alike ? `${count(alike.count)} with ${alike.name} ${alike.value}` : counted(number, 'message'),
         tools: [
           button('Purge…', () => set({ dialog: purging(tools, which) }), { ...may(data), class: 'plain' }),
           button('Redrive…', () => set({ dialog: redriving(tools, which) }), { ...may(data), class: 'main' }),
         ],
       },
+      errors.length > 0 &&
+        h(
+          'ul.errors',
+          { 'aria-label': 'Errors' },
+          errors.slice(0, ERRORS).map((one) =>
+            h('li', button([h('b', count(one.messages)), h('code', one.error)], () => set({ error: one === failed ? null : one.error }), { 'aria-pressed': String(one === failed) })),
+          ),
+          errors.length > ERRORS && h('li.soft', `and ${count(errors.length - ERRORS)} other errors`),
+          failed?.messages > COMPARED && h('li.soft', `The buttons take ${count(COMPARED)} of them at a time.`),
+        ),
       messages.length > 1 && shared.length > 0 &&
         h(
           'p.common',
           'In common: ',
           shared.map((one) =>
-            button([h('code', h('i', one.name), ` ${one.value}`), ` in ${count(one.count)}`], () => set({ shared: one === alike ? null : one.text }), {
+            button([h('code', h('i', one.name), ` ${one.value}`), ` in ${count(one.count)}`], () => set({ error: null, shared: one === alike ? null : one.text }), {
               'aria-pressed': String(one === alike),
             }),
           ),
@@ -125,6 +141,7 @@ const deadLetter = (one, { topic, channel, held_in }, data, set, tools) => {
       ['Channel', link(['topics', topic, channel], `${topic} / ${channel}`)],
       ['Id', h('code', one.id)],
     ]),
+    one.error && [h('h3', 'Error'), h('pre', { tabindex: '0' }, one.error)],
     headerLines(one) && [h('h3', 'Headers'), headerLines(one)],
     h('h3', 'Body ', h('span.faint', size(one))),
     h('pre', { tabindex: '0' }, whole(one)),

@@ -1,0 +1,180 @@
+//! Why dead letters died, in the words of their applications.
+//!
+//! The node that has seen a failure has its text, and the node that serves the message has the dead letter. So every node
+//! reports both, and the one that was asked joins them.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+};
+
+use bruit_broker::{ERRORS, dead_letter_channel, source_channel};
+use bruit_cluster::ask::{Answers, Missing, Question, SCAN, Who};
+use bruit_gossip::NodeId;
+use bruit_pull::{Failure, Queue};
+use bruit_wire::{ChannelName, MessageId, human::cut};
+use serde::{Deserialize, Serialize};
+
+use super::pull::queue;
+use crate::http::{
+    HttpState,
+    call::Call,
+    reply::{self, Answer, ApiError},
+};
+
+/// How far apart a failure and a death may be to belong together, in ms. The two nodes' clocks may differ, and a text from
+/// before a redrive must not explain a later death.
+const NEAR_MS: u64 = 5 * 60_000;
+/// Most bytes of a group's text.
+const LINE_MAX: usize = 200;
+/// Most texts that one node reports, and roughly most bytes of them.
+const TEXTS_MAX: (usize, usize) = (100_000, 6 << 20);
+
+/// One node's part.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Part {
+    /// By message id: when it failed last, and how.
+    texts: BTreeMap<String, (u64, String)>,
+    /// Dead letters: what their ids begin with, their numbers from and to, and when a consumer failed at them, if one did.
+    dead: Vec<(u16, u64, u64, Option<u64>)>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ErrorGroups {
+    /// The largest first.
+    pub groups: Vec<ErrorGroup>,
+    /// Dead letters without a text.
+    pub unexplained: u64,
+    pub missing: Vec<Missing>,
+}
+
+/// Dead letters whose errors have the same first line, apart from numbers.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ErrorGroup {
+    /// That line, of one of them.
+    pub error: String,
+    pub messages: u64,
+    pub ids: Vec<String>,
+}
+
+/// `GET /messages/errors?topic=&channel=`
+pub(crate) async fn errors(call: Call) -> Answer {
+    let dead = queue(&call.query)?;
+    // Only peers ask for the texts of single messages.
+    let ids = call.query.text("id").filter(|_| call.is_from_peer());
+    let mine = part(&call.state, &dead, ids.as_deref()).await?;
+    if call.is_from_peer() {
+        return Ok(reply::json(&mine));
+    }
+    let Answers { nodes, missing } = call.ask(Who::All, SCAN, Some(mine)).await;
+    Ok(reply::json(&ErrorGroups { missing, ..group(nodes.into_iter().map(|node| node.value).collect()) }))
+}
+
+/// The texts of some dead letters, given by id and time of death. A node that does not answer costs only its texts.
+pub(super) async fn texts_of(state: &HttpState, dead: &Queue, deaths: &[(&str, u64)]) -> Vec<Option<String>> {
+    let ids = Vec::from_iter(deaths.iter().map(|(id, _)| *id)).join(",");
+    let query = format!("topic={}&channel={}&id={ids}", dead.topic, dead.channel);
+    let question = Question { method: "GET", path: "/messages/errors", query: &query, timeout: SCAN };
+    let view = state.mesh.view();
+    // Only nodes that have recorded a text have the topic, or serve it.
+    let has_texts = state.broker.topic(ERRORS).is_some() || view.knows(ERRORS);
+    if !has_texts {
+        return vec![None; deaths.len()];
+    }
+    let others = state.mesh.ask::<Part>(Who::All, question).await.nodes.into_iter().map(|node| node.value);
+    let texts = latest(others.chain(part(state, dead, Some(&ids)).await.ok()));
+    let text =
+        |(id, died_ms): &(&str, u64)| texts.get(*id).filter(|(at, _)| at.abs_diff(*died_ms) <= NEAR_MS);
+    deaths.iter().map(|death| text(death).map(|(_, text)| text.clone())).collect()
+}
+
+/// What this node knows of a dead-letter channel: the whole texts of some `ids`, or else all first lines and all dead letters.
+async fn part(state: &HttpState, dead: &Queue, ids: Option<&str>) -> Result<Part, ApiError> {
+    let channels = state.mesh.view().channels(dead.topic.as_str());
+    let source = source_channel(&dead.channel, &channels).and_then(|name| ChannelName::new(name).ok());
+    let Some(channel) = source else {
+        let example = dead_letter_channel(&dead.topic, &dead.channel)
+            .map_or("billing.dead".into(), |it| it.to_string());
+        return Err(ApiError::invalid(format!("name a channel of dead letters, such as channel={example}")));
+    };
+
+    let wanted = ids.map(|ids| BTreeSet::from_iter(ids.split(',')));
+    let (mut kept, mut bytes) = (VecDeque::<Failure>::new(), 0);
+    let keep = |mut failure: Failure| {
+        match &wanted {
+            Some(wanted) if !wanted.contains(failure.message.as_str()) => return,
+            Some(_) => {}
+            None => failure.error = first_line(&failure.error),
+        }
+        bytes += failure.error.len();
+        kept.push_back(failure);
+        // The oldest are the most likely to be dealt with already.
+        while kept.len() > TEXTS_MAX.0 || bytes > TEXTS_MAX.1 {
+            bytes -= kept.pop_front().map_or(0, |oldest| oldest.error.len());
+        }
+    };
+    let source = Queue { topic: dead.topic.clone(), channel };
+    let read = state.pulls.errors.read(&source, keep).await;
+    read.map_err(|error| ApiError::internal().because(format!("cannot read the errors: {error}")))?;
+    kept.make_contiguous().sort_by_key(|failure| failure.at_ms);
+    let mut part = Part {
+        texts: kept.into_iter().map(|it| (it.message, (it.at_ms, it.error))).collect(),
+        dead: Vec::new(),
+    };
+
+    let topics = state.broker.topics_named(dead.topic.as_str());
+    for topic in topics.iter().filter(|topic| ids.is_none() && state.replication.answers_for(topic)) {
+        let tag = topic.key().owner().map_or(state.broker.tag(), |owner| NodeId::new(owner).tag());
+        let letters = topic.channel(dead.channel.as_str()).map(|channel| channel.dead_letters());
+        part.dead.extend(letters.into_iter().flatten().map(|(first, end, at)| (tag, first, end, at)));
+    }
+    Ok(part)
+}
+
+/// Each message's latest text.
+fn latest(parts: impl Iterator<Item = Part>) -> BTreeMap<String, (u64, String)> {
+    let mut texts = Vec::from_iter(parts.flat_map(|part| part.texts));
+    texts.sort_by_key(|(_, (at_ms, _))| *at_ms);
+    texts.into_iter().collect()
+}
+
+fn group(parts: Vec<Part>) -> ErrorGroups {
+    let dead = parts.iter().flat_map(|part| &part.dead);
+    let dead: BTreeMap<(u16, u64), (u64, Option<u64>)> =
+        dead.map(|&(tag, first, end, at)| ((tag, first), (end, at))).collect();
+    let total: u64 = dead.iter().map(|((_, first), (end, _))| end.saturating_sub(*first)).sum();
+    let died_ms = |id: &str| {
+        let id = MessageId::from_hex(id.as_bytes().try_into().ok()?)?;
+        let (_, (end, at)) = dead.range((id.node(), 0)..=(id.node(), id.sequence())).next_back()?;
+        at.filter(|_| id.sequence() < *end)
+    };
+
+    let mut groups: BTreeMap<String, ErrorGroup> = BTreeMap::new();
+    for (id, (at_ms, error)) in latest(parts.into_iter()) {
+        if died_ms(&id).is_some_and(|died_ms| died_ms.abs_diff(at_ms) <= NEAR_MS) {
+            let group =
+                groups.entry(error_kind(&error)).or_insert(ErrorGroup { error, ..ErrorGroup::default() });
+            group.messages += 1;
+            group.ids.push(id);
+        }
+    }
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort_by_key(|group| Reverse(group.messages));
+    let unexplained = total.saturating_sub(groups.iter().map(|group| group.messages).sum());
+    ErrorGroups { groups, unexplained, missing: Vec::new() }
+}
+
+fn first_line(text: &str) -> String {
+    let mut line = text.lines().next().unwrap_or_default().trim().to_owned();
+    cut(&mut line, LINE_MAX);
+    line
+}
+
+/// What the errors of a group have in common: their first line without its numbers, except for an HTTP status in front.
+pub fn error_kind(text: &str) -> String {
+    let line = first_line(text);
+    let is_status = |word: &&str| word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+    let status = line.split(' ').next().filter(is_status).unwrap_or_default();
+    format!("{status}{}", line.replace(|c: char| c.is_ascii_digit(), ""))
+}

@@ -1,0 +1,143 @@
+//! What applications have said about the messages that became dead letters.
+//!
+//! The journal has no room for a text beside a dead letter, so the texts are messages of the topic `bruit.errors`, and are
+//! replicated and kept like any history. They stay out of the events: they may quote private data, and a flood of them would
+//! evict the audit trail. A missing entry costs only its text.
+//!
+//! The name is not reserved, since a user may have such a topic. The node claims it only for entries of its own.
+
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+
+use bruit_broker::{Broker, ERRORS, Refused, Topic};
+use bruit_wire::{TopicName, human::cut, nsq::MessageView};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::Notify, time::sleep};
+
+use crate::{Queue, Receipt};
+
+/// Longest text that is kept, in bytes.
+const TEXT_MAX: usize = 500;
+/// Most entries that wait to be written. Beyond it the oldest are dropped.
+const UNWRITTEN_MAX: usize = 10_000;
+const RETRY: Duration = Duration::from_secs(1);
+/// How many messages and bytes to read at a time.
+const PAGE: (usize, usize) = (4096, 1 << 20);
+
+/// One message's last failure.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Failure {
+    pub topic: String,
+    pub channel: String,
+    /// The message's id at its owner.
+    pub message: String,
+    pub at_ms: u64,
+    pub error: String,
+}
+
+pub struct ErrorLog {
+    broker: Arc<Broker>,
+    unwritten: Mutex<VecDeque<Vec<u8>>>,
+    recorded: Notify,
+}
+
+impl ErrorLog {
+    pub(crate) fn new(broker: &Arc<Broker>) -> Arc<Self> {
+        Arc::new(Self { broker: Arc::clone(broker), unwritten: Mutex::default(), recorded: Notify::new() })
+    }
+
+    /// Record why a delivery has failed, if that makes a dead letter: the worker `rejects` the message, or had its last attempt.
+    pub fn record(&self, queue: &Queue, receipt: &Receipt, rejects: bool, error: &str) {
+        let (topic, channel) = (queue.topic.to_string(), queue.channel.to_string());
+        let max = self.broker.policies().max_attempts(&topic, &channel);
+        let dies = rejects || (max.is_reached(receipt.attempts) && !max.drop);
+        if !dies || bruit_broker::dead_letter_channel(&queue.topic, &queue.channel).is_none() {
+            return;
+        }
+        let (message, at_ms) = (receipt.owners_id().to_string(), self.broker.clock().wall());
+        let failure = Failure { topic, channel, message, at_ms, error: printable(error) };
+        let mut unwritten = self.unwritten.lock();
+        if unwritten.len() == UNWRITTEN_MAX {
+            unwritten.pop_front();
+        }
+        unwritten.extend(serde_json::to_vec(&failure).ok());
+        self.recorded.notify_one();
+    }
+
+    /// Write what is recorded, for good.
+    pub(crate) async fn run(self: Arc<Self>) {
+        // A crash may have left the last entries as a backlog.
+        if let Some(topic) = self.broker.topic(ERRORS)
+            && holds_entries(&topic).await == Some(true)
+        {
+            topic.claim(true);
+            topic.make_history();
+        }
+        loop {
+            self.recorded.notified().await;
+            let entries = Vec::from(std::mem::take(&mut *self.unwritten.lock()));
+            while let Err(refused) = self.write(&entries).await {
+                tracing::debug!("cannot write the errors of dead letters yet: {refused}");
+                sleep(RETRY).await;
+            }
+        }
+    }
+
+    async fn write(&self, entries: &[Vec<u8>]) -> Result<(), Refused> {
+        let Some(name) = TopicName::new(ERRORS).ok().filter(|_| !entries.is_empty()) else { return Ok(()) };
+        let topic = self.broker.topic_or_create(&name)?;
+        // First the claim, then the look: a client's message that came in between would be turned into history unread.
+        topic.claim(true);
+        self.broker.settled(self.broker.barrier()).await?;
+        if holds_entries(&topic).await == Some(false) {
+            topic.claim(false);
+            tracing::warn!(
+                "{ERRORS} holds messages of a client, so this node keeps no errors of dead letters"
+            );
+            return Ok(());
+        }
+        topic.publish_events(entries).await
+    }
+
+    /// Call `visit` with the failures in a channel that this node has recorded, or serves for an absent one.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn read(&self, queue: &Queue, mut visit: impl FnMut(Failure)) -> io::Result<()> {
+        // Names need no escaping, so other channels' entries are skipped without being parsed.
+        let start = format!(r#"{{"topic":"{}","channel":"{}","#, queue.topic, queue.channel);
+        for topic in self.broker.topics_named(ERRORS) {
+            let mut next = 0;
+            loop {
+                let page = topic.browse(next, PAGE.0, PAGE.1).await?;
+                if page.messages.is_empty() {
+                    break;
+                }
+                let messages = page.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame));
+                let wanted = messages.filter(|message| message.body.starts_with(start.as_bytes()));
+                wanted.filter_map(|message| serde_json::from_slice(message.body).ok()).for_each(&mut visit);
+                next = page.next;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the topic's messages are the node's own, judged by the latest. `None` if it has none.
+async fn holds_entries(topic: &Topic) -> Option<bool> {
+    let Ok(latest) = topic.browse(topic.last(1), 1, PAGE.1).await else { return Some(false) };
+    let message = MessageView::parse_frame(&latest.messages.first()?.1)?;
+    Some(serde_json::from_slice::<Failure>(message.body).is_ok())
+}
+
+/// The beginning of a text, without control characters other than line breaks.
+fn printable(text: &str) -> String {
+    let kept = text
+        .trim()
+        .chars()
+        .map(|c| if c == '\t' { ' ' } else { c })
+        .filter(|c| *c == '\n' || !c.is_control());
+    let mut text: String = kept.take(TEXT_MAX).collect();
+    cut(&mut text, TEXT_MAX);
+    text
+}

@@ -1,0 +1,72 @@
+//! The application's error beside each dead letter.
+
+use bruit_tests::{Mesh, Node, Options, wait};
+
+use crate::{
+    cli_mesh::asked,
+    copies::{copying, destroy, wait_until_safe},
+    history::said,
+    pull::{answer, done, pull_one},
+    push::App,
+};
+
+fn wait_for_groups(node: &Node, expected: &str) {
+    wait::until(expected, || asked(node, &["dead", "t/c", "-o", "table"]).stdout == expected);
+}
+
+#[test]
+fn dead_letters_are_grouped_by_the_answer_and_a_group_is_redriven() {
+    let app = App::start(|request| match request["body"].parse::<u32>() {
+        Ok(number) if number < 1100 => (500, "", format!("KeyError in order {number}\nTraceback")),
+        _ => (422, "", "<b>unknown</b> \x1b[2Jcurrency".to_owned()),
+    });
+    let policy = "--policy=t/c: max-attempts=2,t/c: backoff=1ms";
+    let mut mesh = Mesh::start_with(1, &Options::new().arg(policy));
+    mesh.push(app.options("t/c").arg(policy).join(&mesh[0]).start());
+    mesh[0].wait_for_channel_name("t", "c");
+    mesh[0].client().publish_all("t", &Vec::from_iter((0..1112).map(|number| number.to_string())));
+    let groups = "1100  500 KeyError in order 0\n  12  422 <b>unknown</b> [2Jcurrency\n";
+    wait_for_groups(&mesh[0], groups);
+    let first =
+        || mesh[0].http().get("/messages?topic=t&channel=c.dead&n=1").json()["messages"][0]["error"].clone();
+    wait::until("a dead letter has its whole text", || first() == "500 KeyError in order 0\nTraceback");
+
+    let redrive = |error| asked(&mesh[1], &["dead", "redrive", "t/c", "--into", "fixed", "--error", error]);
+    assert!(redrive("no such text").stderr.contains("no dead letter has the error"));
+    assert_eq!(redrive("500 KeyError in order 7").stdout, "delivering 1,100 messages of t/fixed\n");
+    wait_for_groups(&mesh[1], "12  422 <b>unknown</b> [2Jcurrency\n");
+    assert_eq!(asked(&mesh[0], &["dead", "t/misspelt"]).code, Some(3));
+}
+
+#[test]
+fn texts_survive_a_crash_and_the_loss_of_their_node() {
+    let mut mesh = copying(2, &Options::new());
+    mesh[0].client().publish_all("t", &["a", "b"]);
+    for verb in ["/nack?dead=true&error=no+such+user", "/nack?dead=true"] {
+        assert_eq!(answer(&mesh[0], verb, &[pull_one(&mesh[0], "")]), done(1));
+    }
+    let groups = "1  no such user\n1  (no error text)\n";
+    wait_for_groups(&mesh[0], groups);
+    mesh[0].kill();
+    crate::copies::bring_back(&mut mesh);
+    wait_for_groups(&mesh[0], groups);
+    assert_eq!(mesh[0].topic_stats("bruit.errors").expect("it is there")["depth"], 0, "texts are no backlog");
+
+    wait::until("it has a replica", || crate::copies::copies(&mesh[0])["holders"][0]["complete"] == true);
+    wait_until_safe(&mesh[0]);
+    destroy(&mut mesh[0]);
+    wait_for_groups(&mesh[1], groups);
+}
+
+#[test]
+fn a_topic_of_that_name_stays_its_users() {
+    let node = Node::start();
+    node.client().publish("bruit.errors", "mine");
+    node.client().publish("t", "x");
+    answer(&node, "/nack?dead=true&error=why", &[pull_one(&node, "")]);
+    wait::until("the node says so", || node.log().contains("holds messages of a client"));
+    node.client().publish("bruit.errors", "mine too");
+    node.consumer("bruit.errors", "c", 5).collect(["mine", "mine too"]);
+    node.wait_for("t", "c.dead", "depth", 1);
+    assert_eq!(said(&node, &["dead", "t/c", "-o", "table"]), "1  (no error text)\n");
+}
