@@ -10,7 +10,9 @@ use super::{
         dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options, ping,
         policies, probes, publish, pull, queues, stats, tail, unauthorized, usage,
     },
+    openapi,
     parameters::{Parameter, flag, number, optional_number, text},
+    reply,
     route::{App, Route, get, post, put},
     ui,
 };
@@ -24,7 +26,11 @@ const RECEIPTS: [Parameter; 3] = [text("topic"), text("channel"), text("receipt"
 
 /// The node's HTTP port. Where nsqd and nsqlookupd share a path, it answers as nsqd.
 pub(super) fn app(state: HttpState) -> App {
-    App::new(state, [nsqd(), workers(), health(), discovery(), bruit()])
+    App::new(state, [routes()])
+}
+
+fn routes() -> Vec<Route> {
+    [nsqd(), workers(), health(), discovery(), bruit()].into_iter().flatten().collect()
 }
 
 /// A port that answers exactly as nsqlookupd.
@@ -111,6 +117,7 @@ fn nsqlookupd() -> Vec<Route> {
 /// open page may be from another version).
 fn bruit() -> Vec<Route> {
     vec![
+        get("/openapi.json", Token, |_| async { reply::json(&openapi::document(&routes())) }).takes(&[]),
         get("/metrics", Read, stats::metrics),
         get("/health/safe", Read, probes::safe).takes(&[]),
         get("/ui/", Anyone, ui::page).lenient(),
@@ -169,7 +176,7 @@ mod tests {
             let expected = match route.path {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
                 path if probes::is_probe(path) => Anyone,
-                "/info" => Token,
+                "/info" | "/openapi.json" => Token,
                 "/pub" | "/mpub" | "/publish" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack" | "/nack"
@@ -179,6 +186,21 @@ mod tests {
                 _ => Admin,
             };
             assert_eq!(route.right, expected, "{} {}", route.method, route.path);
+        }
+    }
+
+    #[test]
+    fn the_openapi_document_describes_every_endpoint_and_parameter() {
+        let document = openapi::document(&routes());
+        for route in routes().iter().filter(|route| !route.path.starts_with("/ui/")) {
+            let operation = &document["paths"][route.path][route.method.as_str().to_lowercase()];
+            let summary = operation["summary"].as_str().unwrap();
+            assert!(!summary.is_empty() && !summary.contains(".md"), "{}: {summary}", route.path);
+            for parameter in
+                operation["parameters"].as_array().unwrap().iter().filter(|it| it["in"] == "query")
+            {
+                assert!(parameter["description"].is_string(), "describe {parameter} in openapi.json");
+            }
         }
     }
 

@@ -20,6 +20,7 @@ mod fixture;
 mod guard;
 mod handlers;
 mod listeners;
+mod openapi;
 mod origin;
 mod parameters;
 mod query;

@@ -156,6 +156,15 @@ fn hint(ignored: &[String], known: &[Parameter]) -> String {
 }
 
 impl Parameter {
+    /// Its type in a JSON schema.
+    pub(super) const fn json_type(self) -> &'static str {
+        match self.value {
+            Value::Text | Value::OneOf(_) => "string",
+            Value::Flag => "boolean",
+            Value::Number | Value::Optional => "integer",
+        }
+    }
+
     /// Check a value. Return what to put in its place, if handlers would not understand it.
     fn read(self, value: &str) -> Result<Option<&'static str>, String> {
         let name = self.name;

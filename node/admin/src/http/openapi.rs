@@ -1,0 +1,111 @@
+//! The OpenAPI document: the table of endpoints, with the texts of their rows in the manual. Pure.
+//!
+//! A test holds the manual to the table, so each endpoint is described in one place. The manual also names the parameters of
+//! NSQ's endpoints, which the table lacks because they are not checked.
+
+use bruit_config::BRUIT_VERSION;
+use serde_json::{Map, Value, json};
+
+use super::{guard::Right, route::Route};
+
+const MANUAL: &str = include_str!("../../../manual/http.md");
+const COMPONENTS: &str = include_str!("openapi.json");
+
+/// The schema of each answer that has one. Other answers are described by the manual alone.
+const ANSWERS: [(&str, &str); 6] = [
+    ("/publish", "Published"),
+    ("/pull", "Pulled"),
+    ("/ack", "Settled"),
+    ("/nack", "Settled"),
+    ("/extend", "Settled"),
+    ("/messages", "Messages"),
+];
+/// The endpoints that take a body.
+const WITH_BODY: [&str; 4] = ["/pub", "/mpub", "/publish", "/config/{option}"];
+
+/// Describe `routes`, except those of the web UI.
+pub(super) fn document(routes: &[Route]) -> Value {
+    let components: Value = serde_json::from_str(COMPONENTS).unwrap_or_default();
+    let mut paths = json!({});
+    for route in routes.iter().filter(|route| !route.path.starts_with("/ui/")) {
+        paths[route.path][route.method.as_str().to_lowercase()] = operation(route, &components["parameters"]);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": { "title": "bruit", "version": BRUIT_VERSION, "description": "Any node answers for the whole mesh." },
+        "paths": paths,
+        "components": { "schemas": components["schemas"], "securitySchemes": components["securitySchemes"] },
+    })
+}
+
+fn operation(route: &Route, descriptions: &Value) -> Value {
+    let (names, summary) = row_of(route).unwrap_or_default();
+    let mut parameters = Vec::from_iter(names.iter().map(|name| parameter(route, name, descriptions)));
+    if let Some((_, name)) = route.path.strip_suffix('}').and_then(|path| path.split_once('{')) {
+        parameters
+            .push(json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }));
+    }
+
+    let of_schema = |name| json!({ "application/json": { "schema": { "$ref": format!("#/components/schemas/{name}") } } });
+    let mut success = json!({ "description": "Success" });
+    if let Some((_, schema)) = ANSWERS.iter().find(|(path, _)| *path == route.path) {
+        success["content"] = of_schema(*schema);
+    }
+    let refusal = json!({ "description": "A refusal, which says what to do", "content": of_schema("Error") });
+    let words = route.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let mut operation = json!({
+        "operationId": format!("{}_{}", route.method.as_str().to_lowercase(), Vec::from_iter(words).join("_")),
+        "summary": summary,
+        "parameters": parameters,
+        "responses": { "200": success, "400": refusal, "default": { "description": "Another refusal" } },
+        // Whether a token is needed depends on `--http-auth`.
+        "security": if route.right == Right::Anyone { json!([]) } else { json!([{}, { "token": [] }]) },
+    });
+    if WITH_BODY.contains(&route.path) && !route.method.is_safe() {
+        let content =
+            json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } });
+        operation["requestBody"] = json!({ "required": true, "content": content });
+    }
+    operation
+}
+
+fn parameter(route: &Route, name: &str, descriptions: &Value) -> Value {
+    let checked = route.parameters.iter().flatten().find(|parameter| parameter.name == name);
+    let mut schema =
+        Map::from_iter([("type".to_owned(), checked.map_or("string", |it| it.json_type()).into())]);
+    if schema["type"] == "integer" {
+        schema.insert("minimum".to_owned(), 0.into());
+    }
+    let description =
+        [format!("{} {name}", route.path), name.to_owned()].into_iter().find_map(|key| descriptions.get(key));
+    json!({ "name": name, "in": "query", "required": is_required(route, name), "description": description, "schema": schema })
+}
+
+/// Whether a request without this parameter is refused.
+fn is_required(route: &Route, name: &str) -> bool {
+    let (path, changes) = (route.path, !route.method.is_safe());
+    match name {
+        "topic" => changes || matches!(route.right, Right::Consume | Right::LookUp) || path == "/channels",
+        "channel" => changes || path == "/messages/errors",
+        "receipt" | "pattern" | "key" | "peer" | "node" | "level" | "client" => true,
+        "value" => changes,
+        _ => false,
+    }
+}
+
+/// The parameters and the text of a route's row in the manual.
+fn row_of(route: &Route) -> Option<(Vec<&'static str>, String)> {
+    let start = format!("| `{} {}` |", route.method, route.path);
+    let mut cells =
+        MANUAL.lines().find_map(|line| line.strip_prefix(&start))?.split('|').map(str::trim).skip(1);
+    let names = cells.next()?.split(", ").map(|name| name.trim_matches('`')).filter(|name| !name.is_empty());
+    Some((names.collect(), without_links(cells.next()?)))
+}
+
+/// The links lead to other pages of the manual.
+fn without_links(text: &str) -> String {
+    let mut parts = text.split("](");
+    let first = parts.next().unwrap_or_default().to_owned();
+    let rest = parts.map(|part| part.split_once(')').map_or(part, |(_, after)| after));
+    rest.fold(first, |text, part| text + part).replace('[', "")
+}
