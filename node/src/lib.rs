@@ -189,18 +189,8 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let (http_address, https_address) = (http.http_address(), http.https_address());
     let lookup_http_address = http.lookup_http_address();
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
-    let numbering = bruit_replication::numbering(&config, &env, data.identity).await;
     let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
-    let opening = Opening {
-        env: env.clone(),
-        dir: config.data_path.clone(),
-        node: node_id.tag(),
-        limits: config.limits.clone(),
-        journal: config.journal.clone(),
-        latency: config.latency.clone(),
-        copies: config.copies.clone(),
-        numbering: numbering.map_err(unreadable)?,
-    };
+    let opening = broker_opening(&config, &env, &data).await.map_err(unreadable)?;
     let (commit_exit, commit_exiting) = exit::channel();
     let (broker, tasks, recovery) = Broker::open(opening, commit_exiting).await?;
     nsqd_import::run(&env, &config.data_path, &broker).await?;
@@ -287,6 +277,20 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         _peers: peers,
     };
     Ok((node, says))
+}
+
+/// What the broker needs to open the data directory.
+async fn broker_opening(config: &Config, env: &Env, data: &DataDirectory) -> std::io::Result<Opening> {
+    Ok(Opening {
+        env: env.clone(),
+        dir: config.data_path.clone(),
+        node: data.identity.id.tag(),
+        limits: config.limits.clone(),
+        journal: config.journal.clone(),
+        latency: config.latency.clone(),
+        copies: config.copies.clone(),
+        numbering: bruit_replication::numbering(config, env, data.identity).await?,
+    })
 }
 
 impl Running {
