@@ -8,6 +8,7 @@ use crate::history::said;
 
 const MINUTE: u64 = 60_000;
 
+#[expect(clippy::disallowed_methods, reason = "due times are compared with the clock of a real node")]
 pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
 }

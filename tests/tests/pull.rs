@@ -1,5 +1,7 @@
 //! Consuming over HTTP: `/pull`, `/ack`, `/nack` and `/extend`.
 
+#![expect(clippy::disallowed_types, reason = "a worker hangs up on a real node")]
+
 use std::{collections::BTreeSet, io::Write, net::TcpStream, thread};
 
 use bruit_tests::{Mesh, Node, Options, read_reply, wait};

@@ -1,5 +1,7 @@
 //! Push: the node posts messages to an application.
 
+#![expect(clippy::disallowed_types, reason = "the application listens for a real node")]
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{BufRead, BufReader, Read, Write},
@@ -157,8 +159,10 @@ fn an_application_that_is_down_is_reported_and_makes_no_dead_letters() {
 #[test]
 fn a_request_that_takes_longer_than_the_lease_is_retried_and_concurrency_holds() {
     let app = App::start(|request| {
-        while request["bruit-attempts"] == "1" {
-            std::thread::park();
+        if request["bruit-attempts"] == "1" {
+            loop {
+                std::thread::park();
+            }
         }
         accepts(request)
     });

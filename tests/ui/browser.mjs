@@ -253,6 +253,26 @@ await step('acts', 'dead letters are sent again or dropped, by what they have in
   await page.close()
 })
 
+await step('acts', 'dead letters are grouped by the error of the application, and a group is sent again', async () => {
+  const channel = 'topic=ui.errors&channel=mail'
+  for (const error of [hostile, hostile, 'no such customer']) {
+    await put('pub?topic=ui.errors', 'order')
+    const { messages } = await (await fetch(`http://${nodes[0]}/pull?${channel}`, { method: 'POST' })).json()
+    await put(`nack?${channel}&dead=true&${new URLSearchParams({ receipt: messages[0].receipt, error })}`)
+  }
+  await until('all are dead', async () => (await stats('ui.errors', 'mail.dead', 'depth')) === 3)
+  const page = await open('letters/ui.errors/mail')
+  await page.getByRole('list', { name: 'Errors' }).getByRole('button', { name: /^2.*<img/ }).click()
+  await page.getByRole('heading', { name: '2 with this error' }).waitFor()
+  assert.equal(await page.locator('main img').count(), 0)
+  await page.locator('.letters .main', { hasText: 'Redrive…' }).click()
+  await page.getByRole('button', { name: 'Redrive 2 messages', exact: true }).click()
+  await until('they are back', async () => (await stats('ui.errors', 'mail', 'depth')) === 2)
+  assert.equal(await stats('ui.errors', 'mail.dead', 'depth'), 1)
+  await put('topic/delete?topic=ui.errors')
+  await page.close()
+})
+
 await step('acts', 'messages are skipped and replayed once they are counted', async () => {
   const page = await open('topics/ui.failed/mail')
   const press = (name) => page.getByRole('button', { name, exact: true }).click()
