@@ -28,6 +28,13 @@ fn python(args: &[&str]) {
     }
 }
 
+/// `sidecar.py` imports SDKs, which have an environment of their own.
+fn sidecar(class: &str) {
+    if !lacks(&[Need::Python, Need::Namespaces]) {
+        run(Command::new(libraries().join("http/bin/python")), &["sidecar.py", class]);
+    }
+}
+
 /// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests.
 fn simulations(args: &[&str]) {
     let mut command = Command::new("nice");
@@ -114,4 +121,19 @@ fn srv_records_by_the_rules_of_resolv_conf() {
 #[test]
 fn the_hook_of_a_pod_beside_proxies_and_certificates() {
     python(&["pods.py"]);
+}
+
+#[test]
+fn the_recipes_of_the_manual() {
+    sidecar("Recipes");
+}
+
+#[test]
+fn traces_and_events_of_real_sdks_cross_two_nodes() {
+    sidecar("Sdks");
+}
+
+#[test]
+fn generators_and_fuzzers_work_from_the_openapi_document() {
+    sidecar("OpenApi");
 }

@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 33] = [
+const PAGES: [Page; 34] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("installing", "Packages, tarball, container image, and from source"),
     page!("mesh", "Nodes that find each other: start, addresses and ports"),
@@ -44,6 +44,7 @@ const PAGES: [Page; 33] = [
     page!("sidecar", "Consume over HTTP, without a client library"),
     page!("push", "Have the node post messages to your application"),
     page!("headers", "Publish with headers, or for a later time"),
+    page!("recipes", "Priorities, request and reply, a transactional outbox"),
     page!("http", "Every endpoint, with its parameters and the right that it needs"),
     page!("policies", "Settings for topics and channels, by pattern"),
     page!("history", "Replay, skip and keep messages; dead letters"),
