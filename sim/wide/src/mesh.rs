@@ -51,6 +51,9 @@ pub(crate) fn draw(seed: u64, hosts: Hosts, older: Option<&Path>) -> String {
     for topic in ["orders", "clicks"].into_iter().take(draft.one_of([1, 1, 2])) {
         draft.topic(topic);
     }
+    if !is_mixed {
+        draft.ways_to_consume();
+    }
 
     let faults = faults::draw(&draft.targets, length_s * 1000, is_mixed, dice.fork(2));
     let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
@@ -172,6 +175,18 @@ impl Draft {
             self.set(&format!("policies.'{queue}'.order"), "by json:/producer");
         }
         self.targets.channels.push(queue.to_owned());
+    }
+
+    /// What no release has yet: consumers that pull over HTTP, and backoff.
+    fn ways_to_consume(&mut self) {
+        for queue in self.targets.channels.clone() {
+            if self.dice.chance(300) {
+                self.set(&format!("consumers.{}.protocol", queue.replace('/', "-")), "http");
+            }
+            if self.dice.chance(200) {
+                self.choose(&format!("policies.'{queue}'.backoff"), ["10ms 100ms", "100ms 1s"]);
+            }
+        }
     }
 }
 
