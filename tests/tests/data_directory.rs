@@ -372,20 +372,20 @@ fn a_record_of_a_later_version_is_left_out_only_where_that_loses_nothing() {
         later[from + 4..from + 8].copy_from_slice(&checksum.to_le_bytes());
         fs::write(&last, later).expect("the file can be written");
     };
-    write_kind(7);
+    write_kind(63);
     let (status, said) = Options::new().data_path(directory.path()).start_refused();
     assert_eq!(status.code(), Some(1), "{said}");
     assert!(
-        said.contains("a record of kind 7") && said.contains("start the version that wrote it"),
+        said.contains("a record of kind 63") && said.contains("start the version that wrote it"),
         "{said}"
     );
     let path = directory.path().to_str().expect("plain characters");
     let dumped = bruit(&["journal", "dump", path]);
     assert_eq!(dumped.code, Some(0), "{dumped:?}");
-    assert!(dumped.stdout.contains(":4552 unknown kind=7 change=0\n"), "{dumped:?}");
+    assert!(dumped.stdout.contains(":4552 unknown kind=63 change=0\n"), "{dumped:?}");
     let verified = bruit(&["journal", "verify", path]);
     assert!(verified.code == Some(0) && verified.stdout.contains("newer version"), "{verified:?}");
-    write_kind(7 | 64);
+    write_kind(63 | 64);
     let node = Options::new().data_path(directory.path()).start();
     assert_eq!(node.channel_stats("orders", "billing").expect("it is there")["message_count"], 12);
 }
@@ -395,7 +395,7 @@ fn a_part_of_a_later_checkpoint_is_refused_where_leaving_it_out_would_lose_somet
     let directory = first_version();
     let newest = directory.path().join("00000000000000000002.checkpoint");
     let mut later = fs::read(&newest).expect("readable");
-    later.extend(b"\x01\x06\0\0\0owners");
+    later.extend(b"\x3f\x06\0\0\0owners");
     later[8] = 2;
     let len = later.len() as u64 - 24;
     later[16..24].copy_from_slice(&len.to_le_bytes());
@@ -404,10 +404,10 @@ fn a_part_of_a_later_checkpoint_is_refused_where_leaving_it_out_would_lose_somet
     fs::write(&newest, later).expect("the file can be written");
     let (status, said) = Options::new().data_path(directory.path()).start_refused();
     assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("2.checkpoint has a part of kind 1, which this version of bruit"), "{said}");
+    assert!(said.contains("2.checkpoint has a part of kind 63, which this version of bruit"), "{said}");
     let dumped = bruit(&["journal", "dump", directory.path().to_str().expect("plain characters")]);
     assert_eq!(dumped.code, Some(0), "{dumped:?}");
-    assert!(dumped.stdout.contains("2.checkpoint checkpoint unknown part kind=1\n"), "{dumped:?}");
+    assert!(dumped.stdout.contains("2.checkpoint checkpoint unknown part kind=63\n"), "{dumped:?}");
 }
 
 /// Checksum of a record, or of a segment's front block.

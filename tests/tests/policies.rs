@@ -168,7 +168,7 @@ fn a_policy_is_answered_as_it_was_understood_or_refused() {
     let node = Node::start();
     assert_eq!(said(&node, &["policy", "set", "t", "keep=50 GiB"]), "keep is 50GiB for t on all nodes\n");
     assert!(asked(&node, &["policy", "set", "t", "keep=500m"]).stderr.contains("500 minutes"));
-    for (pattern, typed, says) in [("t", "keep=6M", "180d or 6MiB"), ("t/c", "only=json:/n >= 5", "equality")]
+    for (pattern, typed, says) in [("t", "keep=6M", "180d or 6MiB"), ("t/c", "only=json:/n >= 5", "one key")]
     {
         let refused = asked(&node, &["policy", "set", pattern, typed, "--yes"]);
         assert!(refused.code == Some(1) && refused.stderr.contains(says), "{refused:?}");
