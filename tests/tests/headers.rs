@@ -254,6 +254,8 @@ fn bad_headers_are_refused_with_what_to_write_and_store_nothing() {
         ("defer=5", vec![], "x", 400, "known: topic, delay, at"),
         ("delay=2h", vec![], "x", 400, "write 0s to 1h"),
         ("delay=1s&at=2027-01-04", vec![], "x", 400, "not both"),
+        ("at=", vec![], "x", 400, "at is empty"),
+        ("delay=", vec![], "x", 400, "delay is empty"),
         ("at=10:15", vec![], "x", 400, "write 2027-01-04T09:00Z"),
         ("at=monday", vec![], "x", 400, "write 2027-01-04T09:00Z"),
         ("at=2199-01-01", vec![], "x", 400, "--max-schedule"),

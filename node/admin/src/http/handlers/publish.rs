@@ -94,6 +94,13 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
 
 /// How long from now a message of `/publish` is due.
 fn schedule(query: &Query, limits: &Limits, now_ms: u64) -> Result<Duration, ApiError> {
+    // A script's unset variable must not send next week's job now.
+    if let Some(key) = ["delay", "at"].into_iter().find(|key| query.is(key, "")) {
+        return Err(ApiError::invalid(format!(
+            "{key} is empty: write a value, or leave it out to deliver now"
+        )));
+    }
+
     let delay = query.duration("delay", Duration::ZERO..=limits.max_defer_timeout);
     let delay =
         delay.map_err(|error| error.because("--max-defer-timeout limits delay; at= reaches further"))?;
