@@ -160,9 +160,16 @@ impl Replication {
 
     /// Make the served topics of an owner anew from its copies, if messages were fetched into those.
     pub(super) async fn reload(&self, owner: NodeId) {
-        if !self.state.lock().control.is_unloaded(owner) {
+        let is_unloaded = || self.state.lock().control.is_unloaded(owner);
+        // Most handshakes have nothing to load, and must not wait for the reload of another owner.
+        if !is_unloaded() {
             return;
         }
+        let _loading = self.loading.lock().await;
+        if !is_unloaded() {
+            return;
+        }
+
         // What was finished here, or learnt from others, has to reach the copies first.
         drop(self.broker.settled(self.broker.barrier()).await);
         // The replica that had the messages may not have served them, and so not have carried out their removal.

@@ -10,7 +10,7 @@ use std::{
 
 use bruit_broker::{Chunk, Description, Inventory, Refused, ReplicaRecords, Ticket};
 use bruit_cluster::SendHalf;
-use bruit_control::Progress;
+use bruit_control::{Progress, StreamId};
 use bruit_gossip::{Name, NodeId};
 use bruit_journal::ranges::RangeSet;
 use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
@@ -187,8 +187,7 @@ impl Replication {
             let key = chunk.walk().next().and_then(|record| TopicKey::parse_replica(record.topic()));
             let Some(key) = key.map(|key| self.local_key(key)) else { continue };
             if let Some(owner) = key.owner() {
-                tickets.insert(self.store(chunk));
-                self.progressed(task.id, Progress::Fetching(NodeId::new(owner)));
+                tickets.insert(self.store_fetched(task.id, NodeId::new(owner), chunk).await);
             } else if let Some((topic, theirs)) =
                 self.broker.topic(key.as_str()).zip(greeting.topics.get(&key))
             {
@@ -198,6 +197,14 @@ impl Replication {
                 tickets.insert(self.broker.restore(&topic, &chunk, theirs, deleted_ms));
             }
         }
+    }
+
+    /// Journal messages of a served owner, and note that its topics lack them.
+    pub(super) async fn store_fetched(&self, stream: StreamId, owner: NodeId, chunk: Chunk) -> Ticket {
+        let _loading = self.loading.lock().await;
+        let ticket = self.store(chunk);
+        self.progressed(stream, Progress::Fetching(owner));
+        ticket
     }
 
     /// Journal records whose keys name their owner.

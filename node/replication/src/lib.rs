@@ -65,6 +65,9 @@ pub struct Replication {
     leaving: Notify,
     /// The holders of this node's copies as the disk has them. Locked while the file is written.
     saved: tokio::sync::Mutex<BTreeSet<NodeId>>,
+    /// Held while served topics are made anew, and while a fetched chunk is staged. A reload that met such a chunk half way
+    /// would miss its messages, or serve them without their removals, and count as having loaded them all the same.
+    loading: tokio::sync::Mutex<()>,
     /// See [`Self::drain_turn`].
     drain_turn: tokio::sync::Mutex<()>,
     /// Bytes of copies that may be stored before the free space is looked at again.
@@ -104,6 +107,7 @@ impl Replication {
             ticked: Notify::new(),
             leaving: Notify::new(),
             saved: holders.into(),
+            loading: tokio::sync::Mutex::default(),
             drain_turn: tokio::sync::Mutex::default(),
             room: AtomicI64::new(0),
         });

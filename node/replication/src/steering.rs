@@ -166,9 +166,11 @@ impl Replication {
         if !Arc::ptr_eq(&policies, &state.policies) {
             let before = std::mem::replace(&mut state.policies, Arc::clone(&policies));
             control.follow_policies();
-            for owner in control.served().into_iter().filter(|owner| self.serves_more(*owner, &before, view))
-            {
-                control.resync(owner);
+            for owner in control.served() {
+                // Fetched messages must wait for their removals. Their reload serves all topics, and restarts the streams.
+                if !control.is_unloaded(owner) && self.serves_more(owner, &before, view) {
+                    control.resync(owner);
+                }
             }
         }
         control.survey(now, |owner| (self.left_of(owner), self.mesh.was_written_off(owner)));

@@ -3,6 +3,7 @@
 use std::{
     future::poll_fn,
     net::SocketAddr,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -14,6 +15,7 @@ use std::{
 use bruit_broker::{Broker, CatchUp, Description, Opening, ReplicaRecords};
 use bruit_cluster::{BulkStream, MeshHandle, SendHalf};
 use bruit_config::Config;
+use bruit_control::StreamId;
 use bruit_env::{
     BoxFut, Env, Spawn,
     exit::{self, Exit, Exiting},
@@ -217,4 +219,64 @@ async fn a_takeover_does_not_serve_copies_that_are_about_to_be_deleted() {
         pause(1).await;
     }
     assert_eq!(replica.broker.served_for(id.bits()).count(), 0);
+}
+
+#[tokio::test]
+async fn a_message_that_is_fetched_during_a_reload_is_served() {
+    let is_stalled = Arc::new(AtomicBool::new(false));
+    let (owner, replica) =
+        Host::pair(Env { spawn: Arc::new(Stalling(Arc::clone(&is_stalled))), ..env() }).await;
+    let (id, topic) = (owner.mesh.node_id(), owner.broker.topic_or_create(&"t".parse().unwrap()).unwrap());
+    let keep = async |host: &Host, chunk| {
+        let records = ReplicaRecords { owner: id.bits(), chunk, left_out: Arc::default() };
+        host.broker.settled(host.broker.keep(records, &Arc::default())).await.unwrap();
+    };
+    let mut messages = Vec::new();
+    for _ in 0..3 {
+        let before = topic.backlog();
+        owner.broker.settled(topic.publish([&b"a"[..]].into_iter(), None).unwrap()).await.unwrap();
+        let newest = topic.backlog().difference(&before);
+        let chunk = CatchUp::new(Arc::clone(&topic), newest.clone()).read(1).await.unwrap().unwrap();
+        messages.push((newest, chunk));
+    }
+    let state = owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap();
+    keep(&replica, state.clone()).await;
+    keep(&replica, messages.remove(0).1).await;
+
+    // The other two come from a second replica, whose records name their owner.
+    let (other, mut fetchable) = (Host::start(3, env()).await, Vec::new());
+    keep(&other, state).await;
+    for (numbers, chunk) in messages {
+        keep(&other, chunk).await;
+        let key = TopicKey::replica(id.bits(), topic.name()).unwrap();
+        fetchable.push(other.broker.read_replica(&key, &numbers).unwrap().read(1).await.unwrap().unwrap());
+    }
+    let [fetched, late] = <[_; 2]>::try_from(fetchable).unwrap();
+
+    let replication = replica.replicate().await;
+    let until_served = async |count: u64| {
+        let served =
+            || replica.broker.served_for(id.bits()).map(|topic| topic.backlog().count()).sum::<u64>();
+        while served() != count {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    owner.mesh.retire();
+    timeout(PATIENCE, until_served(1)).await.expect("a retired owner is taken over");
+
+    // A reload is stopped behind the commit that it waits for, and goes on once the next message is staged.
+    let fetch = |chunk| replication.store_fetched(StreamId(0), id, chunk);
+    let first = fetch(fetched).await;
+    let mut reload = pin!(replication.reload(id));
+    assert!(poll_fn(|cx| Poll::Ready(reload.as_mut().poll(cx))).await.is_pending());
+    replica.broker.settled(first).await.unwrap();
+    replica.broker.settled(replica.broker.barrier()).await.unwrap();
+    is_stalled.store(true, Ordering::Relaxed);
+    let resume = async {
+        // Nothing shows that the reload has gone past the message, so it gets some time to do so.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        is_stalled.store(false, Ordering::Relaxed);
+    };
+    tokio::join!(biased; fetch(late), reload, resume);
+    timeout(PATIENCE, until_served(3)).await.expect("all messages are served");
 }
