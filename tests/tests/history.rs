@@ -67,6 +67,17 @@ fn messages_of_all_nodes_are_seen_skipped_and_replayed_from_any_node() {
 }
 
 #[test]
+fn a_topic_that_another_node_has_just_made_is_found() {
+    let mesh = Mesh::start(2);
+    for number in 0..200 {
+        // This makes the topic and waits for no commit, so the next request races with gossip.
+        mesh[0].http().post_ok(&format!("/mpub?topic=t{number}"), "\n");
+        let answer = mesh[1].http().get(&format!("/messages?topic=t{number}"));
+        assert_eq!(answer.status, 200, "t{number}: {}", answer.text());
+    }
+}
+
+#[test]
 fn an_unset_variable_skips_nothing() {
     let node = Node::start();
     node.http().post_ok("/topic/create?topic=t", "");

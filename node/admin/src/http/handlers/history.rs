@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bruit_access::http_client::escaped;
 use bruit_broker::{Cause, Channel, MessageState, Picked, Policies, Selector, Topic};
 use bruit_cluster::{
-    ask::{Answers, At, Missing, SCAN, Who},
+    ask::{Answers, At, INTERACTIVE, Missing, SCAN, Who},
     policies,
 };
 use bruit_gossip::NodeId;
@@ -351,7 +351,12 @@ impl Wanted {
     /// Add the other nodes' answers to this one's. Fails if no node has the queue.
     async fn ask<T: DeserializeOwned>(&self, mine: Option<T>) -> Result<Answers<T>, ApiError> {
         let channel = self.channel.as_ref().filter(|_| !self.create).map(ChannelName::as_str);
-        let answers = self.call.ask(Who::Messages(self.topic.as_str(), channel), SCAN, mine).await;
+        let is_unheard_of = self.call.state.mesh.view().producers(self.topic.as_str()).is_empty();
+        let mut answers = self.call.ask(Who::Messages(self.topic.as_str(), channel), SCAN, mine).await;
+        // Another node may have made the topic a moment ago. A change is not sent there: it might happen unreported.
+        if is_unheard_of && answers.nodes.is_empty() && self.call.request.method.is_safe() {
+            answers.nodes = self.call.ask(Who::All, INTERACTIVE, None).await.nodes;
+        }
         if answers.nodes.is_empty() && answers.missing.is_empty() {
             let has_topic = self.call.state.mesh.current_view().await.knows(self.topic.as_str());
             return Err(if has_topic && self.channel.is_some() {
