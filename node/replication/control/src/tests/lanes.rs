@@ -46,6 +46,22 @@ fn copies_move_for_rank_only_to_a_node_that_has_stayed_a_while() {
 }
 
 #[test]
+fn once_there_are_headers_copies_move_to_a_release_that_keeps_them() {
+    let [older, upgraded] = ranked(ME);
+    let mut scene = Scene::new(&[older, upgraded]);
+    Arc::make_mut(scene.node(older).about.as_mut().unwrap()).version = "0.1.0".to_owned();
+    scene.complete(ME, older);
+    assert_eq!((scene.share(ME, older), scene.share(ME, upgraded)), (Some(Share::Full), None));
+
+    scene.facts.has_headers = true;
+    scene.wait(0);
+    scene.complete(ME, upgraded);
+    scene.compare(ME, upgraded, 0, 0);
+    assert_eq!(scene.share(ME, upgraded), Some(Share::Full));
+    assert_eq!(scene.standing(ME, older), Standing::Released);
+}
+
+#[test]
 fn a_replica_that_alone_has_the_history_stays() {
     let [old, new] = ranked(ME);
     let mut scene = Scene::new(&[old]);
