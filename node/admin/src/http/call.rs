@@ -44,6 +44,10 @@ impl Call {
         Self { state, query, request, peer_query, body: Mutex::new(body) }
     }
 
+    pub(super) fn into_state(self) -> HttpState {
+        self.state
+    }
+
     /// Read the body. One of more than `limit` bytes is refused with the code `too_big`.
     pub(super) async fn body(&self, limit: usize, too_big: &'static str) -> Result<Received, ApiError> {
         let body = mem::take(&mut *self.body.lock());

@@ -42,6 +42,8 @@ pub(crate) async fn pull(call: Call) -> Answer {
     };
     // The server notices that a client has hung up only once it has read the whole request.
     call.refuse_body().await?;
+    // The request's head would keep a read buffer alive for as long as the pull waits.
+    let state = call.into_state();
     let Ok(_place) = state.pull_places.try_acquire() else {
         let why = "too many pulls are waiting: pull with a larger n from fewer connections, or raise --max-http-connections";
         return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
