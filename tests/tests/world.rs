@@ -94,6 +94,11 @@ fn chaos_names_what_a_consumer_does_wrong() {
 }
 
 #[test]
+fn chaos_follows_workers_over_http() {
+    python(&["chaos.py", "OverHttp"]);
+}
+
+#[test]
 fn chaos_raises_no_false_alarm() {
     python(&["chaos.py", "Allowed"]);
 }

@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import sys
 import unittest
 
@@ -131,6 +132,33 @@ class Conduct(Chaos):
 
     def test_frames_arrive_in_pieces(self):
         self.catches("one-recv", orders("10s", "1s delay n1 by 5ms for 1s"))
+
+
+class OverHttp(Chaos):
+    def play_both_ways(self, kind, plan, code):
+        with socket.socket() as reserved:
+            # A socket that is only bound keeps the port from others, and lets the worker listen there.
+            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reserved.bind(("127.0.0.1", 0))
+            port = reserved.getsockname()[1]
+            pushed = f'{plan}[settings]\npush = "orders/billing=http://127.0.0.1:{port}/"\n'
+            for way, text in [("pull", plan), (str(port), pushed)]:
+                program = [sys.executable, "-B", ROOT / "tests/world/http_worker.py", way, kind]
+                yield self.play(text, "--", *program, code=code)
+
+    def test_a_worker_that_pulls_or_is_pushed_to_is_followed(self):
+        plan = orders("5s", "1s disconnect billing", "2s kill n1 for 1s", "4s power-off n2 for 1s")
+        for said in self.play_both_ways("correct", plan + 'protocol = "http"\n', 0):
+            billing = self.report()["channels"]["orders/billing"]
+            self.assertEqual((billing["lost"], billing["left"]), (0, 0))
+            self.assertEqual(billing["finished"], billing["published"])
+            self.assertGreater(billing["finished"], 0)
+            self.assertNotIn("not checked", said)
+
+    def test_a_worker_that_charges_twice_is_caught(self):
+        plan = orders("7s", *(f"{at}s disconnect billing" for at in range(1, 7)))
+        for said in self.play_both_ways("forgets", plan, 5):
+            self.assertIn("worked on twice, such as", said)
 
 
 class Allowed(Chaos):

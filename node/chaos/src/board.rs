@@ -3,18 +3,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    sync::Weak,
     time::Duration,
 };
 
 use bruit_env::Env;
 use parking_lot::Mutex;
 use rustix::process::Pid;
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, mpsc, oneshot},
+    time::Instant,
+};
 
 use crate::{
     conduct::Manner,
     fault::{Fault, Kind, Target},
     ledger::Ledger,
+    message::Message,
     plan::{Plan, topic_of},
 };
 
@@ -58,6 +63,20 @@ pub(crate) struct Conditions {
     pub(crate) connections: u64,
     /// The faults that have met a client, by position.
     pub(crate) met: BTreeSet<usize>,
+    /// The channels whose next ack over HTTP a `disconnect` is waiting for.
+    pub(crate) acks_to_drop: BTreeSet<String>,
+    /// The plan's consumers that are pushed to, by `topic/channel`.
+    pub(crate) applications: BTreeMap<String, Application>,
+}
+
+/// Both ends of the line in which calls wait. The consumers share the second one, so it closes when the last of them stops.
+pub(crate) type Application =
+    (mpsc::UnboundedSender<Call>, Weak<tokio::sync::Mutex<mpsc::UnboundedReceiver<Call>>>);
+
+/// A pushed message, and where to say whether its work has succeeded.
+pub(crate) struct Call {
+    pub(crate) message: Message,
+    pub(crate) reply: oneshot::Sender<bool>,
 }
 
 /// Where one process of a node is reached.

@@ -47,6 +47,8 @@ pub(crate) struct Conduct {
 /// What the consumers of one channel have shown.
 #[derive(Default)]
 pub(crate) struct Consumers {
+    /// Whether any of them pulls or is pushed to. Their connections come and go.
+    pub(crate) speak_http: bool,
     /// How many messages reached them in two pieces, and how often they hung up between the two.
     pub(crate) splits: u64,
     pub(crate) torn: u64,

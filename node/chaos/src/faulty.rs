@@ -23,6 +23,7 @@ use rustix::io::Errno;
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
+    application,
     board::Board,
     fault::Kind,
     link::{self, arrival},
@@ -103,7 +104,10 @@ impl Net for Faulty<dyn Net> {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Conn>> {
-        Box::pin(link::connect(&self.board, self.node, address.port()))
+        match self.board.now.lock().tcp_ports.contains_key(&address.port()) {
+            true => Box::pin(link::connect(&self.board, self.node, address.port())),
+            false => Box::pin(application::connect(&self.board, self.node, address)),
+        }
     }
 
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFut<'a, io::Result<Vec<SocketAddr>>> {

@@ -88,6 +88,7 @@ impl Node {
     /// Start the node, and have it join the others. Return false if a failing disk has prevented that.
     pub(crate) async fn start(&mut self) -> Result<bool> {
         let (mut config, board, position) = (self.config.clone(), Arc::clone(&self.board), self.position);
+        config.push.extend(board.plan.push_targets());
         config.mesh.join = self.seeds().into_iter().map(Into::into).collect();
         let (terminate, terminating) = exit::channel();
         let ((ready_tx, ready), (ended_tx, ended)) = (oneshot::channel(), oneshot::channel());

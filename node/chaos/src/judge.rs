@@ -120,6 +120,10 @@ impl Report {
         if backlog.is_behind || (backlog.is_paused && backlog.left > 0) {
             self.judge_backlog(run, queue, backlog);
         }
+        if let Some(stripped) = ledger.stripped.get(queue) {
+            let many = counted(stripped.len() as u64 * bundle, "message");
+            self.fail("lost", &format!("{queue}: {many} arrived without the header of their publish"));
+        }
         let late = those(|it| it.finished.is_some_and(|(_, attempt)| attempt > 5));
         if late > 0 {
             self.notes.push(format!(

@@ -46,6 +46,11 @@ pub(crate) struct Ledger {
     /// Messages whose id a later message of the channel had too.
     pub(crate) displaced: BTreeMap<String, Vec<Delivered>>,
     pub(crate) repeats: Vec<Repeat>,
+    /// The messages that the user's program has pulled and not acknowledged, by receipt.
+    pub(crate) receipts: BTreeMap<String, Id>,
+    /// The bodies that the plan has published with a header, and by channel the messages that arrived without it.
+    pub(crate) with_header: BTreeSet<u64>,
+    pub(crate) stripped: BTreeMap<String, BTreeSet<Id>>,
     /// The last time that two consumers were known to work on one message: its channel, its id and who they were.
     pub(crate) overlap: Option<(String, Id, Event)>,
     /// The faults that have begun, by position, each with the time at which it really struck, and with its end.

@@ -6,7 +6,7 @@
 //! the [`link`]s between nodes, and the
 //! [`valve`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
 //!
-//! The valve's [`tap`] decodes the NSQ traffic and records each message's fate in the [`ledger`], and the [`observer`]
+//! The valve's [`tap`] or [`http_tap`] decodes the traffic, also that to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
 //! adds what the nodes report. [`loss`] decides for each message whether it is lost, given the
 //! [`leftovers`] on the nodes. [`judge`] turns all that into a [`report`], with a timeline ([`story`]) for notable messages,
 //! and [`render`] writes it out.
@@ -17,6 +17,7 @@
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
 
+mod application;
 mod audit;
 mod binary;
 mod board;
@@ -25,12 +26,15 @@ mod damage;
 mod drive;
 mod evidence;
 mod examiner;
+mod exchange;
 pub mod fault;
 mod faulty;
 mod figure;
 mod host;
+mod http_tap;
 pub mod json;
 mod judge;
+mod leased;
 mod ledger;
 mod leftovers;
 mod link;
@@ -42,6 +46,7 @@ mod observer;
 mod operations;
 mod passage;
 mod plan;
+mod posting;
 mod process;
 mod program;
 mod pulling;

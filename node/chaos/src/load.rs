@@ -14,12 +14,14 @@ use tokio::{
 };
 
 use crate::{
+    application,
     board::Board,
     fault::{Fault, Kind},
     link::arrival,
     message::{Message, REQUEUE_MS, TIMEOUT},
     observer::Observer,
-    plan::{Consumer, Producer},
+    plan::{Consumer, Producer, Protocol},
+    posting::post_all,
     pulling::pull_at,
     tap::SIZE_MAX,
     valve::Valve,
@@ -35,6 +37,8 @@ const SLACK: Duration = Duration::from_millis(10);
 const BATCH_MAX: usize = 1 << 20;
 /// Most messages in a batch that is deferred.
 const DEFERRED_BATCH_MAX: usize = 1000;
+/// The same over HTTP, where each one waits for the answer to the one before.
+const POSTED_BATCH_MAX: usize = 20;
 
 /// The numbers of a producer's messages that no node has accepted yet.
 #[derive(Default)]
@@ -48,7 +52,11 @@ impl Outbox {
     fn take(&mut self, producer: &Producer, due: usize) -> (Vec<usize>, Vec<Vec<u8>>) {
         let (mut numbers, mut bodies, mut bytes) = (Vec::new(), Vec::new(), 0);
         // Each deferred message is a command of its own, and one failure has the whole batch published again.
-        let most = if producer.defer.is_zero() { usize::MAX } else { DEFERRED_BATCH_MAX };
+        let most = match producer.protocol {
+            Protocol::Nsq if producer.defer.is_zero() => usize::MAX,
+            Protocol::Nsq => DEFERRED_BATCH_MAX,
+            _ => POSTED_BATCH_MAX,
+        };
         while bytes < BATCH_MAX && numbers.len() < most && (self.next < due || !self.failed.is_empty()) {
             let number = self.failed.pop_first().unwrap_or(self.next);
             self.next = self.next.max(number + 1);
@@ -84,9 +92,9 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
     let turn = &tokio::sync::Mutex::new(ticks);
     let (board, producer, outbox) = (&board, &producer, &outbox);
     let publish_at = |node: usize| async move {
-        let mut publisher = Publisher::new(board, &producer.name, node);
+        let (mut publisher, mut is_connected) = (Publisher::new(board, &producer.name, node), false);
         loop {
-            if producer.beside.is_some() && publisher.connection.is_none() {
+            if producer.beside.is_some() && !is_connected {
                 Observer::new(board).await_readiness(node).await;
             }
             let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
@@ -97,7 +105,11 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             }
             drop(ticks);
             let attempted = began.elapsed();
-            let outcome = publisher.publish(&producer.topic, &bodies, producer.defer).await;
+            let outcome = match producer.protocol {
+                Protocol::Nsq => publisher.publish(&producer.topic, &bodies, producer.defer).await,
+                _ => post_all(board, producer, node, &bodies).await,
+            };
+            is_connected = outcome.is_ok();
             let took = (began.elapsed().as_millis() as f64 - (numbers[0] + 1) as f64 / per_ms) as u64;
             {
                 let mut ledger = board.ledger.lock();
@@ -197,9 +209,10 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
         let life = async {
             for node in nearest.iter().cycle() {
                 // Every error means the same: try the next node.
-                let _ = match consumer.pulls {
-                    true => pull_at(board, consumer, *node, &mut work).await,
-                    false => consume_at(board, consumer, *node, &mut work).await,
+                let _ = match consumer.protocol {
+                    Protocol::Nsq => consume_at(board, consumer, *node, &mut work).await,
+                    Protocol::Http => pull_at(board, consumer, *node, &mut work).await,
+                    Protocol::Push => application::serve(board, consumer, &mut work).await,
                 };
                 sleep(consumer.reconnect.max(TICK)).await;
             }

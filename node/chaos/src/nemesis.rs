@@ -20,6 +20,7 @@ use futures_util::future::try_join_all;
 use http::Method;
 use serde_json::Value;
 use tokio::{
+    select,
     sync::Mutex,
     task::JoinSet,
     time::{Instant, timeout, timeout_at},
@@ -32,6 +33,7 @@ use self::{
     strike::{Stage, Strike},
 };
 use crate::{
+    application,
     audit::Violations,
     board::{Addresses, Board},
     examiner::Examiner,
@@ -116,9 +118,13 @@ impl Nemesis {
         Observer::new(&self.board).prepare().await
     }
 
-    /// Wait for the first client.
+    /// Wait for the first client, which may be an application that only listens.
     pub async fn first_client(&self) {
-        self.board.until(|now| now.connections > 0).await;
+        select! {
+            biased;
+            () = self.board.until(|now| now.connections > 0) => {}
+            () = application::until_listening(&self.board) => {}
+        }
     }
 
     /// Run the plan's clients and faults, and `tell` of each fault. `cut_short` ends the run early. On return every fault

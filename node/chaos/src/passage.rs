@@ -3,7 +3,6 @@
 use std::{
     future::pending,
     io,
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -24,10 +23,12 @@ use tokio::{
 use crate::{
     board::{Board, Client, Cut},
     conduct::{Moment, Probe},
+    http_tap::HttpTap,
     ledger::Party,
     link::CHUNK,
+    plan::Protocol,
     socket::Socket,
-    tap::Tap,
+    tap::{NsqTap, Tap},
 };
 
 /// How long a `disconnect` waits for its moment.
@@ -44,7 +45,8 @@ pub(crate) struct Passage {
     /// The connection's number on the board.
     number: u64,
     node: usize,
-    tap: Mutex<Tap>,
+    protocol: Protocol,
+    tap: Mutex<Box<dyn Tap>>,
     /// A client in this process has none.
     socket: Option<Socket>,
     /// Whether the client has only the first piece of a frame.
@@ -56,18 +58,29 @@ impl Passage {
         board: Arc<Board>,
         number: u64,
         name: &str,
-        is_http: bool,
+        protocol: Protocol,
         socket: Option<Socket>,
     ) -> Self {
         let node = board.now.lock().clients[&number].node;
         let party = Party { client: name.to_owned(), node: board.plan.nodes[node].0.clone() };
-        let tap = Mutex::new(Tap::new(Arc::clone(&board), number, party, !is_http));
-        Self { board, number, node, tap, socket, is_mid_frame: AtomicBool::new(false) }
+        let tap: Box<dyn Tap> = match protocol {
+            Protocol::Nsq => Box::new(NsqTap::new(Arc::clone(&board), number, party)),
+            _ => Box::new(HttpTap::new(Arc::clone(&board), number, party, protocol == Protocol::Push)),
+        };
+        Self {
+            board,
+            number,
+            node,
+            protocol,
+            tap: Mutex::new(tap),
+            socket,
+            is_mid_frame: AtomicBool::new(false),
+        }
     }
 
-    /// Carry the bytes between a client and the node that listens `inside`, until the connection ends.
-    pub(crate) async fn run(self, mut client: Conn, inside: impl FnOnce() -> Option<SocketAddr>) {
-        let ended = self.pass(&mut client, inside).await;
+    /// Carry the bytes between a client and its node, until the connection ends. The node is reached once packets pass.
+    pub(crate) async fn run(self, mut client: Conn, node: impl Future<Output = io::Result<Conn>>) {
+        let ended = self.pass(&mut client, node).await;
         // Errors here mean that the client has closed its end already.
         let _ = match (&self.socket, ended) {
             (Some(socket), Err(error)) if error.kind() == io::ErrorKind::HostUnreachable => {
@@ -76,13 +89,17 @@ impl Passage {
             _ => client.writer.shutdown().await,
         };
         self.record_end();
-        self.board.change(|now| now.clients.remove(&self.number));
+        self.board.change(|now| {
+            let client = now.clients.remove(&self.number).filter(|it| it.cut == Some(Cut::AtFin));
+            // A worker may open a connection for each request, and its ack then comes on the next one.
+            now.acks_to_drop
+                .extend(client.and_then(|it| it.consumes).filter(|_| self.protocol == Protocol::Http));
+        });
     }
 
-    async fn pass(&self, client: &mut Conn, inside: impl FnOnce() -> Option<SocketAddr>) -> io::Result<()> {
+    async fn pass(&self, client: &mut Conn, node: impl Future<Output = io::Result<Conn>>) -> io::Result<()> {
         self.unblocked().await;
-        let Some(address) = inside() else { return Ok(()) };
-        let mut node = self.board.env.net.connect(address).await?;
+        let mut node = node.await?;
         let doom = async {
             self.board.until(|now| now.clients[&self.number].cut.is_some()).await;
             sleep(CUT_WAIT).await;
@@ -95,6 +112,10 @@ impl Passage {
             () = doom => return Ok(()),
             ended = self.answers(&mut node.reader, &mut client.writer) => return ended,
             ended = self.commands(&mut client.reader, &mut node.writer, &mut unsent) => return ended,
+        }
+        // An application that is called waits for nothing, and the node connects anew.
+        if self.protocol == Protocol::Push {
+            return Ok(());
         }
         self.strand(&mut client.reader, !unsent.is_empty()).await
     }
@@ -148,8 +169,8 @@ impl Passage {
             let read = from.read_buf(unsent).await;
             self.heard(unsent.is_empty());
             self.unblocked().await;
-            let has_fin = self.tap.lock().read_commands(unsent);
-            if has_fin && self.client(|it| it.cut) == Some(Cut::AtFin) {
+            let has_fin = self.tap.lock().read_from_client(unsent);
+            if has_fin && self.spend_cut_at_fin() {
                 return Ok(());
             }
             if read? == 0 || to.write_all(unsent).await.is_err() {
@@ -158,6 +179,16 @@ impl Passage {
                 return pending().await;
             }
         }
+    }
+
+    /// Whether a `disconnect` waits for the FIN or ack that the client has just sent.
+    fn spend_cut_at_fin(&self) -> bool {
+        let now = &mut *self.board.now.lock();
+        let Some(Client { cut, consumes: Some(queue), .. }) = now.clients.get_mut(&self.number) else {
+            return false;
+        };
+        cut.take_if(|cut| *cut == Cut::AtFin).is_some()
+            || (self.protocol == Protocol::Http && now.acks_to_drop.remove(queue))
     }
 
     /// The client has sent something, or has hung up.
@@ -207,7 +238,7 @@ impl Passage {
                 return Ok(());
             }
 
-            self.tap.lock().read_frames(&chunk);
+            self.tap.lock().read_from_node(&chunk);
             let split = if may_interfere { self.split(&chunk) } else { None };
             self.write(&mut to, &chunk, split).await?;
             if self.client(|it| it.cut) == Some(Cut::AtDelivery) {

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bruit_access::http_client::escaped;
-use bruit_wire::nsq::{Headers, MessageView};
 use http::Method;
-use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::{
     board::Board,
-    ledger::{Id, Party},
+    leased::Leased,
+    ledger::Party,
     message::{Message, REQUEUE_MS, TIMEOUT},
     observer::Observer,
     plan::Consumer,
@@ -19,20 +18,6 @@ use crate::{
 
 /// Most messages in one pull.
 const BATCH_MAX: u64 = 100;
-
-#[derive(Deserialize)]
-struct Pulled {
-    messages: Vec<Leased>,
-}
-
-#[derive(Deserialize)]
-struct Leased {
-    id: String,
-    timestamp: i64,
-    attempts: u16,
-    body: String,
-    receipt: String,
-}
 
 /// Pull at a node until that fails, do the `work` of one message at a time, and answer for each batch.
 pub(crate) async fn pull_at<F: Future<Output = ()>>(
@@ -53,19 +38,13 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
 
     loop {
         let pulled = post("/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX))).await?;
-        let Pulled { messages } = serde_json::from_value(pulled)?;
-        let mut batch = Vec::new();
-        for leased in &messages {
-            let id = Id::try_from(leased.id.as_bytes())?;
-            let (timestamp, attempts, body) = (leased.timestamp, leased.attempts, leased.body.as_bytes());
-            let view = MessageView { timestamp, attempts, id: &id, headers: Headers::default(), body };
-            let now = board.clock();
-            board.ledger.lock().delivered(&consumer.queue, &view, &party, now);
-            batch.push((Message::of(&view), leased.receipt.as_str()));
-        }
+        let messages = Leased::pulled(&pulled).context("/pull answers something else")?;
+        let now = board.clock();
+        messages.iter().for_each(|it| it.record(&mut board.ledger.lock(), &consumer.queue, &party, now));
 
         let (mut done, mut failed) = (Vec::new(), Vec::new());
-        for (message, receipt) in batch {
+        for leased in &messages {
+            let (message, receipt) = (Message::of(&leased.view()), leased.receipt.as_str());
             let (id, fails, now) = (message.id, message.fails(consumer), board.clock());
             board.ledger.lock().begun(&consumer.queue, &id, now);
             work(message).await;

@@ -15,12 +15,24 @@ use crate::{
 /// Longest command or frame that is followed. The node enforces its own limits.
 pub(crate) const SIZE_MAX: usize = 256 << 20;
 
-/// The tap of one connection.
-pub(crate) struct Tap {
+/// Follows one connection, and records what happens to messages on it.
+pub(crate) trait Tap: Send {
+    /// Follow what the client sends. Return whether it has finished a message.
+    fn read_from_client(&mut self, bytes: &[u8]) -> bool;
+
+    /// Follow what the node sends.
+    fn read_from_node(&mut self, bytes: &[u8]);
+
+    /// Whether the node's next byte begins a frame of NSQ's protocol.
+    fn is_between_frames(&self) -> bool;
+}
+
+/// The tap of a connection that speaks NSQ's protocol.
+pub(crate) struct NsqTap {
     board: Arc<Board>,
     connection: u64,
     party: Arc<Party>,
-    /// False for HTTP, and after bytes that the node will refuse too.
+    /// False after bytes that the node will refuse too.
     understands: bool,
     /// Bytes of the protocol's greeting that have yet to come.
     magic: usize,
@@ -35,8 +47,8 @@ pub(crate) struct Tap {
     queue: String,
 }
 
-impl Tap {
-    pub(crate) fn new(board: Arc<Board>, connection: u64, party: Party, understands: bool) -> Self {
+impl NsqTap {
+    pub(crate) fn new(board: Arc<Board>, connection: u64, party: Party) -> Self {
         let rules = Rules {
             phase: Phase::Init,
             heartbeats: true,
@@ -51,7 +63,7 @@ impl Tap {
             board,
             connection,
             party: Arc::new(party),
-            understands,
+            understands: true,
             magic: MAGIC_V2.len(),
             decoder: Decoder::new(),
             rules,
@@ -60,30 +72,6 @@ impl Tap {
             awaited,
             queue,
         }
-    }
-
-    /// Follow what the client sends. Return whether it has finished a message.
-    pub(crate) fn read_commands(&mut self, bytes: &[u8]) -> bool {
-        let skipped = self.magic.min(bytes.len());
-        self.magic -= skipped;
-        let mut input = mem::take(&mut self.from_client);
-        input.extend_from_slice(&bytes[skipped..]);
-        let (mut taken, mut has_fin) = (0, false);
-        while self.understands {
-            match self.decoder.decode(&input[taken..], &self.rules) {
-                Ok(Decoded::Command { command, consumed }) => {
-                    has_fin |= matches!(command, Command::Finish { .. });
-                    self.command(command);
-                    taken += consumed;
-                }
-                Ok(Decoded::Need(_)) => {
-                    self.from_client = input.split_off(taken);
-                    break;
-                }
-                Err(_) => self.understands = false,
-            }
-        }
-        has_fin
     }
 
     fn command(&mut self, command: Command<'_>) {
@@ -130,26 +118,6 @@ impl Tap {
         self.board.now.lock().clients.entry(self.connection).and_modify(change);
     }
 
-    /// Whether the node's next byte begins a frame.
-    pub(crate) const fn is_between_frames(&self) -> bool {
-        self.understands && self.from_node.is_empty()
-    }
-
-    /// Follow what the node sends.
-    pub(crate) fn read_frames(&mut self, bytes: &[u8]) {
-        if !self.understands {
-            return;
-        }
-        let (mut input, mut taken) = (mem::take(&mut self.from_node), 0);
-        input.extend_from_slice(bytes);
-        let now = self.board.clock();
-        while let Ok(Some((frame, length))) = FrameDecoder::new(SIZE_MAX).decode(&input[taken..]) {
-            self.frame(&frame, now);
-            taken += length;
-        }
-        self.from_node = input.split_off(taken);
-    }
-
     fn frame(&mut self, frame: &Frame<'_>, now: u64) {
         let mut ledger = self.board.ledger.lock();
         match frame.kind {
@@ -175,6 +143,49 @@ impl Tap {
     }
 }
 
+impl Tap for NsqTap {
+    fn read_from_client(&mut self, bytes: &[u8]) -> bool {
+        let skipped = self.magic.min(bytes.len());
+        self.magic -= skipped;
+        let mut input = mem::take(&mut self.from_client);
+        input.extend_from_slice(&bytes[skipped..]);
+        let (mut taken, mut has_fin) = (0, false);
+        while self.understands {
+            match self.decoder.decode(&input[taken..], &self.rules) {
+                Ok(Decoded::Command { command, consumed }) => {
+                    has_fin |= matches!(command, Command::Finish { .. });
+                    self.command(command);
+                    taken += consumed;
+                }
+                Ok(Decoded::Need(_)) => {
+                    self.from_client = input.split_off(taken);
+                    break;
+                }
+                Err(_) => self.understands = false,
+            }
+        }
+        has_fin
+    }
+
+    fn is_between_frames(&self) -> bool {
+        self.understands && self.from_node.is_empty()
+    }
+
+    fn read_from_node(&mut self, bytes: &[u8]) {
+        if !self.understands {
+            return;
+        }
+        let (mut input, mut taken) = (mem::take(&mut self.from_node), 0);
+        input.extend_from_slice(bytes);
+        let now = self.board.clock();
+        while let Ok(Some((frame, length))) = FrameDecoder::new(SIZE_MAX).decode(&input[taken..]) {
+            self.frame(&frame, now);
+            taken += length;
+        }
+        self.from_node = input.split_off(taken);
+    }
+}
+
 /// The heartbeat interval that the body of an IDENTIFY asks for. The node refuses one that is out of range.
 fn heartbeat(identify: &[u8]) -> Option<Duration> {
     let asked: serde_json::Value = serde_json::from_slice(identify).ok()?;
@@ -182,7 +193,7 @@ fn heartbeat(identify: &[u8]) -> Option<Duration> {
     Some(Duration::from_millis(ms.into()))
 }
 
-impl Drop for Tap {
+impl Drop for NsqTap {
     fn drop(&mut self) {
         let at = self.board.clock();
         if let Some(evidence) = &mut self.board.ledger.lock().evidence {

@@ -7,8 +7,9 @@ use tokio::io::duplex;
 
 use crate::{
     board::{Board, Client, Conditions},
-    link::CHUNK,
+    link::{CHUNK, pipe},
     passage::Passage,
+    plan::Protocol,
     socket::Socket,
 };
 
@@ -22,23 +23,27 @@ pub(crate) struct Valve {
 impl Valve {
     /// Connect a client in this process to a node. Stories call it `name`.
     pub(crate) fn connect(board: &Arc<Board>, node: usize, name: &str) -> io::Result<Conn> {
-        Self::connect_with(board, node, name, CHUNK)
+        Self { board: Arc::clone(board), node, is_http: false }.connect_with(name, CHUNK)
+    }
+
+    /// The same to the node's HTTP port.
+    pub(crate) fn connect_http(board: &Arc<Board>, node: usize, name: &str) -> io::Result<Conn> {
+        Self { board: Arc::clone(board), node, is_http: true }.connect_with(name, CHUNK)
     }
 
     /// Connect a client that reads while it works, as libraries do. The node would give up one that leaves large
     /// messages unread.
     pub(crate) fn connect_reading_ahead(board: &Arc<Board>, node: usize, name: &str) -> io::Result<Conn> {
         // RDY bounds what it holds.
-        Self::connect_with(board, node, name, usize::MAX)
+        Self { board: Arc::clone(board), node, is_http: false }.connect_with(name, usize::MAX)
     }
 
-    fn connect_with(board: &Arc<Board>, node: usize, name: &str, unread_max: usize) -> io::Result<Conn> {
-        let valve = Self { board: Arc::clone(board), node, is_http: false };
-        if !valve.accepts(&board.now.lock()) {
+    fn connect_with(&self, name: &str, unread_max: usize) -> io::Result<Conn> {
+        if !self.accepts(&self.board.now.lock()) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let (commands, answers) = (duplex(CHUNK), duplex(unread_max));
-        valve.attach(Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) }, name, None);
+        self.attach(Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) }, name, None);
         Ok(Conn { reader: Box::new(answers.0), writer: Box::new(commands.0) })
     }
 
@@ -51,9 +56,22 @@ impl Valve {
     /// Let a `client` through. One in another process comes with its `socket`.
     pub(crate) fn attach(&self, client: Conn, name: &str, socket: Option<Socket>) {
         let number = self.board.change(|now| self.admit(now, socket.is_some()));
+        let protocol = if self.is_http { Protocol::Http } else { Protocol::Nsq };
         let (valve, passage) =
-            (self.clone(), Passage::new(Arc::clone(&self.board), number, name, self.is_http, socket));
-        self.board.spawn(passage.run(client, move || valve.inside()));
+            (self.clone(), Passage::new(Arc::clone(&self.board), number, name, protocol, socket));
+        self.board.spawn(passage.run(client, async move {
+            let address = valve.inside().ok_or(io::ErrorKind::ConnectionRefused)?;
+            valve.board.env.net.connect(address).await
+        }));
+    }
+
+    /// Let a node through to an `application` that it pushes to. Return the node's end.
+    pub(crate) fn lead_out(board: &Arc<Board>, node: usize, application: Conn, name: &str) -> Conn {
+        let valve = Self { board: Arc::clone(board), node, is_http: true };
+        let (number, (theirs, near)) = (board.change(|now| valve.admit(now, false)), pipe());
+        let passage = Passage::new(Arc::clone(board), number, name, Protocol::Push, None);
+        board.spawn(passage.run(application, async { Ok(near) }));
+        theirs
     }
 
     fn admit(&self, now: &mut Conditions, is_outside: bool) -> u64 {

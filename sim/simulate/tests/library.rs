@@ -57,8 +57,8 @@ fn a_race_between_two_consumers_is_found_and_explained() {
 }
 
 #[test]
-fn workers_that_pull_over_http_finish_every_message_whichever_node_fails() {
-    simulate("tests/pull.toml", 6, async |mesh: Mesh| mesh.settled().await);
+fn workers_over_http_finish_every_message_and_see_its_header_whichever_node_fails() {
+    simulate("tests/http.toml", 6, async |mesh: Mesh| mesh.settled().await);
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub(crate) fn draw(seed: u64, hosts: Hosts, older: Option<&Path>) -> String {
         draft.topic(topic);
     }
     if !is_mixed {
-        draft.ways_to_consume();
+        draft.over_http();
     }
 
     let faults = faults::draw(&draft.targets, length_s * 1000, is_mixed, dice.fork(2));
@@ -177,11 +177,16 @@ impl Draft {
         self.targets.channels.push(queue.to_owned());
     }
 
-    /// What no release has yet: consumers that pull over HTTP, and backoff.
-    fn ways_to_consume(&mut self) {
+    /// What no release has yet: publishes with headers, pull, push and backoff.
+    fn over_http(&mut self) {
         for queue in self.targets.channels.clone() {
-            if self.dice.chance(300) {
-                self.set(&format!("consumers.{}.protocol", queue.replace('/', "-")), "http");
+            // Each topic has this channel.
+            if let Some(topic) = queue.strip_suffix("/billing").filter(|_| self.dice.chance(500)) {
+                let key = self.producer(topic, "http", ["1/s", "3/s"]);
+                self.set(&format!("{key}.protocol"), "http");
+            }
+            if self.dice.chance(450) {
+                self.choose(&format!("consumers.{}.protocol", queue.replace('/', "-")), ["http", "push"]);
             }
             if self.dice.chance(200) {
                 self.choose(&format!("policies.'{queue}'.backoff"), ["10ms 100ms", "100ms 1s"]);

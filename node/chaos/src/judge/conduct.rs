@@ -41,9 +41,12 @@ impl Report {
         let matters = backlog.is_behind && !backlog.is_paused && backlog.consumers == 0;
 
         if let Some(Moment { node, at }) = &consumers.stranded {
+            let advice = match consumers.speak_http {
+                true => "Give each request a timeout",
+                false => "Ask for heartbeats, and reconnect when two are missed",
+            };
             let text = format!(
-                "{queue}: its consumer is still connected to {node}, which lost power at {}, {} ago. Ask for \
-                 heartbeats, and reconnect when two are missed",
+                "{queue}: its consumer is still connected to {node}, which lost power at {}, {} ago. {advice}",
                 clock(*at),
                 span(now.saturating_sub(*at)),
             );
@@ -51,7 +54,7 @@ impl Report {
         }
 
         // A test may close its consumer once all is done.
-        let has_help = plan.consumers.iter().any(|it| it.queue == queue);
+        let has_help = plan.consumers.iter().any(|it| it.queue == queue) && !consumers.speak_http;
         if let Some(Moment { node, at }) = consumers.gone.as_ref().filter(|_| matters || has_help) {
             let text = format!(
                 "{queue}: its consumer has not come back since its connection to {node} ended at {}. Keep trying, \

@@ -1,6 +1,7 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
 mod nodes;
+mod push;
 mod rate;
 mod reader;
 mod scale;
@@ -85,9 +86,20 @@ pub(crate) enum Intensity {
     Rough,
 }
 
+/// How a client and a node talk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Nsq,
+    /// The client publishes or pulls over HTTP.
+    Http,
+    /// The node posts messages to the client.
+    Push,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Producer {
     pub(crate) name: String,
+    pub(crate) protocol: Protocol,
     pub(crate) topic: String,
     pub(crate) per_second: f64,
     pub(crate) size: usize,
@@ -110,8 +122,7 @@ pub(crate) struct Consumer {
     pub(crate) reconnect: Duration,
     /// How many of a hundred deliveries it requeues.
     pub(crate) fails: u64,
-    /// Whether it pulls over HTTP, instead of speaking NSQ's protocol.
-    pub(crate) pulls: bool,
+    pub(crate) protocol: Protocol,
 }
 
 impl Consumer {
@@ -126,7 +137,7 @@ impl Consumer {
             ready: 25,
             reconnect: Duration::from_secs(1),
             fails: 0,
-            pulls: false,
+            protocol: Protocol::Nsq,
         }
     }
 }

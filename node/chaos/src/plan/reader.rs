@@ -14,7 +14,7 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use super::{Consumer, KEYS, Mode, Plan, Producer, rate, settings};
+use super::{Consumer, KEYS, Mode, Plan, Producer, Protocol, rate, settings};
 use crate::{
     fault::{Target, time, unknown},
     figure::Figure,
@@ -294,7 +294,7 @@ impl<'a> Reader<'a> {
     }
 
     fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
-        let table = self.table(Some(value), "topic rate size file defer at");
+        let table = self.table(Some(value), "topic rate size file defer at protocol");
         let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
         if !topics.contains_key(topic.as_str()) {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
@@ -337,7 +337,15 @@ impl<'a> Reader<'a> {
         };
         let defer = self.field(&table, "defer", delay).unwrap_or_default();
         let beside = self.field(&table, "at", nodes);
+        let protocol = |text: &str| match text {
+            "nsq" => Ok(Protocol::Nsq),
+            "http" if defer.is_zero() => Ok(Protocol::Http),
+            "http" => Err("only a producer with \"nsq\" can defer".to_owned()),
+            _ => Err("write \"nsq\" or \"http\"".to_owned()),
+        };
+        let protocol = self.field(&table, "protocol", protocol).unwrap_or(Protocol::Nsq);
         self.plan.producers.push(Producer {
+            protocol,
             defer,
             beside,
             name: name.to_owned(),
@@ -364,12 +372,14 @@ impl<'a> Reader<'a> {
             let percent = text.strip_suffix('%').and_then(|percent| number(0..=100)(percent.trim_end()).ok());
             percent.ok_or_else(|| "write a whole percentage, such as \"5%\"".to_owned())
         };
-        let pulls = |text: &str| match text {
-            "nsq" | "http" => Ok(text == "http"),
-            _ => Err("write \"nsq\", or \"http\" to pull".to_owned()),
+        let protocol = |text: &str| match text {
+            "nsq" => Ok(Protocol::Nsq),
+            "http" => Ok(Protocol::Http),
+            "push" => Ok(Protocol::Push),
+            _ => Err("write \"nsq\", \"http\" to pull, or \"push\"".to_owned()),
         };
         let consumer = Consumer {
-            pulls: self.field(&table, "protocol", pulls).unwrap_or(usual.pulls),
+            protocol: self.field(&table, "protocol", protocol).unwrap_or(usual.protocol),
             count: self.field(&table, "count", number(1..=1000)).unwrap_or(usual.count),
             takes: self.field(&table, "takes", time).unwrap_or_default(),
             ready: self.field(&table, "ready", number(1..=2500)).unwrap_or(usual.ready),

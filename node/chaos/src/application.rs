@@ -1,0 +1,106 @@
+//! The applications that nodes push to: the user's program at a port of loopback, or a consumer of the plan.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use bruit_env::Conn;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::{Mutex, mpsc, oneshot},
+    time::sleep,
+};
+
+use crate::{
+    board::{Board, Call},
+    conduct::OUTSIDER,
+    exchange::Exchange,
+    leased::Leased,
+    link::{CHUNK, pipe},
+    message::Message,
+    plan::Consumer,
+    valve::Valve,
+};
+
+/// How often to look whether the user's program listens yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const DONE: &[u8] = b"HTTP/1.1 204 No Content\r\n\r\n";
+const FAILED: &[u8] = b"HTTP/1.1 500 Internal Server Error\r\nRetry-After: 0\r\nContent-Length: 0\r\n\r\n";
+
+/// Connect the node at a position to the application at `address`. Only one that the plan names can be reached.
+pub(crate) async fn connect(board: &Arc<Board>, node: usize, address: SocketAddr) -> io::Result<Conn> {
+    let refused = io::ErrorKind::ConnectionRefused;
+    if let Some(consumer) = board.plan.pushed_at(address.port()) {
+        let calls = board.now.lock().applications.get(&consumer.queue).map(|(calls, _)| calls.clone());
+        let (application, far) = pipe();
+        board.spawn(answer(far, calls.filter(|calls| !calls.is_closed()).ok_or(refused)?));
+        return Ok(Valve::lead_out(board, node, application, &consumer.name));
+    }
+    if !address.ip().is_loopback() || !board.plan.program_ports().contains(&address.port()) {
+        return Err(refused.into());
+    }
+    Ok(Valve::lead_out(board, node, board.env.net.connect(address).await?, OUTSIDER))
+}
+
+/// Wait until the user's program listens where nodes push to. It need not connect to any of them.
+pub(crate) async fn until_listening(board: &Board) {
+    let ports = board.plan.program_ports();
+    if ports.is_empty() {
+        return std::future::pending().await;
+    }
+    for port in ports.iter().cycle() {
+        for address in board.env.net.resolve("localhost", *port).await.unwrap_or_default() {
+            if board.env.net.connect(address).await.is_ok() {
+                return;
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Hand the requests of one connection to the plan's consumers. Any failure closes it, as a crash of theirs would.
+async fn answer(mut conn: Conn, calls: mpsc::UnboundedSender<Call>) {
+    let (mut exchange, mut bytes) = (Exchange::default(), Vec::with_capacity(CHUNK));
+    while conn.reader.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
+        let request = exchange.asked(&bytes);
+        bytes.clear();
+        let Some((leased, _)) = request.and_then(Leased::pushed) else { continue };
+
+        let (reply, has_succeeded) = oneshot::channel();
+        // If nobody takes the call, its reply is dropped too.
+        drop(calls.send(Call { message: Message::of(&leased.view()), reply }));
+        let Ok(has_succeeded) = has_succeeded.await else { return };
+        let answer = if has_succeeded { DONE } else { FAILED };
+        exchange.answered(answer);
+        if conn.writer.write_all(answer).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Do the `work` of one pushed message at a time. The channel's application is up while any of its consumers does this.
+pub(crate) async fn serve<F: Future<Output = ()>>(
+    board: &Board,
+    consumer: &Consumer,
+    work: &mut impl FnMut(Message) -> F,
+) -> Result<()> {
+    let calls = {
+        let applications = &mut board.now.lock().applications;
+        let open = applications.get(&consumer.queue).and_then(|(_, calls)| calls.upgrade());
+        open.unwrap_or_else(|| {
+            let (sender, calls) = mpsc::unbounded_channel();
+            let calls = Arc::new(Mutex::new(calls));
+            applications.insert(consumer.queue.clone(), (sender, Arc::downgrade(&calls)));
+            calls
+        })
+    };
+    board.ledger.lock().channel(&consumer.queue);
+
+    loop {
+        let Call { message, reply } = calls.lock().await.recv().await.context("the run is over")?;
+        let (fails, now) = (message.fails(consumer), board.clock());
+        board.ledger.lock().begun(&consumer.queue, &message.id, now);
+        work(message).await;
+        // The node may have hung up.
+        let _ = reply.send(!fails);
+    }
+}

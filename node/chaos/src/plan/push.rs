@@ -1,0 +1,38 @@
+//! Where the nodes of a plan push to.
+
+use std::collections::BTreeSet;
+
+use bruit_access::http_client::Url;
+use bruit_node::PushTarget;
+
+use super::{Consumer, Plan, Protocol};
+
+impl Plan {
+    /// The consumers that are pushed to, each with its port. Nothing listens there: the ports only tell them apart.
+    fn pushed(&self) -> impl Iterator<Item = (&Consumer, u16)> {
+        self.consumers.iter().filter(|consumer| consumer.protocol == Protocol::Push).zip(1..)
+    }
+
+    pub(crate) fn pushed_at(&self, port: u16) -> Option<&Consumer> {
+        self.pushed().find(|(_, own)| *own == port).map(|(consumer, _)| consumer)
+    }
+
+    /// What each node needs in its settings to push to those consumers.
+    pub(crate) fn push_targets(&self) -> impl Iterator<Item = PushTarget> {
+        self.pushed().filter_map(|(consumer, port)| {
+            let (topic, channel) = consumer.queue.split_once('/')?;
+            Some(PushTarget {
+                topic: topic.to_owned(),
+                channel: channel.parse().ok()?,
+                url: Url::parse(&format!("http://127.0.0.1:{port}/"))?,
+                concurrency: consumer.ready as usize,
+            })
+        })
+    }
+
+    /// The ports at which the settings say that the user's program is pushed to. A simulation has no such program.
+    pub(crate) fn program_ports(&self) -> BTreeSet<u16> {
+        let targets = (0..self.nodes.len()).flat_map(|node| &self.config_of(node).push);
+        targets.filter(|_| !self.is_simulated()).map(|target| target.url.server().endpoint.port()).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! A producer of a plan that publishes over HTTP. Each message gets a header, which consumers over HTTP look for.
+
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use bruit_access::http_client::escaped;
+use bruit_env::Conn;
+use http::StatusCode;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::timeout,
+};
+
+use crate::{
+    board::Board,
+    exchange::Exchange,
+    leased::{CHECK_HEADER, check_value},
+    ledger::fingerprint,
+    message::TIMEOUT,
+    plan::Producer,
+    valve::Valve,
+};
+
+/// Publish at a node, one message after the other.
+pub(crate) async fn post_all(
+    board: &Arc<Board>,
+    producer: &Producer,
+    node: usize,
+    bodies: &[Vec<u8>],
+) -> Result<()> {
+    let mut conn = Valve::connect_http(board, node, &producer.name)?;
+    for body in bodies {
+        // Another producer may publish the same line of a file without the header, and an earlier release drops it.
+        if producer.bodies.is_empty() && board.plan.binaries().next().is_none() {
+            board.ledger.lock().with_header.insert(fingerprint(body));
+        }
+        let head = format!(
+            "POST /publish?topic={} HTTP/1.1\r\nHost: localhost\r\nBruit-Header-{CHECK_HEADER}: {}\r\nContent-Length: {}\r\n\r\n",
+            escaped(&producer.topic),
+            check_value(body),
+            body.len()
+        );
+        let status = timeout(TIMEOUT, ask(&mut conn, &[head.as_bytes(), body].concat())).await??;
+        ensure!(status.is_success(), "the node answers {status}");
+    }
+    Ok(())
+}
+
+async fn ask(conn: &mut Conn, request: &[u8]) -> Result<StatusCode> {
+    let mut exchange = Exchange::default();
+    exchange.asked(request);
+    conn.writer.write_all(request).await?;
+    loop {
+        let mut bytes = Vec::with_capacity(1024);
+        ensure!(conn.reader.read_buf(&mut bytes).await? > 0, "the node has hung up");
+        if let Some(answer) = exchange.answered(&bytes) {
+            return Ok(answer.status());
+        }
+    }
+}
