@@ -62,6 +62,7 @@ use notes::Notes;
 pub use orders::PAUSES_MAX;
 pub(crate) use policies::Policies;
 pub use policies::{POLICIES_MAX, POLICY_MAX, Policy};
+pub(crate) use policies::{differing, naming};
 use registrants::Registrants;
 pub use removals::Removal;
 pub use save::saved_notes;

@@ -190,6 +190,13 @@ pub enum Input<'a> {
         /// Who sets it.
         by: String,
     },
+    /// Unset a policy of a queue that is gone, and forget that after a week.
+    ForgetPolicy {
+        /// The names that it is about.
+        pattern: String,
+        /// What it decides.
+        key: String,
+    },
     /// A member that this node knew before its start. It is marked down, unless something was heard of it or its address.
     Absent {
         /// The member.

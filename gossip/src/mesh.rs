@@ -214,6 +214,7 @@ impl Mesh {
             Input::Policy { pattern, key, value, by } => {
                 self.set_policy(now, (&pattern, &key), value.as_deref(), &by);
             }
+            Input::ForgetPolicy { pattern, key } => self.forget_policy(now, (&pattern, &key)),
             Input::Forget(node) => self.forget_for_good(now, node),
             Input::Absent { peer, age, has_left } => self.recall(now, &peer, age, has_left),
             Input::Retire => self.retire(now),

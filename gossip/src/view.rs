@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     About, Name, NodeId, Peer,
-    catalogue::{FailoverNodes, Hide, Policies, Policy, Storage},
+    catalogue::{FailoverNodes, Hide, Policies, Policy, Storage, differing, naming},
     fact::{Items, holds},
     names::{Handle, Mark, Table},
     stamp::Stamp,
@@ -167,8 +167,19 @@ impl View {
     }
 
     /// Return the policies that hold in the whole mesh, by pattern and key.
-    pub fn policies(&self) -> impl Iterator<Item = &Policy> {
-        self.policies.values()
+    pub fn policies(&self) -> impl ExactSizeIterator<Item = &Policy> {
+        self.policies.values().map(|policy| &**policy)
+    }
+
+    /// Return the policies whose pattern names this very topic.
+    pub fn policies_naming(&self, topic: &str) -> impl Iterator<Item = &Policy> + use<'_> {
+        naming(&self.policies, topic)
+    }
+
+    /// Return the policies that were set, changed or unset between this view and another. Some may come twice.
+    #[must_use]
+    pub fn policies_differing<'a>(&'a self, other: &'a Self) -> Vec<&'a Policy> {
+        differing(&self.policies, &other.policies)
     }
 
     /// Whether another view has the same policies. May say no although they are equal.

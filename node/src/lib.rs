@@ -242,9 +242,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let facts = server_facts(&figures, acceptor);
     health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
-    let state = HttpState::new(figures, lookups, ports);
-    let peers = http::answer_peers(&state);
-    let served = http.serve(&state, &exiting);
+    let (peers, served) = serve_http(http, &HttpState::new(figures, lookups, ports), &exiting);
     if let Some(tcp) = tcp {
         let clients =
             bruit_clients::serve(tcp, Arc::clone(&broker), relays, mesh, facts, env.clone(), exiting);
@@ -277,6 +275,16 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         _peers: peers,
     };
     Ok((node, says))
+}
+
+/// Answer other nodes while the first result is kept, and clients until the node exits.
+fn serve_http(
+    listeners: http::Listeners,
+    state: &HttpState,
+    exiting: &Exiting,
+) -> (Arc<http::App>, Vec<oneshot::Receiver<()>>) {
+    let sqs = (state.config.role == Role::Node).then(|| bruit_sqs::start(state, exiting));
+    (http::answer_peers(state, sqs.clone()), listeners.serve(state, sqs.as_ref(), exiting))
 }
 
 /// What the broker needs to open the data directory.

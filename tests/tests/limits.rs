@@ -97,6 +97,15 @@ const TESTS: &[(&str, &str)] = &[
     ),
     ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
     ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),
+    ("a request to the SQS API", "world::sqs_requests_that_no_sdk_sends"),
+    ("policies of the mesh, when a queue needs one more", "world::sqs_leaves_room_for_other_policies"),
+    ("a send's wait for the home of its FIFO queue", "world::sqs_when_nodes_go"),
+    ("move tasks of a node", "node/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
+    ("answers kept for ReceiveRequestAttemptId", "node/sqs/src/recent.rs::the_oldest_entries_make_room"),
+    (
+        "first receives, and used receipts of FIFO queues, that a node remembers",
+        "node/sqs/src/recent.rs::the_oldest_entries_make_room",
+    ),
     (
         "nodes whose messages a node keeps copies of",
         "node/replication/control/src/tests/owners.rs::a_server_too_many",

@@ -35,6 +35,15 @@ fn sidecar(class: &str) {
     }
 }
 
+/// The scripts for SQS import Amazon's SDK: the current one, or with `speaks_query` one from before its JSON protocol.
+fn sqs(args: &[&str], speaks_query: bool) {
+    if !lacks(&[Need::Python, Need::JavaScript, Need::Namespaces]) {
+        let mut command = Command::new(libraries().join("sqs/bin/python"));
+        command.envs(speaks_query.then(|| ("PYTHONPATH", libraries().join("sqs/query"))));
+        run(command, args);
+    }
+}
+
 /// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests.
 fn simulations(args: &[&str]) {
     let mut command = Command::new("nice");
@@ -141,4 +150,54 @@ fn traces_and_events_of_real_sdks_cross_two_nodes() {
 #[test]
 fn generators_and_fuzzers_work_from_the_openapi_document() {
     sidecar("OpenApi");
+}
+
+#[test]
+fn sqs_queues_and_messages_in_json() {
+    sqs(&["sqs.py", "Queues", "Messages"], false);
+}
+
+#[test]
+fn sqs_queues_and_messages_in_the_query_protocol() {
+    sqs(&["sqs.py", "Queues", "Messages"], true);
+}
+
+#[test]
+fn sqs_dead_letters_in_json() {
+    sqs(&["sqs.py", "DeadLetters"], false);
+}
+
+#[test]
+fn sqs_dead_letters_in_the_query_protocol() {
+    sqs(&["sqs.py", "DeadLetters"], true);
+}
+
+#[test]
+fn sqs_signatures() {
+    sqs(&["sqs.py", "Signatures"], false);
+}
+
+#[test]
+fn sqs_requests_that_no_sdk_sends() {
+    sqs(&["sqs.py", "ByHand"], false);
+}
+
+#[test]
+fn sqs_fifo_queues() {
+    sqs(&["sqs_mesh.py", "Fifo"], false);
+}
+
+#[test]
+fn sqs_when_nodes_go() {
+    sqs(&["sqs_mesh.py", "Failures"], false);
+}
+
+#[test]
+fn sqs_programs_that_know_nothing_of_bruit() {
+    sqs(&["sqs_programs.py"], false);
+}
+
+#[test]
+fn sqs_leaves_room_for_other_policies() {
+    sqs(&["sqs.py", "Room"], false);
 }

@@ -49,7 +49,7 @@ pub enum Purpose {
     /// blob.
     Hide = 5,
     /// Have a node answer an HTTP request for itself alone. The caller sends the method, a space, and path and query;
-    /// it gets the status (u16 LE) and the body.
+    /// it gets the status (u16 LE) and the body. Since version 3, a line feed and a body may follow the query.
     Ask = 6,
     /// Keep copies of the caller's messages; see [`replication`](crate::replication).
     Copy = 7,

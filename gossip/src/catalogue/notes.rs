@@ -37,7 +37,7 @@ use crate::{
 
 /// Maximum number of notes. Above it, those that are not in force are dropped: the same ones on every node. Users are refused
 /// more pauses and policies well before, which leaves room for what they change at several nodes at once.
-const NOTES_MAX: usize = 262_144;
+const NOTES_MAX: usize = 320_000;
 /// Below this many notes, no release drops any to make room.
 const FEW: usize = 8_192;
 

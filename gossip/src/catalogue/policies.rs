@@ -24,7 +24,7 @@ pub(super) const POLICY: u8 = 3;
 /// Longest pattern, key, value and name of a user together, in bytes.
 pub const POLICY_MAX: usize = 220;
 /// Most policies that users may set.
-pub const POLICIES_MAX: usize = 16_384;
+pub const POLICIES_MAX: usize = 65_536;
 
 /// A policy that holds in the whole mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,8 +41,35 @@ pub struct Policy {
     pub set_ms: u64,
 }
 
-/// Policies by the key of their note.
-pub(crate) type Policies = BTreeMap<Bytes, Policy>;
+/// Policies by the key of their note. Each view shares them, and so does the next map for all that have not changed.
+pub(crate) type Policies = BTreeMap<Bytes, Arc<Policy>>;
+
+/// The policies whose pattern is this topic, with or without a channel.
+pub(crate) fn naming<'a>(policies: &'a Policies, topic: &str) -> impl Iterator<Item = &'a Policy> + use<'a> {
+    let beginnings = [b'/', 0xff].map(|end| Bytes::from([&[POLICY][..], topic.as_bytes(), &[end]].concat()));
+    beginnings.into_iter().flat_map(|beginning| {
+        let later = policies.range(beginning.clone()..);
+        later.take_while(move |(key, _)| key.starts_with(&beginning)).map(|(_, policy)| &**policy)
+    })
+}
+
+/// The policies that only one of two maps has, or that they have with different values.
+pub(crate) fn differing<'a>(one: &'a Policies, other: &'a Policies) -> Vec<&'a Policy> {
+    let (mut one, mut other, mut found) = (one.iter().peekable(), other.iter().peekable(), Vec::new());
+    loop {
+        let next = match (one.peek(), other.peek()) {
+            (Some((_, a)), Some((_, b))) if Arc::ptr_eq(a, b) => {
+                one.next();
+                other.next();
+                continue;
+            }
+            (Some((a, _)), Some((b, _))) if a > b => other.next(),
+            _ => one.next().or_else(|| other.next()),
+        };
+        let Some((_, policy)) = next else { return found };
+        found.push(&**policy);
+    }
+}
 
 impl Catalogue {
     /// Set a policy, or unset it if `value` is `None`. Return the note to broadcast. `None` if it is too long.
@@ -57,13 +84,26 @@ impl Catalogue {
         if pattern.len() + key.len() + text.len() + by.len() > POLICY_MAX {
             return None;
         }
-        self.tick(now);
-        let key = note_key(pattern, key);
         let value =
             [&[u8::from(value.is_some()), text.len() as u8][..], text.as_bytes(), by.as_bytes()].concat();
-        let bytes = Note { stamp: self.clock.next(now), key: &key, value: &value }.to_bytes();
+        self.write_policy(now, &note_key(pattern, key), &value)
+    }
+
+    /// Unset a policy of a queue that is gone. That is forgotten after a week, so queues that come and go use up no room.
+    pub(crate) fn forget_policy(
+        &mut self,
+        now: Now,
+        (pattern, key): (&str, &str),
+    ) -> Option<(NewsKey, Bytes)> {
+        let key = note_key(pattern, key);
+        self.policies.contains_key(&key[..]).then(|| self.write_policy(now, &key, &[])).flatten()
+    }
+
+    fn write_policy(&mut self, now: Now, key: &[u8], value: &[u8]) -> Option<(NewsKey, Bytes)> {
+        self.tick(now);
+        let bytes = Note { stamp: self.clock.next(now), key, value }.to_bytes();
         self.keep_note(&bytes)?;
-        Some((NewsKey::of_note(&key), bytes.into()))
+        Some((NewsKey::of_note(key), bytes.into()))
     }
 
     /// Whether a user may set this policy without exceeding [`POLICIES_MAX`].
@@ -79,7 +119,7 @@ impl Catalogue {
         let key = Bytes::copy_from_slice(note.key);
         let policies = Arc::make_mut(&mut self.policies);
         match parse(note) {
-            Some(policy) => drop(policies.insert(key, policy)),
+            Some(policy) => drop(policies.insert(key, Arc::new(policy))),
             None => drop(policies.remove(&key)),
         }
         self.changed += 1;
@@ -161,6 +201,25 @@ mod tests {
         pass(&a, &mut again);
         assert_eq!((shown(&a), shown(&again)), (both[1..].to_vec(), both[1..].to_vec()));
         assert!(a.catalogue.set_policy(NOW, ("*", "keep"), Some(&"x".repeat(POLICY_MAX)), "").is_none());
+    }
+
+    #[test]
+    fn a_forgotten_policy_is_unset_everywhere_and_shows_as_the_only_difference() {
+        let (mut a, mut b) = (Node::new(1), Node::new(2));
+        for pattern in ["t", "t/c", "t.x/c", "tt/c"] {
+            a.catalogue.set_policy(NOW, (pattern, "k"), Some("v"), "").unwrap();
+        }
+        pass(&a, &mut b);
+        let before = Arc::clone(&b.catalogue.policies);
+        let patterns = |found: Vec<&Policy>| Vec::from_iter(found.iter().map(|it| it.pattern.clone()));
+        assert_eq!(patterns(naming(&before, "t").collect()), ["t/c", "t"]);
+
+        a.catalogue.forget_policy(NOW, ("t/c", "k")).unwrap();
+        pass(&b, &mut a);
+        pass(&a, &mut b);
+        assert_eq!((shown(&a).len(), shown(&b).len()), (3, 3));
+        assert_eq!(patterns(differing(&before, &b.catalogue.policies)), ["t/c"]);
+        assert_eq!(patterns(differing(&b.catalogue.policies, &before)), ["t/c"]);
     }
 
     #[test]

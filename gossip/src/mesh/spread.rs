@@ -148,6 +148,12 @@ impl Mesh {
         }
     }
 
+    pub(super) fn forget_policy(&mut self, now: Now, name: (&str, &str)) {
+        if let Some((key, note)) = self.catalogue.forget_policy(now, name) {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+        }
+    }
+
     /// Say of whose messages this node has copies, and tell the others.
     pub(super) fn announce_failovers(&mut self, now: Now, served: &[NodeId], others: &[NodeId]) {
         for (key, note) in self.catalogue.announce_failovers(now, self.me.generation, served, others) {

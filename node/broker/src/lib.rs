@@ -39,7 +39,8 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering};
 pub use bruit_policy::{
-    Backoff, ERRORS, EVENTS, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at, span,
+    Backoff, ERRORS, EVENTS, Gate, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at, named_topic,
+    span,
 };
 
 pub use self::{

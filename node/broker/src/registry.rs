@@ -297,10 +297,19 @@ impl Broker {
 
     /// Follow these policies from now on, in place of those before.
     pub fn set_policies(&self, policies: Policies) {
+        self.follow(policies, || self.topics().chain(self.failover_topics()));
+    }
+
+    /// Follow policies that differ from those before only for these topics.
+    pub fn set_policies_of<'a>(&self, policies: Policies, topics: impl Iterator<Item = &'a str>) {
+        self.follow(policies, || topics.flat_map(|name| self.topics_named(name)));
+    }
+
+    fn follow<T: Iterator<Item = Arc<Topic>>>(&self, policies: Policies, concerned: impl FnOnce() -> T) {
         let policies = Arc::new(policies);
-        // First this: a channel that is made meanwhile follows them by itself.
-        *self.shared.policies.lock() = Arc::clone(&policies);
-        for topic in self.topics().chain(self.failover_topics()) {
+        // First this: a channel that is made meanwhile follows them by itself. The old ones are freed outside the lock.
+        let _before = std::mem::replace(&mut *self.shared.policies.lock(), Arc::clone(&policies));
+        for topic in concerned() {
             topic.follow_policies(&policies);
         }
         self.shared.have_policies.notify_one();

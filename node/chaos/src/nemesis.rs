@@ -270,8 +270,20 @@ impl Nemesis {
     /// # Errors
     /// The plan has no such node, or it is not running.
     pub fn connect(&self, client: &str, node: &str) -> io::Result<Conn> {
+        Valve::connect(&self.board, self.position_of(node)?, client)
+    }
+
+    /// The same to the node's HTTP port.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub fn connect_http(&self, client: &str, node: &str) -> io::Result<Conn> {
+        Valve::connect_http(&self.board, self.position_of(node)?, client)
+    }
+
+    fn position_of(&self, node: &str) -> io::Result<usize> {
         let position = self.board.plan.nodes.iter().position(|(name, _)| name == node);
-        let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("the plan has no node {node}"));
-        Valve::connect(&self.board, position.ok_or_else(unknown)?, client)
+        position
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("the plan has no node {node}")))
     }
 }

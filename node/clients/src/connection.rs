@@ -374,6 +374,7 @@ impl Connection {
         // Off by one as in nsqd: rate r passes r + 1 of a hundred (PROTOCOL.md, "Delivery").
         let mut sample = || next_random(sampler) % 100 <= u64::from(rate);
         let want = Want {
+            whole_keys: false,
             client: self.client.id,
             messages: self.session.ready.saturating_sub(self.client.in_flight.load(Ordering::Relaxed)),
             bytes: room.saturating_sub(output),

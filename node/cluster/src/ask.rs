@@ -26,8 +26,8 @@ use super::{
     quic::PeerStream,
 };
 
-/// Longest question, in bytes. A tail cursor for 1,000 nodes fits.
-const QUESTION_MAX: usize = 64 * 1024;
+/// Longest question, in bytes. Released versions take 64 KiB, which is enough for a tail cursor for 1,000 nodes, and no body.
+pub const QUESTION_MAX: usize = 16 * 1024 * 1024;
 /// Longest answer, in bytes.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 const NO_PAGE: &str = "has a version without this page";
@@ -197,7 +197,26 @@ impl MeshHandle {
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
         let Question { method, path, query, timeout } = question;
         // The first value of a parameter wins, and the client may have given `nodes` too.
-        let question = format!("{method} {path}?nodes=here&{query}");
+        self.ask_each(peers, format!("{method} {path}?nodes=here&{query}").into(), timeout).await
+    }
+
+    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. No released version understands one.
+    pub async fn post(
+        &self,
+        peers: Vec<Peer>,
+        (path, body): (&str, &[u8]),
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
+        self.ask_each(peers, [format!("POST {path}?nodes=here\n").as_bytes(), body].concat().into(), timeout)
+            .await
+    }
+
+    async fn ask_each(
+        &self,
+        peers: Vec<Peer>,
+        question: Bytes,
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
         let deadline = Instant::now() + timeout;
         let (done, mut answers) = mpsc::unbounded_channel();
         let late = || Err(format!("did not answer within {} ms", timeout.as_millis()));
@@ -238,9 +257,9 @@ fn decode<T: DeserializeOwned>((status, body): Answer) -> Result<Option<T>, Stri
     }
 }
 
-async fn ask_one(core: &Core, peer: &Peer, question: &str) -> io::Result<Answer> {
+async fn ask_one(core: &Core, peer: &Peer, question: &[u8]) -> io::Result<Answer> {
     let pool = core.pool.as_ref().ok_or_else(|| io::Error::other("this node is in no mesh"))?;
-    let answer = pool.request(peer, Purpose::Ask, question.as_bytes(), ANSWER_MAX + 2).await?;
+    let answer = pool.request(peer, Purpose::Ask, question, ANSWER_MAX + 2).await?;
     let status = answer.first_chunk().ok_or(io::ErrorKind::InvalidData)?;
     Ok((u16::from_le_bytes(*status), answer.slice(2..)))
 }
@@ -250,11 +269,12 @@ async fn ask_one(core: &Core, peer: &Peer, question: &str) -> io::Result<Answer>
 /// # Errors
 /// The stream broke, or the question is not one.
 pub(super) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()> {
-    let question = stream.recv(QUESTION_MAX).await?;
-    let question = str::from_utf8(&question).map_err(io::Error::other)?;
-    let (method, target) = question.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
+    let mut body = stream.recv(QUESTION_MAX).await?;
+    let line = body.split_to(body.iter().position(|byte| *byte == b'\n').map_or(body.len(), |end| end + 1));
+    let line = str::from_utf8(&line).map_err(io::Error::other)?.trim_end_matches('\n');
+    let (method, target) = line.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
     let answerer = core.answerer.get().ok_or_else(|| io::Error::other("the node is starting"))?;
-    let (status, body) = answerer(method.to_owned(), target.to_owned()).await;
+    let (status, body) = answerer(method.to_owned(), target.to_owned(), body).await;
     let (status, body) = if body.len() > ANSWER_MAX { (413, Bytes::new()) } else { (status, body) };
     stream.send(&[&status.to_le_bytes()[..], &body].concat()).await?;
     stream.finish().await;

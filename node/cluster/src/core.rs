@@ -32,8 +32,8 @@ pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A status and a body.
 pub(crate) type Answer = (u16, Bytes);
 
-/// Answers a peer's request: its method, and its path with the query.
-pub(crate) type Answerer = Arc<dyn Fn(String, String) -> BoxFut<'static, Answer> + Send + Sync>;
+/// Answers a peer's request: its method, its path with the query, and its body.
+pub(crate) type Answerer = Arc<dyn Fn(String, String, Bytes) -> BoxFut<'static, Answer> + Send + Sync>;
 
 pub(super) struct Core {
     pub(super) env: Env,

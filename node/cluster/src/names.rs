@@ -50,6 +50,11 @@ impl MeshHandle {
         self.core.state.lock().mesh.deleted_ms(name)
     }
 
+    /// When a name that exists was made, in milliseconds since 1970.
+    pub fn made_ms(&self, name: &Name) -> Option<u64> {
+        self.core.state.lock().mesh.made_ms(name)
+    }
+
     /// Since when a channel is owed messages, in milliseconds since 1970, if it exists. A seed that new nodes are waiting for
     /// may have had it all along.
     pub fn owed_since(&self, name: &Name) -> Option<u64> {

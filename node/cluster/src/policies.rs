@@ -1,8 +1,11 @@
 //! Policies of the mesh: sets them, and has the broker follow them.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
-use bruit_broker::{Broker, Policies, Policy, glob_for};
+use bruit_broker::{Broker, Policies, Policy, glob_for, named_topic};
 use bruit_config::Config;
 use bruit_gossip::{Input, View};
 use bruit_wire::ChannelName;
@@ -50,21 +53,43 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
         // Read the count before the view, so that no newer view is missed.
         let shown = mesh.views_shown();
         let is_provisional = mesh.core.is_provisional.load(Relaxed);
-        if !followed.has_policies_of(&mesh.view()) || broker.policies().keeps_all() != is_provisional {
+        let view = mesh.view();
+        if broker.policies().keeps_all() != is_provisional {
             followed = apply(&mesh, &broker, &configured);
+        } else if !followed.has_policies_of(&view) {
+            let differing = view.policies_differing(&followed);
+            followed = match differing.iter().map(|policy| named_topic(&policy.pattern)).collect() {
+                Some(topics) => apply_to(&topics, &view, &broker, &configured),
+                None => apply(&mesh, &broker, &configured),
+            };
         }
         mesh.view_after(shown).await;
     }
 }
 
+/// Like [`apply`], if only policies that name these topics have changed. Thousands of queues may each have their own.
+fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configured: &[Policy]) -> Arc<View> {
+    let naming = |topic: &str| {
+        let shared = Vec::from_iter(view.policies_naming(topic).map(followed));
+        let is_uncovered = |own: &&Policy| {
+            named_topic(&own.pattern) == Some(topic)
+                && !shared.iter().any(|shared| shared.pattern == own.pattern && shared.key == own.key)
+        };
+        let own = Vec::from_iter(configured.iter().filter(is_uncovered).cloned());
+        [shared, own].concat()
+    };
+    let policies = broker.policies().with_topics(topics.iter().map(|topic| (*topic, naming(topic))));
+    broker.set_policies_of(policies, topics.iter().copied());
+    Arc::clone(view)
+}
+
+fn followed(policy: &bruit_gossip::Policy) -> Policy {
+    Policy { pattern: policy.pattern.clone(), key: policy.key.clone(), value: policy.value.clone() }
+}
+
 /// The policies of the mesh, and those `configured` for this node that the mesh does not cover.
 pub fn of(view: &View, configured: &[Policy]) -> impl Iterator<Item = Policy> {
-    let shared = view.policies().map(|policy| Policy {
-        pattern: policy.pattern.clone(),
-        key: policy.key.clone(),
-        value: policy.value.clone(),
-    });
-    shared.chain(uncovered(view, configured).cloned())
+    view.policies().map(followed).chain(uncovered(view, configured).cloned())
 }
 
 /// Those of the `configured` policies for which the mesh has none with the same pattern and key.
@@ -83,6 +108,22 @@ impl MeshHandle {
     /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
     pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
         self.core.input(Input::Policy { pattern, key, value, by });
+        self.core.show();
+        self.core.saves.settled_at_first_try().await
+    }
+
+    /// Like [`set_policy`](Self::set_policy), for several that belong to one queue. An empty value unsets a policy, and the mesh
+    /// forgets that after a week.
+    pub async fn set_policies(&self, policies: Vec<Policy>, by: &str) -> bool {
+        if policies.is_empty() {
+            return true;
+        }
+        for Policy { pattern, key, value } in policies {
+            self.core.input(match value.is_empty() {
+                true => Input::ForgetPolicy { pattern, key },
+                false => Input::Policy { pattern, key, value: Some(value), by: by.to_owned() },
+            });
+        }
         self.core.show();
         self.core.saves.settled_at_first_try().await
     }

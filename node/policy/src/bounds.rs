@@ -35,7 +35,8 @@ impl Bounds {
 
 impl Policies {
     pub fn bounds(&self, topic: &str, channel: &str) -> Bounds {
-        let about = || self.ranked.iter().filter(|(policy, _)| policy.is_about(topic, Some(channel)));
+        let about =
+            || self.index.candidates(topic).filter(|(policy, _)| policy.is_about(topic, Some(channel)));
         let expire = about().find_map(|(_, value)| match value {
             Value::Expire(age, then) => Some((*age, *then)),
             _ => None,
@@ -48,8 +49,8 @@ impl Policies {
     }
 
     /// Whether any channel may have bounds.
-    pub fn have_bounds(&self) -> bool {
-        self.ranked.iter().any(|(_, value)| matches!(value, Value::Expire(..) | Value::MaxDepth(..)))
+    pub const fn have_bounds(&self) -> bool {
+        self.have_bounds
     }
 }
 

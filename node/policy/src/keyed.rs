@@ -109,21 +109,21 @@ impl Policy {
 
 impl Policies {
     pub fn dedupe(&self, topic: &str) -> Option<Arc<Dedupe>> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Dedupe(dedupe) if policy.is_about(topic, None) => Some(Arc::clone(dedupe)),
             _ => None,
         })
     }
 
     pub fn order(&self, topic: &str, channel: &str) -> Option<Arc<Order>> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Order(order) if policy.is_about(topic, Some(channel)) => Some(Arc::clone(order)),
             _ => None,
         })
     }
 
     pub fn only(&self, topic: &str, channel: &str) -> Option<Arc<Only>> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Only(only) if policy.is_about(topic, Some(channel)) => Some(Arc::clone(only)),
             _ => None,
         })

@@ -5,7 +5,9 @@
 //! queue covers one for many, and two policies never mix.
 
 pub mod bounds;
+mod carried;
 mod doubts;
+mod index;
 mod key;
 mod keyed;
 mod retries;
@@ -16,9 +18,11 @@ use std::{cmp::Reverse, sync::Arc};
 pub use bruit_journal::replay::DEAD_SUFFIX;
 use bruit_journal::{Durability, matches};
 
-use self::bounds::Then;
+use self::{bounds::Then, index::Index};
 
 pub use self::{
+    carried::Gate,
+    index::named_topic,
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
     retries::{Backoff, LEASE_MAX},
@@ -113,6 +117,8 @@ pub struct Keep {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Value {
     Backoff(Backoff),
+    /// Its text is for somebody else to read.
+    Carried,
     /// How many nodes keep each message; `None` for as many as `--copies` says.
     Copies(Option<usize>),
     Dedupe(Arc<Dedupe>),
@@ -133,9 +139,13 @@ enum Value {
 /// All policies.
 #[derive(Debug, Default)]
 pub struct Policies {
-    /// Those that decide first are in front.
-    ranked: Vec<(Policy, Value)>,
+    index: Index,
     keeps_all: bool,
+    /// Two things that would take a look at every policy.
+    most_copies: usize,
+    have_bounds: bool,
+    /// Shared with the policies that these were [made from](Self::with_topics), unless `keep` or `copies` has changed.
+    copying: Arc<()>,
 }
 
 impl Policy {
@@ -159,7 +169,8 @@ impl Policy {
             ));
         }
         let wanted = usize::from(!OF_TOPICS.contains(&key.as_str()));
-        let Some((_, what)) = KEYS.iter().find(|(name, _)| name == key) else {
+        let known = KEYS.iter().find(|(name, _)| name == key).map(|(_, what)| *what);
+        let Some(what) = known.or(carried::is_carried(key).then_some("what the SQS API has written")) else {
             let names: Vec<&str> = KEYS.iter().map(|(name, _)| *name).collect();
             return Err(format!("there is no policy {key:?}: there are {}", names.join(", ")));
         };
@@ -169,6 +180,7 @@ impl Policy {
             return Err(format!("{key} is for {of}: write a pattern such as {example}"));
         }
         let parsed = match key.as_str() {
+            _ if known.is_none() => (!value.is_empty()).then_some(Value::Carried),
             "backoff" => retries::backoff(value),
             "copies" if value == "default" => Some(Value::Copies(None)),
             "copies" => value
@@ -195,10 +207,10 @@ impl Policy {
     }
 
     /// How early the policy decides.
-    fn rank(&self) -> impl Ord + use<> {
+    fn rank(&self) -> impl Ord {
         let weight = |part: &str| Reverse(part.chars().filter(|c| *c != '*').count());
         let (topic, channel) = self.pattern.split_once('/').unwrap_or((&self.pattern, ""));
-        (weight(topic), weight(channel), self.pattern.clone())
+        (weight(topic), weight(channel), self.pattern.as_str())
     }
 
     /// Whether its pattern matches a topic, or channels that the topic may have.
@@ -239,10 +251,46 @@ const EVENTS_KEEP: Keep = Keep { age: Some(30 * 86_400_000), bytes: Some(16 << 2
 impl Policies {
     /// Those of `policies` that this version understands.
     pub fn new(policies: impl Iterator<Item = Policy>) -> Self {
-        let parsed = policies.filter_map(|policy| policy.parse().ok().map(|value| (policy, value)));
-        let mut parsed: Vec<_> = parsed.collect();
-        parsed.sort_by_key(|(policy, _)| policy.rank());
-        Self { ranked: parsed, keeps_all: false }
+        Self::summed_up(Index::new(policies), false, Arc::default())
+    }
+
+    /// The same policies, with new ones in the place of all that name these topics. This parses no others again.
+    #[must_use]
+    pub fn with_topics<'a>(&self, changed: impl Iterator<Item = (&'a str, Vec<Policy>)>) -> Self {
+        fn about_copies<'a>(index: &'a Index, topic: &str) -> impl Iterator<Item = &'a Value> {
+            let values = index.naming(topic).iter().map(|(_, value)| value);
+            values.filter(|value| matches!(value, Value::Keep(_) | Value::Copies(_)))
+        }
+        let (mut index, mut copying) = (self.index.clone(), Arc::clone(&self.copying));
+        for (topic, policies) in changed {
+            index.replace(topic, policies);
+            if !about_copies(&index, topic).eq(about_copies(&self.index, topic)) {
+                copying = Arc::default();
+            }
+        }
+        Self::summed_up(index, self.keeps_all, copying)
+    }
+
+    fn summed_up(index: Index, keeps_all: bool, copying: Arc<()>) -> Self {
+        let (mut most_copies, mut have_bounds) = (0, false);
+        for (_, value) in index.all() {
+            match value {
+                Value::Copies(Some(copies)) => most_copies = most_copies.max(*copies),
+                Value::Expire(..) | Value::MaxDepth(..) => have_bounds = true,
+                _ => {}
+            }
+        }
+        Self { index, keeps_all, most_copies, have_bounds, copying }
+    }
+
+    /// Whether replicas have to have the same under other policies. May say no although they do.
+    pub fn copy_like(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.copying, &other.copying) && self.keeps_all == other.keeps_all
+    }
+
+    /// The policies whose pattern names this very topic.
+    pub fn naming(&self, topic: &str) -> impl Iterator<Item = &Policy> + use<'_> {
+        self.index.naming(topic).iter().map(|(policy, _)| policy)
     }
 
     /// The same policies, but if `keeps_all`, every topic of users retains all its history.
@@ -259,8 +307,11 @@ impl Policies {
     /// The policies about a topic, or also about one of its channels, by key. The first of each key decides, and covers the
     /// others.
     pub fn about(&self, topic: &str, channel: Option<&str>) -> Vec<&Policy> {
-        let about =
-            self.ranked.iter().map(|(policy, _)| policy).filter(|policy| policy.is_about(topic, channel));
+        let about = self
+            .index
+            .candidates(topic)
+            .map(|(policy, _)| policy)
+            .filter(|policy| policy.is_about(topic, channel));
         let mut about: Vec<&Policy> = about.collect();
         about.sort_by_key(|policy| policy.key.clone());
         about
@@ -272,7 +323,7 @@ impl Policies {
         if self.keeps_all && !is_bruits {
             return Some(Keep::default());
         }
-        let keep = self.ranked.iter().find_map(|(policy, value)| match value {
+        let keep = self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Keep(_) if topic == EVENTS && policy.pattern != EVENTS => None,
             Value::Keep(keep) if policy.is_about(topic, None) => Some(*keep),
             _ => None,
@@ -287,23 +338,19 @@ impl Policies {
 
     /// How many nodes keep a topic's messages, if a policy says so. `default` is the value of `--copies`.
     pub fn copies(&self, topic: &str, default: usize) -> Option<usize> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Copies(copies) if policy.is_about(topic, None) => Some(copies.unwrap_or(default)),
             _ => None,
         })
     }
 
     /// The most copies that any policy asks for.
-    pub fn most_copies(&self) -> usize {
-        let copies = self
-            .ranked
-            .iter()
-            .filter_map(|(_, value)| if let Value::Copies(copies) = value { *copies } else { None });
-        copies.max().unwrap_or(0)
+    pub const fn most_copies(&self) -> usize {
+        self.most_copies
     }
 
     pub fn durability(&self, topic: &str) -> Option<Durability> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Durability(durability) if policy.is_about(topic, None) => Some(*durability),
             _ => None,
         })
@@ -311,14 +358,14 @@ impl Policies {
 
     /// How far back a new channel begins, in ms.
     pub fn start(&self, topic: &str, channel: &str) -> Option<u64> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Start(ago) if policy.is_about(topic, Some(channel)) => Some(*ago),
             _ => None,
         })
     }
 
     pub fn max_attempts(&self, topic: &str, channel: &str) -> MaxAttempts {
-        let found = self.ranked.iter().find_map(|(policy, value)| match value {
+        let found = self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::MaxAttempts(max) if policy.is_about(topic, Some(channel)) => Some(*max),
             _ => None,
         });

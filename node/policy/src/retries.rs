@@ -31,7 +31,7 @@ impl Backoff {
 impl Policies {
     /// How long a channel's messages wait after a failed delivery, if a policy says so.
     pub fn backoff(&self, topic: &str, channel: &str) -> Option<Backoff> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Backoff(backoff) if policy.is_about(topic, Some(channel)) => Some(*backoff),
             _ => None,
         })
@@ -39,7 +39,7 @@ impl Policies {
 
     /// How long an HTTP worker has for a message of a channel, in ms, if a policy says so.
     pub fn lease(&self, topic: &str, channel: &str) -> Option<u32> {
-        self.ranked.iter().find_map(|(policy, value)| match value {
+        self.index.candidates(topic).find_map(|(policy, value)| match value {
             Value::Lease(lease) if policy.is_about(topic, Some(channel)) => Some(*lease),
             _ => None,
         })

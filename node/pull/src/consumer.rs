@@ -160,9 +160,9 @@ impl PullConsumer {
         expired.into_iter().copied().collect()
     }
 
-    fn holds(&self, receipt: &Receipt) -> bool {
-        let is_mine = (receipt.issuer, receipt.start) == (self.issuer.node, self.issuer.start);
-        is_mine && self.subscription.delivery(receipt.id) == Some((receipt.owner, receipt.delivered))
+    pub(crate) fn holds(&self, receipt: &Receipt) -> bool {
+        self.issuer.has_issued(receipt)
+            && self.subscription.delivery(receipt.id) == Some((receipt.owner, receipt.delivered))
     }
 
     fn requeue(&self, id: MessageId, delay: u64) {
@@ -190,7 +190,14 @@ impl PullConsumer {
             return self.changed.notify_one();
         }
         self.client.ready.store(self.in_flight(), Relaxed);
-        let nothing = Want { client: self.client.id, messages: 0, bytes: 0, timeout: 0, sample: None };
+        let nothing = Want {
+            client: self.client.id,
+            messages: 0,
+            bytes: 0,
+            timeout: 0,
+            sample: None,
+            whole_keys: false,
+        };
         self.subscription.take(nothing, &mut Output::new());
     }
 
@@ -204,8 +211,14 @@ impl PullConsumer {
         let in_flight = self.in_flight();
         self.client.ready.store((in_flight + state.wanted).min(LEASES_MAX), Relaxed);
         let messages = pull.messages.min(LEASES_MAX.saturating_sub(in_flight));
-        let want =
-            Want { client: self.client.id, messages, bytes: pull.bytes, timeout: pull.lease, sample: None };
+        let want = Want {
+            client: self.client.id,
+            messages,
+            bytes: pull.bytes,
+            timeout: pull.lease,
+            sample: None,
+            whole_keys: pull.whole_keys,
+        };
         let mut slices = Output::new();
         let count = self.subscription.take(want, &mut slices);
 

@@ -61,10 +61,12 @@ pub struct Pull {
     pub wait: Duration,
     /// How long the worker has for each, in ms.
     pub lease: u32,
+    /// Whether the worker goes through them in order, and so may get several with the same key.
+    pub whole_keys: bool,
 }
 
 /// A message that a worker has to answer for.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Leased {
     /// The message as it is stored.
     pub frame: Bytes,
@@ -112,6 +114,12 @@ struct Issuer {
     broker: Arc<Broker>,
     node: NodeId,
     start: u32,
+}
+
+impl Issuer {
+    fn has_issued(&self, receipt: &Receipt) -> bool {
+        (receipt.issuer, receipt.start) == (self.node, self.start)
+    }
 }
 
 /// A node's consumers without a socket.
@@ -237,14 +245,27 @@ impl Pulls {
     ///
     /// A message whose lease is over is still finished if this node serves it and no consumer has it. Its work is done.
     pub fn settle(&self, queue: &Queue, via: Via, receipts: &[Receipt], outcome: Outcome) -> Vec<Receipt> {
-        let key = (queue.clone(), via);
-        let consumer = self.consumers.lock().as_ref().and_then(|consumers| consumers.get(&key).cloned());
-        let mut left =
-            consumer.map_or_else(|| receipts.to_vec(), |consumer| consumer.settle(receipts, outcome));
+        let mut left = self
+            .consumer(queue, via)
+            .map_or_else(|| receipts.to_vec(), |consumer| consumer.settle(receipts, outcome));
         if outcome == Outcome::Finish && !left.is_empty() {
             self.finish_late(queue, &mut left);
         }
         left
+    }
+
+    /// Whether a receipt's lease holds at this node.
+    pub fn holds(&self, queue: &Queue, via: Via, receipt: &Receipt) -> bool {
+        self.consumer(queue, via).is_some_and(|consumer| consumer.holds(receipt))
+    }
+
+    /// Whether this node has issued a receipt since it started. Otherwise its lease may have ended before its time.
+    pub fn has_issued(&self, receipt: &Receipt) -> bool {
+        self.issuer.has_issued(receipt)
+    }
+
+    fn consumer(&self, queue: &Queue, via: Via) -> Option<Arc<PullConsumer>> {
+        self.consumers.lock().as_ref()?.get(&(queue.clone(), via)).cloned()
     }
 
     /// Finish the messages that wait here to be delivered again, and remove their receipts.

@@ -114,8 +114,13 @@ impl Pusher {
             return Batch::default();
         }
         let limit = pulls.lease(&self.queue);
-        let pull =
-            Pull { messages: count as u64, bytes: PULL_BYTES, wait: PULL_WAIT, lease: limit + LEASE_MARGIN };
+        let pull = Pull {
+            messages: count as u64,
+            bytes: PULL_BYTES,
+            wait: PULL_WAIT,
+            lease: limit + LEASE_MARGIN,
+            whole_keys: false,
+        };
         let leased = match pulls.pull(&self.queue, Via::Push, pull).await {
             Ok(leased) => leased,
             Err(why) => self.refused(&why).await,

@@ -333,7 +333,7 @@ mod tests {
     }
 
     fn want(client: u64, messages: u64) -> Want<'static> {
-        Want { client, messages, bytes: 10_000, timeout: 1_000, sample: None }
+        Want { client, messages, bytes: 10_000, timeout: 1_000, sample: None, whole_keys: false }
     }
 
     fn asks(inbound: &mut Inbound) -> Vec<Ask> {

@@ -241,7 +241,8 @@ impl<'a> Guest<'a> {
         let account = &mut *account;
         let timeout = account.timeout.saturating_add(GRACE);
         let messages = account.limit - account.sent;
-        let want = Want { client: client.id, messages, bytes: BATCH, timeout, sample: None };
+        let want =
+            Want { client: client.id, messages, bytes: BATCH, timeout, sample: None, whole_keys: false };
         let taken = self.channel.take(client, want, frames);
         let credit = messages - taken;
         account.sent += taken;

@@ -139,6 +139,11 @@ impl Replication {
         self.state.lock().control.complete_replicas(self.mesh.node_id()) > 0
     }
 
+    /// Whether this node has taken over for an absent owner.
+    pub fn serves(&self, owner: NodeId) -> bool {
+        self.state.lock().control.is_served(owner)
+    }
+
     /// Whether this node knows of no other one that could keep copies.
     pub fn is_alone(&self) -> bool {
         self.state.lock().control.own_holders().is_empty() && self.mesh.view().members().len() < 2

@@ -28,7 +28,7 @@ pub(super) struct State {
     pub(super) inbound: BTreeMap<InboundId, Exit>,
     /// By owner, and by whether its takeover is due.
     takeovers: BTreeMap<(NodeId, bool), Exit>,
-    /// Those of the last step.
+    /// Those that the streams follow.
     policies: Arc<Policies>,
     disk: DiskWatch,
     has_failed: bool,
@@ -163,7 +163,7 @@ impl Replication {
             control.review_all();
         }
         let policies = self.broker.policies();
-        if !Arc::ptr_eq(&policies, &state.policies) {
+        if !policies.copy_like(&state.policies) {
             let before = std::mem::replace(&mut state.policies, Arc::clone(&policies));
             control.follow_policies();
             for owner in control.served() {

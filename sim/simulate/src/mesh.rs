@@ -223,4 +223,17 @@ impl Net {
         let conn = self.mesh.0.nemesis.connect(&self.name, node)?;
         Ok(tokio::io::join(conn.reader, conn.writer))
     }
+
+    /// The same to the node's HTTP port.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub async fn connect_http(
+        &self,
+        node: &str,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Send + Sync + Unpin + use<>> {
+        sleep(Duration::from_millis(1)).await;
+        let conn = self.mesh.0.nemesis.connect_http(&self.name, node)?;
+        Ok(tokio::io::join(conn.reader, conn.writer))
+    }
 }

@@ -111,11 +111,16 @@ impl HeaderBlock {
         if self.0.len() + ENTRY_HEAD + name.len() + value.len() > HEADER_BLOCK_MAX {
             return Err(InvalidHeaders::TooLong);
         }
+        self.add_unchecked(name, value);
+        Ok(())
+    }
+
+    /// Add a header for a protocol that has limits of its own. The block has to stay below 16 MiB.
+    pub fn add_unchecked(&mut self, name: &str, value: &[u8]) {
         self.0.extend_from_slice(&(name.len() as u16).to_be_bytes());
         self.0.extend_from_slice(&(value.len() as u32).to_be_bytes());
         self.0.extend_from_slice(name.as_bytes());
         self.0.extend_from_slice(value);
-        Ok(())
     }
 
     /// The headers so far.

@@ -29,6 +29,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 pub use self::{
     config::{AuthConfig, AuthMethod, HttpGuard, Optional, auth_server},
+    tokens::Signer,
     tolerated::{Caller, Presence, Tolerated, Via, Visits},
 };
 use self::{server::Servers, tokens::Tokens, tolerated::List};
@@ -197,6 +198,11 @@ impl Auth {
             }
             _ => None,
         }
+    }
+
+    /// The token that has an access key. Only the file of tokens has those.
+    pub fn signer(&self, access_key: &str) -> Option<Signer> {
+        self.tokens.as_ref()?.signer(access_key)
     }
 
     /// Decide what `secret` allows.

@@ -34,6 +34,7 @@ use super::AuthError;
 const FILE_MAX: u64 = 4 * 1024 * 1024;
 /// Longest token, in bytes.
 const TOKEN_MAX: usize = 4096;
+const ACCESS_KEY_MAX: usize = 128;
 /// How often to read the file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -46,8 +47,19 @@ pub(super) struct Tokens {
     version: AtomicU64,
 }
 
-/// What each token allows, by its keyed digest.
-type Table = BTreeMap<[u8; 32], Arc<Grant>>;
+#[derive(Default)]
+struct Table {
+    /// What each token allows, by its keyed digest.
+    grants: BTreeMap<[u8; 32], Arc<Grant>>,
+    signers: BTreeMap<String, Signer>,
+}
+
+/// A token with an access key. Clients sign their requests with it, so it has to be kept as it is.
+#[derive(Clone)]
+pub struct Signer {
+    pub secret: Arc<str>,
+    pub grant: Arc<Grant>,
+}
 
 impl Tokens {
     /// Read the file, and again every second from then on.
@@ -69,7 +81,11 @@ impl Tokens {
     pub(super) fn look_up(&self, secret: &[u8]) -> (Option<Arc<Grant>>, u64) {
         let tag = tag(&self.key, digest::digest(&digest::SHA256, secret).as_ref());
         let table = self.table.lock();
-        (table.get(&tag).cloned(), self.version())
+        (table.grants.get(&tag).cloned(), self.version())
+    }
+
+    pub(super) fn signer(&self, access_key: &str) -> Option<Signer> {
+        self.table.lock().signers.get(access_key).cloned()
     }
 
     /// The version of the tokens, which rises with every change.
@@ -85,7 +101,7 @@ impl Tokens {
                 Ok(content) if content == known => None,
                 Ok(content) => match table(&self.key, &content) {
                     Ok(table) => {
-                        tracing::info!(path = %self.path.display(), tokens = table.len(), "the tokens have changed");
+                        tracing::info!(path = %self.path.display(), tokens = table.grants.len(), "the tokens have changed");
                         self.replace(table);
                         known = content;
                         None
@@ -120,9 +136,15 @@ async fn read(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
 
 /// Build the table from a file's content. An error begins with its place in the file.
 fn table(key: &hmac::Key, content: &[u8]) -> Result<Table, String> {
-    let mut table = Table::new();
-    for entry in parse(content)?.tokens {
-        table.insert(tag(key, &entry.digest), Arc::new(entry.grant));
+    let mut table = Table::default();
+    for Entry { digest, grant, signs_as } in parse(content)?.tokens {
+        let grant = Arc::new(grant);
+        table.grants.insert(tag(key, &digest), Arc::clone(&grant));
+        if let Some((access_key, secret)) = signs_as
+            && table.signers.insert(access_key.clone(), Signer { secret, grant }).is_some()
+        {
+            return Err(format!(": two tokens have the access key {access_key:?}"));
+        }
     }
     Ok(table)
 }
@@ -192,6 +214,8 @@ struct Entry {
     /// SHA-256 of the token.
     digest: [u8; 32],
     grant: Grant,
+    /// Its access key, and the token itself.
+    signs_as: Option<(String, Arc<str>)>,
 }
 
 /// A token as the file gives it.
@@ -200,6 +224,7 @@ struct Entry {
 struct Written {
     token: Option<String>,
     sha256: Option<String>,
+    access_key: Option<String>,
     #[serde(default)]
     identity: String,
     #[serde(default)]
@@ -223,7 +248,8 @@ impl TryFrom<Written> for Entry {
     type Error = String;
 
     fn try_from(written: Written) -> Result<Self, String> {
-        let Written { token, sha256, identity, identity_url, authorizations, scopes } = written;
+        let Written { token, sha256, access_key, identity, identity_url, authorizations, scopes } = written;
+        let signs_as = access_key.map(|key| signs_as(key, token.as_deref())).transpose()?;
         let mut digest = [0; 32];
         match (token, sha256) {
             (Some(token), None) if (1..=TOKEN_MAX).contains(&token.len()) => {
@@ -239,8 +265,18 @@ impl TryFrom<Written> for Entry {
         });
         let authorizations = allowed.collect();
         let grant = Grant { identity, identity_url, ttl: Duration::MAX, authorizations, scopes };
-        Ok(Self { digest, grant })
+        Ok(Self { digest, grant, signs_as })
     }
+}
+
+fn signs_as(access_key: String, token: Option<&str>) -> Result<(String, Arc<str>), String> {
+    // Signatures separate their parts by slashes, commas and spaces.
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if !(1..=ACCESS_KEY_MAX).contains(&access_key.len()) || !access_key.chars().all(is_allowed) {
+        return Err(format!("an access_key has 1 to {ACCESS_KEY_MAX} letters, digits, or any of ._-"));
+    }
+    let token = token.ok_or("access_key needs token: a signature cannot be checked with sha256")?;
+    Ok((access_key, token.into()))
 }
 
 fn from_hex(text: &str) -> Result<[u8; 32], String> {
@@ -308,7 +344,7 @@ scopes = ["admin"]
 
     fn grant(table: &Table, secret: &str) -> Option<Arc<Grant>> {
         let digest = digest::digest(&digest::SHA256, secret.as_bytes());
-        table.get(&tag(&key(), digest.as_ref())).cloned()
+        table.grants.get(&tag(&key(), digest.as_ref())).cloned()
     }
 
     fn problem(content: &str) -> String {
@@ -337,8 +373,8 @@ scopes = ["admin"]
 
     #[test]
     fn a_file_of_nothing_lets_nobody_in() {
-        assert_eq!(table(&key(), b"").unwrap().len(), 0);
-        assert_eq!(table(&key(), b"{}").unwrap().len(), 0);
+        assert_eq!(table(&key(), b"").unwrap().grants.len(), 0);
+        assert_eq!(table(&key(), b"{}").unwrap().grants.len(), 0);
     }
 
     #[test]

@@ -5,10 +5,8 @@ use std::{sync::Arc, time::Duration};
 use bruit_access::http_client::{Bounds, HttpClient, Url};
 use bruit_config::Config;
 use bruit_env::Env;
-use bruit_layers::{
-    Layered,
-    certificates::{FlagFile, Trust},
-};
+use bruit_layers::certificates::{FlagFile, Trust};
+use bruit_pull::Queue;
 use bruit_wire::{auth::Grant, human::counted};
 use bytes::Bytes;
 use http::{
@@ -18,7 +16,10 @@ use http::{
 };
 use serde::Serialize;
 
-use super::{query::Query, serve::ClientAddress};
+use super::{
+    query::Query,
+    serve::{ClientAddress, scheme},
+};
 use crate::{
     events::event::{Change, Event, Level},
     watch::Watch,
@@ -129,19 +130,31 @@ impl AuditLog {
             (_, "keys") => "listed or changed the cluster's keys".to_owned(),
             (_, setting) => format!("changed {setting} on {node}"),
         };
-        let who = author(request.extensions.get::<Arc<Grant>>().map(|grant| &**grant), &query);
+        let event = self.event(request, (what, on), &did);
+        Some(Event { topic, channel, messages: touched.map(|touched| touched.messages), ..event })
+    }
+
+    /// The event that says who `did` something.
+    fn event(&self, request: &Parts, (what, on): (String, String), did: &str) -> Event {
+        let who = author(
+            request.extensions.get::<Arc<Grant>>().map(|grant| &**grant),
+            &Query::lenient(&request.uri),
+        );
         let from =
             request.extensions.get().map(|ClientAddress(from)| from.ip().to_string()).unwrap_or_default();
         let event =
             Event::new("change", Level::Info, format!("{} {did}", if who.is_empty() { &from } else { &who }));
-        Some(Event {
-            at_ms: self.env.wall_ms(),
-            topic,
-            channel,
-            messages: touched.map(|touched| touched.messages),
-            change: Some(Change { what, on, who, from }),
+        Event { at_ms: self.env.wall_ms(), change: Some(Change { what, on, who, from }), ..event }
+    }
+
+    /// Record a change to a queue that a request to an extension has made.
+    pub(super) fn record_other(&self, request: &Parts, queue: &Queue, what: &str, did: &str) {
+        let event = self.event(request, (what.to_owned(), String::new()), did);
+        self.watch.events.record(Event {
+            topic: queue.topic.to_string(),
+            channel: queue.channel.to_string(),
             ..event
-        })
+        });
     }
 
     /// Record a request that has succeeded.
@@ -166,13 +179,11 @@ impl AuditLog {
         self.watch.events.record(event);
     }
 
-    /// The URL that the client requested. A proxy that terminates TLS says so in a header, as for nsqadmin.
+    /// The URL that the client requested.
     fn absolute_url(&self, request: &Parts) -> String {
         let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
-        let is_secure = request.extensions.get::<Layered>().is_some()
-            || ["x-scheme", "x-forwarded-proto"].map(header).contains(&Some("https"));
         let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
-        format!("http{}://{}{target}", if is_secure { "s" } else { "" }, header("host").unwrap_or(&self.host))
+        format!("{}://{}{target}", scheme(request), header("host").unwrap_or(&self.host))
     }
 
     /// The event in nsqadmin's format; `None` for what nsqadmin cannot do.

@@ -23,7 +23,7 @@ use crate::figures::Sources;
 const REMEMBERED: usize = 1024;
 
 /// Admits or refuses requests.
-pub(super) struct Guard {
+pub struct Guard {
     auth: Arc<Auth>,
     /// Whether reading needs a token too.
     all: bool,
@@ -60,7 +60,7 @@ impl Guard {
     }
 
     /// Whether the guard refuses anybody. While tokens are optional, it only takes notes.
-    pub(super) fn is_enforced(&self) -> bool {
+    pub fn is_enforced(&self) -> bool {
         self.auth.optional() == Optional::Off
     }
 
@@ -87,8 +87,26 @@ impl Guard {
             },
             Err(refusal) => (None, refusal),
         };
+        match self.tolerates(request, grant.as_deref(), refusal.hint.as_deref().unwrap_or_default()) {
+            true => Ok(grant),
+            false => Err(refusal),
+        }
+    }
+
+    /// Whether reading needs a token too.
+    pub const fn guards_reading(&self) -> bool {
+        self.all
+    }
+
+    /// What the request's bearer token allows. `None` if it shows none.
+    pub async fn grant_of_bearer(&self, request: &Parts) -> Option<Result<Arc<Grant>, ApiError>> {
+        Some(self.knows(request, bearer(request)?).await)
+    }
+
+    /// Whether a request that lacks a right is let in all the same, because tokens are optional. Its caller is then listed.
+    pub fn tolerates(&self, request: &Parts, grant: Option<&Grant>, why: &str) -> bool {
         if self.is_enforced() {
-            return Err(refusal);
+            return false;
         }
         let agent = request.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
         let client = request.extensions.get::<ClientAddress>();
@@ -97,11 +115,11 @@ impl Guard {
             via: Via::Http,
             host: String::new(),
             user_agent: agent.unwrap_or_default().to_owned(),
-            identity: grant.as_ref().map(|grant| grant.identity.clone()).unwrap_or_default(),
+            identity: grant.map(|grant| grant.identity.clone()).unwrap_or_default(),
             request: format!("{} {}", request.method, request.uri.path()),
-            why: refusal.hint.unwrap_or_default(),
+            why: why.to_owned(),
         }));
-        Ok(grant)
+        true
     }
 
     /// What a token allows.

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::{
     HttpState,
     endpoints::{app, lookup_app},
-    route::Refusing,
+    route::{Extension, Refusing},
     serve::{Service, serve_with},
 };
 use crate::listen::{Address, ListenError, listen_in_background};
@@ -56,15 +56,21 @@ impl Listeners {
     }
 
     /// Serve all listeners. Each receiver resolves when one of them has ended.
-    pub fn serve(self, state: &HttpState, exiting: &Exiting) -> Vec<oneshot::Receiver<()>> {
+    pub fn serve(
+        self,
+        state: &HttpState,
+        extension: Option<&Arc<dyn Extension>>,
+        exiting: &Exiting,
+    ) -> Vec<oneshot::Receiver<()>> {
         let https_port = self.https_address().map_or(0, |address| address.port());
         let is_required = state.config.tls.required == TlsRequired::Everywhere;
         let refusing = |which| is_required.then_some((which, https_port));
-        let plain = || app(state.clone()).refusing(refusing(Refusing::AllButProbes));
+        let full = || app(state.clone()).extended(extension.cloned());
+        let plain = || full().refusing(refusing(Refusing::AllButProbes));
         // Client libraries look up without TLS.
         let lookups = || lookup_app(state.clone()).refusing(refusing(Refusing::Changes));
         let http = self.http.map(|listener| (listener, None, plain()));
-        let https = self.https.map(|(listener, tls)| (listener, Some(tls), app(state.clone())));
+        let https = self.https.map(|(listener, tls)| (listener, Some(tls), full()));
         let lookup_http = self.lookup_http.map(|listener| (listener, None, lookups()));
         let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, tls, app)| {
             let app = Arc::new(app);

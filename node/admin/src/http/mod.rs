@@ -4,6 +4,7 @@
 //! (authorisation) and one handler, and ends in `audit` if it changed something. Every handler takes a
 //! `call::Call`, which can ask the other nodes. Nothing runs on the data plane, so a slow request never delays messages.
 //! What is `expensive` does not run in the background either, where it would delay gossip and probes.
+//! An [`Extension`] gets the requests that match no path, and reaches the handlers through `shared`.
 //!
 //! **Invariant:** nothing a client sends makes this module hold more than its named limits: connections and header
 //! sizes in `serve`, bodies in `body`, long answers in `expensive` and `document`.
@@ -27,6 +28,7 @@ mod query;
 pub mod reply;
 mod route;
 mod serve;
+mod shared;
 #[cfg(test)]
 mod states;
 mod timeouts;
@@ -43,7 +45,6 @@ use tokio::sync::{Semaphore, oneshot};
 use self::{
     endpoints::app,
     expensive::Expensive,
-    guard::Guard,
     handlers::{options::LiveOptions, recent_changes::RecentChanges},
     reply::ApiError,
 };
@@ -51,10 +52,12 @@ use crate::figures::Sources;
 
 pub use self::{
     body::{Bodies, Received},
+    guard::Guard,
     listeners::Listeners,
     origin::Origins,
-    route::App,
-    serve::{Service, serve_with},
+    route::{App, Extension},
+    serve::{Service, has_tls, scheme, serve_with},
+    shared::Endpoints,
     ui::protect,
 };
 // The answers that commands read.
@@ -138,15 +141,15 @@ impl HttpState {
 }
 
 /// Answer other nodes from now on, for as long as the result is kept.
-pub fn answer_peers(state: &HttpState) -> Arc<App> {
-    let app = Arc::new(app(state.clone()));
+pub fn answer_peers(state: &HttpState, extension: Option<Arc<dyn Extension>>) -> Arc<App> {
+    let app = Arc::new(app(state.clone()).extended(extension));
     // The handlers keep the mesh alive, so the mesh must not keep them alive.
     let answering = Arc::downgrade(&app);
-    state.mesh.answer_by(Arc::new(move |method, target| {
+    state.mesh.answer_by(Arc::new(move |method, target, body| {
         let app = answering.upgrade();
         Box::pin(async move {
             match app {
-                Some(app) => app.answer_peer(&method, &target).await,
+                Some(app) => app.answer_peer(&method, &target, body).await,
                 None => (503, Bytes::new()),
             }
         })

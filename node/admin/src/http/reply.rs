@@ -38,6 +38,15 @@ pub struct ApiError {
 }
 
 impl ApiError {
+    pub const fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    /// What is wrong, for people.
+    pub fn why(&self) -> String {
+        self.hint.as_ref().map_or_else(|| self.code.to_string(), |hint| format!("{}: {hint}", self.code))
+    }
+
     pub(super) const fn new(status: StatusCode, code: &'static str) -> Self {
         Self { status, code: Cow::Borrowed(code), hint: None }
     }
@@ -102,6 +111,11 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         hinted(message(self.status, &self.code), self.hint)
     }
+}
+
+/// The answer to a request that is for no endpoint.
+pub fn not_found() -> Response {
+    ApiError::absent("NOT_FOUND").into_response()
 }
 
 /// Add a hint to an answer. One that is not fit for a header is left out.

@@ -24,8 +24,7 @@ use super::{
     origin::Origins,
     parameters::{self, Caller, Checked, Parameter},
     query::Query,
-    reply::{self, ApiError},
-    ui,
+    reply, ui,
 };
 
 type Handler = Arc<dyn Fn(Call) -> BoxFut<'static, Response> + Send + Sync>;
@@ -72,6 +71,19 @@ pub(super) enum Refusing {
     Changes,
 }
 
+/// Another API on the node's HTTP ports. It is offered the requests that match no endpoint.
+pub trait Extension: Send + Sync {
+    /// Whether a request is for it.
+    fn claims(&self, request: &Request) -> bool;
+
+    /// Answer a request that it has claimed. No guard has seen that, and it may come from another node.
+    fn answer(self: Arc<Self>, request: Request) -> BoxFut<'static, Response>;
+}
+
+/// Marks a request that an extension makes for a client whose rights it has checked.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Admitted;
+
 /// Answers requests.
 pub struct App {
     state: HttpState,
@@ -79,7 +91,8 @@ pub struct App {
     /// The requests that have to use HTTPS instead, and its port.
     refusing: Option<(Refusing, u16)>,
     origins: Origins,
-    audit_log: AuditLog,
+    pub(super) audit_log: AuditLog,
+    extension: Option<Arc<dyn Extension>>,
 }
 
 impl App {
@@ -87,7 +100,11 @@ impl App {
         let table = Table(routes.into_iter().flatten().collect());
         let audit_log = AuditLog::new(&state.env, &state.config, &state.watch);
         let origins = Origins::new(&state.config);
-        Self { state, table, refusing: None, origins, audit_log }
+        Self { state, table, refusing: None, origins, audit_log, extension: None }
+    }
+
+    pub(super) fn extended(self, extension: Option<Arc<dyn Extension>>) -> Self {
+        Self { extension, ..self }
     }
 
     /// Refuse these requests from now on, and name the port of HTTPS.
@@ -96,8 +113,9 @@ impl App {
     }
 
     /// Answer another node, for this node alone.
-    pub(super) async fn answer_peer(&self, method: &str, target: &str) -> (u16, Bytes) {
-        let request = Request::builder().method(method).uri(target).extension(FromPeer).body(Body::empty());
+    pub(super) async fn answer_peer(&self, method: &str, target: &str, body: Bytes) -> (u16, Bytes) {
+        let request =
+            Request::builder().method(method).uri(target).extension(FromPeer).body(Body::from(body));
         // Whatever a peer asks, this node must not ask all others in turn.
         let is_local =
             |request: &Request| Query::of(request.uri()).is_ok_and(|query| query.is("nodes", "here"));
@@ -136,8 +154,14 @@ impl App {
                 ([(ALLOW, allow)], reply::message(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED"))
                     .into_response()
             }
-            Match::NotFound if self.leads_to_page(&request) => ui::lead(),
-            Match::NotFound => ApiError::absent("NOT_FOUND").into_response(),
+            Match::NotFound => match self.extension.as_ref().filter(|extension| extension.claims(&request)) {
+                Some(extension) => match self.origins.refusal(&request) {
+                    Some(refusal) => refusal,
+                    None => Arc::clone(extension).answer(request).await,
+                },
+                None if self.leads_to_page(&request) => ui::lead(),
+                None => reply::not_found(),
+            },
         }
     }
 
@@ -155,13 +179,14 @@ impl App {
         }
         let (mut parts, body) = request.into_parts();
         let Some(route) = self.table.route(&parts.method, parts.uri.path()) else {
-            return ApiError::absent("NOT_FOUND").into_response();
+            return reply::not_found();
         };
         // A peer has already authorised and audited its own client.
         let is_from_peer = parts.extensions.get::<FromPeer>().is_some();
         // The guard has to see the query that the handler gets, but a stranger learns nothing about parameters.
         let checked = route.check(&mut parts, is_from_peer);
-        if let Some(guard) = self.state.guard.as_ref().filter(|_| !is_from_peer) {
+        let is_admitted = is_from_peer || parts.extensions.get::<Admitted>().is_some();
+        if let Some(guard) = self.state.guard.as_ref().filter(|_| !is_admitted) {
             match guard.admit(&parts, route.right).await {
                 Ok(grant) => drop(grant.and_then(|grant| parts.extensions.insert(grant))),
                 Err(refusal) => return refusal.into_response(),
@@ -226,7 +251,7 @@ fn redirect(request: &Request, mut path: String) -> Response {
         path.push_str(query);
     }
     let Ok(location) = HeaderValue::try_from(path) else {
-        return ApiError::absent("NOT_FOUND").into_response();
+        return reply::not_found();
     };
     (status, [(LOCATION, location)]).into_response()
 }

@@ -5,6 +5,7 @@ use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Durat
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::{BoxFut, Conn, Listener, Spawn, exit::Exiting};
 use bruit_layers::{Handshake, Layered, Stack, TlsAcceptor, wrap};
+use http::request::Parts;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
@@ -27,6 +28,21 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The address that a request came from. Handlers find it among the request's extensions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientAddress(pub(super) SocketAddr);
+
+/// The scheme of the URL that a client has requested. A proxy that terminates TLS says so in a header, as for nsqadmin.
+pub fn scheme(request: &Parts) -> &'static str {
+    let says_https = |name| request.headers.get(name).is_some_and(|value| value == "https");
+    if has_tls(request) || says_https("x-scheme") || says_https("x-forwarded-proto") {
+        "https"
+    } else {
+        "http"
+    }
+}
+
+/// Whether a request has reached this node over TLS.
+pub fn has_tls(request: &Parts) -> bool {
+    request.extensions.get::<Layered>().is_some()
+}
 
 /// Answers the requests of a listener.
 pub type Service = Arc<dyn Fn(Request) -> BoxFut<'static, Response> + Send + Sync>;

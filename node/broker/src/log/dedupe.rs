@@ -34,7 +34,9 @@ pub(crate) struct DedupeWindow {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Published {
-    hash: u128,
+    /// In halves, which need no padding.
+    hash: [u64; 2],
+    sequence: u64,
     /// When it is forgotten, node time in ms.
     until: u64,
     /// The batch that took it; 0 if it was on disk when the node started.
@@ -62,26 +64,36 @@ impl DedupeWindow {
 
     /// The batch of the message that was published with this hash, if that is still remembered.
     pub(crate) fn find(&self, now: u64, hash: u128) -> Option<u64> {
+        self.latest(hash).filter(|seen| seen.until > now).map(|seen| seen.batch)
+    }
+
+    /// The sequence number of the message that was last published with this hash.
+    pub(crate) fn sequence_of(&self, hash: u128) -> Option<u64> {
+        self.latest(hash).map(|seen| seen.sequence)
+    }
+
+    fn latest(&self, hash: u128) -> Option<Published> {
+        let hash = halves(hash);
         let tag = tag(hash);
         let is_same = |place: &TableEntry| place.tag == tag && self.at(place.number).hash == hash;
-        let place = self.places.find(spread(tag), is_same)?;
-        Some(self.at(place.number)).filter(|seen| seen.until > now).map(|seen| seen.batch)
+        self.places.find(spread(tag), is_same).map(|place| self.at(place.number))
     }
 
     /// Remember a message that is published now. Return false if the same batch has one with this hash already.
-    pub(crate) fn add(&mut self, now: u64, hash: u128, batch: u64) -> bool {
-        self.remember(now, hash, now + self.policy.within, batch)
+    pub(crate) fn add(&mut self, now: u64, hash: u128, batch: u64, sequence: u64) -> bool {
+        self.remember(now, Published { hash: halves(hash), sequence, until: now + self.policy.within, batch })
     }
 
     /// Remember a message that was published `ago` ms ago, before the node started. The earliest comes first.
-    pub(crate) fn add_earlier(&mut self, now: u64, hash: u128, ago: u64) {
+    pub(crate) fn add_earlier(&mut self, now: u64, hash: u128, ago: u64, sequence: u64) {
         let until = (now + self.policy.within).saturating_sub(ago);
         if until > now {
-            self.remember(now, hash, until, 0);
+            self.remember(now, Published { hash: halves(hash), sequence, until, batch: 0 });
         }
     }
 
-    fn remember(&mut self, now: u64, hash: u128, until: u64, batch: u64) -> bool {
+    fn remember(&mut self, now: u64, message: Published) -> bool {
+        let Published { hash, batch, .. } = message;
         if self.seen.len() >= REMEMBERED_MAX || self.seen.front().is_some_and(|seen| seen.until <= now) {
             self.forget_oldest(now);
         }
@@ -97,7 +109,7 @@ impl DedupeWindow {
         }
         // From now on the hash leads to this message, and no longer to an earlier one.
         place.insert(TableEntry { tag, number: first.wrapping_add(seen.len() as u32) });
-        self.seen.push_back(Published { hash, until, batch });
+        self.seen.push_back(message);
         true
     }
 
@@ -123,9 +135,13 @@ impl DedupeWindow {
     }
 }
 
+const fn halves(hash: u128) -> [u64; 2] {
+    [hash as u64, (hash >> 64) as u64]
+}
+
 /// As much of a hash as the table keeps.
-const fn tag(hash: u128) -> u32 {
-    hash as u32
+const fn tag([low, _]: [u64; 2]) -> u32 {
+    low as u32
 }
 
 /// A hash for the table, which looks at the highest and the lowest bits.
@@ -156,7 +172,7 @@ mod tests {
             earlier.sort_by_key(|(_, ago)| std::cmp::Reverse(*ago));
             for (key, ago) in earlier {
                 let hash = dedupe.hash(&[key]).unwrap();
-                dedupe.add_earlier(now, hash, ago);
+                dedupe.add_earlier(now, hash, ago, 0);
                 model.insert(key, (now + 100 - ago.min(100), 0));
             }
             for (batch, (pause, key)) in (1..).zip(steps) {
@@ -165,11 +181,11 @@ mod tests {
                 let known = model.get(&key).filter(|(until, _)| *until > now).map(|(_, batch)| *batch);
                 prop_assert_eq!(dedupe.find(now, hash), known);
                 if known.is_none() {
-                    dedupe.add(now, hash, batch);
+                    dedupe.add(now, hash, batch, 0);
                     model.insert(key, (now + 100, batch));
                 }
             }
-            dedupe.add(now + 200, 1, 1);
+            dedupe.add(now + 200, 1, 1, 0);
             prop_assert_eq!((dedupe.seen.len(), dedupe.places.len()), (1, 1));
         }
     }
@@ -178,7 +194,7 @@ mod tests {
     fn the_oldest_are_forgotten_beyond_the_limit() {
         let mut dedupe = dedupe(1_000);
         for hash in 0..=REMEMBERED_MAX as u128 {
-            dedupe.add(5, hash, 1);
+            dedupe.add(5, hash, 1, 0);
         }
         let forgotten = FORGOTTEN.0 as u128;
         assert_eq!((dedupe.find(5, forgotten - 1), dedupe.find(5, forgotten)), (None, Some(1)));

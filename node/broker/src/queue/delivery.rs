@@ -30,6 +30,8 @@ pub struct Want<'a> {
     pub timeout: u32,
     /// Decides for each message whether the client gets it. `None` delivers all.
     pub sample: Option<&'a mut dyn FnMut() -> bool>,
+    /// Whether the client works through these messages in order, and so may get several with the same key.
+    pub whole_keys: bool,
 }
 
 impl Want<'_> {
@@ -78,7 +80,7 @@ impl Queue {
     /// Deliver messages to a consumer: new ones, those that the channel has to redeliver, and those to deliver again, in turns.
     pub(crate) fn take(&mut self, now: u64, tail: &Tail, mut want: Want<'_>, out: &mut Output) -> Taken {
         let mut taken = 0;
-        self.begin_turn();
+        self.begin_turn(want.whole_keys);
         let stop = loop {
             if want.messages == 0 || want.bytes == 0 {
                 break Stop::Full;
@@ -93,6 +95,9 @@ impl Queue {
             match step {
                 Ok(count) => taken += count,
                 Err(stop) => break stop,
+            }
+            if want.whole_keys {
+                self.ready_next_of_keys();
             }
         };
         Taken { messages: taken, stop, prefetch: self.prefetch(tail) }

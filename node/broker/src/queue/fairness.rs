@@ -139,7 +139,7 @@ impl World {
         };
         let sample: Option<&mut dyn FnMut() -> bool> =
             if self.channel.samples { Some(&mut sample) } else { None };
-        let want = Want { client, messages, bytes: 10_000, timeout: TIMEOUT, sample };
+        let want = Want { client, messages, bytes: 10_000, timeout: TIMEOUT, sample, whole_keys: false };
         let taken = self.queue.take(self.now, &self.tail, want, &mut out);
         let cold = match taken.stop {
             Stop::Cold(run, reader) => Some((run, reader)),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bruit_journal::Span;
-use bruit_policy::{Only, Policies};
+use bruit_policy::{Gate, Only, Policies};
 use bruit_wire::{
     TopicKey,
     nsq::{self, MessageView},
@@ -31,6 +31,10 @@ pub(crate) struct Rules {
     only: Option<Arc<Only>>,
     /// Those that it delivers one after the other; `None` if it delivers them as they come.
     key_order: Option<KeyOrder>,
+    /// Holds messages back while older ones are unfinished at other nodes. Only an ordered channel has one.
+    gate: Option<Gate>,
+    /// Those of them that the cursor had passed. They wait in [`Queue::deferred`] without a due time.
+    gated: Vec<u64>,
     /// Whether messages may have lost their headers: they come from copies, which a node of an earlier release may have made.
     may_lack_headers: bool,
     /// Bytes that it may still look at in this turn.
@@ -55,7 +59,9 @@ impl Rules {
         let (may_lack_headers, topic) = (topic.is_replica(), topic.name().as_str());
         let (only, order) = (policies.only(topic, channel), policies.order(topic, channel));
         let is_needed = only.is_some() || order.is_some();
-        is_needed.then(|| Self { only, key_order: order.map(KeyOrder::new), may_lack_headers, room: 0 })
+        let gate = order.as_ref().and_then(|_| policies.gate(topic, channel));
+        let key_order = order.map(KeyOrder::new);
+        is_needed.then(|| Self { only, key_order, gate, gated: Vec::new(), may_lack_headers, room: 0 })
     }
 
     /// Decide about a message. One that the channel `has_passed` cannot stay where it is.
@@ -66,6 +72,15 @@ impl Rules {
             |only: &Only| only.needs_headers() && self.may_lack_headers && !nsq::has_headers(frame);
         if self.only.as_ref().is_some_and(|only| !only.fits(content) && !is_unknown(only)) {
             return Fate::Finish;
+        }
+        if self.gate.is_some_and(|gate| gate.holds_back(content.headers)) {
+            // Older messages may be requeued behind one that the cursor has passed, so that one has to make way.
+            if has_passed {
+                self.gated.push(sequence);
+                return Fate::Wait;
+            }
+            self.key_order.iter_mut().for_each(|key_order| key_order.set_stuck(true));
+            return Fate::Stay;
         }
         match self
             .key_order
@@ -82,6 +97,7 @@ impl Rules {
 impl Queue {
     /// Look for this in messages from now on.
     pub(crate) fn follow(&mut self, rules: Option<Rules>) {
+        self.reconsider_gated();
         let before = self.rules.take().and_then(|rules| rules.key_order);
         self.rules = rules.map(Box::new);
         let key_order = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut());
@@ -99,6 +115,17 @@ impl Queue {
                 if is_ordered {
                     self.line_up();
                 }
+            }
+        }
+    }
+
+    /// Look again at the messages that a gate has held back.
+    fn reconsider_gated(&mut self) {
+        let Some(rules) = self.rules.as_mut().filter(|rules| rules.gate.is_some()) else { return };
+        rules.key_order.iter_mut().for_each(|key_order| key_order.set_stuck(false));
+        for sequence in std::mem::take(&mut rules.gated) {
+            if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
+                self.requeued.put(FRONT, sequence, 1, deferred.attempts);
             }
         }
     }
@@ -160,11 +187,17 @@ impl Queue {
         self.key_order_mut().is_some_and(KeyOrder::take_wakeup)
     }
 
-    /// Make ready what has its turn now.
-    pub(super) fn begin_turn(&mut self) {
+    /// Begin a consumer's take.
+    pub(super) fn begin_turn(&mut self, whole_keys: bool) {
         if let Some(rules) = &mut self.rules {
             rules.room = TURN;
+            rules.key_order.iter_mut().for_each(|key_order| key_order.begin_take(whole_keys));
         }
+        self.ready_next_of_keys();
+    }
+
+    /// Make ready what has its turn now.
+    pub(super) fn ready_next_of_keys(&mut self) {
         while let Some(sequence) = self.key_order_mut().and_then(KeyOrder::take_next) {
             if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
                 self.requeued.put(self.turns.behind(0, 0), sequence, 1, deferred.attempts);

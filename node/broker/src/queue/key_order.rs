@@ -2,6 +2,9 @@
 //!
 //! Each key has a queue. One of its messages is *out*: from its first delivery until the channel is done with it. The later ones
 //! wait behind it, in [`Queue::deferred`](super::Queue) without a due time.
+//!
+//! A consumer that works through a batch in order may ask for whole keys. The next messages of a key then *follow* the one that is
+//! out, but only within the same take. A follower that comes back waits again.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -27,12 +30,27 @@ pub(super) struct KeyOrder {
     /// Whether the cursor waits, because too many messages do.
     is_stuck: bool,
     needs_wakeup: bool,
+    /// During a take of whole keys: the message of each key that it has let out last.
+    last_taken: Option<BTreeMap<u64, u64>>,
 }
 
 #[derive(Debug)]
 struct KeyQueue {
     out: u64,
+    /// Later messages that do not wait here: they are in flight, or on their way to a delivery.
+    followers: BTreeSet<u64>,
     behind: BTreeSet<u64>,
+}
+
+impl KeyQueue {
+    /// The first of the messages behind `out` with a number of at least `from`.
+    fn first_from(&self, from: u64) -> Option<u64> {
+        [&self.followers, &self.behind]
+            .into_iter()
+            .filter_map(|later| later.range(from..).next())
+            .min()
+            .copied()
+    }
 }
 
 /// What a message finds that is to be delivered.
@@ -49,28 +67,59 @@ pub(super) enum Turn {
 impl KeyOrder {
     pub(super) fn new(order: Arc<Order>) -> Self {
         let (key_order, of, next) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { order, key_order, of, next, behind: 0, is_stuck: false, needs_wakeup: false }
+        Self { order, key_order, of, next, behind: 0, is_stuck: false, needs_wakeup: false, last_taken: None }
+    }
+
+    /// Begin a take, in which later messages of a key may follow the first if it is one of `whole_keys`.
+    pub(super) fn begin_take(&mut self, whole_keys: bool) {
+        self.last_taken = whole_keys.then(BTreeMap::new);
     }
 
     /// Return `Now` if no other message with this key is outstanding. Otherwise queue the message and return `Later`, or
     /// `Stuck` if too many are queued already. `must_wait` queues it regardless of that limit.
     pub(super) fn enter(&mut self, sequence: u64, content: Content<'_>, must_wait: bool) -> Turn {
         let Some(key_hash) = self.order.key_hash(content) else { return Turn::Now };
+        let last =
+            self.last_taken.as_ref().and_then(|last| last.get(&key_hash)).filter(|last| **last < sequence);
+        let follows = |key: &KeyQueue| {
+            last.is_some_and(|last| key.first_from(last + 1).is_none_or(|next| next >= sequence))
+        };
         match self.key_order.entry(key_hash) {
-            Entry::Vacant(free) => drop(free.insert(KeyQueue { out: sequence, behind: BTreeSet::new() })),
+            Entry::Vacant(free) => {
+                free.insert(KeyQueue { out: sequence, followers: BTreeSet::new(), behind: BTreeSet::new() });
+            }
             Entry::Occupied(taken) if taken.get().out == sequence => {}
+            Entry::Occupied(mut taken) if follows(taken.get()) => {
+                self.behind -= usize::from(taken.get_mut().behind.remove(&sequence));
+                taken.get_mut().followers.insert(sequence);
+            }
             Entry::Occupied(_) if self.behind >= BEHIND_MAX && !must_wait => {
                 self.is_stuck = true;
                 return Turn::Stuck;
             }
             Entry::Occupied(mut taken) => {
+                taken.get_mut().followers.remove(&sequence);
                 self.behind += usize::from(taken.get_mut().behind.insert(sequence));
                 self.of.insert(sequence, key_hash);
                 return Turn::Later;
             }
         }
         self.of.insert(sequence, key_hash);
+        self.call_follower(key_hash, sequence);
         Turn::Now
+    }
+
+    /// In a take of whole keys, give the turn to the message that waits right behind one that was let out.
+    fn call_follower(&mut self, key_hash: u64, sequence: u64) {
+        let Some((last_taken, key)) = self.last_taken.as_mut().zip(self.key_order.get_mut(&key_hash)) else {
+            return;
+        };
+        last_taken.insert(key_hash, sequence);
+        if let Some(next) = key.first_from(sequence + 1).filter(|next| key.behind.remove(next)) {
+            key.followers.insert(next);
+            self.behind -= 1;
+            self.next.insert(next);
+        }
     }
 
     /// The channel is done with these messages: those behind them have their turn.
@@ -80,13 +129,18 @@ impl KeyOrder {
             self.next.remove(&sequence);
             self.needs_wakeup |= std::mem::take(&mut self.is_stuck);
             let Entry::Occupied(mut entry) = self.key_order.entry(key_hash) else { continue };
-            if entry.get().out != sequence {
-                self.behind -= usize::from(entry.get_mut().behind.remove(&sequence));
-            } else if let Some(next) = entry.get_mut().behind.pop_first() {
-                entry.get_mut().out = next;
-                self.behind -= 1;
-                self.next.insert(next);
-                self.needs_wakeup = true;
+            let key = entry.get_mut();
+            if key.out != sequence {
+                key.followers.remove(&sequence);
+                self.behind -= usize::from(key.behind.remove(&sequence));
+            } else if let Some(next) = key.first_from(0) {
+                key.out = next;
+                key.followers.remove(&next);
+                if key.behind.remove(&next) {
+                    self.behind -= 1;
+                    self.next.insert(next);
+                    self.needs_wakeup = true;
+                }
             } else {
                 entry.remove();
             }
@@ -111,6 +165,12 @@ impl KeyOrder {
     /// Whether nothing can be delivered at the cursor before the channel is done with some message.
     pub(super) const fn is_stuck(&self) -> bool {
         self.is_stuck
+    }
+
+    /// Note that the cursor waits for another reason than too many messages, or may go on again.
+    pub(super) const fn set_stuck(&mut self, is_stuck: bool) {
+        self.needs_wakeup |= !is_stuck;
+        self.is_stuck = is_stuck;
     }
 
     /// Return whether a consumer has to be woken, and clear that flag.
@@ -142,5 +202,31 @@ mod tests {
         );
         key_order.complete(0, u64::MAX);
         assert_eq!((key_order.waiting(), key_order.key_order.len(), key_order.of.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn later_messages_follow_only_within_one_take_and_only_up_to_one_that_is_away() {
+        let mut keys = KeyOrder::new(Arc::new(Order::parse("by body").unwrap()));
+        let take = |keys: &mut KeyOrder, whole_keys, sequences: &[u64]| {
+            keys.begin_take(whole_keys);
+            Vec::from_iter(
+                sequences.iter().copied().filter(|it| keys.enter(*it, b"k".into(), true) == Turn::Now),
+            )
+        };
+        assert_eq!(take(&mut keys, true, &[0, 1, 2]), [0, 1, 2]);
+        assert!(take(&mut keys, true, &[3]).is_empty(), "its group is in flight");
+
+        // 1 is still in flight.
+        assert_eq!(take(&mut keys, true, &[2, 0]), [0]);
+        assert_eq!((keys.take_next(), keys.waiting()), (None, 2));
+        keys.complete(0, 1);
+        assert_eq!(keys.take_next(), None);
+
+        assert_eq!(take(&mut keys, false, &[1]), [1]);
+        assert_eq!(keys.take_next(), None, "this consumer gets one at a time");
+        assert_eq!(take(&mut keys, true, &[1]), [1]);
+        assert_eq!(keys.take_next(), Some(2));
+        keys.complete(1, 4);
+        assert_eq!((keys.waiting(), keys.key_order.len(), keys.of.len()), (0, 0, 0));
     }
 }

@@ -160,7 +160,7 @@ impl World {
 
     fn take(&mut self, client: u64, messages: u64, bytes: usize) {
         let mut out = Output::new();
-        let want = Want { client, messages, bytes, timeout: TIMEOUT, sample: None };
+        let want = Want { client, messages, bytes, timeout: TIMEOUT, sample: None, whole_keys: false };
         let taken = self.queue.take(self.now, &self.tail, want, &mut out);
         let mut frames: Vec<u8> = out.into_iter().flatten().collect();
         let mut got = 0;
@@ -410,7 +410,8 @@ fn what_a_crash_left_comes_in_order_whether_it_was_delivered_or_not() {
     let state = ChannelState { name: "c".to_owned(), next: 12, held: held.into(), ..ChannelState::default() };
     world.queue = Queue::recovered(&state, &world.tail, world.queue.storage, |_| None);
     world.follow();
-    let want = Want { client: 1, messages: 5, bytes: 10_000, timeout: TIMEOUT, sample: None };
+    let want =
+        Want { client: 1, messages: 5, bytes: 10_000, timeout: TIMEOUT, sample: None, whole_keys: false };
     let taken = world.queue.take(world.now, &world.tail, want, &mut Output::new());
     assert_eq!((taken.messages, world.queue.finish(&[6], 1, |_, _| {}).len()), (1, 1));
 }

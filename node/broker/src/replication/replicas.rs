@@ -5,7 +5,7 @@ use std::{future::poll_fn, sync::Arc, task::Poll};
 
 use bruit_consumer::Signal;
 use bruit_journal::{Op, Run, checkpoint::TopicState, ranges::RangeSet};
-use bruit_wire::TopicKey;
+use bruit_wire::{TopicKey, TopicName};
 
 use super::inventory::Inventory;
 use crate::{
@@ -162,6 +162,27 @@ impl Broker {
     pub(crate) fn replica_reader(&self, key: &TopicKey) -> Option<Arc<Topic>> {
         let messages = self.replicas.lock().messages(key)?;
         Some(Topic::recovered(key.clone(), self.shared(), messages))
+    }
+
+    /// What this node stores of a topic, to read from: its own messages, and a snapshot of each replica's.
+    pub fn stored_parts(&self, name: &TopicName) -> Vec<Arc<Topic>> {
+        let keys = self.replica_owners().into_iter().filter_map(|owner| TopicKey::replica(owner, name));
+        self.topic(name.as_str())
+            .into_iter()
+            .chain(keys.filter_map(|key| self.replica_reader(&key)))
+            .collect()
+    }
+
+    /// The number of the first message in one of [those parts](Self::stored_parts) that a channel may not have finished.
+    pub fn first_unfinished(&self, part: &Topic, channel: &str) -> Option<u64> {
+        let key = part.key();
+        if !key.is_replica() {
+            let (cursor, held) = part.channel(channel)?.cursor_and_held();
+            return held.iter().map(|held| held.first).chain([cursor]).min();
+        }
+        let replicas = self.replicas.lock();
+        let unfinished = replicas.unfinished(key, 0, u64::MAX).difference(&replicas.finished(key, channel));
+        replicas.present(key).intersection(&unfinished).iter().next().map(|(first, _)| first)
     }
 
     /// The disk space that a replica takes, unless that is none.

@@ -4,6 +4,7 @@ use std::io;
 
 use bruit_policy::Dedupe;
 use bruit_wire::nsq::MessageView;
+use bytes::Bytes;
 
 use crate::{log::dedupe::REMEMBERED_MAX, registry::Broker, topic::Topic};
 
@@ -30,7 +31,31 @@ impl Broker {
 impl Topic {
     async fn recover_dedupe(&self, policy: &Dedupe) -> io::Result<()> {
         let clock = &self.shared().clock;
-        let since = self.sequence_at(clock.wall().saturating_sub(policy.within)).await;
+        let remember = |messages: &[(u64, Bytes)]| {
+            self.with_dedupe(|dedupe| {
+                for (sequence, frame) in messages {
+                    let Some(message) = MessageView::parse_frame(frame) else { continue };
+                    let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
+                    if let Some(hash) = dedupe.hash(message.content()) {
+                        dedupe.add_earlier(
+                            clock.now(),
+                            hash,
+                            clock.wall().saturating_sub(published),
+                            *sequence,
+                        );
+                    }
+                }
+            });
+        };
+        self.read_recent(policy.within, remember).await
+    }
+
+    /// Read the messages of the last `within` ms, as many as `dedupe` remembers, in batches with their numbers.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn read_recent(&self, within: u64, mut visit: impl FnMut(&[(u64, Bytes)])) -> io::Result<()> {
+        let since = self.sequence_at(self.shared().clock.wall().saturating_sub(within)).await;
         let mut next = since.max(self.last(REMEMBERED_MAX as u64));
         loop {
             let browsed = self.browse(next, usize::MAX, READ).await?;
@@ -38,16 +63,7 @@ impl Topic {
                 return Ok(());
             }
             next = browsed.next;
-            self.with_dedupe(|dedupe| {
-                for message in
-                    browsed.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame))
-                {
-                    let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
-                    if let Some(hash) = dedupe.hash(message.content()) {
-                        dedupe.add_earlier(clock.now(), hash, clock.wall().saturating_sub(published));
-                    }
-                }
-            });
+            visit(&browsed.messages);
         }
     }
 }

@@ -154,8 +154,14 @@ impl Consumer {
     /// Take up to `count` messages. Return the number and body of each.
     fn take(&self, count: u64) -> Vec<(u64, String)> {
         let mut out = Output::new();
-        let want =
-            Want { client: self.client.id, messages: count, bytes: 1 << 20, timeout: 60_000, sample: None };
+        let want = Want {
+            client: self.client.id,
+            messages: count,
+            bytes: 1 << 20,
+            timeout: 60_000,
+            sample: None,
+            whole_keys: false,
+        };
         self.channel.take(&self.client, want, &mut out);
         let mut frames: Vec<u8> = out.into_iter().flatten().collect();
         let mut taken = Vec::new();

@@ -68,8 +68,11 @@ impl<'a> Stager<'a> {
         for (_, hash, known) in &mut keyed {
             *known = hash.and_then(|hash| dedupe.find(now, hash));
         }
+        let mut sequence = self.stage.next();
         let admit = |(content, hash, known): &(Content<'_>, Option<u128>, Option<u64>)| {
-            hash.is_none_or(|hash| self.admit(now, (kind, *content), hash, *known))
+            let is_new = hash.is_none_or(|hash| self.admit(now, (kind, *content, sequence), hash, *known));
+            sequence += u64::from(is_new);
+            is_new
         };
         let new: Vec<Content<'_>> = keyed.into_iter().filter(admit).map(|(content, ..)| content).collect();
         if !new.is_empty() {
@@ -82,7 +85,7 @@ impl<'a> Stager<'a> {
     fn admit(
         &mut self,
         now: u64,
-        (kind, content): (RecordKind, Content<'_>),
+        (kind, content, sequence): (RecordKind, Content<'_>, u64),
         hash: u128,
         known: Option<u64>,
     ) -> bool {
@@ -101,7 +104,7 @@ impl<'a> Stager<'a> {
                 return false;
             }
         }
-        let admit = dedupe.add(now, hash, current);
+        let admit = dedupe.add(now, hash, current, sequence);
         dedupe.found += u64::from(!admit);
         admit
     }
@@ -149,9 +152,9 @@ impl<'a> Stager<'a> {
     fn push_again(&mut self) {
         let now = self.topic.shared().clock.now();
         for Again { header_block, body, kind, hash, .. } in std::mem::take(&mut self.again) {
-            let batch = self.batch();
+            let (batch, sequence) = (self.batch(), self.stage.next());
             if let Some(dedupe) = &mut self.stage.dedupe {
-                dedupe.add(now, hash, batch);
+                dedupe.add(now, hash, batch, sequence);
             }
             let content = Content { headers: Headers::stored(&header_block), body: &body };
             self.stage.push(self.timestamp, kind, std::iter::once(content));
@@ -214,5 +217,34 @@ impl Topic {
         stager.push_with_headers(due, &[content]);
         let id = (stager.stage.next() > sequence).then(|| MessageId::new(self.shared().node, sequence));
         Ok((stager.finish(None), id))
+    }
+
+    /// Publish messages that each have their own delay. Return the sequence number of each, or of the earlier one that it
+    /// repeats. They are durable once all tickets are settled.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish). None was published.
+    pub fn publish_each(
+        self: &Arc<Self>,
+        messages: &[(Content<'_>, Duration)],
+    ) -> Result<(Vec<Ticket>, Vec<u64>), Refused> {
+        let dues =
+            messages.iter().map(|(_, delay)| self.due(millis(*delay))).collect::<Result<Vec<_>, _>>()?;
+        let mut stager = self.stager(self.shared().clock.timestamp())?;
+        let mut sequences = Vec::with_capacity(messages.len());
+        for ((content, _), due) in messages.iter().zip(dues) {
+            let next = stager.stage.next();
+            stager.push_with_headers(due, &[*content]);
+            let dedupe = stager.stage.dedupe.as_ref().filter(|_| stager.stage.next() == next);
+            sequences
+                .push(dedupe.and_then(|dedupe| dedupe.sequence_of(dedupe.hash(*content)?)).unwrap_or(next));
+        }
+
+        // With a ticket for each batch, a repeat of a message that is still being written need not be stored again.
+        let again = std::mem::take(&mut stager.again);
+        stager.stage.dedupe.iter_mut().for_each(|dedupe| dedupe.found += again.len() as u64);
+        let mut tickets = Vec::from_iter(again.iter().map(|again| self.ticket(again.batch)));
+        tickets.push(stager.finish(None));
+        Ok((tickets, sequences))
     }
 }

@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 34] = [
+const PAGES: [Page; 35] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("installing", "Packages, tarball, container image, and from source"),
     page!("mesh", "Nodes that find each other: start, addresses and ports"),
@@ -43,6 +43,7 @@ const PAGES: [Page; 34] = [
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("sidecar", "Consume over HTTP, without a client library"),
     page!("push", "Have the node post messages to your application"),
+    page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
     page!("headers", "Publish with headers, or for a later time"),
     page!("recipes", "Priorities, request and reply, a transactional outbox"),
     page!("http", "Every endpoint, with its parameters and the right that it needs"),
@@ -209,8 +210,9 @@ mod tests {
     #[test]
     fn every_flag_that_readme_and_manual_name_exists() {
         // These flags belong to other programs.
-        let foreign = "cacert cascade from-file git health-cmd keep-directory-symlink locked no-overwrite-dir now \
-                       path print-architecture profile reuse-values set strip-components";
+        let foreign = "cacert cascade endpoint-url from-file git health-cmd keep-directory-symlink locked message-body \
+                       no-overwrite-dir now path print-architecture profile queue-name queue-url reuse-values set \
+                       strip-components";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
         let mut short = BTreeSet::new();
         argv::collect_flags(&Cli::command(), &mut flags, &mut short);

@@ -98,7 +98,14 @@ impl Model {
 fn take(feed: &Feed, client: &Client) -> (Handed, Vec<MessageId>) {
     let mut out = Output::new();
     let timeout = 60_000;
-    let mut want = Want { client: client.id, messages: client.free(), bytes: 1 << 20, timeout, sample: None };
+    let mut want = Want {
+        client: client.id,
+        messages: client.free(),
+        bytes: 1 << 20,
+        timeout,
+        sample: None,
+        whole_keys: false,
+    };
     let handed = feed.hand_over(0, client, &mut want, &mut out);
     let mut ids = Vec::new();
     for frames in &out {

@@ -545,7 +545,7 @@ mod tests {
             ("POST", "/messages/finish?nodes=here&topic=t&from=0&channel=c&dry=True", r#""messages":1"#),
             ("POST", "/messages/finish?nodes=here&topic=t&from=0&channel=c", r#""messages":1"#),
         ] {
-            let (status, body) = node.app.answer_peer(method, target).await;
+            let (status, body) = node.app.answer_peer(method, target, Default::default()).await;
             let body = String::from_utf8_lossy(&body);
             assert!(status == 200 && body.contains(says), "{target}: {status} {body}");
         }

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::message::{BYTES_MAX, Message};
 use crate::http::{
+    HttpState,
     call::Call,
     query::Query,
     reply::{self, Answer, ApiError},
@@ -24,6 +25,8 @@ const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The size of an answer while too much output waits for clients. It has at least one message.
 const BYTES_TIGHT: usize = 16 * 1024;
+/// About how many bytes the JSON of a message has beyond its frame.
+const JSON_OVERHEAD: usize = 160;
 
 #[derive(Serialize)]
 struct Pulled {
@@ -36,7 +39,8 @@ pub(crate) async fn pull(call: Call) -> Answer {
     let queue = queue(query)?;
     let pull = Pull {
         messages: count(query)?,
-        bytes: if state.broker.is_output_tight() { BYTES_TIGHT } else { BYTES_MAX },
+        bytes: BYTES_MAX,
+        whole_keys: false,
         wait: query.duration("wait", Duration::ZERO..=WAIT_MAX)?.unwrap_or(WAIT),
         lease: lease(query, Duration::from_millis(1))?.unwrap_or_else(|| state.pulls.lease(&queue)),
     };
@@ -44,15 +48,26 @@ pub(crate) async fn pull(call: Call) -> Answer {
     call.refuse_body().await?;
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let state = call.into_state();
-    let Ok(_place) = state.pull_places.try_acquire() else {
-        let why = "too many pulls are waiting: pull with a larger n from fewer connections, or raise --max-http-connections";
-        return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
-    };
-    let leased = state.pulls.pull(&queue, Via::Pull, pull).await.map_err(refusal)?;
+    let leased = wait_for_messages(&state, &queue, pull).await?;
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
-    let json = serde_json::to_vec(&Pulled { messages }).map_err(|_| ApiError::internal())?;
-    Ok(reply::json_bytes(Body::from(Bytes::from_owner(WaitingOutput::new(&state.broker, json)))))
+    let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
+    serde_json::to_writer(&mut json, &Pulled { messages }).map_err(|_| ApiError::internal())?;
+    Ok(reply::json_bytes(WaitingOutput::body(&state.broker, json)))
+}
+
+/// Take messages for a client, within the limits on waiting pulls and on output.
+pub(crate) async fn wait_for_messages(
+    state: &HttpState,
+    queue: &Queue,
+    mut pull: Pull,
+) -> Result<Vec<Leased>, ApiError> {
+    let Ok(_place) = state.pull_places.try_acquire() else {
+        let why = "too many pulls are waiting: take more messages at a time on fewer connections, or raise --max-http-connections";
+        return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
+    };
+    pull.bytes = pull.bytes.min(if state.broker.is_output_tight() { BYTES_TIGHT } else { BYTES_MAX });
+    state.pulls.pull(queue, Via::Pull, pull).await.map_err(refusal)
 }
 
 fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message> {
@@ -88,15 +103,15 @@ fn refusal(error: PullError) -> ApiError {
 }
 
 /// An answer that counts against `--max-waiting-output` until its client has read it.
-struct WaitingOutput {
+pub(crate) struct WaitingOutput {
     broker: Arc<Broker>,
     bytes: Vec<u8>,
 }
 
 impl WaitingOutput {
-    fn new(broker: &Arc<Broker>, bytes: Vec<u8>) -> Self {
+    pub(crate) fn body(broker: &Arc<Broker>, bytes: Vec<u8>) -> Body {
         broker.track_output(0, bytes.len());
-        Self { broker: Arc::clone(broker), bytes }
+        Body::from(Bytes::from_owner(Self { broker: Arc::clone(broker), bytes }))
     }
 }
 

@@ -1,0 +1,124 @@
+//! What an [`Extension`](super::Extension) shares with the node's own endpoints, so that both do a thing by the same code.
+
+use axum::{body::Body, extract::Request};
+use bruit_pull::{Leased, Outcome, Pull, Queue, Receipt};
+use bruit_wire::auth::Grant;
+use bytes::Bytes;
+use http::{
+    Method, StatusCode,
+    header::{HOST, USER_AGENT},
+    request::Parts,
+};
+use http_body_util::BodyExt;
+
+use super::{
+    HttpState,
+    audit::author,
+    body::Received,
+    call::FromPeer,
+    endpoints::app,
+    guard::Guard,
+    handlers::{
+        leases::settle_in_mesh,
+        pull::{WaitingOutput, wait_for_messages},
+    },
+    query::Query,
+    reply::ApiError,
+    route::{Admitted, App},
+};
+use crate::figures::Sources;
+
+/// The node's own endpoints, for an extension.
+pub struct Endpoints {
+    state: HttpState,
+    app: App,
+}
+
+impl Endpoints {
+    pub fn new(state: &HttpState) -> Self {
+        Self { state: state.clone(), app: app(state.clone()) }
+    }
+
+    pub fn node(&self) -> &Sources {
+        &self.state
+    }
+
+    /// `None` if the API asks for no tokens.
+    pub fn guard(&self) -> Option<&Guard> {
+        self.state.guard.as_deref()
+    }
+
+    /// Whether another node has sent a request. It has authorised its own client.
+    pub fn is_from_peer(request: &Request) -> bool {
+        request.extensions().get::<FromPeer>().is_some()
+    }
+
+    /// Read a body of up to `limit` bytes, within the budget for all bodies.
+    ///
+    /// # Errors
+    /// It is too large or too slow, or there is no room for it now.
+    pub async fn body(&self, request: &Parts, body: Body, limit: usize) -> Result<Received, ApiError> {
+        self.state.bodies.take(&request.headers, body, limit, "BODY_TOO_BIG").await
+    }
+
+    /// An answer that counts against `--max-waiting-output` until its client has read it.
+    pub fn output(&self, bytes: Vec<u8>) -> Body {
+        WaitingOutput::body(&self.state.broker, bytes)
+    }
+
+    /// Take messages as `/pull` does.
+    ///
+    /// # Errors
+    /// The node cannot consume the channel now.
+    pub async fn pull(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, ApiError> {
+        wait_for_messages(&self.state, queue, pull).await
+    }
+
+    /// Answer for messages as `/ack`, `/nack` and `/extend` do. Return the receipts that have expired.
+    ///
+    /// # Errors
+    /// A node that has handed out some of them does not answer.
+    pub async fn settle(
+        &self,
+        queue: &Queue,
+        receipts: &[Receipt],
+        outcome: Outcome,
+    ) -> Result<Vec<Receipt>, ApiError> {
+        settle_in_mesh(&self.state, queue, receipts, outcome).await
+    }
+
+    /// Call an endpoint for a `client` whose rights were checked. A change is audited in its name. Return the answer's body.
+    ///
+    /// # Errors
+    /// The endpoint refuses.
+    pub async fn call(&self, client: &Parts, method: Method, target: &str) -> Result<Bytes, ApiError> {
+        let request = Request::builder().method(method).uri(target).body(Body::empty());
+        let mut request = request.map_err(|_| ApiError::internal())?;
+        *request.extensions_mut() = client.extensions.clone();
+        request.extensions_mut().insert(Admitted);
+        for name in [HOST, USER_AGENT] {
+            request
+                .headers_mut()
+                .extend(client.headers.get(&name).map(|value| (name.clone(), value.clone())));
+        }
+
+        let (answer, body) = self.app.answer(request).await.into_parts();
+        let body = body.collect().await.map_err(|_| ApiError::internal())?.to_bytes();
+        if answer.status == StatusCode::OK {
+            return Ok(body);
+        }
+        let refusal: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        Err(ApiError::sentence(answer.status, refusal["message"].as_str().unwrap_or_default().to_owned()))
+    }
+
+    /// Who makes a change: the owner of the [`Grant`] among the request's extensions.
+    pub fn author(client: &Parts) -> String {
+        let grant = client.extensions.get::<std::sync::Arc<Grant>>();
+        author(grant.map(|grant| &**grant), &Query::lenient(&client.uri))
+    }
+
+    /// Audit a change that no endpoint has made. `did` ends a sentence that begins with its author.
+    pub fn record(&self, client: &Parts, queue: &Queue, what: &str, did: &str) {
+        self.app.audit_log.record_other(client, queue, what, did);
+    }
+}

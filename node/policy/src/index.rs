@@ -1,0 +1,97 @@
+//! Finds the policies that may be about a topic, without looking at those that name other topics. Pure.
+
+use std::{collections::BTreeMap, iter, sync::Arc};
+
+use super::{Policy, Value};
+
+/// A policy and its parsed value.
+pub(super) type Entry = (Policy, Value);
+
+/// In each list, those that decide first are in front. Lists are shared, so a copy for one changed topic is cheap.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Index {
+    /// Those whose pattern names one topic, by that topic.
+    named: BTreeMap<Arc<str>, Arc<[Entry]>>,
+    /// Those with a `*` in their topic.
+    general: Arc<[Entry]>,
+}
+
+impl Index {
+    pub(super) fn new(policies: impl Iterator<Item = Policy>) -> Self {
+        let (mut named, mut general) = (BTreeMap::<Arc<str>, Vec<Policy>>::new(), Vec::new());
+        for policy in policies {
+            match named_topic(&policy.pattern) {
+                Some(topic) => named.entry(topic.into()).or_default().push(policy),
+                None => general.push(policy),
+            }
+        }
+        let named = named.into_iter().map(|(topic, policies)| (topic, ranked(policies))).collect();
+        Self { named, general: ranked(general) }
+    }
+
+    /// Replace the policies that name a topic.
+    pub(super) fn replace(&mut self, topic: &str, policies: Vec<Policy>) {
+        debug_assert!(policies.iter().all(|policy| named_topic(&policy.pattern) == Some(topic)));
+        match policies.is_empty() {
+            true => drop(self.named.remove(topic)),
+            false => drop(self.named.insert(topic.into(), ranked(policies))),
+        }
+    }
+
+    /// The policies that name a topic.
+    pub(super) fn naming(&self, topic: &str) -> &[Entry] {
+        self.named.get(topic).map_or(&[], |entries| entries)
+    }
+
+    /// Those, and all with a `*` in their topic, in the order in which they decide.
+    pub(super) fn candidates(&self, topic: &str) -> impl Iterator<Item = &Entry> + use<'_> {
+        let (mut named, mut general) = (self.naming(topic).iter().peekable(), self.general.iter().peekable());
+        // `orders*/billing` comes before `orders/*`, so the two lists interleave.
+        iter::from_fn(move || match (named.peek(), general.peek()) {
+            (Some((one, _)), Some((many, _))) if many.rank() < one.rank() => general.next(),
+            _ => named.next().or_else(|| general.next()),
+        })
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Entry> {
+        self.named.values().chain([&self.general]).flat_map(|entries| entries.iter())
+    }
+}
+
+/// The one topic that a pattern is about. `None` if it may be about several.
+pub fn named_topic(pattern: &str) -> Option<&str> {
+    pattern.split('/').next().filter(|topic| !topic.contains('*'))
+}
+
+/// Those of `policies` that this version understands.
+fn ranked(policies: Vec<Policy>) -> Arc<[Entry]> {
+    let parsed = policies.into_iter().filter_map(|policy| policy.parse().ok().map(|value| (policy, value)));
+    let mut parsed = Vec::from_iter(parsed);
+    parsed.sort_by(|(one, _), (other, _)| one.rank().cmp(&other.rank()));
+    parsed.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::btree_set, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn candidates_come_in_the_order_of_a_list_of_all(patterns in btree_set("[ab*]{1,3}/[c*]{1,2}", 0..12), topic in "[ab]{1,2}") {
+            let policy = |pattern: &String| Policy { pattern: pattern.clone(), key: "lease".into(), value: "1s".into() };
+            let matching = |entries: &mut dyn Iterator<Item = &Entry>| {
+                Vec::from_iter(entries.filter(|(it, _)| it.matches_topic(&topic)).map(|(it, _)| it.pattern.clone()))
+            };
+            let expected = matching(&mut ranked(patterns.iter().map(policy).collect()).iter());
+            prop_assert_eq!(&matching(&mut Index::new(patterns.iter().map(policy)).candidates(&topic)), &expected);
+
+            let (own, others): (Vec<_>, Vec<_>) =
+                patterns.iter().map(policy).partition(|it| named_topic(&it.pattern) == Some(&topic));
+            let mut changed = Index::new(others.into_iter());
+            changed.replace(&topic, own);
+            prop_assert_eq!(&matching(&mut changed.candidates(&topic)), &expected);
+        }
+    }
+}

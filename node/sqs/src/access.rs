@@ -1,0 +1,97 @@
+//! Who has sent a request, and what they may do. Without `--http-auth`, everybody may do everything.
+
+use std::sync::Arc;
+
+use bruit_access::auth::lacks;
+use bruit_admin::http::has_tls;
+use bruit_wire::auth::{Grant, Scope};
+use http::request::Parts;
+
+use crate::{
+    api::Api,
+    error::{Kind, Result},
+    name::QueueName,
+    signature::Signature,
+};
+
+/// A client whose token is known.
+pub(crate) struct Identity {
+    pub(crate) grant: Arc<Grant>,
+    /// `None` if it has shown the token itself.
+    pub(crate) access_key: Option<String>,
+}
+
+/// What an action needs.
+#[derive(Clone, Copy)]
+pub(crate) enum Right<'a> {
+    Send(&'a QueueName),
+    Receive(&'a QueueName),
+    /// Either of those, or the scope for reading.
+    Look(&'a QueueName),
+    /// Any valid token.
+    Token,
+    Read,
+    Admin,
+}
+
+/// What a request claims before its body is read. Only a known client may send a large one.
+pub(crate) enum Claim {
+    Bearer(Arc<Grant>),
+    Signed(Signature, bruit_access::auth::Signer),
+}
+
+impl Claim {
+    /// `None` if the node asks for no tokens.
+    pub(crate) async fn of(api: &Api, request: &Parts) -> Option<Result<Self>> {
+        let guard = api.endpoints.guard()?;
+        if let Some(grant) = guard.grant_of_bearer(request).await {
+            return Some(grant.map(Self::Bearer).map_err(Into::into));
+        }
+        let unsigned = || {
+            Err(Kind::MissingAuthenticationToken.because("The request is not signed, and shows no token."))
+        };
+        Some(Signature::of(request).unwrap_or_else(unsigned).and_then(|signature| {
+            let signer = api.node().auth.as_ref().and_then(|auth| auth.signer(&signature.access_key));
+            let unknown =
+                || Kind::InvalidClientTokenId.because("No token has this access key (bruit help sqs).");
+            Ok(Self::Signed(signature, signer.ok_or_else(unknown)?))
+        }))
+    }
+
+    pub(crate) fn verify(self, api: &Api, request: &Parts, body: &[u8]) -> Result<Identity> {
+        match self {
+            Self::Bearer(grant) => Ok(Identity { grant, access_key: None }),
+            Self::Signed(signature, signer) => {
+                let now = (api.node().env.wall_ms() / 1000) as i64;
+                signature.verify(request, body, has_tls(request), &signer.secret, now)?;
+                Ok(Identity { grant: signer.grant, access_key: Some(signature.access_key) })
+            }
+        }
+    }
+}
+
+impl Right<'_> {
+    pub(crate) const fn only_reads(self) -> bool {
+        matches!(self, Self::Look(_) | Self::Token | Self::Read)
+    }
+
+    /// Fail unless a token allows it.
+    pub(crate) fn check(self, grant: &Grant) -> Result<()> {
+        let may_receive = |name: &QueueName| grant.may_subscribe(name.topic(), name.channel());
+        let why = match self {
+            Self::Send(name) if !grant.may_publish(name.topic()) => lacks("publish", name.topic(), None),
+            Self::Receive(name) if !may_receive(name) => {
+                lacks("subscribe", name.topic(), Some(name.channel()))
+            }
+            Self::Look(name)
+                if !grant.may_publish(name.topic()) && !may_receive(name) && !grant.may(Scope::Read) =>
+            {
+                lacks("publish or subscribe", name.topic(), Some(name.channel()))
+            }
+            Self::Read if !grant.may(Scope::Read) => "the token lacks the scope read".to_owned(),
+            Self::Admin if !grant.may(Scope::Admin) => "the token lacks the scope admin".to_owned(),
+            _ => return Ok(()),
+        };
+        Err(Kind::AccessDenied.because(why))
+    }
+}

@@ -1,0 +1,176 @@
+//! What all requests share: the node, and the little that the API remembers.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_admin::{
+    figures::Sources,
+    http::{Endpoints, reply::ApiError},
+};
+use bruit_broker::Refused;
+use bruit_env::exit::Exiting;
+use bruit_gossip::{NodeId, View};
+use bruit_pull::{Leased, Queue, Receipt};
+use http::StatusCode;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    checksum::uuid,
+    error::{Error, Kind, Result},
+    name::{CHANNEL, FULL_NAME, QueueName},
+    recent::Recent,
+    task_list::TaskList,
+};
+
+/// Most messages of which a node remembers the first receive, and most receipts of FIFO queues of which it remembers the use.
+pub(crate) const REMEMBERED_MAX: usize = 100_000;
+/// Most bytes of answers that are kept for a repeated ReceiveRequestAttemptId.
+pub(crate) const ATTEMPTS_MAX: usize = 16 * 1024 * 1024;
+
+pub(crate) struct Api {
+    pub(crate) endpoints: Endpoints,
+    pub(crate) exit: Exiting,
+    /// Ids of requests are this random number and a count.
+    id_prefix: [u8; 8],
+    requests: AtomicU64,
+    /// When each message was first received here, by a hash of its id and channel.
+    pub(crate) first_received: Mutex<Recent<[u8; 16], u64>>,
+    pub(crate) attempts: Mutex<Recent<(Queue, String), Attempt>>,
+    pub(crate) used_receipts: Mutex<Recent<Receipt, Use>>,
+    /// By topic. Locked while it is read from the disk.
+    pub(crate) inherited: tokio::sync::Mutex<BTreeMap<String, Arc<Inherited>>>,
+    pub(crate) tasks: Mutex<TaskList>,
+}
+
+/// What a receive from a FIFO queue has returned, and when.
+pub(crate) type Attempt = (Instant, Vec<Leased>);
+
+/// What was done with a receipt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Use {
+    Deleted,
+    Changed,
+}
+
+/// Where a message is stored.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) owner: NodeId,
+    pub(crate) term: u64,
+    pub(crate) sequence: u64,
+}
+
+/// The latest messages that a FIFO queue has accepted before this node's `term`.
+pub(crate) struct Inherited {
+    pub(crate) term: u64,
+    /// When the last of them stops counting, in ms since 1970.
+    pub(crate) until_ms: u64,
+    /// By the SHA-256 of their deduplication id, each with when it was sent.
+    pub(crate) messages: BTreeMap<[u8; 32], (Stored, u64)>,
+}
+
+impl Api {
+    pub(crate) fn new(endpoints: Endpoints, exit: Exiting) -> Self {
+        Self {
+            id_prefix: endpoints.node().env.random(),
+            endpoints,
+            exit,
+            requests: AtomicU64::new(0),
+            first_received: Recent::new(REMEMBERED_MAX).into(),
+            attempts: Recent::new(ATTEMPTS_MAX).into(),
+            used_receipts: Recent::new(REMEMBERED_MAX).into(),
+            inherited: Default::default(),
+            tasks: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn node(&self) -> &Sources {
+        self.endpoints.node()
+    }
+
+    pub(crate) fn next_request_id(&self) -> String {
+        let mut bytes = [0; 16];
+        bytes[..8].copy_from_slice(&self.id_prefix);
+        bytes[8..].copy_from_slice(&self.requests.fetch_add(1, Relaxed).to_be_bytes());
+        uuid(bytes)
+    }
+
+    /// Whether the mesh knows a queue, as far as this node has heard.
+    pub(crate) fn knows(&self, name: &QueueName) -> bool {
+        self.node().mesh.view().knows_channel(name.topic(), name.channel())
+    }
+
+    /// Fail if a queue is gone. Publishing and pulling would create it again, so no await may come between this and them.
+    pub(crate) fn check_still_there(&self, name: &QueueName) -> Result<()> {
+        self.knows(name).then_some(()).ok_or_else(Error::no_queue)
+    }
+
+    /// The name by which clients know a channel.
+    pub(crate) fn name_of(&self, topic: &str, channel: &str) -> Option<QueueName> {
+        let policies = self.node().broker.policies();
+        let full = policies
+            .text(topic, CHANNEL, FULL_NAME)
+            .and_then(|full| QueueName::parse(&format!("{full}/{channel}")));
+        full.filter(|full| full.topic() == topic).or_else(|| QueueName::parse(&format!("{topic}/{channel}")))
+    }
+
+    /// Wait for `interval`, and then until the mesh has a policy with this key. Return the view that has it.
+    pub(crate) async fn next_round(&self, interval: Duration, key: &str) -> Arc<View> {
+        let mesh = &self.node().mesh;
+        loop {
+            sleep(interval).await;
+            // Read the count before the view, so that no newer view is missed.
+            let (shown, view) = (mesh.views_shown(), mesh.view());
+            if view.policies().any(|policy| policy.key == key) {
+                return view;
+            }
+            drop(view);
+            mesh.view_after(shown).await;
+        }
+    }
+
+    /// Wait for at most `patience` until something `holds` that follows from the mesh's view. Return whether it does.
+    pub(crate) async fn until(&self, patience: Duration, holds: impl Fn() -> bool) -> bool {
+        let (mesh, deadline) = (&self.node().mesh, Instant::now() + patience);
+        loop {
+            let shown = mesh.views_shown();
+            // The broker follows the policies of a view in a task of its own.
+            yield_now().await;
+            if holds() || Instant::now() >= deadline {
+                return holds();
+            }
+            let _ = tokio::time::timeout(Duration::from_millis(10), mesh.view_after(shown)).await;
+        }
+    }
+}
+
+impl From<ApiError> for Error {
+    fn from(refusal: ApiError) -> Self {
+        let kind = match refusal.status() {
+            StatusCode::NOT_FOUND => return Self::no_queue(),
+            StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => Kind::InvalidParameterValue,
+            StatusCode::UNAUTHORIZED => Kind::InvalidClientTokenId,
+            StatusCode::FORBIDDEN => Kind::AccessDenied,
+            _ => Kind::ServiceUnavailable,
+        };
+        kind.because(refusal.why())
+    }
+}
+
+impl From<Refused> for Error {
+    fn from(refused: Refused) -> Self {
+        let kind = if refused == Refused::Reserved { Kind::AccessDenied } else { Kind::ServiceUnavailable };
+        kind.because(refused)
+    }
+}

@@ -1,0 +1,148 @@
+//! The actions that read and change a queue's attributes.
+
+use std::collections::BTreeMap;
+
+use bruit_access::http_client::escaped;
+use bruit_admin::{http::reply::hinted, watch::rows::TopicRow};
+use bruit_gossip::Name;
+use http::Method;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::{
+    access::Right,
+    api::Api,
+    call::{Answer, Call, Nothing},
+    catalogue,
+    error::{Error, Kind, Result},
+    home::HOME,
+    name::QueueName,
+    requests::QueueRequest,
+    settings::{Settings, unknown_attribute},
+};
+
+const COUNTS: [&str; 3] = [
+    "ApproximateNumberOfMessages",
+    "ApproximateNumberOfMessagesNotVisible",
+    "ApproximateNumberOfMessagesDelayed",
+];
+/// Attributes that may be asked for, although a queue may not have them.
+const OPTIONAL: [&str; 10] = [
+    "All",
+    "ContentBasedDeduplication",
+    "DeduplicationScope",
+    "FifoQueue",
+    "FifoThroughputLimit",
+    "KmsDataKeyReusePeriodSeconds",
+    "KmsMasterKeyId",
+    "Policy",
+    "RedriveAllowPolicy",
+    "RedrivePolicy",
+];
+
+/// A queue's messages in the whole mesh.
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub(crate) visible: u64,
+    in_flight: u64,
+    delayed: u64,
+    /// Whether some node did not answer. What it was last known to have is counted.
+    is_partial: bool,
+}
+
+/// GetQueueAttributes
+pub(crate) async fn read(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Look(name)).await?;
+    let asked = request.attribute_names.all("attribute names")?;
+    let is_asked = |attribute: &str| asked.iter().any(|it| it == attribute || it == "All");
+
+    let (mesh, followed) = (&call.api.node().mesh, call.api.node().broker.policies());
+    let mut all = BTreeMap::from_iter(Settings::of(&followed, &name).attributes(&name, &call.region()));
+    let made_ms =
+        mesh.made_ms(&Name::channel(name.queue.topic.clone(), name.queue.channel.clone())).unwrap_or(0);
+    let (view, pattern) = (mesh.view(), name.queue.to_string());
+    let own = view.policies_naming(name.topic()).filter(|it| it.pattern == pattern && it.key != HOME);
+    let modified_ms = own.map(|policy| policy.set_ms).fold(made_ms, u64::max);
+    all.extend(
+        [("CreatedTimestamp", made_ms), ("LastModifiedTimestamp", modified_ms)]
+            .map(|(key, ms)| (key, (ms / 1000).to_string())),
+    );
+
+    let is_known = |it: &str| all.contains_key(it) || OPTIONAL.contains(&it) || COUNTS.contains(&it);
+    if let Some(unknown) = asked.iter().find(|it| !is_known(it)) {
+        return Err(unknown_attribute(unknown));
+    }
+    let counts =
+        if COUNTS.into_iter().any(is_asked) { count(&call, &name).await? } else { Counts::default() };
+    all.extend(
+        COUNTS.into_iter().zip([counts.visible, counts.in_flight, counts.delayed].map(|it| it.to_string())),
+    );
+    all.retain(|attribute, _| is_asked(attribute));
+
+    let answer =
+        if all.is_empty() { call.reply(&Nothing {}) } else { call.reply(&json!({ "Attributes": all })) };
+    let hint = "some nodes did not answer: their messages are counted as they were last known";
+    Ok(hinted(answer?, counts.is_partial.then(|| hint.to_owned())))
+}
+
+/// Ask all nodes anew. Autoscalers poll these figures, and those of the web UI may be seconds old.
+pub(crate) async fn count(call: &Call, name: &QueueName) -> Result<Counts> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Queues {
+        topics: Vec<TopicRow>,
+        missing: Vec<Self>,
+    }
+    let target = format!("/mesh/queues?topic={}", escaped(name.topic()));
+    let answer = call.api.endpoints.call(&call.request, Method::GET, &target).await?;
+    let queues: Queues =
+        serde_json::from_slice(&answer).map_err(|why| Kind::ServiceUnavailable.because(why))?;
+
+    let mut counts = Counts { is_partial: !queues.missing.is_empty(), ..Counts::default() };
+    for topic in queues.topics.iter().chain(queues.missing.iter().flat_map(|missing| &missing.topics)) {
+        counts.visible += topic.depth;
+        for channel in topic.channels.iter().filter(|row| row.channel == name.channel()) {
+            counts.visible += channel.depth;
+            counts.in_flight += channel.in_flight;
+            counts.delayed += channel.deferred;
+        }
+    }
+    Ok(counts)
+}
+
+/// SetQueueAttributes
+pub(crate) async fn write(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    let attributes = request.attributes.0.all("attributes")?;
+    if attributes.is_empty() {
+        return Err(Error::missing("Attribute.Name"));
+    }
+    let before = Settings::of(&call.api.node().broker.policies(), &name);
+    let after = before.with(&name, &attributes)?;
+    if after.redrive != before.redrive {
+        check_target(&call.api, &name, &after).await?;
+    }
+
+    let policies = after.policies(&before, &name);
+    let listed = Vec::from_iter(policies.iter().map(|it| format!("{}={}", it.key, it.value))).join(", ");
+    catalogue::change(&call, &name, policies, &format!("set the policies of the queue {name}: {listed}"))
+        .await?;
+    call.reply(&Nothing {})
+}
+
+/// Fail if the settings name a dead-letter queue that cannot be one.
+pub(crate) async fn check_target(api: &Api, name: &QueueName, settings: &Settings) -> Result<()> {
+    let Some(target) = settings.redrive.as_ref().map(|redrive| &redrive.target) else { return Ok(()) };
+    let reason = if target.topic() == name.topic() {
+        "A queue cannot be its own dead-letter queue"
+    } else if target.is_fifo() != name.is_fifo() {
+        "Dead-letter queue must be same type of queue as the source"
+    } else if !catalogue::exists(api, target).await? {
+        "Dead letter target does not exist"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid("RedrivePolicy", target, reason))
+}

@@ -1,0 +1,185 @@
+//! What every action gets, and how it answers.
+
+use std::sync::Arc;
+
+use axum::{body::Body, response::Response};
+use bruit_admin::http::{Received, scheme};
+use http::{
+    HeaderValue, StatusCode,
+    header::{CONTENT_TYPE, HOST},
+    request::Parts,
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    access::{Identity, Right},
+    api::Api,
+    error::{Error, Result},
+    name::{ACCOUNT, QueueName},
+    protocol::{Parameters, Protocol, fault},
+    requests::is_word,
+    signature::Signature,
+};
+
+const USUAL_REGION: &str = "us-east-1";
+
+pub(crate) type Answer = Result<Response>;
+
+/// A request whose action is known.
+pub(crate) struct Call {
+    pub(crate) api: Arc<Api>,
+    pub(crate) request: Parts,
+    /// Taken by the action.
+    pub(crate) parameters: Option<Parameters<Received>>,
+    /// `None` if the node asks for no tokens.
+    pub(crate) identity: Option<Result<Identity>>,
+    pub(crate) writer: Writer,
+}
+
+/// Writes the answer to one request.
+#[derive(Clone)]
+pub(crate) struct Writer {
+    pub(crate) protocol: Protocol,
+    pub(crate) action: &'static str,
+    pub(crate) request_id: String,
+}
+
+/// The answer to a batch.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Batch<T> {
+    successful: Vec<Successful<T>>,
+    failed: Vec<Failed>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Successful<T> {
+    id: String,
+    #[serde(flatten)]
+    answer: T,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Failed {
+    id: String,
+    code: &'static str,
+    message: String,
+    sender_fault: bool,
+}
+
+/// An answer that says nothing but that all is well.
+#[derive(Serialize)]
+pub(crate) struct Nothing {}
+
+impl Call {
+    /// Read the parameters, which frees the body.
+    pub(crate) fn read<T: DeserializeOwned>(&mut self) -> Result<T> {
+        self.parameters.take().expect("an action reads its parameters once").read()
+    }
+
+    /// The queue that the parameter `QueueUrl` names, or else the request's path. It need not exist.
+    pub(crate) fn queue(&self, url: Option<&str>) -> Result<QueueName> {
+        let path = Some(self.request.uri.path()).filter(|path| *path != "/");
+        let url = url.filter(|url| !url.is_empty()).or(path).ok_or_else(|| Error::missing("QueueUrl"))?;
+        QueueName::of_url(url).ok_or_else(Error::no_queue)
+    }
+
+    pub(crate) fn require(&self, right: Right<'_>) -> Result<()> {
+        let (Some(guard), Err(refusal)) = (self.api.endpoints.guard(), self.check(right)) else {
+            return Ok(());
+        };
+        let grant = self.known().map(|identity| &*identity.grant);
+        if guard.tolerates(&self.request, grant, &refusal.message) { Ok(()) } else { Err(refusal) }
+    }
+
+    /// Whether the client has a right. One that lacks it is not noted.
+    pub(crate) fn may(&self, right: Right<'_>) -> bool {
+        self.check(right).is_ok() || self.api.endpoints.guard().is_some_and(|guard| !guard.is_enforced())
+    }
+
+    fn check(&self, right: Right<'_>) -> Result<()> {
+        let is_open =
+            right.only_reads() && self.api.endpoints.guard().is_some_and(|guard| !guard.guards_reading());
+        match self.identity.as_ref().filter(|_| !is_open) {
+            None => Ok(()),
+            Some(Ok(identity)) => right.check(&identity.grant),
+            Some(Err(refusal)) => Err(refusal.clone()),
+        }
+    }
+
+    /// The client, if it has shown a valid token or signature.
+    pub(crate) fn known(&self) -> Option<&Identity> {
+        self.identity.as_ref()?.as_ref().ok()
+    }
+
+    /// The region for which the request is signed.
+    pub(crate) fn region(&self) -> String {
+        let signature = Signature::of(&self.request).and_then(Result::ok);
+        signature
+            .as_ref()
+            .map(Signature::region)
+            .filter(|it| is_word(it, 64))
+            .unwrap_or(USUAL_REGION)
+            .to_owned()
+    }
+
+    /// A queue's URL, with the host by which the client has reached this node.
+    pub(crate) fn url_of(&self, name: &QueueName) -> String {
+        // A thousand URLs repeat it, so it must not be longer than any host is.
+        let host = self
+            .request
+            .headers
+            .get(HOST)
+            .and_then(|host| host.to_str().ok())
+            .filter(|host| host.len() <= 261);
+        format!("{}://{}/{ACCOUNT}/{name}", scheme(&self.request), host.unwrap_or("localhost"))
+    }
+
+    pub(crate) fn reply(&self, answer: &impl Serialize) -> Answer {
+        Ok(self.writer.answer(&self.api, answer))
+    }
+}
+
+impl Writer {
+    pub(crate) fn answer(&self, api: &Api, answer: &impl Serialize) -> Response {
+        self.response(api.endpoints.output(self.protocol.write(self.action, answer, &self.request_id)))
+    }
+
+    pub(crate) fn error(&self, error: &Error) -> Response {
+        let spelling = error.kind.spelling();
+        let mut response = self.response(self.protocol.write_error(error, &self.request_id).into());
+        *response.status_mut() = StatusCode::from_u16(spelling.status).unwrap_or(StatusCode::BAD_REQUEST);
+        // SDKs take the code that programs compare from here.
+        if let Ok(code) = HeaderValue::try_from(format!("{};{}", spelling.code, fault(error))) {
+            response.headers_mut().insert("x-amzn-query-error", code);
+        }
+        response
+    }
+
+    fn response(&self, body: Body) -> Response {
+        let mut response = Response::new(body);
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(self.protocol.content_type()));
+        if let Ok(id) = HeaderValue::from_str(&self.request_id) {
+            response.headers_mut().insert("x-amzn-requestid", id);
+        }
+        response
+    }
+}
+
+impl<T> FromIterator<(String, Result<T>)> for Batch<T> {
+    fn from_iter<I: IntoIterator<Item = (String, Result<T>)>>(outcomes: I) -> Self {
+        let (mut successful, mut failed) = (Vec::new(), Vec::new());
+        for (id, outcome) in outcomes {
+            match outcome {
+                Ok(answer) => successful.push(Successful { id, answer }),
+                Err(error) => {
+                    let (code, sender_fault) = (error.kind.spelling().code, error.is_senders_fault());
+                    failed.push(Failed { id, code, message: error.message, sender_fault });
+                }
+            }
+        }
+        Self { successful, failed }
+    }
+}

@@ -1,0 +1,54 @@
+//! Amazon SQS's API, on the HTTP ports of every node. The queue `orders` is the channel `sqs` of the topic `orders`.
+//!
+//! [`dispatch`] takes a request, has [`access`] tell who sent it, and hands a [`call`] to its action. [`protocol`] reads both of
+//! Amazon's protocols into the same [`requests`], and writes the answers. The actions are in [`queues`], [`attributes`], [`tags`],
+//! [`send`], [`receive`], [`receipts`] and [`move_tasks`].
+//!
+//! Nothing is stored here. The [`catalogue`] says which queues exist, their [`settings`] are policies, a message's attributes are headers ([`content`]), and a receive is
+//! a pull. A FIFO queue has a [`home`] node that [`store`]s all its messages, and [`homes`] replaces one that has gone. The
+//! [`mover`] takes dead letters to their queue.
+//!
+//! **Invariants:** only CreateQueue creates a queue. No message blocks a queue, whoever has published it.
+
+mod access;
+mod api;
+mod attributes;
+mod call;
+mod catalogue;
+mod checksum;
+mod content;
+mod dispatch;
+mod error;
+mod home;
+mod homes;
+mod move_tasks;
+mod mover;
+mod name;
+mod peers;
+mod protocol;
+mod queues;
+mod receipts;
+mod receive;
+mod recent;
+mod requests;
+mod send;
+mod settings;
+mod signature;
+mod store;
+mod tags;
+mod task_list;
+
+use std::sync::Arc;
+
+use bruit_admin::http::{Endpoints, Extension, HttpState};
+use bruit_env::exit::Exiting;
+
+use self::api::Api;
+
+/// Start the API's tasks, and return what answers its requests.
+pub fn start(state: &HttpState, exit: &Exiting) -> Arc<dyn Extension> {
+    let api = Arc::new(Api::new(Endpoints::new(state), exit.clone()));
+    api.node().env.spawn_until(exit, homes::tend(Arc::clone(&api)));
+    api.node().env.spawn_until(exit, mover::redrive(Arc::clone(&api)));
+    api
+}

@@ -1,0 +1,226 @@
+//! The actions that create, find, list, purge and delete queues.
+
+use std::collections::BTreeSet;
+
+use bruit_access::http_client::escaped;
+use bruit_broker::{Policies, Policy, dead_letter_channel};
+use http::Method;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::{
+    access::Right,
+    attributes::check_target,
+    call::{Answer, Call, Nothing},
+    catalogue,
+    content::{DEDUPE, GROUP},
+    error::{Error, Kind, Result},
+    home::{HOME, Home},
+    name::{CHANNEL, FULL_NAME, QUEUE_NAME_MAX, QueueName},
+    requests::{QueueRequest, required, within},
+    settings::{Settings, USUAL_RETENTION, channel_policy},
+    tags,
+};
+
+/// Most queues in one answer.
+const LISTED_MAX: u64 = 1000;
+/// For how long a FIFO queue recognises a repeated send.
+const DEDUPE_WINDOW: &str = "5m";
+
+/// CreateQueue
+pub(crate) async fn create(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    let given = required(&request.queue_name, "QueueName")?;
+    let attributes = request.attributes.0.all("attributes")?;
+    let is_fifo = attributes.iter().any(|(attribute, _)| attribute == "FifoQueue");
+    let name = QueueName::new(given).filter(|name| is_fifo || !name.is_fifo()).ok_or_else(|| {
+        let reason = format!(
+            "A name has 1 to {QUEUE_NAME_MAX} letters, digits, hyphens and underscores. That of a queue with the attribute FifoQueue ends in .fifo"
+        );
+        Error::invalid("QueueName", given, reason)
+    })?;
+    // Some clients create their queues at every start, with a token that may only use them.
+    if !call.may(Right::Look(&name)) {
+        call.require(Right::Admin)?;
+    }
+
+    let exists = catalogue::exists(&call.api, &name).await?;
+    let followed = call.api.node().broker.policies();
+    let before = Settings::of(&followed, &name);
+    let mut after = before.with(&name, &attributes)?;
+    let mut policies = essential_policies(&call, &followed, &name);
+    if exists {
+        check_same(&before, &after, &name)?;
+        // The channel may have been made in another way, or its first CreateQueue was cut short.
+        if !policies.is_empty() {
+            call.require(Right::Admin)?;
+            catalogue::change(&call, &name, policies, &format!("completed the queue {name}")).await?;
+        }
+        return call.reply(&json!({ "QueueUrl": call.url_of(&name) }));
+    }
+
+    call.require(Right::Admin)?;
+    check_target(&call.api, &name, &after).await?;
+    // Without it, an abandoned queue would fill the disk.
+    after.retention.get_or_insert(USUAL_RETENTION);
+    policies.extend(after.policies(&before, &name));
+    policies.extend(tags::policies_to_add(&followed, &name, request.tags)?);
+
+    // The policies come first, so that they hold for the first message.
+    catalogue::set_policies(&call, &name, &policies).await?;
+    post(&call, "/topic/create", &name).await?;
+    post(&call, "/channel/create", &name).await?;
+    catalogue::announce(&call.api, &name, true, policies).await;
+    call.reply(&json!({ "QueueUrl": call.url_of(&name) }))
+}
+
+/// The policies without which a queue is not what its name says, as far as it lacks them.
+fn essential_policies(call: &Call, followed: &Policies, name: &QueueName) -> Vec<Policy> {
+    let (topic, mut policies) = (name.topic(), Vec::new());
+    if name.name != topic {
+        policies.push(channel_policy(name, FULL_NAME, name.name.clone()));
+    }
+    if name.is_fifo() {
+        policies.push(channel_policy(name, "order", format!("by header:{GROUP}")));
+        // Replicas have to keep finished messages too, or a new home would not recognise their repeats.
+        let keeps_more = followed.about(topic, None).iter().any(|policy| policy.key == "keep");
+        policies.extend(
+            fifo_topic_policies(name).into_iter().filter(|policy| policy.key != "keep" || !keeps_more),
+        );
+        policies.push(channel_policy(name, HOME, Home::first(call.api.node().mesh.node_id()).to_string()));
+    }
+    policies.retain(|policy| {
+        !followed.naming(topic).any(|it| it.pattern == policy.pattern && it.key == policy.key)
+    });
+    policies
+}
+
+fn fifo_topic_policies(name: &QueueName) -> [Policy; 2] {
+    [("dedupe", format!("{DEDUPE_WINDOW} by header:{DEDUPE}")), ("keep", DEDUPE_WINDOW.to_owned())]
+        .map(|(key, value)| Policy { pattern: name.topic().to_owned(), key: key.to_owned(), value })
+}
+
+/// Fail if a repeated CreateQueue gives an attribute that the queue does not have.
+fn check_same(before: &Settings, after: &Settings, name: &QueueName) -> Result<()> {
+    let [before, after] = [before, after].map(|settings| BTreeSet::from_iter(settings.attributes(name, "")));
+    let Some((attribute, _)) = before.symmetric_difference(&after).next() else { return Ok(()) };
+    let why =
+        format!("A queue already exists with the same name and a different value for attribute {attribute}");
+    Err(Kind::QueueAlreadyExists.because(why))
+}
+
+/// Have one of the node's own endpoints act on a queue's topic or channel.
+async fn post(call: &Call, path: &str, name: &QueueName) -> Result<()> {
+    let channel = if path.starts_with("/channel/") {
+        format!("&channel={}", escaped(name.channel()))
+    } else {
+        String::new()
+    };
+    let target = format!("{path}?topic={}{channel}", escaped(name.topic()));
+    call.api.endpoints.call(&call.request, Method::POST, &target).await?;
+    Ok(())
+}
+
+/// GetQueueUrl
+pub(crate) async fn url(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    let name = QueueName::parse(required(&request.queue_name, "QueueName")?).ok_or_else(Error::no_queue)?;
+    call.require(Right::Look(&name))?;
+    catalogue::find(&call.api, &name).await?;
+    call.reply(&json!({ "QueueUrl": call.url_of(&name) }))
+}
+
+/// PurgeQueue
+pub(crate) async fn purge(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    post(&call, "/channel/empty", &name).await?;
+    call.reply(&Nothing {})
+}
+
+/// DeleteQueue
+pub(crate) async fn delete(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    let view = call.api.node().mesh.current_view().await;
+    let dead = dead_letter_channel(&name.queue.topic, &name.queue.channel);
+    let (own, others): (Vec<_>, Vec<_>) = view
+        .channels(name.topic())
+        .into_iter()
+        .partition(|it| *it == name.queue.channel || Some(it) == dead.as_ref());
+
+    if others.is_empty() {
+        post(&call, "/topic/delete", &name).await?;
+    } else {
+        // In the order of their names, so the queue goes before its dead letters and adds none to them.
+        for channel in own {
+            let mut part = name.clone();
+            part.queue.channel = channel;
+            post(&call, "/channel/delete", &part).await?;
+        }
+    }
+
+    let (pattern, of_fifo) = (name.queue.to_string(), fifo_topic_policies(&name));
+    let is_its = |it: &&bruit_gossip::Policy| {
+        let is_of_fifo = of_fifo
+            .iter()
+            .any(|own| (&own.pattern, &own.key, &own.value) == (&it.pattern, &it.key, &it.value));
+        it.pattern == pattern || (is_of_fifo && name.is_fifo() && name.channel() == CHANNEL)
+    };
+    let view = call.api.node().mesh.view();
+    let unset = |it: &bruit_gossip::Policy| Policy {
+        pattern: it.pattern.clone(),
+        key: it.key.clone(),
+        value: String::new(),
+    };
+    let policies = Vec::from_iter(view.policies_naming(name.topic()).filter(is_its).map(unset));
+    catalogue::set_policies(&call, &name, &policies).await?;
+    catalogue::announce(&call.api, &name, false, policies).await;
+    call.reply(&Nothing {})
+}
+
+#[derive(Serialize)]
+struct Page {
+    #[serde(rename = "QueueUrls", skip_serializing_if = "Vec::is_empty")]
+    urls: Vec<String>,
+    #[serde(rename = "NextToken", skip_serializing_if = "Option::is_none")]
+    next_token: Option<String>,
+}
+
+/// ListQueues. It answers before the node has reached its mesh, since health checks wait for it.
+pub(crate) async fn list(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    call.require(Right::Token)?;
+    let view = call.api.node().mesh.current_view().await;
+    let prefix = request.queue_name_prefix.as_deref().unwrap_or_default();
+    let topics = view.topics();
+    let queues = topics.iter().filter(|topic| view.knows_channel(topic.as_str(), CHANNEL));
+    let names = queues.filter_map(|topic| call.api.name_of(topic.as_str(), CHANNEL));
+    let names = names.filter(|name| name.name.starts_with(prefix) && call.may(Right::Look(name)));
+    call.reply(&page(&call, &request, names)?)
+}
+
+/// ListDeadLetterSourceQueues
+pub(crate) async fn list_sources(mut call: Call) -> Answer {
+    let request: QueueRequest = call.read()?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Read).await?;
+    let Page { urls, next_token } =
+        page(&call, &request, catalogue::sources_of(&call.api, &name).into_iter())?;
+    let mut answer = json!({ "queueUrls": urls });
+    next_token.into_iter().for_each(|token| answer["NextToken"] = token.into());
+    call.reply(&answer)
+}
+
+/// The token is the last name, so queues that come and go between two pages do no harm.
+fn page(call: &Call, request: &QueueRequest, names: impl Iterator<Item = QueueName>) -> Result<Page> {
+    let most = within(request.max_results, "MaxResults", 1..=LISTED_MAX)?;
+    let after = request.next_token.as_deref().unwrap_or_default();
+    let mut names =
+        Vec::from_iter(names.map(|name| (name.to_string(), name)).filter(|(text, _)| text.as_str() > after));
+    names.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+
+    let has_more = most.is_some_and(|most| names.len() as u64 > most);
+    names.truncate(most.unwrap_or(LISTED_MAX) as usize);
+    let next_token = names.last().filter(|_| has_more).map(|(text, _)| text.clone());
+    Ok(Page { urls: names.iter().map(|(_, name)| call.url_of(name)).collect(), next_token })
+}

@@ -1,0 +1,210 @@
+//! SendMessage and SendMessageBatch.
+
+use std::time::Duration;
+
+use bruit_wire::nsq::HeaderBlock;
+use ring::digest::{SHA256, digest};
+use serde::Serialize;
+
+use crate::{
+    access::Right,
+    api::Stored,
+    call::{Answer, Batch, Call},
+    catalogue, checksum,
+    content::{self, Attribute, DEDUPE, GROUP, SENDER, TRACE},
+    error::{Error, Kind, Result},
+    home::sequence_number,
+    name::QueueName,
+    requests::{BatchRequest, SendRequest, required, within},
+    settings::{DELAY, MESSAGE_MAX, Options},
+    store::{Outgoing, store},
+};
+
+/// Longest group, deduplication id or attempt id.
+const ID_MAX: usize = 128;
+
+#[derive(Serialize)]
+struct Sent {
+    #[serde(rename = "MessageId")]
+    id: String,
+    #[serde(rename = "MD5OfMessageBody")]
+    of_body: String,
+    #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
+    of_attributes: Option<String>,
+    #[serde(rename = "MD5OfMessageSystemAttributes", skip_serializing_if = "Option::is_none")]
+    of_system_attributes: Option<String>,
+    #[serde(rename = "SequenceNumber", skip_serializing_if = "Option::is_none")]
+    sequence_number: Option<String>,
+}
+
+/// What decides about the messages of one request.
+struct Rules<'a> {
+    name: &'a QueueName,
+    options: Options,
+    max_size: usize,
+    sender: Option<&'a str>,
+}
+
+/// SendMessage
+pub(crate) async fn one(mut call: Call) -> Answer {
+    let request: SendRequest = call.read()?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Send(name)).await?;
+    let rules = Rules::of(&call, &name);
+    rules.check_fifo(&request)?;
+    let (message, sent) = rules.prepare(request)?;
+    let stored = store(&call.api, &name, vec![message]).await?;
+    call.reply(&sent.at(&name, stored.first())?)
+}
+
+/// SendMessageBatch
+pub(crate) async fn batch(mut call: Call) -> Answer {
+    let request: BatchRequest<SendRequest> = call.read()?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Send(name)).await?;
+    let (rules, entries) = (Rules::of(&call, &name), request.checked(|entry| entry.id.take())?);
+    entries.iter().try_for_each(|(_, entry)| rules.check_fifo(entry))?;
+    let size: usize = entries.iter().map(|(_, entry)| size_as_sent(entry)).sum();
+    if size > MESSAGE_MAX {
+        let why =
+            format!("Batch requests cannot be longer than {MESSAGE_MAX} bytes. You have sent {size} bytes.");
+        return Err(Kind::BatchRequestTooLong.because(why));
+    }
+
+    let (mut messages, mut outcomes) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
+    for (id, entry) in entries {
+        let (message, sent) = match rules.prepare(entry) {
+            Ok((message, sent)) => (Some(message), Ok(sent)),
+            Err(error) => (None, Err(error)),
+        };
+        messages.extend(message);
+        outcomes.push((id, sent));
+    }
+    let stored = store(&call.api, &name, messages).await?;
+    let mut stored = stored.iter();
+    call.reply(&Batch::from_iter(
+        outcomes.into_iter().map(|(id, sent)| (id, sent.and_then(|sent| sent.at(&name, stored.next())))),
+    ))
+}
+
+/// The size of a message that has not been checked yet.
+fn size_as_sent(request: &SendRequest) -> usize {
+    let len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
+    let attributes = request.message_attributes.0.items.iter().map(|(name, value)| {
+        let decoded =
+            value.binary_value.as_ref().map_or(0, |base64| base64.trim_end_matches('=').len() * 3 / 4);
+        name.len() + len(&value.data_type) + len(&value.string_value) + decoded
+    });
+    len(&request.message_body) + attributes.sum::<usize>()
+}
+
+impl Sent {
+    fn at(self, name: &QueueName, stored: Option<&Stored>) -> Result<Self> {
+        let unknown =
+            || Kind::ServiceUnavailable.because("The queue's home has not said where the message is.");
+        let Stored { owner, term, sequence } = *stored.ok_or_else(unknown)?;
+        let sequence_number = name.is_fifo().then(|| sequence_number(term, sequence));
+        Ok(Self { id: checksum::message_id(owner.bits(), name.topic(), sequence), sequence_number, ..self })
+    }
+}
+
+impl<'a> Rules<'a> {
+    fn of(call: &'a Call, name: &'a QueueName) -> Self {
+        let node = call.api.node();
+        let options = Options::of(&node.broker.policies(), name);
+        let max_size = (options.max_size as usize).min(node.config.limits.max_msg_size);
+        Self {
+            name,
+            options,
+            max_size,
+            sender: call.known().and_then(|identity| identity.access_key.as_deref()),
+        }
+    }
+
+    /// What fails a whole batch if one entry has it.
+    fn check_fifo(&self, request: &SendRequest) -> Result<()> {
+        if !self.name.is_fifo() {
+            return Ok(());
+        }
+        required(&request.message_group_id, "MessageGroupId")?;
+        if request.message_deduplication_id.is_none() && !self.options.dedupes_by_content {
+            let why = "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly";
+            return Err(Kind::InvalidParameterValue.because(why));
+        }
+        Ok(())
+    }
+
+    /// Check a message, and return it with its answer, which has no id yet.
+    fn prepare(&self, request: SendRequest) -> Result<(Outgoing, Sent)> {
+        let body = required(&request.message_body, "MessageBody")?;
+        if content::text(body.as_bytes()).is_none() {
+            return Err(Kind::InvalidMessageContents.because(
+                "Invalid characters found. Valid unicode characters are #x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF",
+            ));
+        }
+        let delay = self.delay(&request)?;
+        let mut block = HeaderBlock::default();
+        self.add_group_and_id(&request, body, &mut block)?;
+
+        let attributes = content::sent(request.message_attributes)?;
+        if body.len() + attributes.iter().map(Attribute::size).sum::<usize>() > self.max_size {
+            let why = format!(
+                "One or more parameters are invalid. Reason: Message must be shorter than {} bytes.",
+                self.max_size
+            );
+            return Err(Kind::InvalidParameterValue.because(why));
+        }
+        let trace = content::sent_trace(request.message_system_attributes)?;
+        attributes.iter().for_each(|attribute| attribute.add_to(&mut block));
+        trace.iter().for_each(|trace| block.add_unchecked(TRACE, &trace.value));
+        self.sender.iter().for_each(|sender| block.add_unchecked(SENDER, sender.as_bytes()));
+
+        let sent = Sent {
+            id: String::new(),
+            of_body: checksum::of_body(body),
+            of_attributes: content::checksum_of(&attributes),
+            of_system_attributes: content::checksum_of(trace.as_slice()),
+            sequence_number: None,
+        };
+        let body = request.message_body.unwrap_or_default().into_bytes();
+        Ok((Outgoing { header_block: block.headers().as_bytes().to_vec(), body, delay }, sent))
+    }
+
+    fn delay(&self, request: &SendRequest) -> Result<Duration> {
+        let seconds = match within(request.delay_seconds, "DelaySeconds", DELAY)? {
+            Some(own @ 1..) if self.name.is_fifo() => return Err(not_for_this_type("DelaySeconds", own)),
+            Some(own) if !self.name.is_fifo() => own,
+            _ => self.options.delay,
+        };
+        Ok(Duration::from_secs(seconds))
+    }
+
+    fn add_group_and_id(&self, request: &SendRequest, body: &str, block: &mut HeaderBlock) -> Result<()> {
+        let group = checked_id(request.message_group_id.as_deref(), "MessageGroupId")?;
+        let id = checked_id(request.message_deduplication_id.as_deref(), "MessageDeduplicationId")?;
+        group.iter().for_each(|group| block.add_unchecked(GROUP, group.as_bytes()));
+        if !self.name.is_fifo() {
+            return id.map_or(Ok(()), |id| Err(not_for_this_type("MessageDeduplicationId", id)));
+        }
+
+        let id = id.map_or_else(|| checksum::hex(digest(&SHA256, body.as_bytes()).as_ref()), str::to_owned);
+        let scoped = group.filter(|_| self.options.dedupes_per_group).map(|group| format!("{group} {id}"));
+        block.add_unchecked(DEDUPE, scoped.unwrap_or(id).as_bytes());
+        Ok(())
+    }
+}
+
+pub(crate) fn checked_id<'a>(id: Option<&'a str>, parameter: &str) -> Result<Option<&'a str>> {
+    match id {
+        Some(id) if !(1..=ID_MAX).contains(&id.len()) || !id.bytes().all(|c| c.is_ascii_graphic()) => {
+            Err(Error::invalid(
+                parameter,
+                id,
+                format_args!("It has 1 to {ID_MAX} letters, digits and punctuation marks"),
+            ))
+        }
+        id => Ok(id),
+    }
+}
+
+fn not_for_this_type(parameter: &str, value: impl std::fmt::Display) -> Error {
+    Error::invalid(parameter, value, "The request include parameter that is not valid for this queue type")
+}
