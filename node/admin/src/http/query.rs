@@ -101,6 +101,10 @@ pub(super) fn pairs(raw: &str) -> impl Iterator<Item = (&str, &str)> {
 /// Decode `%41` and `+`. `None` if an escape is broken. Bytes that are not UTF-8 become U+FFFD, which no valid
 /// name contains.
 pub(super) fn unescape(escaped: &str) -> Option<String> {
+    // Most values need nothing, and a hundred receipts are long.
+    if !escaped.contains('%') && !escaped.contains('+') {
+        return Some(escaped.to_owned());
+    }
     let is_hex = |digits: &[u8]| digits.iter().all(u8::is_ascii_hexdigit);
     let is_valid = escaped.split('%').skip(1).all(|rest| rest.as_bytes().get(..2).is_some_and(is_hex));
     is_valid.then(|| percent_decode_str(&escaped.replace('+', " ")).decode_utf8_lossy().into_owned())

@@ -1,6 +1,6 @@
 //! Routing of requests, with NSQ's answers to those that match no route.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use axum::{
     body::Body,
@@ -24,7 +24,8 @@ use super::{
     origin::Origins,
     parameters::{self, Caller, Checked, Parameter},
     query::Query,
-    reply, ui,
+    reply::{self, ApiError},
+    ui,
 };
 
 type Handler = Arc<dyn Fn(Call) -> BoxFut<'static, Response> + Send + Sync>;
@@ -146,22 +147,31 @@ impl App {
     }
 
     async fn route(&self, request: Request) -> Response {
+        let route = self.table.route(request.method(), request.uri().path());
+        let extension = self.extension.as_ref().filter(|it| route.is_none() && it.claims(&request));
+        if let Some(refusal) =
+            (route.is_some() || extension.is_some()).then(|| self.origins.refusal(&request)).flatten()
+        {
+            return refusal;
+        }
+        match (route, extension) {
+            (Some(route), _) => self.serve(route, request).await,
+            (None, Some(extension)) => Arc::clone(extension).answer(request).await,
+            (None, None) => self.answer_stray(&request),
+        }
+    }
+
+    /// Answer a request that matches no route.
+    fn answer_stray(&self, request: &Request) -> Response {
         match self.table.find(request.method(), request.uri().path()) {
-            Match::Serve => self.serve(request).await,
-            Match::Redirect(path) => redirect(&request, path),
+            Match::Redirect(path) => redirect(request, path),
             Match::Options(allow) => [(ALLOW, allow)].into_response(),
             Match::NotAllowed(allow) => {
                 ([(ALLOW, allow)], reply::message(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED"))
                     .into_response()
             }
-            Match::NotFound => match self.extension.as_ref().filter(|extension| extension.claims(&request)) {
-                Some(extension) => match self.origins.refusal(&request) {
-                    Some(refusal) => refusal,
-                    None => Arc::clone(extension).answer(request).await,
-                },
-                None if self.leads_to_page(&request) => ui::lead(),
-                None => reply::not_found(),
-            },
+            Match::NotFound if self.leads_to_page(request) => ui::lead(),
+            Match::Serve | Match::NotFound => reply::not_found(),
         }
     }
 
@@ -173,38 +183,59 @@ impl App {
             && self.table.find(request.method(), "/ui/") == Match::Serve
     }
 
-    async fn serve(&self, request: Request) -> Response {
-        if let Some(refusal) = self.origins.refusal(&request) {
-            return refusal;
-        }
-        let (mut parts, body) = request.into_parts();
-        let Some(route) = self.table.route(&parts.method, parts.uri.path()) else {
-            return reply::not_found();
+    async fn serve(&self, route: &Route, request: Request) -> Response {
+        // In a box of its own, which is freed before the work begins. A pull may wait for a minute.
+        let (work, hint) = match Box::pin(self.admit(route, request)).await {
+            Ok(admitted) => admitted,
+            Err(refusal) => return refusal.into_response(),
         };
+        let mut response = reply::hinted(work.await, hint);
+        if route.path.starts_with("/ui/") {
+            ui::protect(&mut response);
+        }
+        response
+    }
+
+    /// Check a request. Return the work that answers it, and a hint for that answer.
+    async fn admit(
+        &self,
+        route: &Route,
+        request: Request,
+    ) -> Result<(BoxFut<'static, Response>, Option<String>), ApiError> {
+        let (mut parts, body) = request.into_parts();
         // A peer has already authorised and audited its own client.
         let is_from_peer = parts.extensions.get::<FromPeer>().is_some();
         // The guard has to see the query that the handler gets, but a stranger learns nothing about parameters.
         let checked = route.check(&mut parts, is_from_peer);
         let is_admitted = is_from_peer || parts.extensions.get::<Admitted>().is_some();
-        if let Some(guard) = self.state.guard.as_ref().filter(|_| !is_admitted) {
-            match guard.admit(&parts, route.right).await {
-                Ok(grant) => drop(grant.and_then(|grant| parts.extensions.insert(grant))),
-                Err(refusal) => return refusal.into_response(),
-            }
+        if let Some(guard) = self.state.guard.as_ref().filter(|_| !is_admitted)
+            && let Some(grant) = Box::pin(guard.admit(&parts, route.right)).await?
+        {
+            parts.extensions.insert(grant);
         }
-        let hint = match checked {
-            Ok(hint) => hint,
-            Err(wrong) => return reply::message(StatusCode::BAD_REQUEST, &wrong),
-        };
-        let audit = (route.is_audited && !is_from_peer).then(|| (self.audit_log.clone(), parts.clone()));
+        let hint = checked.map_err(ApiError::invalid)?;
+
         let query = if route.is_lenient { Ok(Query::lenient(&parts.uri)) } else { Query::of(&parts.uri) };
-        let call = query.map(|query| Call::new(self.state.clone(), query, parts, body));
+        let work = match query.map(|query| Call::new(self.state.clone(), query, parts, body)) {
+            Ok(call) if route.is_audited || route.is_forwarded || route.is_expensive => {
+                self.supervised(route, call)
+            }
+            Ok(call) => (route.handler)(call),
+            Err(wrong) => Box::pin(ready(wrong.into_response())),
+        };
+        Ok((work, hint))
+    }
+
+    /// The work of a route that is forwarded, audited, or done on the thread for expensive requests.
+    fn supervised(&self, route: &Route, call: Call) -> BoxFut<'static, Response> {
+        let is_from_peer = call.is_from_peer();
+        let audit =
+            (route.is_audited && !is_from_peer).then(|| (self.audit_log.clone(), call.request.clone()));
         let (handler, is_forwarded) = (Arc::clone(&route.handler), route.is_forwarded);
         let expensive = route.is_expensive.then(|| Arc::clone(&self.state.expensive));
         // A peer's client has had its turn there, and two nodes must not wait for each other.
         let reads_messages = route.right == Right::Consume && !is_from_peer;
         let work = async move {
-            let call = call?;
             let forwarded = if is_forwarded { forward(&call).await? } else { None };
             let response = match (forwarded, expensive) {
                 (Some(response), _) => response,
@@ -219,17 +250,14 @@ impl App {
             }
             Ok(response)
         };
-        // A client that disconnects must not leave a change half done, or unrecorded.
-        let answer = if route.is_audited { self.state.finish(work).await } else { work.await };
-        let mut response = answer.into_response();
-        if route.is_expensive && route.method == Method::GET && !is_from_peer {
-            response = self.state.expensive.admit(response).await;
-        }
-        let mut response = reply::hinted(response, hint);
-        if route.path.starts_with("/ui/") {
-            ui::protect(&mut response);
-        }
-        response
+
+        let (state, is_audited) = (self.state.clone(), route.is_audited);
+        let may_be_long = route.is_expensive && route.method == Method::GET && !is_from_peer;
+        Box::pin(async move {
+            // A client that disconnects must not leave a change half done, or unrecorded.
+            let response = if is_audited { state.finish(work).await } else { work.await }.into_response();
+            if may_be_long { state.expensive.admit(response).await } else { response }
+        })
     }
 }
 
@@ -388,7 +416,8 @@ impl Route {
     }
 
     fn matches(&self, path: &str) -> bool {
-        match self.path.split_once('{') {
+        // Each request is compared with many routes, and few of those have a placeholder.
+        match self.path.ends_with('}').then(|| self.path.split_once('{')).flatten() {
             None => path == self.path,
             Some((prefix, name)) => path
                 .strip_prefix(prefix)
