@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::{
-    checksum::uuid,
+    checksum::{Uuid, uuid},
     error::{Error, Kind, Result},
     name::{CHANNEL, FULL_NAME, QueueName},
     recent::Recent,
@@ -99,7 +99,7 @@ impl Api {
         self.endpoints.node()
     }
 
-    pub(crate) fn next_request_id(&self) -> String {
+    pub(crate) fn next_request_id(&self) -> Uuid {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.id_prefix);
         bytes[8..].copy_from_slice(&self.requests.fetch_add(1, Relaxed).to_be_bytes());

@@ -14,6 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     access::{Identity, Right},
     api::Api,
+    checksum::Uuid,
     error::{Error, Result},
     name::{ACCOUNT, QueueName},
     protocol::{Parameters, Protocol, fault},
@@ -37,11 +38,11 @@ pub(crate) struct Call {
 }
 
 /// Writes the answer to one request.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub(crate) struct Writer {
     pub(crate) protocol: Protocol,
     pub(crate) action: &'static str,
-    pub(crate) request_id: String,
+    pub(crate) request_id: Uuid,
 }
 
 /// The answer to a batch.

@@ -1,14 +1,40 @@
 //! The checksums that SDKs verify, and the ids of messages. Pure.
 
+use std::ops::Deref;
+
+use serde::{Serialize, Serializer};
+use siphasher::sip128::SipHasher13;
+
+/// A text of a fixed length. Each message has several, and these need no allocation.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ascii<const N: usize>([u8; N]);
+
+pub(crate) type Md5 = Ascii<32>;
+pub(crate) type Uuid = Ascii<36>;
+
+impl<const N: usize> Deref for Ascii<N> {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        str::from_utf8(&self.0).expect("it has only digits and dashes")
+    }
+}
+
+impl<const N: usize> Serialize for Ascii<N> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(self)
+    }
+}
+
 /// The MD5 of a body.
-pub(crate) fn of_body(body: &str) -> String {
-    hex(&md5::compute(body).0)
+pub(crate) fn of_body(body: &str) -> Md5 {
+    hex_of_16(md5::compute(body).0)
 }
 
 /// The MD5 of attributes, each a name, a type and a value. `None` if there are none.
 pub(crate) fn of_attributes<'a>(
     attributes: impl Iterator<Item = (&'a str, &'a str, &'a [u8])>,
-) -> Option<String> {
+) -> Option<Md5> {
     let mut sorted = Vec::from_iter(attributes);
     sorted.sort_unstable();
     let mut bytes = Vec::new();
@@ -22,38 +48,35 @@ pub(crate) fn of_attributes<'a>(
         bytes.push(if data_type.starts_with("Binary") { 2 } else { 1 });
         sized(&mut bytes, value);
     }
-    (!sorted.is_empty()).then(|| hex(&md5::compute(bytes).0))
+    (!sorted.is_empty()).then(|| hex_of_16(md5::compute(bytes).0))
 }
 
 /// The id of a stored message. Sender and receiver both know what it is made of, so it need not be stored.
-pub(crate) fn message_id(owner: u64, topic: &str, sequence: u64) -> String {
-    let mut digest = md5::Context::new();
-    [&owner.to_le_bytes(), &sequence.to_le_bytes(), topic.as_bytes()]
-        .iter()
-        .for_each(|part| digest.consume(part));
-    uuid(digest.finalize().0)
+pub(crate) fn message_id(owner: u64, topic: &str, sequence: u64) -> Uuid {
+    uuid(SipHasher13::new_with_keys(owner, sequence).hash(topic.as_bytes()).as_bytes())
 }
 
 /// Write a UUID. Some libraries check the bits of its version and variant.
-pub(crate) fn uuid(mut bytes: [u8; 16]) -> String {
+pub(crate) fn uuid(mut bytes: [u8; 16]) -> Uuid {
     bytes[6] = bytes[6] & 0x0f | 0x40;
     bytes[8] = bytes[8] & 0x3f | 0x80;
-    let mut text = String::with_capacity(36);
-    for part in [&bytes[..4], &bytes[4..6], &bytes[6..8], &bytes[8..10], &bytes[10..]] {
-        text.extend((!text.is_empty()).then_some('-'));
-        push_hex(&mut text, part);
+    let (Ascii(digits), mut text) = (hex_of_16(bytes), [b'-'; 36]);
+    for (dashes, group) in [0..8, 8..12, 12..16, 16..20, 20..32].into_iter().enumerate() {
+        text[group.start + dashes..group.end + dashes].copy_from_slice(&digits[group]);
     }
-    text
+    Ascii(text)
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    push_hex(&mut text, bytes);
-    text
+    bytes.iter().copied().flat_map(digits_of).map(char::from).collect()
 }
 
-fn push_hex(text: &mut String, bytes: &[u8]) {
-    for nibble in bytes.iter().flat_map(|byte| [byte >> 4, byte & 0x0f]) {
-        text.push(b"0123456789abcdef"[usize::from(nibble)].into());
-    }
+fn hex_of_16(bytes: [u8; 16]) -> Ascii<32> {
+    let mut text = [0; 32];
+    text.copy_from_slice(bytes.map(digits_of).as_flattened());
+    Ascii(text)
+}
+
+fn digits_of(byte: u8) -> [u8; 2] {
+    [byte >> 4, byte & 0x0f].map(|nibble| b"0123456789abcdef"[usize::from(nibble)])
 }

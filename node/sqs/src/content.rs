@@ -18,7 +18,7 @@ use crate::{
 /// Most attributes of a message.
 pub(crate) const ATTRIBUTES_MAX: usize = 10;
 /// Longest name or type of an attribute.
-const NAME_MAX: usize = 256;
+pub(crate) const NAME_MAX: usize = 256;
 const DIGITS_MAX: usize = 38;
 
 /// Followed by an attribute's name: its type, unless that is `String`.
@@ -85,7 +85,7 @@ impl Attribute<'_> {
     }
 }
 
-pub(crate) fn checksum_of(attributes: &[Attribute<'_>]) -> Option<String> {
+pub(crate) fn checksum_of(attributes: &[Attribute<'_>]) -> Option<checksum::Md5> {
     checksum::of_attributes(attributes.iter().map(|it| (&*it.name, &*it.data_type, &*it.value)))
 }
 

@@ -108,7 +108,7 @@ impl Extension for Api {
             if json_action(request.headers()).is_some() { Protocol::Json } else { Protocol::Query };
         let writer = Writer { protocol, action: "", request_id: self.next_request_id() };
         // In a box of its own, which is freed before a receive begins to wait.
-        let begun = Box::pin(begin(self, request, writer.clone()));
+        let begun = Box::pin(begin(self, request, writer));
         Box::pin(async move {
             let answer = match begun.await {
                 Ok(Some(action)) => action.await,

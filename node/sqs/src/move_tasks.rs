@@ -59,7 +59,7 @@ pub(crate) async fn start(mut call: Call) -> Answer {
     let to_move = attributes::count(&call, &source).await?.visible;
     let (elsewhere, _) = tasks_elsewhere(api, &source).await;
     let task = Task {
-        handle: format!("{}-{}", api.node().mesh.node_id(), api.next_request_id()),
+        handle: format!("{}-{}", api.node().mesh.node_id(), &*api.next_request_id()),
         source: source.to_string(),
         destination: destination.as_ref().map(QueueName::to_string),
         per_second,

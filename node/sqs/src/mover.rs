@@ -122,7 +122,7 @@ pub(crate) async fn carry(
         let (message, id) = (MessageView::parse_frame(frame)?, stored_id(from.topic.as_str(), receipt));
         let mut added = marks(&message, &id);
         // With its own id, a message that returns within five minutes would count as a repeat.
-        added.extend(target.is_fifo().then(|| (DEDUPE, format!("{} {id}", from.channel))));
+        added.extend(target.is_fifo().then(|| (DEDUPE, format!("{} {}", from.channel, &*id))));
 
         let mut block = HeaderBlock::default();
         let is_replaced = |name: &str| {

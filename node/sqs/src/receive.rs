@@ -14,8 +14,11 @@ use crate::{
     access::Right,
     api::Api,
     call::{Answer, Call, Writer},
-    catalogue, checksum,
-    content::{self, Attribute, DEDUPE, FIRST_ID, FIRST_SENT, GROUP, RECEIVES, SENDER, SOURCE, TRACE, own},
+    catalogue,
+    checksum::{self, Md5, Uuid},
+    content::{
+        self, Attribute, DEDUPE, FIRST_ID, FIRST_SENT, GROUP, NAME_MAX, RECEIVES, SENDER, SOURCE, TRACE, own,
+    },
     error::Result,
     home::sequence_number,
     name::{ACCOUNT, QueueName},
@@ -56,12 +59,12 @@ struct Message<'a> {
     message_id: String,
     receipt_handle: String,
     #[serde(rename = "MD5OfBody")]
-    of_body: String,
+    of_body: Md5,
     body: Cow<'a, str>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     attributes: BTreeMap<&'static str, String>,
     #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
-    of_attributes: Option<String>,
+    of_attributes: Option<Md5>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     message_attributes: BTreeMap<Cow<'a, str>, AttributeValue<'a>>,
 }
@@ -109,7 +112,7 @@ impl Receive {
         let attempt_id = request.receive_request_attempt_id.as_deref().filter(|_| name.is_fifo());
         let attempt_id = checked_id(attempt_id, "ReceiveRequestAttemptId")?.map(str::to_owned);
         // Longer ones match nothing, and would take memory while the receive waits.
-        let names = |list: Vec<String>| list.into_iter().filter(|name| name.len() <= 258);
+        let names = |list: Vec<String>| list.into_iter().filter(|name| name.len() <= NAME_MAX + ".*".len());
         let attribute_names =
             names(request.message_attribute_names.all("message attribute names")?).collect();
         let system_names = [
@@ -173,8 +176,8 @@ impl Receive {
         let (body, mut attributes) = content::stored(view.content());
         attributes
             .retain(|attribute| self.attribute_names.iter().any(|asked| is_meant(asked, &attribute.name)));
-        let message_id =
-            own(view.headers, FIRST_ID).map_or_else(|| stored_id(self.name.topic(), receipt), str::to_owned);
+        let message_id = own(view.headers, FIRST_ID)
+            .map_or_else(|| stored_id(self.name.topic(), receipt).to_string(), str::to_owned);
         Some(Message {
             receipt_handle: receipt.to_text(&self.name.queue),
             of_body: checksum::of_body(&body),
@@ -192,6 +195,9 @@ impl Receive {
         receipt: &Receipt,
         id: &str,
     ) -> BTreeMap<&'static str, String> {
+        if self.system_names.is_empty() {
+            return BTreeMap::new();
+        }
         let text = |header| own(message.headers, header).map(str::to_owned);
         let number = |header| own(message.headers, header).and_then(|text| text.parse::<u64>().ok());
         let of_fifo = |value: &dyn Fn() -> Option<String>| self.name.is_fifo().then(value).flatten();
@@ -237,7 +243,7 @@ impl Receive {
 }
 
 /// The id that a message got when it was stored in this topic.
-pub(crate) fn stored_id(topic: &str, receipt: &Receipt) -> String {
+pub(crate) fn stored_id(topic: &str, receipt: &Receipt) -> Uuid {
     checksum::message_id(receipt.owner.bits(), topic, receipt.owners_id().sequence())
 }
 

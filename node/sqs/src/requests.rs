@@ -2,7 +2,7 @@
 //!
 //! Everything is optional here, so that the actions can answer with Amazon's errors.
 
-use std::{collections::BTreeSet, fmt, marker::PhantomData, ops::RangeInclusive};
+use std::{fmt, marker::PhantomData, ops::RangeInclusive};
 
 use serde::{
     Deserialize, Deserializer,
@@ -131,15 +131,14 @@ impl<T> BatchRequest<T> {
 
         let entries =
             Vec::from_iter(items.into_iter().map(|mut it| (take_id(&mut it).unwrap_or_default(), it)));
-        let mut seen = BTreeSet::new();
-        for (id, _) in &entries {
+        for (place, (id, _)) in entries.iter().enumerate() {
             if !is_word(id, ENTRY_ID_MAX) {
                 let why = format!(
                     "The Id of a batch entry has 1 to {ENTRY_ID_MAX} letters, digits, hyphens and underscores."
                 );
                 return Err(Kind::InvalidBatchEntryId.because(why));
             }
-            if !seen.insert(id) {
+            if entries[..place].iter().any(|(earlier, _)| earlier == id) {
                 return Err(Kind::BatchEntryIdsNotDistinct.because(format_args!("Id {id} repeated.")));
             }
         }
@@ -251,7 +250,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Collecting<List<T>> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> std::result::Result<List<T>, A::Error> {
-        let mut items = Vec::new();
+        let mut items = Vec::with_capacity(BATCH_MAX);
         while items.len() < KEPT_MAX {
             let Some(item) = from.next_element()? else { return Ok(List { count: items.len(), items }) };
             items.push(item);

@@ -10,7 +10,8 @@ use crate::{
     access::Right,
     api::Stored,
     call::{Answer, Batch, Call},
-    catalogue, checksum,
+    catalogue,
+    checksum::{self, Md5, Uuid},
     content::{self, Attribute, DEDUPE, GROUP, SENDER, TRACE},
     error::{Error, Kind, Result},
     home::sequence_number,
@@ -26,13 +27,13 @@ const ID_MAX: usize = 128;
 #[derive(Serialize)]
 struct Sent {
     #[serde(rename = "MessageId")]
-    id: String,
+    id: Option<Uuid>,
     #[serde(rename = "MD5OfMessageBody")]
-    of_body: String,
+    of_body: Md5,
     #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
-    of_attributes: Option<String>,
+    of_attributes: Option<Md5>,
     #[serde(rename = "MD5OfMessageSystemAttributes", skip_serializing_if = "Option::is_none")]
-    of_system_attributes: Option<String>,
+    of_system_attributes: Option<Md5>,
     #[serde(rename = "SequenceNumber", skip_serializing_if = "Option::is_none")]
     sequence_number: Option<String>,
 }
@@ -102,7 +103,11 @@ impl Sent {
             || Kind::ServiceUnavailable.because("The queue's home has not said where the message is.");
         let Stored { owner, term, sequence } = *stored.ok_or_else(unknown)?;
         let sequence_number = name.is_fifo().then(|| sequence_number(term, sequence));
-        Ok(Self { id: checksum::message_id(owner.bits(), name.topic(), sequence), sequence_number, ..self })
+        Ok(Self {
+            id: Some(checksum::message_id(owner.bits(), name.topic(), sequence)),
+            sequence_number,
+            ..self
+        })
     }
 }
 
@@ -158,7 +163,7 @@ impl<'a> Rules<'a> {
         self.sender.iter().for_each(|sender| block.add_unchecked(SENDER, sender.as_bytes()));
 
         let sent = Sent {
-            id: String::new(),
+            id: None,
             of_body: checksum::of_body(body),
             of_attributes: content::checksum_of(&attributes),
             of_system_attributes: content::checksum_of(trace.as_slice()),

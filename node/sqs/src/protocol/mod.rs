@@ -10,6 +10,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::{Error, Kind, Result, quoted};
 
+/// Room for an answer with ten small messages, in bytes.
+const USUAL_ANSWER: usize = 4096;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Json,
@@ -51,7 +54,11 @@ impl Protocol {
     pub(crate) fn write(self, action: &str, answer: &impl Serialize, request_id: &str) -> Vec<u8> {
         const NEVER: &str = "an answer has only strings for keys";
         match self {
-            Self::Json => serde_json::to_vec(answer).expect(NEVER),
+            Self::Json => {
+                let mut json = Vec::with_capacity(USUAL_ANSWER);
+                serde_json::to_writer(&mut json, answer).expect(NEVER);
+                json
+            }
             Self::Query => {
                 xml::answer(action, &serde_json::to_value(answer).expect(NEVER), request_id).into_bytes()
             }
