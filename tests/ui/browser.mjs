@@ -269,8 +269,8 @@ await step('acts', 'dead letters are grouped by the error of the application, an
   await page.getByRole('button', { name: 'Redrive 2 messages', exact: true }).click()
   await until('they are back', async () => (await stats('ui.errors', 'mail', 'depth')) === 2)
   assert.equal(await stats('ui.errors', 'mail.dead', 'depth'), 1)
-  await put('topic/delete?topic=ui.errors')
   await page.close()
+  await put('topic/delete?topic=ui.errors')
 })
 
 await step('acts', 'messages are skipped and replayed once they are counted', async () => {
