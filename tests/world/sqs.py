@@ -424,6 +424,7 @@ class ByHand(SqsCase):
         node = self.node()
         for method, target in [("GET", "/"), ("POST", "/"), ("GET", "/000000000000/q"), ("GET", "/x?Action=ListQueues"), ("POST", "/sqs/sees?nodes=here")]:
             self.assertEqual(request(node.http, target, method), (404, {"message": "NOT_FOUND"}), target)
+        self.assertEqual(request(node.http, "/", "POST", b"x=\xff")[0], 404)
 
     def test_bad_requests_are_refused_with_a_reason(self):
         node = self.node()

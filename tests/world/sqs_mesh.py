@@ -91,7 +91,8 @@ class Fifo(SqsCase):
 
 class Failures(SqsCase):
     def test_nothing_is_lost_when_a_node_is_killed_while_workers_poll_at_others(self):
-        doomed, *others = self.mesh(3)
+        # On a busy machine, a send might otherwise be answered on one disk.
+        doomed, *others = self.mesh(3, "--when-alone=refuse")
         queue = Queue(client(doomed), "q", {"VisibilityTimeout": "2"})
         doomed.wait_for_copies()
         acknowledged, worked, is_over = set(), set(), threading.Event()
@@ -113,6 +114,8 @@ class Failures(SqsCase):
                     queue.send_message_batch(Entries=entries)
                 except BotoCoreError:
                     return
+                except ClientError:
+                    continue
                 acknowledged.update(entry["MessageBody"] for entry in entries)
 
         with ThreadPoolExecutor() as pool:
@@ -135,6 +138,7 @@ class Failures(SqsCase):
         for _ in range(2):
             here.delete(*here.receive(MaxNumberOfMessages=1))
         until("the home has finished them", lambda: here.counts() == [4, 0, 0])
+        home.wait_for_copies()
         home.crash()
 
         numbers = [(here, there)[number % 2].send(str(number), "g")["SequenceNumber"] for number in range(12)]

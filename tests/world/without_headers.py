@@ -42,6 +42,23 @@ class BesideARelease(Case):
         publish(new, "order 1")
         self.assertEqual(self.consume(old, 1), {"order 1"})
 
+    def test_an_sqs_queue_has_the_messages_of_the_old_node(self):
+        new, old = self.mesh()
+
+        def sqs(action, **parameters):
+            status, answer = request(new.http, "/", "POST", {"QueueUrl": "jobs", **parameters}, {"X-Amz-Target": f"AmazonSQS.{action}"})
+            self.assertEqual(status, 200, answer)
+            return answer
+
+        sqs("CreateQueue", QueueName="jobs")
+        until("the queue is known", lambda: "sqs" in old.channels("jobs"))
+        self.assertEqual(request(old.http, "/pub?topic=jobs", "POST", "job")[0], 200)
+        [message] = sqs("ReceiveMessage", WaitTimeSeconds=20)["Messages"]
+        sqs("DeleteMessage", ReceiptHandle=message["ReceiptHandle"])
+        sqs("DeleteQueue")
+        until("its policy is gone", lambda: old.get("/policies")["policies"] == [])
+        self.assertEqual(message["Body"], "job")
+
     def test_an_old_replica_is_reported_and_serves_the_bodies(self):
         new, old = self.mesh()
         publish(new, "order 1")

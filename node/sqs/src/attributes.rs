@@ -57,17 +57,10 @@ pub(crate) async fn read(mut call: Call) -> Answer {
     let asked = request.attribute_names.all("attribute names")?;
     let is_asked = |attribute: &str| asked.iter().any(|it| it == attribute || it == "All");
 
-    let (mesh, followed) = (&call.api.node().mesh, call.api.node().broker.policies());
-    let mut all = BTreeMap::from_iter(Settings::of(&followed, &name).attributes(&name, &call.region()));
-    let made_ms =
-        mesh.made_ms(&Name::channel(name.queue.topic.clone(), name.queue.channel.clone())).unwrap_or(0);
-    let (view, pattern) = (mesh.view(), name.queue.to_string());
-    let own = view.policies_naming(name.topic()).filter(|it| it.pattern == pattern && it.key != HOME);
-    let modified_ms = own.map(|policy| policy.set_ms).fold(made_ms, u64::max);
-    all.extend(
-        [("CreatedTimestamp", made_ms), ("LastModifiedTimestamp", modified_ms)]
-            .map(|(key, ms)| (key, (ms / 1000).to_string())),
-    );
+    let settings = Settings::of(&call.api.node().broker.policies(), &name);
+    let mut all = BTreeMap::from_iter(settings.attributes(&name, &call.region()));
+    let times = ["CreatedTimestamp", "LastModifiedTimestamp"].into_iter().zip(times_ms(&call.api, &name));
+    all.extend(times.map(|(attribute, ms)| (attribute, (ms / 1000).to_string())));
 
     let is_known = |it: &str| all.contains_key(it) || OPTIONAL.contains(&it) || COUNTS.contains(&it);
     if let Some(unknown) = asked.iter().find(|it| !is_known(it)) {
@@ -84,6 +77,18 @@ pub(crate) async fn read(mut call: Call) -> Answer {
         if all.is_empty() { call.reply(&Nothing {}) } else { call.reply(&json!({ "Attributes": all })) };
     let hint = "some nodes did not answer: their messages are counted as they were last known";
     Ok(hinted(answer?, counts.is_partial.then(|| hint.to_owned())))
+}
+
+/// When a queue was made, and when it was last changed.
+fn times_ms(api: &Api, name: &QueueName) -> [u64; 2] {
+    let (mesh, pattern) = (&api.node().mesh, name.queue.to_string());
+    let view = mesh.view();
+    let own = view.policies_naming(name.topic()).filter(|it| it.pattern == pattern && it.key != HOME);
+    let set_ms = Vec::from_iter(own.map(|policy| policy.set_ms));
+    // A crash right after CreateQueue leaves the channel without a time, but its policies were saved before.
+    let made_ms = mesh.made_ms(&Name::channel(name.queue.topic.clone(), name.queue.channel.clone()));
+    let made_ms = made_ms.filter(|ms| *ms > 0).or(set_ms.iter().copied().min()).unwrap_or(0);
+    [made_ms, set_ms.into_iter().fold(made_ms, u64::max)]
 }
 
 /// Ask all nodes anew. Autoscalers poll these figures, and those of the web UI may be seconds old.

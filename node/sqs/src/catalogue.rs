@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 use bruit_admin::http::Endpoints;
 use bruit_broker::{Policy, named_topic};
 use bruit_gossip::{POLICIES_MAX, POLICY_MAX};
-use bruit_wire::{human::grouped, peer::drops_headers};
+use bruit_wire::human::grouped;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// How long a node waits for gossip.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(3);
 /// Most policies that the mesh may have when this API adds one. The rest is left to operators.
 pub(crate) const QUEUE_POLICIES_MAX: usize = POLICIES_MAX / 4 * 3;
 /// The same beside a node of 0.1.0, which drops the oldest of 16,384.
@@ -134,11 +134,7 @@ pub(crate) async fn set_policies(call: &Call, name: &QueueName, policies: &[Poli
                 .any(|it| it.pattern == policy.pattern && it.key == policy.key)
     };
     let added = policies.iter().filter(is_new).count();
-    let has_older = view
-        .members()
-        .iter()
-        .filter_map(|member| member.about.as_ref())
-        .any(|about| drops_headers(&about.version));
+    let has_older = view.members().iter().any(peers::is_older);
     let (most, advice) =
         if has_older { (OLDER_POLICIES_MAX, ", or upgrade all nodes") } else { (QUEUE_POLICIES_MAX, "") };
     if added > 0 && view.policies().len() + added > most {

@@ -56,9 +56,9 @@ const ACTIONS: [(&str, Handler); 23] = [
     ("ChangeMessageVisibilityBatch", |call| Box::pin(receipts::batch(call, ChangeVisibility))),
     ("GetQueueUrl", |call| Box::pin(queues::url(call))),
     ("GetQueueAttributes", |call| Box::pin(attributes::read(call))),
-    ("ListQueues", |call| Box::pin(queues::list(call))),
+    ("ListQueues", |call| expensive(call, queues::list)),
     ("ListQueueTags", |call| Box::pin(tags::list(call))),
-    ("ListDeadLetterSourceQueues", |call| Box::pin(queues::list_sources(call))),
+    ("ListDeadLetterSourceQueues", |call| expensive(call, queues::list_sources)),
     ("ListMessageMoveTasks", |call| Box::pin(move_tasks::list(call))),
     ("CreateQueue", |call| to_the_end(call, queues::create)),
     ("DeleteQueue", |call| to_the_end(call, queues::delete)),
@@ -84,6 +84,16 @@ fn to_the_end<F: Future<Output = Answer> + Send + 'static>(
     })
 }
 
+/// Run an action whose work grows with the number of topics, where it holds up no gossip.
+fn expensive<F: Future<Output = Answer> + Send + 'static>(
+    call: Call,
+    action: fn(Call) -> F,
+) -> BoxFut<'static, Answer> {
+    let (api, writer) = (Arc::clone(&call.api), call.writer);
+    let work = Box::pin(async move { action(call).await.unwrap_or_else(|error| writer.error(&error)) });
+    Box::pin(async move { Ok(api.endpoints.run_expensive(work).await) })
+}
+
 impl Extension for Api {
     fn claims(&self, request: &Request) -> bool {
         let (method, path) = (request.method(), request.uri().path());
@@ -95,8 +105,8 @@ impl Extension for Api {
         }
         let query = request.uri().query().unwrap_or_default();
         let is_queue = path == "/" || path.split('/').nth(1).is_some_and(is_account);
-        let may_have_action = method == Method::POST
-            || (method == Method::GET && query.split('&').any(|it| it.starts_with("Action=")));
+        let may_have_action =
+            method == Method::POST || (method == Method::GET && form::has_action(query.as_bytes()));
         may_have_action && (is_queue || is_signed(request.headers()) || query.contains("X-Amz-Signature="))
     }
 
@@ -131,9 +141,13 @@ async fn begin(api: Arc<Api>, request: Request, writer: Writer) -> Result<Option
     let (asked, parameters) = match json_action(&request.headers) {
         Some(action) => (action.to_owned(), Parameters::Json(body)),
         None => {
-            let shaped = form::read(request.uri.query().unwrap_or_default().as_bytes(), &body)?;
-            let Some(action) = shaped["Action"].as_str() else { return Ok(None) };
-            (action.to_owned(), Parameters::Query(shaped))
+            let query = request.uri.query().unwrap_or_default().as_bytes();
+            // Such a request has always got a 404, whatever else it contains.
+            if !form::has_action(query) && !form::has_action(&body) {
+                return Ok(None);
+            }
+            let shaped = form::read(query, &body)?;
+            (shaped["Action"].as_str().unwrap_or_default().to_owned(), Parameters::Query(shaped))
         }
     };
     let Some((action, handler)) = ACTIONS.iter().find(|(name, _)| *name == asked) else {

@@ -12,7 +12,7 @@ use std::{
 use bruit_broker::{Gate, Policy};
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::{Member, NodeId, View};
-use bruit_wire::{TopicName, nsq::MessageView, peer::drops_headers};
+use bruit_wire::{TopicName, nsq::MessageView};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -77,7 +77,8 @@ fn successor(api: &Api, view: &View, home: NodeId, is_forgotten: bool) -> Option
     let is_fit = |member: &&Member| {
         let about = member.about.as_ref().filter(|about| about.tcp_port != 0);
         view.serves_itself(member.peer.id)
-            && about.is_some_and(|about| !about.draining && !drops_headers(&about.version))
+            && about.is_some_and(|about| !about.draining)
+            && !peers::is_older(member)
     };
     let mut fit = view.members().iter().filter(is_fit).map(|member| member.peer.id);
 

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_gossip::{NodeId, Peer};
+use bruit_gossip::{Member, NodeId, Peer};
+use bruit_wire::peer::drops_headers;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -28,10 +29,16 @@ pub(crate) enum Reply<T> {
     Silent(String),
 }
 
-/// The other nodes that are alive.
+/// The other nodes that are alive, without those whose release lacks this API. They would seem not to answer.
 pub(crate) fn others(api: &Api) -> Vec<Peer> {
     let view = api.node().mesh.view();
-    view.members().iter().filter(|it| it.is_live() && it.peer.id != view.me()).map(|it| it.peer).collect()
+    let is_asked = |it: &&Member| it.is_live() && it.peer.id != view.me() && !is_older(it);
+    view.members().iter().filter(is_asked).map(|it| it.peer).collect()
+}
+
+/// Whether a node runs a release without this API.
+pub(crate) fn is_older(member: &Member) -> bool {
+    member.about.as_ref().is_some_and(|about| drops_headers(&about.version))
 }
 
 /// Those of them that have not missed their last deadline.

@@ -1,6 +1,7 @@
 //! What an [`Extension`](super::Extension) shares with the node's own endpoints, so that both do a thing by the same code.
 
-use axum::{body::Body, extract::Request};
+use axum::{body::Body, extract::Request, response::Response};
+use bruit_env::BoxFut;
 use bruit_pull::{Leased, Outcome, Pull, Queue, Receipt};
 use bruit_wire::auth::Grant;
 use bytes::Bytes;
@@ -64,6 +65,11 @@ impl Endpoints {
     /// An answer that counts against `--max-waiting-output` until its client has read it.
     pub fn output(&self, bytes: Vec<u8>) -> Body {
         WaitingOutput::body(&self.state.broker, bytes)
+    }
+
+    /// Do work that grows with what the node holds, on the thread for such requests.
+    pub async fn run_expensive(&self, work: BoxFut<'static, Response>) -> Response {
+        self.state.expensive.run(work).await
     }
 
     /// Take messages as `/pull` does.

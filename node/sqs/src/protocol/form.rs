@@ -51,6 +51,10 @@ pub(crate) fn pairs(form: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     })
 }
 
+pub(crate) fn has_action(form: &[u8]) -> bool {
+    form.split(|byte| *byte == b'&').any(|pair| pair.starts_with(b"Action="))
+}
+
 /// Read a request's query and its body as one form.
 pub(crate) fn read(query: &[u8], body: &[u8]) -> Result<Value> {
     let mut fields = Fields::new();
