@@ -3,13 +3,15 @@
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
-use super::{body::HEADER_LEN, nats::Nats, nsq::Nsq, redis::Redis, socket::Socket};
+use super::{body::HEADER_LEN, http::Http, nats::Nats, nsq::Nsq, redis::Redis, socket::Socket};
 
 /// A protocol to publish by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Protocol {
     /// PUB and MPUB, to bruit or nsqd.
     Nsq,
+    /// `/pub` and `/mpub`, to the HTTP address of bruit or nsqd.
+    Http,
     /// XADD to a stream of a Redis server.
     Redis,
     /// Publishing with acknowledgement to a JetStream stream of a NATS server.
@@ -69,6 +71,7 @@ impl Protocol {
     pub(super) fn dialect(self, topic: &str, tls: bool) -> Box<dyn Dialect> {
         match self {
             Self::Nsq => Box::new(Nsq::new(topic, tls)),
+            Self::Http => Box::new(Http::new(topic)),
             Self::Redis => Box::new(Redis::new(topic)),
             Self::Nats => Box::new(Nats::new(topic)),
         }

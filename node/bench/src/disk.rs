@@ -26,7 +26,7 @@ use super::{
 /// Largest file to write, bytes; a longer run starts again at the front.
 const FILE_LEN_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Writes and syncs batches in a loop, in two ways.
+/// Writes and syncs batches in a loop, in three ways.
 #[derive(Debug, Args)]
 pub(super) struct DiskArgs {
     /// Where to write; the file is removed afterwards
@@ -82,20 +82,24 @@ pub(super) fn run(args: &DiskArgs) -> Result<ExitCode> {
 fn measure(args: &DiskArgs, path: &Path) -> Result<Vec<Row>> {
     let context = || format!("cannot write to {}", args.dir.display());
     let len = file_len(args);
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(true);
-    let file = options.open(path).with_context(context)?;
-    fallocate(&file, FallocateFlags::empty(), 0, len).with_context(context)?;
-    file.sync_all().with_context(context)?;
+    let create = || OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path);
+    let preallocate = || {
+        let file = create()?;
+        fallocate(&file, FallocateFlags::empty(), 0, len)?;
+        file.sync_all().map(|()| file)
+    };
+    let file = preallocate().with_context(context)?;
     let mut rows = vec![write_all(args, "buffered, preallocated", &file, args.batch_bytes as usize)?];
-    drop(file);
 
-    fill_with_zeros(&options.open(path).with_context(context)?, len).with_context(context)?;
+    fill_with_zeros(&create().with_context(context)?, len).with_context(context)?;
     let direct = OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path);
     match direct {
         Ok(file) => {
             let batch = (args.batch_bytes as usize).next_multiple_of(ALIGNMENT);
             rows.push(write_all(args, "direct, zero-filled", &file, batch)?);
+            // What a backlog that grows can reach: the row above does not count the time for the zeroes.
+            preallocate().with_context(context)?;
+            rows.push(write_all(args, "direct, preallocated", &file, batch)?);
         }
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             eprintln!("this file system takes no direct writes: only buffered ones were measured");
@@ -183,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_write_and_leave_nothing() {
+    fn all_ways_write_and_leave_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path(), "5000");
         let rows = measure(&args, &dir.path().join("x")).unwrap();

@@ -15,6 +15,7 @@ mod e2e;
 #[cfg(test)]
 mod fake_broker;
 mod flow;
+mod http;
 mod idle;
 mod latency;
 mod nats;

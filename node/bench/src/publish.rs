@@ -80,6 +80,8 @@ fn describe(args: &PubArgs) -> String {
     let command = match (args.protocol, batch) {
         (Protocol::Nsq, 1) => "PUB".to_owned(),
         (Protocol::Nsq, _) => format!("MPUB x{batch}"),
+        (Protocol::Http, 1) => "/pub".to_owned(),
+        (Protocol::Http, _) => format!("/mpub x{batch}"),
         (Protocol::Redis, _) => "XADD".to_owned(),
         (Protocol::Nats, _) => "JetStream PUB".to_owned(),
     };
