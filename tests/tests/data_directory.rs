@@ -466,3 +466,24 @@ fn journal_verify_tells_a_good_directory_from_a_damaged_one() {
     let ended = bruit(&["journal", "verify", "/nonexistent"]);
     assert_ne!(ended.code, Some(0), "{ended:?}");
 }
+
+#[test]
+fn a_new_directory_is_small_and_grows_with_use() {
+    const MIB: u64 = 1 << 20;
+    let sizes =
+        |files: Vec<PathBuf>| Vec::from_iter(files.iter().flat_map(fs::metadata).map(|file| file.len()));
+    let mut node = Options::new().arg("--segment-size=64MiB").start();
+    node.client().publish("t", "first");
+    node.restart();
+    let taken: u64 = sizes(data_files(&node)).iter().sum();
+    assert!(taken < 7 * MIB, "{taken}");
+
+    // Each batch is larger than the first segments.
+    let (mut publisher, body) = (node.client(), "x".repeat(1_000_000));
+    (0..8).for_each(|_| publisher.publish_all("t", &[body.as_str(); 4]));
+    let grown = sizes(segments(&node));
+    assert!(grown.iter().any(|size| *size >= 8 * MIB), "{grown:?}");
+    node.crash();
+    let received = node.consumer("t", "c", 100).finish_messages(33);
+    assert!(received[1..].iter().all(|message| message.body == body.as_bytes()));
+}

@@ -31,7 +31,7 @@ pub struct JournalConfig {
     pub durability: Durability,
     /// The first rule that matches a topic decides.
     pub rules: Vec<DurabilityRule>,
-    /// Size of a segment file, bytes; a multiple of 4096. A larger record gets a segment of its own size.
+    /// Size that segment files grow to, bytes; a multiple of 4096. A larger record gets a segment of its own size.
     pub segment_size: u64,
     /// Memory for the most recent messages of all topics, bytes. Older ones are read from the journal.
     pub cache_bytes: usize,

@@ -20,6 +20,7 @@ pub mod replay;
 pub mod replicas;
 pub mod segment;
 mod segment_index;
+mod spares;
 pub mod store;
 #[cfg(test)]
 mod tests;

@@ -120,6 +120,7 @@ pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Open
     let replicas = Replicas::new(replay.take_replicas());
     let recovered = replay.finish();
     report.segments = store.usage().0;
+    store.sealed_below(u64::MAX).iter().for_each(|segment| store.spares.note_used(segment.end));
     report.topics = recovered.topics.len() as u64;
     let writer = Writer::new(Arc::clone(&store), files.next_number());
     let fallback_from = files.checkpoints.iter().copied().rfind(|number| *number < replay_from).unwrap_or(0);
@@ -168,10 +169,7 @@ impl Opening {
                 FileKind::Segment(number) => files.segments.push(number),
                 FileKind::Checkpoint(number) => files.checkpoints.push(number),
                 FileKind::Unfinished => files.useless.push(entry.name),
-                // Remove a spare file of the wrong size, such as one that was only partly filled.
-                FileKind::Spare(number) if entry.len == self.store.segment_size => {
-                    self.store.add_spare(number, entry.len);
-                }
+                FileKind::Spare(number) if self.store.spares.adopt(number, entry.len) => {}
                 FileKind::Spare(_) => files.useless.push(entry.name),
                 FileKind::Other => {}
             }

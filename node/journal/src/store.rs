@@ -1,4 +1,4 @@
-//! The segment files of a data directory: their list, reading them, and the spare files.
+//! The segment files of a data directory: their list, and reading them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -6,50 +6,39 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
-use bruit_env::{AlignedBuf, Disk, DiskFile, Env, Open};
+use bruit_env::{Disk, DiskFile, Env, Open};
 use bruit_wire::{TopicKey, nsq};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use super::{
     checkpoint::SealedSegment,
     index::Run,
     record::{Found, PUBLISHED_HEAD, Record, Span, Walk, published},
-    segment::{segment_name, spare_name},
+    segment::segment_name,
+    spares::Spares,
 };
 
 /// Files kept open for reading. Beyond that, the one opened first is closed.
 const OPEN_MAX: usize = 64;
-/// Spare files kept ready for a busy writer. A node that writes little keeps none.
-const SPARES_MAX: usize = 2;
 /// Bytes of a segment to read at once where other records lie between those that are wanted.
 const READ_STEP: u32 = 1024 * 1024;
 /// Places with damage that are remembered.
 const DAMAGED_PLACES_MAX: usize = 1024;
-/// Bytes zeroed in one write while a spare is prepared.
-const FILL_STEP: usize = 1024 * 1024;
-/// Zeroing this many bytes in advance costs about as much as it saves one sync.
-const ZEROED_PER_SYNC: i64 = 256 * 1024;
 
 /// The segments of a data directory, shared by the writer, readers and reclaim.
 pub struct Store {
     pub(super) env: Env,
     pub(super) dir: PathBuf,
+    /// The size that segments grow to, bytes.
     pub segment_size: u64,
     segments: Mutex<BTreeMap<u64, Known>>,
     readers: Mutex<VecDeque<(u64, Arc<dyn DiskFile>)>>,
-    spares: Mutex<VecDeque<Spare>>,
-    next_spare: AtomicU64,
-    spares_wanted: AtomicUsize,
-    /// What zeroing would have saved the recent commits, minus what it would have cost, in bytes.
-    zeroing_gain: AtomicI64,
-    /// Notified when a spare was taken or more are wanted.
-    pub(super) spare_taken: Notify,
+    pub(super) spares: Spares,
     /// The file of the segment that is being written.
     written: Mutex<Option<Weak<dyn DiskFile>>>,
     /// Whether somebody has removed such a file. Others may have gone with it, so only a new start can tell what is left.
@@ -73,12 +62,6 @@ struct Known {
 /// A segment that is no longer needed.
 #[derive(Debug)]
 pub struct Retired(Known);
-
-/// A prepared file for a segment to come.
-pub(super) struct Spare {
-    pub(super) path: PathBuf,
-    pub(super) len: u64,
-}
 
 /// Messages of one topic with consecutive numbers, read back from a segment.
 #[derive(Debug, Clone)]
@@ -109,16 +92,12 @@ impl ReadBack {
 impl Store {
     pub(super) fn new(env: Env, dir: PathBuf, segment_size: u64) -> Self {
         Self {
+            spares: Spares::new(Arc::clone(&env.disk), dir.clone(), segment_size),
             env,
             dir,
             segment_size,
             segments: Mutex::default(),
             readers: Mutex::default(),
-            spares: Mutex::default(),
-            next_spare: AtomicU64::new(1),
-            spares_wanted: AtomicUsize::new(0),
-            zeroing_gain: AtomicI64::new(0),
-            spare_taken: Notify::new(),
             written: Mutex::default(),
             is_removed: AtomicBool::new(false),
             has_headers: AtomicBool::new(false),
@@ -183,6 +162,11 @@ impl Store {
     pub fn sealed_below(&self, number: u64) -> Vec<SealedSegment> {
         let segments = self.segments.lock();
         segments.range(..number).filter(|(_, known)| known.is_sealed).map(|(_, known)| known.sealed).collect()
+    }
+
+    /// The size of a segment's file, bytes; 0 if there is no such segment.
+    pub fn size_of(&self, number: u64) -> u64 {
+        self.segments.lock().get(&number).map_or(0, |known| known.len)
     }
 
     /// Number of segments, and total size of their files in bytes.
@@ -316,83 +300,6 @@ impl Store {
         ));
     }
 
-    pub(super) fn take_spare(&self) -> Option<Spare> {
-        let spare = self.spares.lock().pop_front();
-        self.spare_taken.notify_one();
-        spare
-    }
-
-    /// Put back a spare that could not be used.
-    pub(super) fn return_spare(&self, spare: Spare) {
-        self.spares.lock().push_front(spare);
-    }
-
-    /// Ask for `count` spares from now on: one while the first segment fills, more once a segment was filled.
-    pub(super) fn want_spares(&self, count: usize) {
-        if self.spares_wanted.fetch_max(count.min(SPARES_MAX), Ordering::Relaxed) < count {
-            self.spare_taken.notify_one();
-        }
-    }
-
-    pub(super) fn spares_wanted(&self) -> usize {
-        self.spares_wanted.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn spares(&self) -> usize {
-        self.spares.lock().len()
-    }
-
-    /// Add an existing file to the spares.
-    pub(super) fn add_spare(&self, number: u64, len: u64) {
-        self.next_spare.fetch_max(number + 1, Ordering::Relaxed);
-        let path = self.path(&spare_name(number));
-        self.spares.lock().push_back(Spare { path, len });
-    }
-
-    /// Note a commit of `bytes`. The last quarter of a segment or so decides how the next spare is prepared.
-    pub(super) fn note_commit(&self, bytes: u64, synced: bool) {
-        let limit = (self.segment_size / 4).cast_signed();
-        let gain = self.zeroing_gain.load(Ordering::Relaxed) + i64::from(synced) * ZEROED_PER_SYNC;
-        self.zeroing_gain.store((gain - bytes.cast_signed()).clamp(-limit, limit), Ordering::Relaxed);
-    }
-
-    /// Prepare another spare. If syncs are frequent it is filled with zeroes, so that they change no metadata. Otherwise
-    /// its space is only reserved, because zeroes would take half of the disk's bandwidth.
-    ///
-    /// # Errors
-    /// Disk errors; the unfinished file is removed.
-    pub(super) async fn prepare_spare(&self) -> io::Result<()> {
-        let number = self.next_spare.fetch_add(1, Ordering::Relaxed);
-        let path = self.path(&spare_name(number));
-        let filled = self.fill(&path).await;
-        if filled.is_err() {
-            // Best effort: a leftover is found at the next start, and used or removed.
-            drop(self.disk().remove(&path).await);
-        }
-        filled?;
-        self.spares.lock().push_back(Spare { path, len: self.segment_size });
-        Ok(())
-    }
-
-    async fn fill(&self, path: &Path) -> io::Result<()> {
-        let file = self.disk().open(path, Open::Direct).await?;
-        if self.zeroing_gain.load(Ordering::Relaxed) < 0 && file.set_len(self.segment_size).await.is_ok() {
-            return file.sync().await;
-        }
-        let step = FILL_STEP.min(usize::try_from(self.segment_size).unwrap_or(FILL_STEP));
-        let mut zeros = AlignedBuf::zeroed(step);
-        let mut offset = 0;
-        while offset < self.segment_size {
-            let left = usize::try_from(self.segment_size - offset).unwrap_or(step);
-            zeros.resize(step.min(left));
-            let (back, written) = file.write_at(offset, zeros, false).await;
-            written?;
-            zeros = back;
-            offset += zeros.len() as u64;
-        }
-        file.sync().await
-    }
-
     /// Take a segment that is no longer needed off the list.
     pub fn retire(&self, number: u64) -> Option<Retired> {
         let known = self.segments.lock().remove(&number)?;
@@ -410,14 +317,6 @@ impl Store {
     /// # Errors
     /// Disk errors; the file stays and is found at the next start.
     pub async fn release(&self, Retired(known): &Retired) -> io::Result<()> {
-        let path = self.path(&segment_name(known.sealed.number));
-        let reusable = known.len == self.segment_size;
-        if reusable && self.spares() < SPARES_MAX {
-            let spare = self.next_spare.fetch_add(1, Ordering::Relaxed);
-            self.disk().rename(&path, &self.path(&spare_name(spare))).await?;
-            self.add_spare(spare, self.segment_size);
-            return Ok(());
-        }
-        self.disk().remove(&path).await
+        self.spares.recycle(&self.path(&segment_name(known.sealed.number)), known.len).await
     }
 }

@@ -251,7 +251,7 @@ pub(super) static SETTINGS: &[Setting] = &[
         "Post the messages of a channel to an application, 16 at a time unless ' concurrency=N' follows the URL \
          (`bruit help push`). May be repeated"),
     applied!("segment-size", "SIZE", Size, One, journal.segment_size,
-        "Size of a journal file, a multiple of 4KiB"),
+        "Size that journal files grow to, a multiple of 4KiB"),
     applied!("cache-size", "SIZE", Size, One, journal.cache_bytes,
         "Memory for recent messages of all topics; older ones are read from disk"),
     applied!("min-free-disk", "SIZE", Size, One, journal.min_free_bytes,

@@ -246,7 +246,9 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     for number in pinned(broker, &used, &live).await {
         clean(broker, number).await;
     }
-    if let Some(number) = worst(&used, &live, shared.store.segment_size) {
+    if let Some(number) =
+        worst(&used, &live, |number| shared.store.size_of(number), shared.store.segment_size)
+    {
         clean(broker, number).await;
     }
 }
@@ -274,14 +276,20 @@ async fn drop_segment(broker: &Arc<Broker>, number: u64) {
 }
 
 /// The sparsest segment, if any is worth cleaning.
-fn worst(sealed: &[SealedSegment], live: &BTreeMap<u64, u64>, segment_size: u64) -> Option<u64> {
+fn worst(
+    sealed: &[SealedSegment],
+    live: &BTreeMap<u64, u64>,
+    size_of: impl Fn(u64) -> u64,
+    segment_size: u64,
+) -> Option<u64> {
+    let size = |segment: &SealedSegment| segment.end.max(size_of(segment.number));
     let needed = |segment: &SealedSegment| live.get(&segment.number).copied().unwrap_or(0);
-    let taken: u64 = sealed.iter().map(|segment| segment.end.max(segment_size)).sum();
+    let taken: u64 = sealed.iter().map(size).sum();
     let needed_in_all: u64 = sealed.iter().map(needed).sum();
     if taken <= SLACK_FACTOR * needed_in_all + SLACK_SEGMENTS * segment_size {
         return None;
     }
-    let sparse = sealed.iter().filter(|segment| needed(segment) * LIVE_PART < segment.end.max(segment_size));
+    let sparse = sealed.iter().filter(|segment| needed(segment) * LIVE_PART < size(segment));
     sparse.min_by_key(|segment| (needed(segment), segment.number)).map(|segment| segment.number)
 }
 
@@ -391,9 +399,10 @@ mod tests {
         let sealed = |number| SealedSegment { number, stamp: 1, end: 1000, index: 0, has_headers: false };
         let live = |bytes: &[u64]| (1..).zip(bytes.iter().copied()).collect();
         let segments: Vec<_> = (1..=5).map(sealed).collect();
-        assert_eq!(worst(&segments, &live(&[900, 100, 50, 900, 900]), 1000), None);
-        assert_eq!(worst(&segments, &live(&[100, 100, 50, 100, 100]), 1000), Some(3));
-        assert_eq!(worst(&segments[..1], &live(&[1]), 1000), None);
+        assert_eq!(worst(&segments, &live(&[900, 100, 50, 900, 900]), |_| 1000, 1000), None);
+        assert_eq!(worst(&segments, &live(&[100, 100, 50, 100, 100]), |_| 1000, 1000), Some(3));
+        assert_eq!(worst(&segments[..1], &live(&[1]), |_| 1000, 1000), None);
+        assert_eq!(worst(&segments, &live(&[1000; 5]), |_| 1000, 64_000), None, "small ones that are full");
     }
 
     #[test]

@@ -220,6 +220,7 @@ async fn messages_far_apart_are_read_together() {
     let disk = MemoryDisk::default();
     let config = JournalConfig { segment_size: 16 << 20, ..JournalConfig::default() };
     let mut journal = open(&config, "data".into(), disk.env()).await.unwrap();
+    journal.store.spares.note_used(config.segment_size);
     journal.writer.roll().await.unwrap();
     let other = TopicKey::parse("other").unwrap();
     let mut runs = RunList::default();
@@ -248,9 +249,29 @@ async fn spares_are_zeroed_only_while_syncs_are_frequent() {
         append(&mut journal.writer, first, 100).unwrap();
         journal.writer.commit(sync).await.unwrap();
         disk.faults.lock().writes_left = Some(100);
-        journal.store.prepare_spare().await.unwrap();
+        journal.store.spares.prepare().await.unwrap();
         assert_eq!(disk.faults.lock().writes_left < Some(100), sync, "whether zeroes were written");
         journal.writer.roll().await.unwrap();
     }
     assert_eq!(found(&disk).await, ((1..=300).collect(), Vec::new()));
+}
+
+#[tokio::test]
+async fn segments_grow_with_use_also_over_a_restart_and_small_spares_are_kept() {
+    const MIB: usize = 1 << 20;
+    let disk = MemoryDisk::default();
+    let (config, topic) = (JournalConfig::default(), TopicKey::parse("t").unwrap());
+    let mut sizes = Vec::new();
+    for first in 1..=4 {
+        let mut journal = open(&config, "data".into(), disk.env()).await.unwrap();
+        journal.writer.roll().await.unwrap();
+        sizes.push(journal.store.size_of(journal.writer.segment()) as usize / MIB);
+        journal.store.spares.prepare().await.unwrap();
+        journal
+            .writer
+            .append_messages(&topic, Span { first, count: 1 }, 0, &vec![b'x'; 3 * MIB / 2])
+            .unwrap();
+        journal.writer.commit(true).await.unwrap();
+    }
+    assert_eq!((sizes, spares(&disk)), (vec![2, 2, 4, 8], 1));
 }
