@@ -38,6 +38,7 @@ mod hostile;
 mod http_admin;
 mod http_guard;
 mod http_publish;
+mod http_shortcut;
 mod http_stats;
 mod https;
 mod identify;

@@ -55,7 +55,7 @@ pub struct Env {
     pub wall: Arc<dyn WallClock>,
     /// Tasks of the data plane: client connections and the commit loop. One thread in production.
     pub spawn: Arc<dyn Spawn>,
-    /// Tasks that may be slow without slowing messages: HTTP, segment preparation, reclaim.
+    /// Tasks that may be slow without slowing messages: most of HTTP, segment preparation, reclaim.
     pub background: Arc<dyn Spawn>,
     /// A thread for HTTP requests whose work grows with what the node holds, so that they hold up neither gossip nor probes.
     /// Without it, they run in the background.
@@ -157,6 +157,10 @@ pub trait Listener: Send + Sync + 'static {
     /// # Errors
     /// Errors of the operating system.
     fn local_addr(&self) -> io::Result<SocketAddr>;
+
+    /// Say that the connections accepted from now on may be passed between runtimes. Any connection survives that, but these then
+    /// no longer wake the runtime that has accepted them.
+    fn expect_moves(&mut self) {}
 }
 
 /// One connection, as two halves polled by the same task.

@@ -6,7 +6,7 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use bruit_admin::http::{Bodies, Origins, Service, reply, serve_with};
+use bruit_admin::http::{Bodies, Origins, Prelude, Service, reply, serve_with};
 use bruit_config::Limits;
 use bruit_env::{Env, exit::Exiting};
 use bytes::Bytes;
@@ -69,7 +69,8 @@ pub async fn serve(
         let server = Arc::clone(&server);
         Box::pin(async move { server.answer(request).await })
     });
-    let ended = serve_with(listener, None, service, Arc::clone(&env.background), exit, CONNECTIONS_MAX);
+    let ended =
+        serve_with(listener, Prelude::None, service, Arc::clone(&env.background), exit, CONNECTIONS_MAX);
     ended.await.map_err(std::io::Error::other)
 }
 

@@ -11,7 +11,8 @@ use super::{
     HttpState,
     endpoints::{app, lookup_app},
     route::{Extension, Refusing},
-    serve::{Service, serve_with},
+    serve::{Prelude, Service, serve_with},
+    shortcut,
 };
 use crate::listen::{Address, ListenError, listen_in_background};
 
@@ -69,17 +70,19 @@ impl Listeners {
         let plain = || full().refusing(refusing(Refusing::AllButProbes));
         // Client libraries look up without TLS.
         let lookups = || lookup_app(state.clone()).refusing(refusing(Refusing::Changes));
-        let http = self.http.map(|listener| (listener, None, plain()));
-        let https = self.https.map(|(listener, tls)| (listener, Some(tls), full()));
-        let lookup_http = self.lookup_http.map(|listener| (listener, None, lookups()));
-        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, tls, app)| {
-            let app = Arc::new(app);
+        let http = self.http.map(|listener| {
+            let app = Arc::new(plain());
+            (listener, if is_required { Prelude::None } else { shortcut::prelude(Arc::clone(&app)) }, app)
+        });
+        let https = self.https.map(|(listener, tls)| (listener, Prelude::Tls(tls), Arc::new(full())));
+        let lookup_http = self.lookup_http.map(|listener| (listener, Prelude::None, Arc::new(lookups())));
+        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, prelude, app)| {
             let service: Service = Arc::new(move |request| {
                 let app = Arc::clone(&app);
                 Box::pin(async move { app.answer(request).await })
             });
             let max = state.config.limits.max_http_connections;
-            serve_with(listener, tls, service, Arc::clone(&state.env.background), exiting.clone(), max)
+            serve_with(listener, prelude, service, Arc::clone(&state.env.background), exiting.clone(), max)
         });
         served.collect()
     }

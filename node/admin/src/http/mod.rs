@@ -2,7 +2,7 @@
 //!
 //! Start at `endpoints`, the table of all paths. A request passes through `serve` (connection limits), `route`, `guard`
 //! (authorisation) and one handler, and ends in `audit` if it changed something. Every handler takes a
-//! `call::Call`, which can ask the other nodes. Nothing runs on the data plane, so a slow request never delays messages.
+//! `call::Call`, which can ask the other nodes. Only publishes run on the data plane (`shortcut`), so a slow request never delays messages.
 //! What is `expensive` does not run in the background either, where it would delay gossip and probes.
 //! An [`Extension`] gets the requests that match no path, and reaches the handlers through `shared`.
 //!
@@ -29,6 +29,7 @@ pub mod reply;
 mod route;
 mod serve;
 mod shared;
+mod shortcut;
 #[cfg(test)]
 mod states;
 mod timeouts;
@@ -56,7 +57,7 @@ pub use self::{
     listeners::Listeners,
     origin::Origins,
     route::{App, Extension},
-    serve::{Service, has_tls, scheme, serve_with},
+    serve::{Prelude, Service, TakeShortcut, has_tls, scheme, serve_with},
     shared::Endpoints,
     ui::protect,
 };

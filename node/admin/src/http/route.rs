@@ -7,6 +7,7 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
+use bruit_cluster::ask::ANSWER_MAX;
 use bruit_env::BoxFut;
 use bytes::Bytes;
 use http::{
@@ -14,7 +15,7 @@ use http::{
     header::{ACCEPT, ALLOW, DATE, LOCATION},
     request::Parts,
 };
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use super::{
     HttpState,
@@ -87,7 +88,7 @@ pub(super) struct Admitted;
 
 /// Answers requests.
 pub struct App {
-    state: HttpState,
+    pub(super) state: HttpState,
     table: Table,
     /// The requests that have to use HTTPS instead, and its port.
     refusing: Option<(Refusing, u16)>,
@@ -125,8 +126,11 @@ impl App {
         };
         let response = self.answer(request).await;
         let status = response.status().as_u16();
-        match response.into_body().collect().await {
+        match Limited::new(response.into_body(), ANSWER_MAX).collect().await {
             Ok(body) => (status, body.to_bytes()),
+            Err(error) if error.is::<LengthLimitError>() => {
+                (StatusCode::PAYLOAD_TOO_LARGE.as_u16(), Bytes::new())
+            }
             Err(_) => (StatusCode::INTERNAL_SERVER_ERROR.as_u16(), Bytes::new()),
         }
     }
@@ -136,10 +140,13 @@ impl App {
             Refusing::AllButProbes => !super::handlers::probes::is_probe(request.uri().path()),
             Refusing::Changes => !request.method().is_safe(),
         });
-        let mut response = match refusing {
+        self.dated(match refusing {
             Some((_, https_port)) => tls_required(https_port),
             None => self.route(request).await,
-        };
+        })
+    }
+
+    pub(super) fn dated(&self, mut response: Response) -> Response {
         if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.state.env.wall.now())) {
             response.headers_mut().insert(DATE, date);
         }

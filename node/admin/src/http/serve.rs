@@ -5,6 +5,7 @@ use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Durat
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::{BoxFut, Conn, Listener, Spawn, exit::Exiting};
 use bruit_layers::{Handshake, Layered, Stack, TlsAcceptor, wrap};
+use bytes::BytesMut;
 use http::request::Parts;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -17,9 +18,9 @@ use super::timeouts::{Phase, TimedConn};
 
 /// How long a connection may be idle between two requests. The limit is long because closing races with the next
 /// request: a client that publishes only now and then would lose one.
-const IDLE_MAX: Duration = Duration::from_secs(75);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(75);
 /// Largest head of a request, and size of a connection's buffers, bytes.
-const BUFFER_MAX: usize = 64 * 1024;
+pub(super) const BUFFER_MAX: usize = 64 * 1024;
 /// Delay after a failed accept. Descriptors may have run out, and retrying at once does not free any.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long requests in progress may take to finish when the node stops.
@@ -47,21 +48,36 @@ pub fn has_tls(request: &Parts) -> bool {
 /// Answers the requests of a listener.
 pub type Service = Arc<dyn Fn(Request) -> BoxFut<'static, Response> + Send + Sync>;
 
+/// Serves a connection for a while. Unless that has ended, it is returned with the bytes that were read and not answered.
+pub type TakeShortcut =
+    dyn Fn(Conn, SocketAddr, Exiting) -> BoxFut<'static, Option<(Conn, BytesMut)>> + Send + Sync;
+
+/// What a listener does with a connection before its `Service` gets it.
+pub enum Prelude {
+    None,
+    Tls(Arc<TlsAcceptor>),
+    /// Answer its simple POSTs without hyper, until another request comes.
+    Shortcut(Box<TakeShortcut>),
+}
+
 /// Serve HTTP on `listener` until `shutdown` is told, then give requests in progress a few seconds. Connections beyond
 /// `max` are closed on arrival, so that their clients do not wait.
 ///
-/// Everything runs on `background`, to which the listener must belong. The result resolves at the end.
+/// Requests run on `background`, to which the listener must belong. The result resolves at the end.
 pub fn serve_with(
-    listener: Box<dyn Listener>,
-    acceptor: Option<Arc<TlsAcceptor>>,
+    mut listener: Box<dyn Listener>,
+    prelude: Prelude,
     service: Service,
     background: Arc<dyn Spawn>,
     shutdown: Exiting,
     max: u32,
 ) -> oneshot::Receiver<()> {
+    if matches!(prelude, Prelude::Shortcut(_)) {
+        listener.expect_moves();
+    }
     let (done, ended) = oneshot::channel();
     Arc::clone(&background).spawn(Box::pin(async move {
-        accept(listener, acceptor, service, &*background, shutdown, max).await;
+        accept(listener, Arc::new(prelude), service, &*background, shutdown, max).await;
         // The receiver is gone if stopping took too long.
         let _ = done.send(());
     }));
@@ -70,7 +86,7 @@ pub fn serve_with(
 
 async fn accept(
     mut listener: Box<dyn Listener>,
-    acceptor: Option<Arc<TlsAcceptor>>,
+    prelude: Arc<Prelude>,
     service: Service,
     background: &dyn Spawn,
     shutdown: Exiting,
@@ -95,15 +111,9 @@ async fn accept(
             tracing::debug!(%peer, limit = max, "too many HTTP connections, this one is closed");
             continue;
         };
-        let Some((conn, layered)) = secured(conn, acceptor.as_deref()) else { continue };
-        let (service, shutdown, acceptor) = (service.clone(), shutdown.clone(), acceptor.clone());
+        let (prelude, service, shutdown) = (Arc::clone(&prelude), service.clone(), shutdown.clone());
         background.spawn(Box::pin(async move {
-            converse(conn, layered.clone(), peer, service, shutdown).await;
-            if let (Some(acceptor), Some(Handshake::Failed(why))) =
-                (acceptor, layered.map(|layered| layered.handshake()))
-            {
-                acceptor.failed(peer, &why);
-            }
+            serve_connection(conn, peer, &prelude, service, shutdown).await;
             drop(slot);
         }));
     }
@@ -114,26 +124,44 @@ async fn accept(
     }
 }
 
-/// The connection that carries the requests: over TLS if there is an acceptor. The handshake happens when the
-/// first request is read, and has its own time limit.
-fn secured(conn: Conn, acceptor: Option<&TlsAcceptor>) -> Option<(Conn, Option<Layered>)> {
-    let Some(acceptor) = acceptor else { return Some((conn, None)) };
-    match acceptor.handshake() {
-        Ok(tls) => {
-            let (conn, layered) = wrap(conn, Stack::tls(tls));
-            Some((conn, Some(layered)))
+async fn serve_connection(conn: Conn, peer: SocketAddr, prelude: &Prelude, service: Service, exit: Exiting) {
+    let (mut layered, mut unread) = (None, BytesMut::new());
+    let conn = match prelude {
+        Prelude::None => conn,
+        Prelude::Shortcut(take) => {
+            let Some((conn, rest)) = take(conn, peer, exit.clone()).await else { return };
+            unread = rest;
+            conn
         }
-        Err(why) => {
-            tracing::warn!("an HTTPS connection cannot be served: {why}");
-            None
-        }
+        // The handshake happens when the first request is read, and has its own time limit.
+        Prelude::Tls(acceptor) => match acceptor.handshake() {
+            Ok(tls) => {
+                let (conn, layers) = wrap(conn, Stack::tls(tls));
+                layered = Some(layers);
+                conn
+            }
+            Err(why) => return tracing::warn!("an HTTPS connection cannot be served: {why}"),
+        },
+    };
+
+    Box::pin(converse((conn, unread), layered.clone(), peer, service, exit)).await;
+    if let (Prelude::Tls(acceptor), Some(Handshake::Failed(why))) =
+        (prelude, layered.map(|it| it.handshake()))
+    {
+        acceptor.failed(peer, &why);
     }
 }
 
 /// Answer the requests of one connection until it ends.
-async fn converse(conn: Conn, layered: Option<Layered>, peer: SocketAddr, service: Service, exit: Exiting) {
+async fn converse(
+    (conn, unread): (Conn, BytesMut),
+    layered: Option<Layered>,
+    peer: SocketAddr,
+    service: Service,
+    exit: Exiting,
+) {
     let phase = Phase::default();
-    let io = TokioIo::new(TimedConn::new(conn, phase.clone(), exit.clone()));
+    let io = TokioIo::new(TimedConn::new(conn, unread, phase.clone(), exit.clone()));
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ClientAddress(peer));
         if let Some(layered) = &layered {
@@ -235,7 +263,7 @@ mod tests {
             });
             let ended = serve_with(
                 Box::new(FakeListener(conns)),
-                None,
+                Prelude::None,
                 service,
                 Arc::new(TokioSpawn),
                 shutdown,

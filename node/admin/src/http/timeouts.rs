@@ -18,6 +18,7 @@ use std::{
 };
 
 use bruit_env::{Conn, exit::Exiting};
+use bytes::BytesMut;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
@@ -26,7 +27,7 @@ use tokio::{
 /// How long a request's head may take from its first byte.
 const HEAD_MAX: Duration = Duration::from_secs(10);
 /// A reply is given up if the peer reads none of it for this long.
-const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
+pub(super) const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
 /// How long a closing connection keeps reading.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 /// How much a closing connection still reads, bytes.
@@ -53,6 +54,8 @@ type Timer = Pin<Box<Sleep>>;
 /// See the module documentation.
 pub(super) struct TimedConn {
     conn: Conn,
+    /// What was read from `conn` before, and comes first.
+    unread: BytesMut,
     phase: Phase,
     stopping: Exiting,
     /// Runs while a head is incomplete; with the phase in which the head began.
@@ -65,8 +68,8 @@ pub(super) struct TimedConn {
 
 impl TimedConn {
     /// Apply the limits to `conn`. Closing does not linger if the node is `stopping`.
-    pub(super) fn new(conn: Conn, phase: Phase, stopping: Exiting) -> Self {
-        Self { conn, phase, stopping, head: None, stall: None, linger: None }
+    pub(super) fn new(conn: Conn, unread: BytesMut, phase: Phase, stopping: Exiting) -> Self {
+        Self { conn, unread, phase, stopping, head: None, stall: None, linger: None }
     }
 
     /// Return the outcome of a write, or a time-out if it has been pending for too long.
@@ -78,6 +81,18 @@ impl TimedConn {
         let stall = self.stall.get_or_insert_with(|| Box::pin(sleep(WRITE_STALL_MAX)));
         ready!(stall.as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    fn poll_input(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.unread.is_empty() {
+            return Pin::new(&mut self.conn.reader).poll_read(cx, buf);
+        }
+        buf.put_slice(&self.unread.split_to(buf.remaining().min(self.unread.len())));
+        if self.unread.is_empty() {
+            // Free its memory.
+            self.unread = BytesMut::new();
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -103,7 +118,7 @@ impl AsyncRead for TimedConn {
         let phase = self.phase.now();
         self.head.take_if(|(begun, _)| *begun != phase);
         let before = buf.filled().len();
-        let read = Pin::new(&mut self.conn.reader).poll_read(cx, buf);
+        let read = self.poll_input(cx, buf);
         let between_requests = phase.is_multiple_of(2);
         if between_requests && buf.filled().len() > before && self.head.is_none() {
             self.head = Some((phase, Box::pin(sleep(HEAD_MAX))));

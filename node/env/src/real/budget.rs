@@ -59,6 +59,10 @@ impl Listener for Bounded {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
+
+    fn expect_moves(&mut self) {
+        self.listener.expect_moves();
+    }
 }
 
 /// A half of a connection. The descriptor is closed when both are gone.

@@ -11,6 +11,7 @@
 mod budget;
 mod cgroup;
 mod disk;
+mod movable;
 mod net;
 mod pace;
 mod pool;

@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use super::{
     super::{BoxFut, Conn, Listener, Net},
     budget::Budget,
+    movable,
 };
 
 /// Connections that the kernel completes before they are accepted; further ones wait or are refused.
@@ -41,12 +42,12 @@ impl Net for RealNet {
                 true => listen_everywhere(address.port())?,
                 false => listen_at(address)?,
             };
-            Ok(self.bounded(Box::new(RealListener(listener))))
+            Ok(self.bounded(Box::new(RealListener { listener, expects_moves: false })))
         })
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Conn>> {
-        Box::pin(async move { Ok(conn(TcpStream::connect(address).await?)) })
+        Box::pin(async move { Ok(conn(TcpStream::connect(address).await?, false)) })
     }
 
     fn bind_udp(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Arc<dyn AsyncUdpSocket>>> {
@@ -122,26 +123,36 @@ fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-fn conn(stream: TcpStream) -> Conn {
+fn conn(stream: TcpStream, may_move: bool) -> Conn {
     // Fails only if the connection is already gone, which its first read will report.
     let _ = stream.set_nodelay(true);
+    if may_move {
+        return movable::conn(stream);
+    }
     let (reader, writer) = stream.into_split();
     Conn { reader: Box::new(reader), writer: Box::new(writer) }
 }
 
-struct RealListener(TcpListener);
+struct RealListener {
+    listener: TcpListener,
+    expects_moves: bool,
+}
 
 impl Listener for RealListener {
     fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
         Box::pin(async move {
-            let (stream, peer) = self.0.accept().await?;
+            let (stream, peer) = self.listener.accept().await?;
             // On a socket for both protocols, an IPv4 peer appears as ::ffff:10.0.0.1.
-            Ok((conn(stream), SocketAddr::new(peer.ip().to_canonical(), peer.port())))
+            Ok((conn(stream, self.expects_moves), SocketAddr::new(peer.ip().to_canonical(), peer.port())))
         })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.listener.local_addr()
+    }
+
+    fn expect_moves(&mut self) {
+        self.expects_moves = true;
     }
 }
 

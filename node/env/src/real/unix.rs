@@ -9,6 +9,7 @@ use std::{
 
 use tokio::net::{UnixListener, UnixStream};
 
+use super::movable;
 use crate::{BoxFut, Conn, Listener};
 
 /// Listen at `path`. A socket that a dead process has left there is replaced; anything else is not.
@@ -18,7 +19,12 @@ pub(super) async fn listen(path: &Path) -> io::Result<Box<dyn Listener>> {
     {
         fs::remove_file(path)?;
     }
-    Ok(Box::new(Socket { listener: UnixListener::bind(path)?, path: path.to_owned(), accepted: 0 }))
+    Ok(Box::new(Socket {
+        listener: UnixListener::bind(path)?,
+        path: path.to_owned(),
+        accepted: 0,
+        expects_moves: false,
+    }))
 }
 
 pub(super) async fn connect(path: &Path) -> io::Result<Conn> {
@@ -35,6 +41,7 @@ struct Socket {
     path: PathBuf,
     /// Stands in for the peer's port, since operators tell clients apart by their addresses.
     accepted: u16,
+    expects_moves: bool,
 }
 
 impl Listener for Socket {
@@ -42,12 +49,17 @@ impl Listener for Socket {
         Box::pin(async move {
             let (stream, _) = self.listener.accept().await?;
             self.accepted = self.accepted.checked_add(1).unwrap_or(1);
-            Ok((conn(stream), (Ipv4Addr::LOCALHOST, self.accepted).into()))
+            let conn = if self.expects_moves { movable::conn(stream) } else { conn(stream) };
+            Ok((conn, (Ipv4Addr::LOCALHOST, self.accepted).into()))
         })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn expect_moves(&mut self) {
+        self.expects_moves = true;
     }
 }
 

@@ -126,21 +126,45 @@ async fn store<'a>(
     bodies: impl Iterator<Item = &'a [u8]> + Send,
     delay: Option<Duration>,
 ) -> Answer {
-    state.broker.wait_to_publish().await;
-    let staged = state.broker.topic_or_create(topic).and_then(|topic| topic.publish(bodies, delay));
+    let staged = stage(state, topic, bodies, delay).await;
     Ok(once_durable(state, staged.map(|ticket| (ticket, reply::text("OK")))).await)
 }
 
-/// Wait until a publish is as durable as its topic promises, and return its answer or a refusal.
+/// The same for one message whose size was checked. `None` stands for a plain `OK`, which need not be built.
+pub(crate) async fn store_bare(state: &HttpState, topic: &TopicName, body: &[u8]) -> Option<Response> {
+    let staged = stage(state, topic, iter::once(body), None).await;
+    let outcome = async { durable(state, staged?).await }.await;
+    (outcome != Ok(None)).then(|| answer(state, outcome, reply::text("OK")))
+}
+
+async fn stage<'a>(
+    state: &HttpState,
+    topic: &TopicName,
+    bodies: impl Iterator<Item = &'a [u8]> + Send,
+    delay: Option<Duration>,
+) -> Result<Ticket, Refused> {
+    state.broker.wait_to_publish().await;
+    state.broker.topic_or_create(topic)?.publish(bodies, delay)
+}
+
+/// Wait until a publish is as durable as its topic promises. Return how many nodes have it, if that is too few.
+async fn durable(state: &HttpState, ticket: Ticket) -> Result<Option<usize>, Refused> {
+    state.broker.settled(ticket).await.map(|()| state.broker.commits().too_few_copies(ticket))
+}
+
+/// Wait for a publish, and return its answer or a refusal.
 async fn once_durable(state: &HttpState, staged: Result<(Ticket, Response), Refused>) -> Response {
-    let (ticket, answer) = match staged {
-        Ok(staged) => staged,
-        Err(refused) => return refusal(state, &refused),
-    };
-    match state.broker.settled(ticket).await.map(|()| state.broker.commits().too_few_copies(ticket)) {
-        Ok(None) => answer,
+    match staged {
+        Ok((ticket, success)) => answer(state, durable(state, ticket).await, success),
+        Err(refused) => refusal(state, &refused),
+    }
+}
+
+fn answer(state: &HttpState, outcome: Result<Option<usize>, Refused>, success: Response) -> Response {
+    match outcome {
+        Ok(None) => success,
         // The body has to be nsqd's.
-        Ok(Some(copies)) => ([("x-bruit-copies", HeaderValue::from(copies))], answer).into_response(),
+        Ok(Some(copies)) => ([("x-bruit-copies", HeaderValue::from(copies))], success).into_response(),
         Err(refused) => refusal(state, &refused),
     }
 }
