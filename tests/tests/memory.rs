@@ -119,3 +119,38 @@ fn publishers_are_slowed_down_to_what_fits_the_memory() {
     let peak = memory(node, "VmHWM").saturating_sub(memory(node, "RssFile"));
     assert!(peak < 80 * MIB, "{} MiB", peak / MIB);
 }
+
+#[test]
+fn answers_about_many_queues_are_whole_and_are_made_while_they_are_sent() {
+    const TOPICS: usize = 600;
+    let mesh = Mesh::start(2);
+    let name = |number: usize| format!("t{number:03}");
+    // A third of the topics is on both nodes.
+    for (node, skipped) in [(&mesh[0], 0), (&mesh[1], 1)] {
+        let mut client = node.client();
+        (0..TOPICS)
+            .filter(|number| number % 3 != skipped)
+            .for_each(|number| client.publish(&name(number), "x"));
+    }
+    let streamed = |target: &str| {
+        let reply = mesh[0].http().get(target);
+        assert_eq!(reply.header("transfer-encoding"), Some("chunked"), "{target}");
+        reply
+    };
+
+    let mut queues = json!({});
+    wait::until("both nodes answer", || {
+        queues = streamed("/mesh/queues").json();
+        queues["missing"] == json!([])
+    });
+    let rows = queues["topics"].as_array().expect("a list").iter();
+    let found =
+        rows.map(|row| (row["topic"].clone(), row["depth"].clone(), row["nodes"].as_array().map(Vec::len)));
+    let parts = |number| if number % 3 == 2 { 2 } else { 1 };
+    let expected = (0..TOPICS).map(|number| (json!(name(number)), json!(parts(number)), Some(parts(number))));
+    assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
+
+    let stats = streamed("/stats?format=json").json();
+    assert_eq!(stats["topics"].as_array().map(Vec::len), Some(TOPICS * 2 / 3));
+    assert!(stats["journal"].is_object(), "the keys behind the topics are there");
+}

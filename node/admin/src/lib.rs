@@ -8,6 +8,7 @@ pub mod events;
 pub mod figures;
 pub mod health;
 pub mod http;
+mod json_parts;
 pub mod listen;
 pub mod selection;
 pub mod statsd;

@@ -29,7 +29,7 @@ use super::{
 /// Longest question, in bytes. Released versions take 64 KiB, which is enough for a tail cursor for 1,000 nodes, and no body.
 pub const QUESTION_MAX: usize = 16 * 1024 * 1024;
 /// Longest answer, in bytes.
-const ANSWER_MAX: usize = 16 * 1024 * 1024;
+pub const ANSWER_MAX: usize = 16 * 1024 * 1024;
 const NO_PAGE: &str = "has a version without this page";
 
 /// Timeout for figures that a person is waiting for.

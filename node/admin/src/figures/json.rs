@@ -8,20 +8,32 @@ use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_gossip::NodeId;
 use bruit_replication::ReplicationReport;
 use bruit_wire::compress::Compression;
+use futures_util::{Stream, stream};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 
 use super::{Figures, GO_MEMORY, NodeFigures, durability_name};
 use crate::{
+    json_parts::{filled, item},
     time::unix_seconds,
     watch::rows::{ChannelRow, Latency, TopicRow},
 };
 
+/// The parts of the answer, with the names of Go's memory figures if `memory` is set.
+pub(crate) fn render(
+    figures: Figures<impl IntoIterator<Item = TopicRow>>,
+    memory: bool,
+) -> impl Stream<Item = Vec<u8>> {
+    let outline = item(&Outline::of(&figures, memory));
+    filled(outline, "topics", stream::iter(figures.topics.into_iter().flatten().map(|row| item(&Nsq(&row)))))
+}
+
+/// The answer without its topics.
 #[derive(Serialize)]
-pub(crate) struct Stats<'a> {
+struct Outline<'a> {
     version: &'a str,
     health: String,
     start_time: u64,
-    topics: Option<Vec<Nsq<'a, TopicRow>>>,
+    topics: Option<[(); 0]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     memory: Option<Memory>,
     producers: Option<Vec<Nsq<'a, ClientStats>>>,
@@ -32,15 +44,14 @@ pub(crate) struct Stats<'a> {
     copies: &'a ReplicationReport,
 }
 
-impl<'a> Stats<'a> {
-    /// Convert `figures`, with the names of Go's memory figures if `memory` is set.
-    pub(crate) fn of(figures: &'a Figures, memory: bool) -> Self {
+impl<'a> Outline<'a> {
+    fn of<T>(figures: &'a Figures<T>, memory: bool) -> Self {
         let Figures { node, topics, producers } = figures;
         Self {
             version: NSQ_VERSION,
             health: node.health(),
             start_time: unix_seconds(node.started),
-            topics: topics.as_deref().map(each),
+            topics: topics.as_ref().map(|_| []),
             memory: memory.then_some(Memory),
             // nsqd sends `null` if there are none.
             producers: (!producers.is_empty()).then(|| each(producers)),
@@ -252,13 +263,17 @@ mod tests {
     use super::*;
     use crate::figures::example;
 
-    fn shown(figures: &Figures) -> Value {
-        serde_json::to_value(Stats::of(figures, true)).unwrap()
+    fn written(figures: &example::Example, memory: bool) -> String {
+        example::joined(render(figures.clone(), memory))
+    }
+
+    fn shown(figures: &example::Example) -> Value {
+        serde_json::from_str(&written(figures, true)).unwrap()
     }
 
     #[test]
     fn the_keys_come_in_the_order_of_nsqd() {
-        let text = serde_json::to_string(&Stats::of(&example::figures(), true)).unwrap();
+        let text = written(&example::figures(), true);
         let keys = [
             "version",
             "health",
@@ -310,7 +325,7 @@ mod tests {
 
     #[test]
     fn what_bruit_adds_comes_after_what_nsqd_says() {
-        let text = serde_json::to_string(&Stats::of(&example::figures(), true)).unwrap();
+        let text = written(&example::figures(), true);
         let mesh = r#""mesh":{"node":"0000000000000001","enabled":false,"alive":0,"suspect":0,"down":0,"left":0,"health":0},"copies":{"wanted":0,"have":0,"at_risk":0,"history_at_risk":0,"lone_oks":0,"extra_holders":[],"holders":[],"owners":[]}}"#;
         assert!(text.ends_with(mesh), "{text}");
     }
@@ -328,7 +343,7 @@ mod tests {
         let mut figures = example::figures();
         let latency = Latency { count: 3, quantiles: vec![(1.0, 7_000), (0.99, 6_000)] };
         figures.topics.as_mut().unwrap()[0].local.latency = Some(latency);
-        let text = serde_json::to_string(&Stats::of(&figures, true)).unwrap();
+        let text = written(&figures, true);
         let expected = r#""e2e_processing_latency":{"count":3,"percentiles":[{"quantile":1,"value":7000},{"quantile":0.99,"value":6000}]}"#;
         assert!(text.contains(expected), "{text}");
     }
@@ -338,7 +353,7 @@ mod tests {
         let mut figures = example::figures();
         figures.topics.as_mut().unwrap()[0].channels[0].local.clients = None;
         figures.producers.clear();
-        let without = serde_json::to_value(Stats::of(&figures, false)).unwrap();
+        let without: Value = serde_json::from_str(&written(&figures, false)).unwrap();
         assert_eq!(without["topics"][0]["channels"][0]["clients"], Value::Null);
         assert_eq!(without["topics"][0]["channels"][0]["client_count"], 1);
         assert_eq!(without["producers"], Value::Null);
@@ -356,7 +371,7 @@ mod tests {
         let none = shown(&figures)["topics"][0]["channels"][0].clone();
         assert!(keys.iter().all(|key| none.get(key).is_none()), "{none}");
         figures.topics.as_mut().unwrap()[0].channels[0].local.stats.delivered = [1, 2, 3];
-        let text = serde_json::to_string(&Stats::of(&figures, true)).unwrap();
+        let text = written(&figures, true);
         let expected = r#""message_count":1001,"zone_local_msg_count":1,"region_local_msg_count":2,"global_msg_count":3,"requeue_count":0,"#;
         assert!(text.contains(expected), "{text}");
     }

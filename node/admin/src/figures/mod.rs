@@ -78,18 +78,18 @@ pub(crate) struct Wanted {
     pub(crate) ephemeral: bool,
 }
 
-/// The figures of a node at one point in time.
-#[derive(Debug)]
-pub(crate) struct Figures {
+/// The figures of a node. Those of its topics may be taken only while they are shown.
+#[derive(Debug, Clone)]
+pub(crate) struct Figures<Topics> {
     node: NodeFigures,
     /// Sorted by name. `None` if the requested topic does not exist.
-    topics: Option<Vec<TopicRow>>,
+    topics: Option<Topics>,
     /// Connections that have published.
     producers: Vec<ClientStats>,
 }
 
 /// Figures of the node as a whole.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct NodeFigures {
     id: NodeId,
     now: SystemTime,
@@ -137,7 +137,7 @@ impl Wanted {
 
 impl Sources {
     /// Gather everything that is wanted.
-    pub(crate) fn gather(&self, wanted: &Wanted) -> Figures {
+    pub(crate) fn gather(&self, wanted: &Wanted) -> Figures<impl Iterator<Item = TopicRow> + use<>> {
         let topics = self.topics(wanted, |_| true);
         let mut producers = Vec::new();
         if wanted.clients && topics.is_some() {
@@ -172,32 +172,38 @@ impl Sources {
     }
 
     /// The wanted topics for which `has_room` accepts the number of channels. `None` if the requested topic does
-    /// not exist.
-    pub(crate) fn topics(
+    /// not exist. Each row is made when it is asked for.
+    pub(crate) fn topics<F: FnMut(usize) -> bool>(
         &self,
         wanted: &Wanted,
-        mut has_room: impl FnMut(usize) -> bool,
-    ) -> Option<Vec<TopicRow>> {
+        mut has_room: F,
+    ) -> Option<impl Iterator<Item = TopicRow> + use<F>> {
         let served = self.watch.served(wanted.topic.as_ref().map(std::slice::from_ref));
         let (mut taken_over, own): (Vec<_>, Vec<_>) =
             served.into_iter().partition(|topic| topic.key().is_replica());
         taken_over.sort_by(|one, other| one.name().cmp(other.name()));
-        let shown = own.iter().filter(|topic| wanted.ephemeral || !topic.name().is_ephemeral());
-        let rows = Vec::from_iter(shown.filter_map(|topic| {
+        if wanted.topic.is_some() && own.is_empty() {
+            return None;
+        }
+
+        let (sources, wanted) = (self.clone(), wanted.clone());
+        Some(own.into_iter().filter_map(move |topic| {
+            if !wanted.ephemeral && topic.name().is_ephemeral() {
+                return None;
+            }
             let rest = &taken_over[taken_over.partition_point(|other| other.name() < topic.name())..];
             let backlogs = &rest[..rest.partition_point(|other| other.name() == topic.name())];
-            let channels = wanted.channels(topic);
+            let channels = wanted.channels(&topic);
             let backlogs = Vec::from_iter(backlogs.iter().map(|backlog| (backlog, wanted.channels(backlog))));
             let all = channels.iter().chain(backlogs.iter().flat_map(|(_, channels)| channels));
             let count = BTreeSet::from_iter(all.map(|channel| channel.name())).len();
             if (count == 0 && wanted.channel.is_some()) || !has_room(count) {
                 return None;
             }
-            let mut row = self.row(topic, &channels, wanted);
-            backlogs.iter().for_each(|(backlog, channels)| row.add(self.row(backlog, channels, wanted)));
+            let mut row = sources.row(&topic, &channels, &wanted);
+            backlogs.iter().for_each(|(backlog, channels)| row.add(sources.row(backlog, channels, &wanted)));
             Some(row)
-        }));
-        (wanted.topic.is_none() || !own.is_empty()).then_some(rows)
+        }))
     }
 
     /// The row of a topic, with the details that only NSQ's formats have.
@@ -251,11 +257,19 @@ mod example {
     use bruit_broker::{ChannelStats, TopicStats};
     use bruit_relay::LinkReport;
     use bruit_wire::TopicName;
+    use futures_util::{FutureExt, Stream, StreamExt};
 
     use super::*;
     use crate::watch::rows::{ChannelRow, LocalChannel, LocalTopic};
 
-    pub(super) fn figures() -> Figures {
+    pub(super) type Example = Figures<Vec<TopicRow>>;
+
+    /// The text of the parts of an answer.
+    pub(super) fn joined(parts: impl Stream<Item = Vec<u8>>) -> String {
+        String::from_utf8(parts.concat().now_or_never().unwrap()).unwrap()
+    }
+
+    pub(super) fn figures() -> Example {
         let started = UNIX_EPOCH + Duration::from_secs(1_795_242_404);
         let connected = started + Duration::from_secs(60);
         let consumer = client("h2", "u/2", 46524, connected);

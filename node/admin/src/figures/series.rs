@@ -97,7 +97,7 @@ impl Series {
         };
         let rows = sources
             .topics(&Wanted { topic: topic.clone(), ..Wanted::numbers() }, has_room)
-            .unwrap_or_default();
+            .map_or_else(Vec::new, Vec::from_iter);
         let channels = || rows.iter().flat_map(|row| &row.channels);
         let more: usize =
             POLICIES.iter().map(|(.., value)| channels().filter(|row| value(row) > 0).count()).sum();

@@ -2,30 +2,43 @@
 
 use std::{
     fmt::{self, Display, Write},
+    iter,
     time::{Duration, SystemTime},
 };
 
 use bruit_broker::ClientStats;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_relay::LinkReport;
+use futures_util::{Stream, stream};
 use jiff::Timestamp;
 
-use super::{Figures, GO_MEMORY};
+use super::{Figures, GO_MEMORY, NodeFigures};
 use crate::{
     time::unix_seconds,
     watch::rows::{ChannelRow, Latency, TopicRow},
 };
 
-/// Render `figures`, with the names of Go's memory figures if `memory` is set.
-pub(crate) fn render(figures: &Figures, memory: bool) -> String {
-    let mut out = String::new();
-    // Writing to a string cannot fail.
-    let _ = write_stats(&mut out, figures, memory);
-    out
+/// The parts of the answer, with the names of Go's memory figures if `memory` is set.
+pub(crate) fn render(
+    figures: Figures<impl IntoIterator<Item = TopicRow>>,
+    memory: bool,
+) -> impl Stream<Item = Vec<u8>> {
+    let Figures { node, topics, producers } = figures;
+    let mut topics = topics.into_iter().flatten().peekable();
+    let head = part(|out| write_head(out, &node, memory, topics.peek().is_some()));
+    let tail = part(|out| write_tail(out, &node, &producers));
+    let topics = topics.map(move |topic| part(|out| write_topic(out, &topic, node.now)));
+    stream::iter(iter::once(head).chain(topics).chain([tail]))
 }
 
-fn write_stats(out: &mut String, figures: &Figures, memory: bool) -> fmt::Result {
-    let node = &figures.node;
+fn part(write: impl FnOnce(&mut String) -> fmt::Result) -> Vec<u8> {
+    let mut out = String::new();
+    // Writing to a string cannot fail.
+    let _ = write(&mut out);
+    out.into_bytes()
+}
+
+fn write_head(out: &mut String, node: &NodeFigures, memory: bool, has_topics: bool) -> fmt::Result {
     writeln!(out, "nsqd v{NSQ_VERSION} (built w/bruit-{BRUIT_VERSION})")?;
     writeln!(out, "start_time {}", rfc3339(node.started))?;
     writeln!(out, "uptime {}", GoDuration(node.uptime))?;
@@ -36,14 +49,11 @@ fn write_stats(out: &mut String, figures: &Figures, memory: bool) -> fmt::Result
             writeln!(out, "   {name:<25}\t0")?;
         }
     }
-    match figures.topics.as_deref().unwrap_or_default() {
-        [] => writeln!(out, "\nTopics: None")?,
-        topics => {
-            write!(out, "\nTopics:")?;
-            topics.iter().try_for_each(|topic| write_topic(out, topic, node.now))?;
-        }
-    }
-    match figures.producers.as_slice() {
+    out.write_str(if has_topics { "\nTopics:" } else { "\nTopics: None\n" })
+}
+
+fn write_tail(out: &mut String, node: &NodeFigures, producers: &[ClientStats]) -> fmt::Result {
+    match producers {
         [] => writeln!(out, "\nProducers: None")?,
         producers => {
             writeln!(out, "\nProducers:")?;
@@ -210,6 +220,10 @@ mod tests {
     use super::*;
     use crate::figures::example;
     use bruit_replication::ReplicationReport;
+
+    fn render(figures: &example::Example, memory: bool) -> String {
+        example::joined(super::render(figures.clone(), memory))
+    }
 
     #[test]
     fn latencies_have_the_unit_that_suits_them() {

@@ -1,15 +1,16 @@
-//! JSON documents that may be long: they are written while they are sent.
+//! Answers that may be long: they are written while they are sent.
 //!
-//! What a mesh knows can be tens of megabytes as text, and many clients may ask at once. So only one piece of an
+//! What a mesh knows can be hundreds of megabytes as text, and many clients may ask at once. So only one piece of an
 //! answer exists at a time; the next is made once the connection has taken it.
 
-use std::{convert::Infallible, iter};
+use std::{convert::Infallible, future::ready};
 
 use axum::{body::Body, response::Response};
-use futures_util::stream;
-use serde::Serialize;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 
 use super::reply;
+pub(super) use crate::json_parts::item;
+use crate::json_parts::list;
 
 /// Size of a piece, bytes; the last item may exceed it. A document that fits into one piece is sent with its
 /// length.
@@ -20,30 +21,29 @@ pub(super) fn document<I>(head: Vec<u8>, items: I, tail: &'static str) -> Respon
 where
     I: Iterator<Item = Vec<u8>> + Send + 'static,
 {
-    let items =
-        items.enumerate().flat_map(|(at, item)| (at > 0).then(|| vec![b',']).into_iter().chain([item]));
-    let mut parts = iter::once(head).chain(items).chain([tail.into()]).peekable();
-    let first = next_piece(&mut parts);
-    if parts.peek().is_none() {
-        return reply::json_bytes(first.into());
-    }
-    let rest = iter::repeat_with(move || next_piece(&mut parts)).take_while(|piece| !piece.is_empty());
-    reply::json_bytes(Body::from_stream(stream::iter(iter::once(first).chain(rest).map(Ok::<_, Infallible>))))
+    let body = in_pieces(list(head, stream::iter(items), tail.into())).now_or_never();
+    reply::json_bytes(body.expect("an iterator never waits"))
 }
 
-/// `value` as JSON; `null` if it cannot be serialised, which every value here can.
-pub(super) fn item(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).unwrap_or_else(|error| {
-        tracing::error!(%error, "a part of a reply could not be written as JSON");
-        b"null".to_vec()
-    })
+/// A body of these parts. The first piece is made at once.
+pub(super) async fn in_pieces(parts: impl Stream<Item = Vec<u8>> + Send + 'static) -> Body {
+    let mut parts = Box::pin(parts.fuse());
+    let first = next_piece(&mut parts).await;
+    if first.len() < PIECE {
+        return first.into();
+    }
+    let rest = stream::unfold(parts, |mut parts| async {
+        let piece = next_piece(&mut parts).await;
+        (!piece.is_empty()).then_some((piece, parts))
+    });
+    Body::from_stream(stream::once(ready(first)).chain(rest).map(Ok::<_, Infallible>))
 }
 
 /// Join parts until the piece is full or they end.
-fn next_piece(parts: &mut impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
+async fn next_piece(parts: &mut (impl Stream<Item = Vec<u8>> + Unpin)) -> Vec<u8> {
     let mut piece = Vec::new();
     while piece.len() < PIECE
-        && let Some(part) = parts.next()
+        && let Some(part) = parts.next().await
     {
         piece.extend(part);
     }

@@ -11,13 +11,14 @@ use axum::{
 };
 use bruit_env::{BoxFut, Spawn};
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 
 use super::reply::ApiError;
 
 /// An answer of up to this many bytes fits the buffer of its connection, and needs no budget.
-const SMALL: u64 = 64 * 1024;
+const SMALL: usize = 64 * 1024;
 /// About what a request holds while it reads messages and writes them as JSON, bytes.
 const READER: usize = 4 * 1024 * 1024;
 
@@ -30,8 +31,25 @@ pub(super) struct Expensive {
     unread_max: usize,
 }
 
+/// Marks an answer that is made piece by piece with the bytes that it keeps in memory meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Holds(pub(super) usize);
+
+impl Holds {
+    /// A list of `count` topics, and the pieces that are under way.
+    pub(super) const fn topics(count: usize) -> Self {
+        Self(count * size_of::<usize>() + 3 * SMALL)
+    }
+}
+
+/// Bytes that count as unread until this is dropped.
+struct Share(usize, Arc<AtomicUsize>);
+
 /// An answer that counts as unread until its connection drops it.
-struct Unread(Bytes, Arc<AtomicUsize>);
+struct Unread {
+    bytes: Bytes,
+    _share: Share,
+}
 
 impl Expensive {
     /// Half of the `budget`, in bytes, is for answers that are being made, and half for those that are being sent.
@@ -45,7 +63,7 @@ impl Expensive {
         self.readers.acquire().await.ok()
     }
 
-    /// Run a handler. It is dropped if its client goes.
+    /// Run a handler, and make the pieces of its answer. Both end if the client goes.
     pub(super) async fn run(&self, handler: BoxFut<'static, Response>) -> Response {
         let Some(thread) = &self.thread else { return handler.await };
         // Not `Spawn::run`: cancelling that blocks this thread until the handler yields.
@@ -57,37 +75,65 @@ impl Expensive {
                 response = handler => drop(done.send(response)),
             }
         }));
-        answer.await.unwrap_or_else(|_| ApiError::internal().into_response())
+        let response = answer.await.unwrap_or_else(|_| ApiError::internal().into_response());
+        response.map(|body| if body.size_hint().exact().is_some() { body } else { made_on(&**thread, body) })
     }
 
     /// Count a large answer until it is sent, or refuse it if others use up the budget. One always passes, however large.
     pub(super) async fn admit(&self, response: Response) -> Response {
-        // An answer without a length is made piece by piece.
-        if response.body().size_hint().exact().is_none_or(|len| len <= SMALL) {
+        let length =
+            response.body().size_hint().exact().map(|len| usize::try_from(len).unwrap_or(usize::MAX));
+        let held = length.or(response.extensions().get().map(|Holds(bytes)| *bytes)).unwrap_or_default();
+        if held <= SMALL {
             return response;
         }
         if self.unread.load(Relaxed) >= self.unread_max {
             let hint = "other clients have yet to read large answers: try again, or ask for less";
             return ApiError::unavailable("TOO_BUSY").because(hint).into_response();
         }
+
+        self.unread.fetch_add(held, Relaxed);
+        let share = Share(held, Arc::clone(&self.unread));
         let (head, body) = response.into_parts();
+        if length.is_none() {
+            let keeping_share = move |_: &_| _ = &share;
+            return Response::from_parts(
+                head,
+                Body::from_stream(body.into_data_stream().inspect(keeping_share)),
+            );
+        }
         let Ok(bytes) = body.collect().await.map(|body| body.to_bytes()) else {
             return ApiError::internal().into_response();
         };
-        self.unread.fetch_add(bytes.len(), Relaxed);
-        Response::from_parts(head, Body::from(Bytes::from_owner(Unread(bytes, Arc::clone(&self.unread)))))
+        Response::from_parts(head, Body::from(Bytes::from_owner(Unread { bytes, _share: share })))
     }
+}
+
+/// Have `thread` make the pieces of a body, each once the one before is taken.
+fn made_on(thread: &dyn Spawn, body: Body) -> Body {
+    let (sender, receiver) = mpsc::channel(1);
+    thread.spawn(Box::pin(async move {
+        let mut pieces = body.into_data_stream();
+        while let Ok(room) = sender.reserve().await {
+            room.send(pieces.next().await);
+        }
+    }));
+    Body::from_stream(stream::unfold(receiver, |mut receiver| async {
+        // The client must not take an answer that was cut short for a whole one.
+        let cut_short = || Some(Err(axum::Error::new("the node is stopping")));
+        Some((receiver.recv().await.unwrap_or_else(cut_short)?, receiver))
+    }))
 }
 
 impl AsRef<[u8]> for Unread {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
-impl Drop for Unread {
+impl Drop for Share {
     fn drop(&mut self) {
-        self.1.fetch_sub(self.0.len(), Relaxed);
+        self.1.fetch_sub(self.0, Relaxed);
     }
 }
 
@@ -107,6 +153,25 @@ mod tests {
         assert_eq!(statuses, [200, 503, 200]);
         drop(unread);
         assert_eq!(answer(100_000).await.status(), 200);
+    }
+
+    #[tokio::test]
+    async fn an_answer_in_pieces_counts_with_what_it_holds_until_it_is_dropped() {
+        let expensive = Expensive::new(None, 200_000);
+        let pieces = || Body::from_stream(stream::iter([Ok::<_, axum::Error>("a"), Ok("b")]));
+        let answer = || expensive.admit((axum::Extension(Holds(100_000)), pieces()).into_response());
+        let unread = answer().await;
+        assert_eq!(answer().await.status(), 503);
+        assert_eq!(unread.into_body().collect().await.unwrap().to_bytes(), "ab");
+        assert_eq!(answer().await.status(), 200);
+    }
+
+    #[tokio::test]
+    async fn an_answer_whose_thread_ends_is_broken_off_and_not_finished() {
+        let thread = Builder::new_current_thread().build().unwrap();
+        let body = made_on(&*real::spawn(thread.handle().clone()), Body::from("never made"));
+        thread.shutdown_background();
+        assert!(body.collect().await.is_err());
     }
 
     #[tokio::test]

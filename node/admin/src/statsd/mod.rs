@@ -46,7 +46,7 @@ pub fn start(figures: &Sources, http_port: u16, exit: &Exiting) {
 fn pass(figures: &Sources, prefix: &str, packet_max: usize, counters: &mut Counters) -> Vec<String> {
     let config = &figures.config.statsd;
     let wanted = Wanted { ephemeral: !config.exclude_ephemeral, ..Wanted::numbers() };
-    let topics = figures.topics(&wanted, |_| true).unwrap_or_default();
+    let topics = Vec::from_iter(figures.topics(&wanted, |_| true).into_iter().flatten());
     lines::datagrams(prefix, config.packet_size.min(packet_max), &topics, config.memory, counters)
 }
 

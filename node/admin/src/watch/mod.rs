@@ -19,7 +19,7 @@ mod members;
 mod membership;
 pub(crate) mod neighbours;
 mod problems;
-mod queues;
+pub(crate) mod queues;
 mod rates;
 pub mod report;
 pub mod rows;
@@ -54,7 +54,6 @@ use self::{
     neighbours::{Neighbour, QueueReport},
     problems::Problems,
     rates::Rates,
-    rows::TopicRow,
     vanished::Vanished,
 };
 use crate::events::log::EventLog;
@@ -169,15 +168,18 @@ impl Watch {
 
     /// Every queue of this node, or those of one topic.
     pub(crate) async fn queues(&self, only: Option<&String>) -> QueueReport {
-        let (mut rows, is_replicated) = (Vec::new(), self.replication.is_fully_replicated());
-        for topic in self.served(only.map(std::slice::from_ref)) {
-            let row = self.exact_row(&topic, &topic.channels()).await;
-            rows.push(TopicRow { copied: row.copied && is_replicated, ..row });
+        let mut rows = self.own_rows(only);
+        let mut topics = Vec::new();
+        while let Some(row) = rows.next(self).await {
+            topics.push(row);
         }
-        let topics = TopicRow::merge(rows).into_values().collect();
+        QueueReport { topics, ..self.outline(only) }
+    }
+
+    /// The same without the topics.
+    pub(crate) fn outline(&self, only: Option<&String>) -> QueueReport {
         let serves_others = self.taken_over().next().is_some();
         QueueReport {
-            topics,
             remembered: self.last_known(only.map(String::as_str)),
             owners: if serves_others { self.active().copies.owners.clone() } else { Vec::new() },
             now_ms: self.now_ms(),

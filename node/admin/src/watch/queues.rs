@@ -1,6 +1,6 @@
 //! The one place that turns the topics and channels of this node into rows.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bruit_broker::{Channel, Topic, is_dead_letter_channel, millis};
 
@@ -18,7 +18,46 @@ const RECOVERED: Duration = Duration::from_secs(60);
 /// Relative precision of the values in charts.
 const ROUGH: f64 = 0.01;
 
+/// The rows of this node's topics, sorted by name. Each is made when it is asked for, since all of them may be very large.
+#[derive(Default)]
+pub(crate) struct OwnRows {
+    /// A name comes several times if the node serves it for absent owners.
+    topics: VecDeque<Arc<Topic>>,
+    is_replicated: bool,
+}
+
+impl OwnRows {
+    /// At least as many as there are rows left.
+    pub(crate) fn most(&self) -> usize {
+        self.topics.len()
+    }
+
+    /// The topic of the next row.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.topics.front().map(|topic| topic.name().as_str())
+    }
+
+    pub(crate) async fn next(&mut self, watch: &Watch) -> Option<TopicRow> {
+        let mut sum = TopicRow::default();
+        loop {
+            let topic = self.topics.pop_front()?;
+            let row = watch.exact_row(&topic, &topic.channels()).await;
+            sum.add(TopicRow { copied: row.copied && self.is_replicated, ..row });
+            if self.name() != Some(topic.name().as_str()) {
+                return Some(sum);
+            }
+        }
+    }
+}
+
 impl Watch {
+    /// The rows of all topics, or of `only` one.
+    pub(crate) fn own_rows(&self, only: Option<&String>) -> OwnRows {
+        let mut topics = self.served(only.map(std::slice::from_ref));
+        topics.sort_by(|one, other| one.name().as_str().cmp(other.name().as_str()));
+        OwnRows { topics: topics.into(), is_replicated: self.replication.is_fully_replicated() }
+    }
+
     /// The topics that count for this node: its own, then those that it serves for absent owners. Every report of figures starts
     /// here.
     pub(crate) fn served(&self, only: Option<&[String]>) -> Vec<Arc<Topic>> {

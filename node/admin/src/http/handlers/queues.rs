@@ -1,27 +1,38 @@
 //! `/mesh/queues`: every topic and channel of the mesh with its figures, and what the nodes that are away were last known
 //! to hold.
 
-use std::{collections::BTreeMap, mem};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
-use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Who};
+use axum::{
+    Extension,
+    response::{IntoResponse, Response},
+};
+use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Who};
 use bruit_gossip::{MemberState, NodeId};
+use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 
 use crate::{
     http::{
         call::Call,
+        document::in_pieces,
+        expensive::Holds,
         reply::{self, Answer, TOPIC_NOT_FOUND},
     },
+    json_parts::{filled, item},
     watch::{
+        Watch,
         neighbours::{LastKnown, QueueReport},
-        rows::TopicRow,
+        queues::OwnRows,
+        rows::{ChannelRow, TopicRow},
     },
 };
 
+/// The answer, without the rows that go into `topics`.
 #[derive(Serialize)]
 struct Queues {
     node: NodeId,
-    topics: Vec<TopicRow>,
+    topics: [(); 0],
     missing: Vec<Absent>,
 }
 
@@ -41,19 +52,28 @@ pub(crate) async fn queues(call: Call) -> Answer {
     if call.query.flag("waiting", false) {
         return Ok(reply::json(&state.watch.backlog()));
     }
-    let mine = state.watch.queues(topic.as_ref()).await;
     if call.is_local() {
-        return Ok(reply::json(&mine));
+        let (own, watch) = (state.watch.own_rows(topic.as_ref()), Arc::clone(&state.watch));
+        let holds = Holds::topics(own.most());
+        let rows = stream::unfold((own, watch), |(mut own, watch)| async {
+            Some((own.next(&watch).await?, (own, watch)))
+        });
+        return Ok(with_rows(&state.watch.outline(topic.as_ref()), rows, holds).await);
     }
+
     let view = state.mesh.current_view().await;
+    let mine = state.watch.outline(topic.as_ref());
     let Answers { mut nodes, missing: late } = call.ask(Who::All, INTERACTIVE, Some(mine)).await;
+    let mut own = state.watch.own_rows(topic.as_ref());
     // A node that has left keeps its queues, while a replica reports the same messages.
     let mut owners = nodes.iter().flat_map(|node| &node.value.owners);
     if state.mesh.has_left() && owners.any(|owner| owner.handed_out && owner.node == view.me()) {
         nodes.retain(|node| node.at.node != view.me());
+        own = OwnRows::default();
     }
-    let (mut topics, mut last_known) = merge(nodes);
-    topics.iter_mut().for_each(|topic| topic.diagnose(&state.config.alarms));
+    let (others, mut last_known) = by_topic(nodes);
+    let sums = Sums { watch: Arc::clone(&state.watch), me: state.mesh.name(), own, others };
+
     let mut absent = |missing: Missing| {
         let known = last_known.remove(&missing.at.node).map(|known| known.stranded(&view));
         let (as_of_ms, topics) = known.map(|known| (known.as_of_ms, known.topics)).unzip();
@@ -74,37 +94,91 @@ pub(crate) async fn queues(call: Call) -> Answer {
             || view.topics().iter().any(|name| is_stranded(name.as_str()))
     });
     missing.extend(late.into_iter().map(absent));
-    let is_known = !topics.is_empty() || missing.iter().any(|absent| !absent.topics.is_empty());
+    let is_known = sums.first().is_some() || missing.iter().any(|absent| !absent.topics.is_empty());
     if topic.is_some_and(|topic| !is_known && !view.knows(&topic)) {
         return Err(TOPIC_NOT_FOUND);
     }
-    Ok(reply::json(&Queues { node: view.me(), topics, missing }))
+
+    let (holds, config) = (sums.holds(), Arc::clone(&state.config));
+    let rows =
+        stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) }).map(move |mut row| {
+            row.diagnose(&config.alarms);
+            row
+        });
+    Ok(with_rows(&Queues { node: view.me(), topics: [], missing }, rows, holds).await)
 }
 
-/// Sum the rows, keeping each node's part, and pick the newest figures of each node that is gone.
-fn merge(reports: Vec<At<QueueReport>>) -> (Vec<TopicRow>, BTreeMap<NodeId, LastKnown>) {
-    let (mut rows, mut gone) = (Vec::new(), Vec::new());
+/// An answer whose list of `topics` is made while it is sent.
+async fn with_rows(
+    outline: &(impl Serialize + Sync),
+    rows: impl Stream<Item = TopicRow> + Send + 'static,
+    holds: Holds,
+) -> Response {
+    let body = in_pieces(filled(item(outline), "topics", rows.map(|row| item(&row)))).await;
+    (Extension(holds), reply::json_bytes(body)).into_response()
+}
+
+/// The rows that nodes have of each topic.
+type Parts = BTreeMap<String, Vec<At<TopicRow>>>;
+
+/// Sort the rows by topic, and pick the newest figures of each node that is gone.
+fn by_topic(reports: Vec<At<QueueReport>>) -> (Parts, BTreeMap<NodeId, LastKnown>) {
+    let (mut parts, mut gone) = (Parts::new(), Vec::new());
     for At { at, value: report } in reports {
         gone.extend(report.remembered);
         for mut row in report.topics {
-            let mut channels = mem::take(&mut row.channels);
-            channels.iter_mut().for_each(|row| row.nodes = vec![At { at: at.clone(), value: row.clone() }]);
-            rows.push(TopicRow { channels, nodes: vec![At { at: at.clone(), value: row.clone() }], ..row });
+            // Rows are large, and a list that grows by itself has room for four.
+            row.channels.shrink_to_fit();
+            let of_topic = parts.entry(row.topic.clone()).or_insert_with(|| Vec::with_capacity(1));
+            of_topic.push(At { at: at.clone(), value: row });
         }
     }
     gone.sort_by_key(|known| std::cmp::Reverse(known.as_of_ms));
-    (
-        TopicRow::merge(rows).into_values().collect(),
-        gone.into_iter().map(|known| (known.node, known)).collect(),
-    )
+    (parts, gone.into_iter().map(|known| (known.node, known)).collect())
+}
+
+/// The rows of the mesh, sorted by topic. Each is summed when it is asked for.
+struct Sums {
+    watch: Arc<Watch>,
+    me: NodeName,
+    own: OwnRows,
+    others: Parts,
+}
+
+impl Sums {
+    /// The topic of the next row.
+    fn first(&self) -> Option<&str> {
+        self.own.name().into_iter().chain(self.others.keys().next().map(String::as_str)).min()
+    }
+
+    fn holds(&self) -> Holds {
+        let size =
+            |part: &At<TopicRow>| size_of_val(part) + part.value.channels.len() * size_of::<ChannelRow>();
+        Holds(Holds::topics(self.own.most()).0 + self.others.values().flatten().map(size).sum::<usize>())
+    }
+
+    async fn next(&mut self) -> Option<TopicRow> {
+        let name = self.first()?.to_owned();
+        let mine = if self.own.name() == Some(&name) { self.own.next(&self.watch).await } else { None };
+        let mine = mine.map(|row| At { at: self.me.clone(), value: row });
+        Some(sum(mine.into_iter().chain(self.others.remove(&name).unwrap_or_default())))
+    }
+}
+
+/// Sum the rows of a topic, keeping each node's part.
+fn sum(parts: impl IntoIterator<Item = At<TopicRow>>) -> TopicRow {
+    let mut sum = TopicRow::default();
+    for At { at, value: mut row } in parts {
+        let mut channels = mem::take(&mut row.channels);
+        channels.iter_mut().for_each(|row| row.nodes = vec![At { at: at.clone(), value: row.clone() }]);
+        sum.add(TopicRow { channels, nodes: vec![At { at: at.clone(), value: row.clone() }], ..row });
+    }
+    sum
 }
 
 #[cfg(test)]
 mod tests {
-    use bruit_cluster::ask::NodeName;
-
     use super::*;
-    use crate::watch::rows::ChannelRow;
 
     #[test]
     fn figures_of_several_nodes_add_up_and_the_latest_memory_counts() {
@@ -119,8 +193,8 @@ mod tests {
             ..QueueReport::default()
         };
         let reports = [(1, held(5, Some(7), 20)), (2, held(6, None, 10)), (3, held(7, Some(9), 30))];
-        let (topics, last_known) = merge(reports.map(|(id, value)| At { at: place(id), value }).into());
-        let topic = &topics[0];
+        let (mut parts, last_known) = by_topic(reports.map(|(id, value)| At { at: place(id), value }).into());
+        let topic = sum(parts.remove("t").unwrap());
         assert_eq!((topic.depth, topic.nodes.len()), (3, 3));
         let channel = &topic.channels[0];
         assert_eq!((channel.depth, channel.oldest_ms, channel.nodes.len()), (18, Some(9), 3));

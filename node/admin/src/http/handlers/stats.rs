@@ -1,9 +1,13 @@
 //! `/stats` and `/metrics`: what every topic, channel and client is doing.
 
+use axum::{Extension, response::IntoResponse};
+
 use crate::{
     figures::{Wanted, json, prometheus, text},
     http::{
         call::Call,
+        document::in_pieces,
+        expensive::Holds,
         reply::{self, Answer},
     },
 };
@@ -15,10 +19,12 @@ pub(crate) async fn stats(Call { state, query, .. }: Call) -> Answer {
     let clients = query.flag("include_clients", true);
     let figures = state.gather(&Wanted { topic, channel, clients, ..Wanted::default() });
     let memory = query.flag("include_mem", true);
-    match query.first("format").as_deref() {
-        Some("json") => Ok(reply::json(&json::Stats::of(&figures, memory))),
-        _ => Ok(reply::text(text::render(&figures, memory))),
-    }
+    let holds = Extension(Holds::topics(state.broker.topic_count()));
+    let answer = match query.first("format").as_deref() {
+        Some("json") => reply::json_bytes(in_pieces(json::render(figures, memory)).await),
+        _ => reply::text(in_pieces(text::render(figures, memory)).await),
+    };
+    Ok((holds, answer).into_response())
 }
 
 /// `GET /metrics?topic=`: all figures for Prometheus, for all topics or for one.
