@@ -137,6 +137,13 @@ pub enum Input<'a> {
         /// The generation in the seals of that later life.
         sealed: u64,
     },
+    /// A member has brought news by a reliable way, ahead of gossip.
+    News {
+        /// That member.
+        sender: NodeId,
+        /// What [`Mesh::news_of_deletion`](crate::Mesh::news_of_deletion) returned there.
+        news: &'a [u8],
+    },
     /// The time given by [`Mesh::next_timeout`](crate::Mesh::next_timeout) has come. Harmless when early.
     Timeout,
     /// Say hello to whatever node is at this address.

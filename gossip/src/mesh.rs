@@ -198,6 +198,7 @@ impl Mesh {
         match input {
             Input::Datagram { from, sender, bytes } => self.datagram(now, from, sender, bytes),
             Input::Outlived { from, sender, sealed } => self.outlived(now, from, sender, sealed),
+            Input::News { sender, news } => self.hear_ahead(now, sender, news),
             Input::Timeout => self.timeouts(now),
             Input::Join { address } => self.join(now, address),
             Input::Leave => self.leave(now),
@@ -305,6 +306,12 @@ impl Mesh {
     #[must_use]
     pub fn deleted_ms(&self, name: &Name) -> u64 {
         self.catalogue.deleted_at(name).ms()
+    }
+
+    /// Return what tells another node that a name was deleted, if it was: see [`Input::News`].
+    #[must_use]
+    pub fn news_of_deletion(&self, name: &Name) -> Option<Bytes> {
+        self.catalogue.news_of_deletion(name)
     }
 
     /// Return the deletions and orders to empty that this node has heard of since `elapsed`: see [`Now::elapsed`].

@@ -48,6 +48,26 @@ fn a_topic_deleted_on_one_node_is_gone_on_all() {
 }
 
 #[test]
+fn what_is_published_to_any_node_after_a_deletion_is_kept() {
+    let mesh = Mesh::start(2);
+    // So many that gossip, which limits its rate, falls behind the deletions.
+    let topics: Vec<String> = (0..20).map(|number| format!("t{number}")).collect();
+    topics.iter().for_each(|topic| publish_with_channel(&mesh[0], topic, "old"));
+    topics.iter().for_each(|topic| mesh[1].wait_for_channel_name(topic, "old"));
+
+    for (topic, kind) in topics.iter().zip(["topic", "channel"].iter().cycle()) {
+        mesh[0].http().post_ok(&format!("/{kind}/delete?topic={topic}&channel=old"), "");
+        mesh[1].client().publish(topic, "second");
+    }
+
+    for topic in &topics {
+        wait_for_channels(&mesh[1], topic, &[]);
+        let stats = mesh[1].topic_stats(topic).expect("the topic was made again");
+        assert_eq!(stats["depth"], 1, "{topic} keeps the message for its next channel");
+    }
+}
+
+#[test]
 fn a_deleted_topic_can_be_made_again() {
     let mesh = Mesh::start(3);
     for round in 0..3 {

@@ -55,6 +55,9 @@ pub enum Purpose {
     Copy = 7,
     /// Get a pass for a [`trunk`](crate::trunk).
     Trunk = 8,
+    /// Tell a node something ahead of gossip. The caller sends a piece of the catalogue's news, and gets an empty blob once
+    /// the node has acted on it.
+    News = 9,
 }
 
 /// The caller's first message.
@@ -136,6 +139,7 @@ impl Purpose {
             Self::Ask,
             Self::Copy,
             Self::Trunk,
+            Self::News,
         ];
         all.into_iter().find(|purpose| *purpose as u8 == code)
     }
@@ -203,11 +207,12 @@ mod tests {
             Purpose::Ask,
             Purpose::Copy,
             Purpose::Trunk,
+            Purpose::News,
         ];
         for (code, purpose) in (1..).zip(purposes) {
             assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));
         }
-        assert!((9..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
+        assert!((10..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
     }
 
     #[test]

@@ -171,6 +171,13 @@ fn texts(name: &Name) -> (&str, Option<&str>) {
 }
 
 impl Catalogue {
+    /// The news that a name was deleted, if it was.
+    pub(crate) fn news_of_deletion(&self, name: &Name) -> Option<Bytes> {
+        let (topic, channel) = texts(name);
+        let Mark { made, gone } = self.names.mark_of(topic, channel);
+        News::Mark { topic, channel, made, gone }.to_bytes().filter(|_| gone > Stamp::NEVER)
+    }
+
     /// Process one piece of news. `from` is the node that passed it on, not its subject.
     pub fn hear(&mut self, now: Now, from: NodeId, item: &[u8]) -> Heard {
         self.tick(now);

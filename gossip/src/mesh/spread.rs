@@ -240,6 +240,14 @@ impl Mesh {
         }
     }
 
+    /// Hear news that has not come in a datagram. It is passed on like any other, since its sender may not reach every node.
+    pub(super) fn hear_ahead(&mut self, now: Now, sender: NodeId, news: &[u8]) {
+        let heard = self.catalogue.hear(now, sender, news);
+        if let Some(id) = self.heard_of(now, sender, heard) {
+            self.tell(id, Item::Catalogue(news).to_bytes());
+        }
+    }
+
     /// Return the id under which to pass on what the catalogue has heard, if it is worth passing on.
     fn heard_of(&mut self, now: Now, sender: NodeId, heard: Heard) -> Option<NewsId> {
         match heard {

@@ -55,6 +55,9 @@ pub(super) struct Core {
     pub(super) own_changes: Rising,
     /// The number of the latest change of this node's topics that readers of the view see.
     pub(super) shown_changes: Rising,
+    /// How many pieces of news peers have brought ahead of gossip, and how many of them the broker has followed.
+    pub(super) news_heard: AtomicU64,
+    pub(super) news_followed: Rising,
     /// Answers the questions of peers.
     pub(super) answerer: OnceLock<Answerer>,
     /// Peers that were late with an answer, and have given none since.
@@ -159,6 +162,8 @@ impl Core {
             saves: Saves::default(),
             own_changes: Rising::default(),
             shown_changes: Rising::default(),
+            news_heard: AtomicU64::new(0),
+            news_followed: Rising::default(),
             answerer: OnceLock::new(),
             silent: Mutex::default(),
             left: AtomicBool::new(false),

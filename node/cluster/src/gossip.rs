@@ -68,8 +68,10 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
             state.mesh.handle(now, Input::Timeout);
         }
         let has_heard = state.mesh.has_names();
+        let news_heard = core.news_heard.load(Relaxed);
         drop(state);
         act(&core, socket.as_ref(), &mut local, &mut sealed);
+        core.news_followed.raise(news_heard);
         // Deliveries wait for this after a start, and must not find what was deleted meanwhile.
         let has_names = core.has_names.load(Relaxed) || (has_heard && !local.is_removing());
         if has_names {
@@ -93,6 +95,7 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
     }
     // No more views are shown, so no reader may wait for one.
     core.shown_changes.raise(u64::MAX);
+    core.news_followed.raise(u64::MAX);
     if let Some(pool) = &core.pool {
         pool.close_all();
     }

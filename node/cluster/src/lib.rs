@@ -1,8 +1,8 @@
 //! This node's part of the mesh: sockets, tasks and files around the pure state machine of `bruit-gossip`.
 //!
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
-//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] tells a node what
-//! cannot wait for gossip; [`local`] connects the machine to the broker, minding [`lateness`]; [`names`] passes on what
+//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and [`deletions`] tell
+//! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, minding [`lateness`]; [`names`] passes on what
 //! users do to topics and channels; [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
 //! The rest of the node uses a [`MeshHandle`].
@@ -13,6 +13,7 @@ mod address;
 pub mod ask;
 mod bulk;
 mod core;
+mod deletions;
 mod discovery;
 mod exchange;
 mod gossip;
@@ -325,6 +326,7 @@ async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Exchange => exchange::follow(core, from, stream).await,
         Purpose::Keys => keys::serve(core, from, stream).await,
         Purpose::Hide => tombstone::serve(core, stream).await,
+        Purpose::News => deletions::serve(core, from, stream).await,
         Purpose::Ask => ask::serve(core, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh, from, stream).await,

@@ -4,12 +4,17 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bruit_gossip::{Input, Member, MemberState, Name, Order, Removal, Seniority};
 
-use super::MeshHandle;
+use super::{MeshHandle, deletions};
 
 impl MeshHandle {
     /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk.
     pub async fn delete(&self, name: Name) {
         self.change(Input::Delete(name)).await;
+    }
+
+    /// Wait until all nodes that can be reached have carried out the deletion of a name, even those that do not hold it.
+    pub async fn spread_deletion(&self, name: &Name) {
+        deletions::tell(&self.core, name).await;
     }
 
     /// Have every other node that holds the name, now or when it is back, do what a user wants.

@@ -214,7 +214,12 @@ async fn carry_out(
     };
 
     let dropped_here = if action == Action::Delete && reach != Reach::ThisNode {
-        delete_everywhere(&call.state, name, !report.done.is_empty()).await?
+        let dropped = delete_everywhere(&call.state, name, !report.done.is_empty()).await?;
+        // A peer that asks does this itself, once for all.
+        if !call.is_from_peer() {
+            call.state.mesh.spread_deletion(name).await;
+        }
+        dropped
     } else {
         here(&call.state, name, action).await?
     };

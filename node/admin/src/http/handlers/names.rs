@@ -27,7 +27,9 @@ pub(crate) async fn create_topic(Call { state, query, .. }: Call) -> Answer {
 /// `POST /topic/delete?topic=` where only nsqlookupd's API is served: succeeds even if there is no such topic.
 pub(crate) async fn delete_topic(Call { state, query, .. }: Call) -> Answer {
     if let Ok(topic) = TopicName::new(&query.required("topic")?) {
-        remove(&state, &Name::topic(topic), false).await?;
+        let name = Name::topic(topic);
+        remove(&state, &name, false).await?;
+        state.mesh.spread_deletion(&name).await;
     }
     Ok(reply::empty())
 }
@@ -44,10 +46,12 @@ pub(crate) async fn create_channel(Call { state, query, .. }: Call) -> Answer {
 /// `POST /channel/delete?topic=&channel=` where only nsqlookupd's API is served.
 pub(crate) async fn delete_channel(Call { state, query, .. }: Call) -> Answer {
     let (topic, channel) = topic_and_channel(&query)?;
-    match remove(&state, &Name::channel(topic, channel), false).await? {
-        true => Ok(reply::empty()),
-        false => Err(CHANNEL_NOT_FOUND),
+    let name = Name::channel(topic, channel);
+    if !remove(&state, &name, false).await? {
+        return Err(CHANNEL_NOT_FOUND);
     }
+    state.mesh.spread_deletion(&name).await;
+    Ok(reply::empty())
 }
 
 /// Delete a topic or channel in the whole mesh. `was_elsewhere` says that another node has just deleted its part. Return
