@@ -186,7 +186,7 @@ mod tests {
         let golden = b"\x01\x01\x08\x07\x06\x05\x04\x03\x02\x01\x05bruit";
         assert_eq!(hello.to_bytes(), golden);
         assert_eq!(read(golden), Ok(hello));
-        for (place, bad) in [(0, 2), (0, 0), (1, 0), (1, 9), (10, 0), (11, 0xff)] {
+        for (place, bad) in [(0, 2), (0, 0), (1, 0), (1, 0xff), (10, 0), (11, 0xff)] {
             let mut bytes = golden.to_vec();
             bytes[place] = bad;
             assert_eq!(read(&bytes), Err(InvalidHello), "{place}");
