@@ -159,8 +159,8 @@ fn takeovers(schedule: &Schedule<'_>, found: &mut Violations) {
 fn idle_owners(schedule: &Schedule<'_>, found: &mut Violations) {
     let plan = schedule.plan;
     let has_history = |queue: &String| plan.policies_of(queue).iter().any(|it| it.key == "keep");
-    // History has to be served. So have events, which only real nodes record.
-    if plan.channels.iter().any(has_history) || !plan.is_simulated() {
+    // History has to be served. So have the errors of dead letters, and events, which only real nodes record.
+    if plan.channels.iter().any(has_history) || plan.keeps_error_texts() || !plan.is_simulated() {
         return;
     }
     for ((server, _), (since, until)) in &schedule.evidence.idle_owners {

@@ -165,6 +165,23 @@ fn an_owner_with_nothing_left_is_served_for_minutes_at_most() {
 }
 
 #[test]
+fn an_owner_is_served_for_longer_only_if_an_application_can_have_left_error_texts() {
+    let checks = |protocol: &str, fails: &str, attempts: &str| {
+        let mut scene = Scene::audited(&format!(
+            "consumers.app = {{ channel = '{BILLING}', protocol = '{protocol}', fails = '{fails}' }}\n\
+             policies.'{BILLING}'.max-attempts = '{attempts}'"
+        ));
+        scene.evidence().idle_owners.insert((0, "1".to_owned()), (0, FORGET_MS));
+        judged(&scene)
+    };
+    assert_eq!(checks("push", "10%", "2"), []);
+    assert_eq!(checks("push", "10%", "2 drop"), [Check::Forgotten]);
+    assert_eq!(checks("push", "0%", "2"), [Check::Forgotten]);
+    assert_eq!(checks("http", "10%", "2"), [Check::Forgotten]);
+    assert_eq!(checks("nsq", "10%", "2"), [Check::Forgotten]);
+}
+
+#[test]
 fn a_calm_node_answers_each_publish_that_it_stores() {
     let store_twice = |scene: &mut Scene| {
         let (_, body) = scene.deliver(BILLING, "a");
