@@ -27,6 +27,7 @@ mod drive;
 mod evidence;
 mod examiner;
 mod exchange;
+mod excuse;
 pub mod fault;
 mod faulty;
 mod figure;
@@ -67,6 +68,7 @@ pub use self::{
     audit::{Copy, Disks, Standing},
     drive::{Drive, Image},
     examiner::Examiner,
+    excuse::{Excuse, Tally},
     fault::Fault,
     host::{Host, Software},
     ledger::fingerprint,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::{
+    excuse::Tally,
     figure::Figure,
     ledger::{Event, Outage, Repeat},
 };
@@ -52,6 +53,8 @@ pub struct Report {
     pub failed: Vec<&'static str>,
     /// When each check of the audit first failed.
     pub noticed_ms: BTreeMap<&'static str, u64>,
+    /// How often each check judged, and was excused.
+    pub checks: Tally,
     /// What deserves a look, but fails nothing.
     pub notes: Vec<String>,
     /// What happened, in a sentence, if the run passed.
