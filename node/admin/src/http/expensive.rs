@@ -112,17 +112,22 @@ impl Expensive {
 /// Have `thread` make the pieces of a body, each once the one before is taken.
 fn made_on(thread: &dyn Spawn, body: Body) -> Body {
     let (sender, receiver) = mpsc::channel(1);
-    thread.spawn(Box::pin(async move {
-        let mut pieces = body.into_data_stream();
-        while let Ok(room) = sender.reserve().await {
-            room.send(pieces.next().await);
-        }
-    }));
+    thread.spawn(Box::pin(make_pieces(body, sender)));
     Body::from_stream(stream::unfold(receiver, |mut receiver| async {
         // The client must not take an answer that was cut short for a whole one.
         let cut_short = || Some(Err(axum::Error::new("the node is stopping")));
         Some((receiver.recv().await.unwrap_or_else(cut_short)?, receiver))
     }))
+}
+
+/// Send each piece of a body when there is room for it, and then `None`.
+async fn make_pieces(body: Body, sender: mpsc::Sender<Option<Result<Bytes, axum::Error>>>) {
+    let mut pieces = body.into_data_stream();
+    while let Ok(room) = sender.reserve().await {
+        // A stream may panic if it is polled after its end.
+        let Some(piece) = pieces.next().await else { return room.send(None) };
+        room.send(Some(piece));
+    }
 }
 
 impl AsRef<[u8]> for Unread {
@@ -164,6 +169,16 @@ mod tests {
         assert_eq!(answer().await.status(), 503);
         assert_eq!(unread.into_body().collect().await.unwrap().to_bytes(), "ab");
         assert_eq!(answer().await.status(), 200);
+    }
+
+    #[tokio::test]
+    async fn a_body_is_not_polled_after_its_end_although_its_reader_is_still_there() {
+        let pieces =
+            stream::unfold(Some("a"), |piece| async move { Some((Ok::<_, axum::Error>(piece?), None)) });
+        let (sender, mut receiver) = mpsc::channel(3);
+        make_pieces(Body::from_stream(pieces), sender).await;
+        assert!(matches!(receiver.recv().await, Some(Some(Ok(piece))) if piece == "a"));
+        assert!(matches!(receiver.recv().await, Some(None)));
     }
 
     #[tokio::test]
