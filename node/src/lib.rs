@@ -12,12 +12,8 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_access::auth::Auth;
 use bruit_admin::{
-    figures::Sources,
-    health,
     http::{self, HttpState},
     listen::{Address, listen, listen_in_background},
-    statsd,
-    watch::Watch,
 };
 use bruit_broker::{Broker, Location, Opening, Tasks};
 use bruit_clients::ServerFacts;
@@ -31,6 +27,7 @@ use bruit_gossip::NodeId;
 use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
 use bruit_lookupd::Registry;
+use bruit_monitor::{figures::Sources, health, statsd, watch::Watch};
 use bruit_pull::Pulls;
 use bruit_push::Pushes;
 use bruit_relay::Relays;
@@ -44,6 +41,7 @@ use tokio::{
 };
 
 use self::data::DataDirectory;
+
 pub use self::data::DataError;
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard, Optional};
 pub use bruit_admin::listen::ListenError;

@@ -93,7 +93,7 @@ const TESTS: &[(&str, &str)] = &[
     ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
     (
         "histories for charts, each queue has up to two",
-        "node/admin/src/watch/charts.rs::the_number_of_series",
+        "node/monitor/src/watch/charts.rs::the_number_of_series",
     ),
     ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
     ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),

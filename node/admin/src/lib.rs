@@ -1,16 +1,11 @@
-//! What operators see of a node and do to it: the HTTP API, the web UI and the metrics.
+//! The HTTP API and the web UI.
 //!
-//! [`http`] serves the endpoints. [`figures`] collects this node's numbers, which [`statsd`] also sends. [`watch`]
-//! measures rates and decides what is wrong. [`selection`] parses which messages a request means.
-//! [`events`] records what happens.
+//! [`http`] serves the endpoints. [`selection`] parses which messages a request means.
 
-pub mod events;
-pub mod figures;
-pub mod health;
 pub mod http;
-mod json_parts;
 pub mod listen;
 pub mod selection;
-pub mod statsd;
 mod time;
-pub mod watch;
+
+// Releases have offered these here.
+pub use bruit_monitor::{events, figures, health, statsd, watch};

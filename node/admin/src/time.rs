@@ -3,7 +3,7 @@
 //! **Invariant:** a text is read whole, or refused. jiff's parsers of dates and times of day drop a zone or a time that follows,
 //! so they get only the digits that are theirs.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bruit_wire::parse_duration;
 use jiff::{
@@ -102,10 +102,6 @@ pub(crate) fn shown(ms: u64, zone: &TimeZone) -> String {
 /// A time for programs: `2026-12-22T23:45:00+01:00`.
 pub(crate) fn exact(ms: u64, zone: &TimeZone) -> String {
     at_zone(ms, zone).strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string()
-}
-
-pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 fn at_zone(ms: u64, zone: &TimeZone) -> Zoned {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bruit_access::http_client::escaped;
-use bruit_admin::{http::reply::hinted, watch::rows::TopicRow};
+use bruit_admin::http::reply::hinted;
 use bruit_gossip::Name;
+use bruit_monitor::watch::rows::TopicRow;
 use http::Method;
 use serde::Deserialize;
 use serde_json::json;

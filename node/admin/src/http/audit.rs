@@ -6,6 +6,10 @@ use bruit_access::http_client::{Bounds, HttpClient, Url};
 use bruit_config::Config;
 use bruit_env::Env;
 use bruit_layers::certificates::{FlagFile, Trust};
+use bruit_monitor::{
+    events::event::{Change, Event, Level},
+    watch::Watch,
+};
 use bruit_pull::Queue;
 use bruit_wire::{auth::Grant, human::counted};
 use bytes::Bytes;
@@ -19,10 +23,6 @@ use serde::Serialize;
 use super::{
     query::Query,
     serve::{ClientAddress, scheme},
-};
-use crate::{
-    events::event::{Change, Event, Level},
-    watch::Watch,
 };
 
 const TIMEOUT: Bounds =

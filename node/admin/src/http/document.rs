@@ -6,11 +6,12 @@
 use std::{convert::Infallible, future::ready};
 
 use axum::{body::Body, response::Response};
+use bruit_monitor::json_parts::list;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 
 use super::reply;
-pub(super) use crate::json_parts::item;
-use crate::json_parts::list;
+
+pub(super) use bruit_monitor::json_parts::item;
 
 /// Size of a piece, bytes; the last item may exceed it. A document that fits into one piece is sent with its
 /// length.

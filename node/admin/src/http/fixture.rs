@@ -18,6 +18,7 @@ use bruit_env::{
     real,
 };
 use bruit_gossip::Identity;
+use bruit_monitor::{figures::Sources, watch::Watch};
 use bruit_pull::Pulls;
 use bruit_relay::Relays;
 use bruit_replication::Replication;
@@ -29,7 +30,6 @@ use super::{
     App, HttpState,
     endpoints::{app, lookup_app},
 };
-use crate::{figures::Sources, watch::Watch};
 
 /// A wall clock that tests set.
 pub(super) struct Clock(pub(super) AtomicU64);

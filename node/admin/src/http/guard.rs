@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use bruit_access::auth::{self, Auth, Caller, Decision, HttpGuard, Optional, Undecided, Via};
 use bruit_layers::Layered;
+use bruit_monitor::figures::Sources;
 use bruit_wire::auth::{Grant, Scope};
 use http::{
     StatusCode,
@@ -17,7 +18,6 @@ use parking_lot::Mutex;
 use ring::digest;
 
 use super::{cookie::Cookies, query::Query, reply::ApiError, serve::ClientAddress};
-use crate::figures::Sources;
 
 /// Most decisions of servers that are remembered. Each is a grant, and most are small.
 const REMEMBERED: usize = 1024;

@@ -40,6 +40,7 @@ use std::{future::Future, ops::Deref, sync::Arc};
 use bruit_config::Ports;
 use bruit_env::LogThrottle;
 use bruit_lookupd::Lookups;
+use bruit_monitor::figures::Sources;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -49,7 +50,6 @@ use self::{
     handlers::{options::LiveOptions, recent_changes::RecentChanges},
     reply::ApiError,
 };
-use crate::figures::Sources;
 
 pub use self::{
     body::{Bodies, Received},

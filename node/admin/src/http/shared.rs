@@ -2,6 +2,7 @@
 
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::BoxFut;
+use bruit_monitor::figures::Sources;
 use bruit_pull::{Leased, Outcome, Pull, Queue, Receipt};
 use bruit_wire::auth::Grant;
 use bytes::Bytes;
@@ -27,7 +28,6 @@ use super::{
     reply::ApiError,
     route::{Admitted, App},
 };
-use crate::figures::Sources;
 
 /// The node's own endpoints, for an extension.
 pub struct Endpoints {

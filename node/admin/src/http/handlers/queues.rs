@@ -9,16 +9,7 @@ use axum::{
 };
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Who};
 use bruit_gossip::{MemberState, NodeId};
-use futures_util::{Stream, StreamExt, stream};
-use serde::Serialize;
-
-use crate::{
-    http::{
-        call::Call,
-        document::in_pieces,
-        expensive::Holds,
-        reply::{self, Answer, TOPIC_NOT_FOUND},
-    },
+use bruit_monitor::{
     json_parts::{filled, item},
     watch::{
         Watch,
@@ -26,6 +17,15 @@ use crate::{
         queues::OwnRows,
         rows::{ChannelRow, TopicRow},
     },
+};
+use futures_util::{Stream, StreamExt, stream};
+use serde::Serialize;
+
+use crate::http::{
+    call::Call,
+    document::in_pieces,
+    expensive::Holds,
+    reply::{self, Answer, TOPIC_NOT_FOUND},
 };
 
 /// The answer, without the rows that go into `topics`.

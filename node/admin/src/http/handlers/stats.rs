@@ -1,15 +1,13 @@
 //! `/stats` and `/metrics`: what every topic, channel and client is doing.
 
 use axum::{Extension, response::IntoResponse};
+use bruit_monitor::figures::{Wanted, json, prometheus, text};
 
-use crate::{
-    figures::{Wanted, json, prometheus, text},
-    http::{
-        call::Call,
-        document::in_pieces,
-        expensive::Holds,
-        reply::{self, Answer},
-    },
+use crate::http::{
+    call::Call,
+    document::in_pieces,
+    expensive::Holds,
+    reply::{self, Answer},
 };
 
 /// `GET /stats?format=&topic=&channel=&include_clients=&include_mem=`

@@ -9,22 +9,20 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{INTERACTIVE, NORMAL, Question, Who};
 use bruit_gossip::{NodeId, View};
+use bruit_monitor::watch::{
+    charts::{ChartRange, STEP_MS},
+    collect::TROUBLED_MAX,
+    report::{NodeReport, ReportQuery, top},
+    snapshot::{NodeRow, Snapshot},
+};
 use bruit_wire::auth::Scope;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{sync::OnceCell, time::Instant};
 
-use crate::{
-    http::{
-        call::Call,
-        reply::{self, Answer, ApiError},
-    },
-    watch::{
-        charts::{ChartRange, STEP_MS},
-        collect::TROUBLED_MAX,
-        report::{NodeReport, ReportQuery, top},
-        snapshot::{NodeRow, Snapshot},
-    },
+use crate::http::{
+    call::Call,
+    reply::{self, Answer, ApiError},
 };
 
 /// How long to wait for other nodes when a screen is first opened.

@@ -7,8 +7,8 @@
 //! backlog of a dead node in view, `vanished` accounts for it, and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events.
 
-pub(crate) mod charts;
-pub(crate) mod collect;
+pub mod charts;
+pub mod collect;
 mod conditions;
 pub mod findings;
 mod incidents;
@@ -17,9 +17,9 @@ mod lone_oks;
 mod measure;
 mod members;
 mod membership;
-pub(crate) mod neighbours;
+pub mod neighbours;
 mod problems;
-pub(crate) mod queues;
+pub mod queues;
 mod rates;
 pub mod report;
 pub mod rows;
@@ -70,7 +70,7 @@ pub struct Watch {
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,
-    pub(crate) events: Arc<EventLog>,
+    pub events: Arc<EventLog>,
     /// Channels that were unread or had new dead letters before the restart, by number.
     inherited: Mutex<BTreeSet<u64>>,
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
@@ -167,7 +167,7 @@ impl Watch {
     }
 
     /// Every queue of this node, or those of one topic.
-    pub(crate) async fn queues(&self, only: Option<&String>) -> QueueReport {
+    pub async fn queues(&self, only: Option<&String>) -> QueueReport {
         let mut rows = self.own_rows(only);
         let mut topics = Vec::new();
         while let Some(row) = rows.next(self).await {
@@ -177,7 +177,7 @@ impl Watch {
     }
 
     /// The same without the topics.
-    pub(crate) fn outline(&self, only: Option<&String>) -> QueueReport {
+    pub fn outline(&self, only: Option<&String>) -> QueueReport {
         let serves_others = self.taken_over().next().is_some();
         QueueReport {
             remembered: self.last_known(only.map(String::as_str)),

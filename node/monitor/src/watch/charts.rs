@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// Length of a step, ms.
-pub(crate) const STEP_MS: u64 = 10_000;
+pub const STEP_MS: u64 = 10_000;
 const FINE: u64 = 360;
 const COARSE: u64 = 288;
 /// Fine steps in a coarse one.
@@ -32,7 +32,7 @@ pub(crate) enum Measure {
 
 /// How far back a chart goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) enum ChartRange {
+pub enum ChartRange {
     #[default]
     #[serde(rename = "10m")]
     Minutes,
@@ -67,7 +67,7 @@ struct Series {
 }
 
 impl ChartRange {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         match text {
             "10m" => Some(Self::Minutes),
             "1h" => Some(Self::Hour),

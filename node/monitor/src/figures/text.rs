@@ -12,14 +12,11 @@ use bruit_relay::LinkReport;
 use futures_util::{Stream, stream};
 use jiff::Timestamp;
 
-use super::{Figures, GO_MEMORY, NodeFigures};
-use crate::{
-    time::unix_seconds,
-    watch::rows::{ChannelRow, Latency, TopicRow},
-};
+use super::{Figures, GO_MEMORY, NodeFigures, unix_seconds};
+use crate::watch::rows::{ChannelRow, Latency, TopicRow};
 
 /// The parts of the answer, with the names of Go's memory figures if `memory` is set.
-pub(crate) fn render(
+pub fn render(
     figures: Figures<impl IntoIterator<Item = TopicRow>>,
     memory: bool,
 ) -> impl Stream<Item = Vec<u8>> {

@@ -96,7 +96,7 @@ impl Watch {
     }
 
     /// End the incidents of the node with this id or name. Return how many there were.
-    pub(crate) fn dismiss(&self, node: &str) -> u64 {
+    pub fn dismiss(&self, node: &str) -> u64 {
         self.end_incidents(|event| {
             let what = if event.finding == DAMAGED { "damage on" } else { "loss of" };
             let (name, _) = parts(event);

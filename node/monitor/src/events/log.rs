@@ -25,7 +25,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How many messages and bytes to read at a time.
 const PAGE: (usize, usize) = (1000, 1 << 20);
 
-pub(crate) struct EventLog {
+pub struct EventLog {
     env: Env,
     broker: Arc<Broker>,
     mesh: MeshHandle,
@@ -69,13 +69,13 @@ impl EventLog {
     }
 
     /// The name of the node with this id, or of this node.
-    pub(crate) fn name(&self, id: Option<NodeId>) -> String {
+    pub fn name(&self, id: Option<NodeId>) -> String {
         let id = id.unwrap_or(self.mesh.node_id());
         self.mesh.view().member(id).map_or_else(|| id.to_string(), |member| self.name_of(member))
     }
 
     /// Record an event, unless it is about the events topic. It happened now if it has no time.
-    pub(crate) fn record(&self, mut event: Event) {
+    pub fn record(&self, mut event: Event) {
         let pattern = event.change.as_ref().and_then(|change| change.on.split('/').next());
         if self.broker.is_reserved(&event.topic) || pattern == Some(EVENTS) {
             return;
@@ -127,16 +127,12 @@ impl EventLog {
     }
 
     /// This node's events topic, and those that it serves for absent owners.
-    pub(crate) fn topics(&self) -> impl Iterator<Item = Arc<Topic>> {
+    pub fn topics(&self) -> impl Iterator<Item = Arc<Topic>> {
         self.broker.topics_named(EVENTS).into_iter().filter(|topic| topic.is_reserved())
     }
 
     /// The newest `count` events that are `wanted`, oldest first.
-    pub(crate) async fn search(
-        &self,
-        wanted: impl Fn(&Event) -> bool,
-        count: usize,
-    ) -> io::Result<Vec<Event>> {
+    pub async fn search(&self, wanted: impl Fn(&Event) -> bool, count: usize) -> io::Result<Vec<Event>> {
         let trim = |events: Vec<Event>| newest(events.into_iter().filter(&wanted).collect(), count);
         let mut found = trim(self.unwritten.lock().1.clone().into());
         for topic in self.topics() {

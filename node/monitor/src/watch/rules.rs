@@ -10,7 +10,7 @@ const FEW: u64 = 5;
 
 impl TopicRow {
     /// Set `trouble` for the topic and its channels.
-    pub(crate) fn diagnose(&mut self, alarms: &Alarms) {
+    pub fn diagnose(&mut self, alarms: &Alarms) {
         let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
         let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(millis(alarms.unread));
         self.trouble = is_unread.then_some(Trouble::Unread);

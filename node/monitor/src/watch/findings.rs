@@ -54,7 +54,7 @@ pub struct Finding {
     pub for_ms: Option<u64>,
     /// How many messages are lost or at risk, if it is about that.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) messages: Option<u64>,
+    pub messages: Option<u64>,
     /// Whether it is about the past, and so stays until somebody dismisses it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dismissible: bool,

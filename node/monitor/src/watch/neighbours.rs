@@ -30,29 +30,29 @@ const FEW_TOPICS: (usize, usize) = (1000, 20);
 /// One node's answer to `/mesh/queues`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct QueueReport {
-    pub(crate) topics: Vec<TopicRow>,
-    pub(crate) remembered: Vec<LastKnown>,
+pub struct QueueReport {
+    pub topics: Vec<TopicRow>,
+    pub remembered: Vec<LastKnown>,
     /// The node's wall clock, in milliseconds since 1970; 0 if it does not say.
-    pub(crate) now_ms: u64,
+    pub now_ms: u64,
     /// The nodes whose messages it keeps.
-    pub(crate) owners: Vec<Owner>,
+    pub owners: Vec<Owner>,
     /// How many of the messages that it serves for absent owners may lack a copy.
-    pub(crate) exposed: u64,
+    pub exposed: u64,
     /// Whether no replica has all of the topics that are replicated.
-    pub(crate) lacks_replica: bool,
-    pub(crate) guards: Option<Guards>,
+    pub lacks_replica: bool,
+    pub guards: Option<Guards>,
     /// Whether it may be asked often.
-    pub(crate) is_cheap: bool,
+    pub is_cheap: bool,
 }
 
 /// The last known backlog of a node that is gone.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct LastKnown {
-    pub(crate) node: NodeId,
+pub struct LastKnown {
+    pub node: NodeId,
     /// How old the figures are.
-    pub(crate) as_of_ms: u64,
-    pub(crate) topics: Vec<TopicRow>,
+    pub as_of_ms: u64,
+    pub topics: Vec<TopicRow>,
 }
 
 pub(super) struct Neighbour {
@@ -66,7 +66,7 @@ pub(super) struct Neighbour {
 
 impl LastKnown {
     /// Keep only the topics that no replica serves.
-    pub(crate) fn stranded(mut self, view: &View) -> Self {
+    pub fn stranded(mut self, view: &View) -> Self {
         let is_taken_over = view.orphaned_replicas(self.node).next().is_some();
         self.topics.retain(|topic| !(is_taken_over && topic.copied));
         self
@@ -75,7 +75,7 @@ impl LastKnown {
 
 impl Watch {
     /// This node's backlog, for a neighbour to remember.
-    pub(crate) fn backlog(&self) -> QueueReport {
+    pub fn backlog(&self) -> QueueReport {
         let (active, is_replicated) = (self.active(), self.replication.is_fully_replicated());
         let mut topics = active.own.clone();
         let lacks_replica =

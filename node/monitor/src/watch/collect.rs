@@ -33,7 +33,7 @@ const SLOWEST: usize = 3;
 const NEW: Duration = Duration::from_secs(3600 - 10);
 pub(super) const DEAD_LETTER_QUEUES_MAX: usize = 200;
 /// Most topics that a report names as having trouble.
-pub(crate) const TROUBLED_MAX: usize = 200;
+pub const TROUBLED_MAX: usize = 200;
 /// How long an [`Active`] is reused.
 const FRESH: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,7 @@ impl Watch {
     }
 
     /// This node's part of a screen.
-    pub(crate) async fn report(&self, wanted: &ReportQuery) -> NodeReport {
+    pub async fn report(&self, wanted: &ReportQuery) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
         if wanted.fresh {
             // A member that has just vanished must not be overlooked.

@@ -11,15 +11,14 @@ use bruit_wire::compress::Compression;
 use futures_util::{Stream, stream};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 
-use super::{Figures, GO_MEMORY, NodeFigures, durability_name};
+use super::{Figures, GO_MEMORY, NodeFigures, durability_name, unix_seconds};
 use crate::{
     json_parts::{filled, item},
-    time::unix_seconds,
     watch::rows::{ChannelRow, Latency, TopicRow},
 };
 
 /// The parts of the answer, with the names of Go's memory figures if `memory` is set.
-pub(crate) fn render(
+pub fn render(
     figures: Figures<impl IntoIterator<Item = TopicRow>>,
     memory: bool,
 ) -> impl Stream<Item = Vec<u8>> {

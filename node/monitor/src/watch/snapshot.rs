@@ -21,24 +21,24 @@ use crate::events::event::{Event, LATEST, newest};
 #[serde(default)]
 pub struct Snapshot {
     /// When it was gathered, in milliseconds since 1970.
-    pub(crate) now_ms: u64,
-    pub(crate) chart: TimeAxis,
+    pub now_ms: u64,
+    pub chart: TimeAxis,
     pub sums: Sums,
     /// By host.
     pub nodes: Vec<NodeRow>,
     /// Members that were stopped or have left, and have not retired.
-    pub(crate) stopped: Vec<NodeRow>,
+    pub stopped: Vec<NodeRow>,
     /// Topics of the mesh, and how many of them match what was looked for.
     pub topic_count: u64,
-    pub(crate) found: u64,
+    pub found: u64,
     pub topics: Vec<TopicRow>,
-    pub(crate) clients: Vec<ClientRow>,
+    pub clients: Vec<ClientRow>,
     /// Channels with dead letters, those with most of them first.
-    pub(crate) letters: Vec<DeadLetters>,
+    pub letters: Vec<DeadLetters>,
     /// Who did what, the latest first.
-    pub(crate) activity: Vec<Activity>,
+    pub activity: Vec<Activity>,
     /// What else happened, the oldest first.
-    pub(crate) events: Vec<Event>,
+    pub events: Vec<Event>,
     /// What was checked. Empty for a screen that has not asked for all that it takes, and from earlier releases.
     pub conditions: Vec<Condition>,
     /// Why conditions fail.
@@ -54,7 +54,7 @@ pub struct Snapshot {
 /// The time axis that all series share.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct TimeAxis {
+pub struct TimeAxis {
     range: ChartRange,
     /// Time between two points.
     pace_ms: u64,
@@ -68,26 +68,26 @@ pub(crate) struct TimeAxis {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeRow {
-    pub(crate) id: String,
+    pub id: String,
     pub host: String,
     /// `alive`, `suspect`, `down` or `left`.
-    pub(crate) state: String,
+    pub state: String,
     /// When it entered this state.
     pub(crate) since_ms: u64,
     pub(crate) zone: String,
     pub(crate) version: String,
     pub(crate) draining: bool,
     /// Where its own pages are, and where others join it.
-    pub(crate) http: String,
+    pub http: String,
     pub(crate) gossip: String,
     /// Where it takes questions from other nodes.
     pub(crate) quic: String,
     pub(crate) rtt_us: Option<u64>,
     /// Why there are no figures; empty if there are.
     pub why: String,
-    pub(crate) sums: Sums,
+    pub sums: Sums,
     pub(crate) figures: HostFigures,
-    pub(crate) copies: ReplicationReport,
+    pub copies: ReplicationReport,
     #[serde(skip)]
     pub(crate) lapses: Option<Lapses>,
     /// Whether it has a port for clients, and whether it is willing and able to be a replica.
@@ -99,7 +99,7 @@ pub struct NodeRow {
     #[serde(skip)]
     pub(crate) is_unserved: bool,
     /// What it holds of the topic that is shown.
-    pub(crate) topic: Option<TopicRow>,
+    pub topic: Option<TopicRow>,
     /// Messages that it was last known to hold, if it is gone.
     pub(crate) lost: u64,
     /// Round trips to other nodes, µs.
@@ -135,7 +135,7 @@ impl NodeRow {
         }
     }
 
-    pub(crate) const fn has_answered(&self) -> bool {
+    pub const fn has_answered(&self) -> bool {
         self.why.is_empty()
     }
 
@@ -169,7 +169,7 @@ pub(super) fn disambiguate(nodes: &mut [NodeRow]) {
 
 impl Snapshot {
     /// Add up the reports of `nodes`; those without one say why. The node `shown` keeps its own charts.
-    pub(crate) fn of(
+    pub fn of(
         wanted: &ReportQuery,
         shown: Option<&str>,
         now_ms: u64,

@@ -61,12 +61,12 @@ pub struct Change {
 }
 
 impl Event {
-    pub(crate) fn new(event: &str, level: Level, text: String) -> Self {
+    pub fn new(event: &str, level: Level, text: String) -> Self {
         Self { event: event.to_owned(), level, text, ..Self::default() }
     }
 
     /// `None` for a message that is not an event. Older nodes let anybody publish to the topic.
-    pub(crate) fn parse(body: &[u8]) -> Option<Self> {
+    pub fn parse(body: &[u8]) -> Option<Self> {
         let event: Self = serde_json::from_slice(body).ok()?;
         [&event.id, &event.event, &event.text, &event.node]
             .iter()
@@ -76,7 +76,7 @@ impl Event {
 }
 
 /// The newest `count` events, oldest first, each once. Several replicas may have returned the same one.
-pub(crate) fn newest(mut events: Vec<Event>, count: usize) -> Vec<Event> {
+pub fn newest(mut events: Vec<Event>, count: usize) -> Vec<Event> {
     events.sort_by(|one, other| (one.at_ms, &one.id).cmp(&(other.at_ms, &other.id)));
     events.dedup_by(|one, other| one.id == other.id);
     events.split_off(events.len().saturating_sub(count))

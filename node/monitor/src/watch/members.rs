@@ -7,7 +7,7 @@ use super::{Watch, snapshot::NodeRow};
 
 impl Watch {
     /// All members that have not retired, without figures.
-    pub(crate) fn member_rows(&self, view: &View) -> Vec<NodeRow> {
+    pub fn member_rows(&self, view: &View) -> Vec<NodeRow> {
         let rows = view.members().iter().filter_map(|member| {
             let (id, row) = (member.peer.id, NodeRow::of(member));
             let why = match member.state {

@@ -18,71 +18,71 @@ use crate::events::event::{Change, Event};
 /// What is asked of a node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ReportQuery {
+pub struct ReportQuery {
     /// Topics of which every figure is wanted.
-    pub(crate) topics: Vec<String>,
+    pub topics: Vec<String>,
     /// Only this channel of them, with its consumers.
-    pub(crate) channel: Option<String>,
+    pub channel: Option<String>,
     /// Whether the sums of all queues are wanted.
-    pub(crate) sums: bool,
+    pub sums: bool,
     /// Whether they have to be of this very moment.
-    pub(crate) fresh: bool,
+    pub fresh: bool,
     /// How many of the busiest and of the fullest topics to name, together with the sums.
-    pub(crate) leaders: usize,
+    pub leaders: usize,
     /// Only those with this in their name, or in that of a channel.
-    pub(crate) find: String,
+    pub find: String,
     /// Whether all connections are wanted.
-    pub(crate) clients: bool,
+    pub clients: bool,
     /// Whether the round trips to all other nodes are wanted.
-    pub(crate) trips: bool,
+    pub trips: bool,
     /// Whether the audit log is wanted.
-    pub(crate) activity: bool,
+    pub activity: bool,
     /// Whether the latest events are wanted.
-    pub(crate) events: bool,
-    pub(crate) range: ChartRange,
+    pub events: bool,
+    pub range: ChartRange,
     /// The last step of the charts.
-    pub(crate) until: u64,
+    pub until: u64,
 }
 
 /// What a node answers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeReport {
-    pub(crate) sums: Sums,
-    pub(crate) host: HostFigures,
+pub struct NodeReport {
+    pub sums: Sums,
+    pub host: HostFigures,
     /// Nodes that are gone: how long ago this one last asked them, in ms, and how many messages they held then.
     pub(crate) lost: Vec<(NodeId, u64, u64)>,
     /// More about the same nodes.
     pub(crate) holdings: Vec<Holding>,
     /// The topics with most messages per second, and those with most messages waiting.
-    pub(crate) busiest: Vec<(String, f64)>,
-    pub(crate) fullest: Vec<(String, f64)>,
+    pub busiest: Vec<(String, f64)>,
+    pub fullest: Vec<(String, f64)>,
     /// Topics in which this node finds something wrong.
-    pub(crate) troubled: Vec<String>,
+    pub troubled: Vec<String>,
     /// Channels with dead letters, those with most of them.
     pub(crate) letters: Vec<DeadLetters>,
-    pub(crate) copies: ReplicationReport,
+    pub copies: ReplicationReport,
     /// Comes with the sums, except from earlier releases.
     pub(crate) lapses: Option<Lapses>,
-    pub(crate) topics: Vec<TopicRow>,
+    pub topics: Vec<TopicRow>,
     pub(crate) clients: Vec<ClientRow>,
     /// Round trips to other nodes, µs.
     pub(crate) trips: BTreeMap<NodeId, u64>,
     pub(crate) activity: Vec<Activity>,
-    pub(crate) events: Vec<Event>,
+    pub events: Vec<Event>,
 }
 
 /// A change as the Activity screen lists it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Activity {
-    pub(crate) at_ms: u64,
+pub struct Activity {
+    pub at_ms: u64,
     topic: String,
     channel: String,
     #[serde(flatten)]
     change: Option<Change>,
     /// The host that got the request. Older nodes leave it to the one that asks them.
-    pub(crate) node: String,
+    pub node: String,
 }
 
 impl Activity {
@@ -94,17 +94,17 @@ impl Activity {
 /// Dead letters of a channel, on one node or on all of them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DeadLetters {
-    pub(crate) topic: String,
+pub struct DeadLetters {
+    pub topic: String,
     /// The channel in which they failed.
-    pub(crate) channel: String,
+    pub channel: String,
     /// The channel that has them now.
     pub(crate) held_in: String,
-    pub(crate) count: u64,
+    pub count: u64,
     /// How many there were an hour ago.
     pub(crate) before: u64,
     /// Age of the oldest one, from when it was published.
-    pub(crate) oldest_ms: Option<u64>,
+    pub oldest_ms: Option<u64>,
 }
 
 /// Figures of all queues of a node, or of all nodes.
@@ -115,24 +115,24 @@ pub struct Sums {
     pub finished_per_s: f64,
     pub waiting: u64,
     pub in_flight: u64,
-    pub(crate) deferred: u64,
+    pub deferred: u64,
     pub connections: u64,
     /// By how much the number of waiting messages grows; `None` if that is not known yet.
     #[serde(default = "unchanged")]
-    pub(crate) change_per_s: Option<f64>,
+    pub change_per_s: Option<f64>,
     /// Series of the charts.
     #[serde(serialize_with = "brief")]
-    pub(crate) published: Vec<f32>,
+    pub published: Vec<f32>,
     #[serde(serialize_with = "brief")]
-    pub(crate) finished: Vec<f32>,
+    pub finished: Vec<f32>,
     #[serde(serialize_with = "brief")]
-    pub(crate) waited: Vec<f32>,
+    pub waited: Vec<f32>,
 }
 
 /// A node's process and disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct HostFigures {
+pub struct HostFigures {
     pub(crate) uptime_s: u64,
     pub(crate) journal_bytes: u64,
     /// Space left for it on the disk; `None` if unknown.
@@ -140,9 +140,9 @@ pub(crate) struct HostFigures {
     /// Space that all files take on that disk.
     pub(crate) used_bytes: Option<u64>,
     /// The space that publishes leave free.
-    pub(crate) min_free_bytes: u64,
+    pub min_free_bytes: u64,
     /// Why publishes are refused, if they are.
-    pub(crate) refusing: Option<String>,
+    pub refusing: Option<String>,
     /// Why writes hang or keep failing, if they do.
     pub(crate) disk_fault: Option<String>,
     /// Whether it has nodes to join, and has reached none since it started.
@@ -160,7 +160,7 @@ pub(crate) struct HostFigures {
 /// Whether a node asks for a token on each way in. `None` where it has no such way.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Guards {
+pub struct Guards {
     pub(crate) clients: Option<bool>,
     /// Requests over HTTP that change something, and those that only read.
     pub(crate) changes: Option<bool>,
@@ -217,7 +217,7 @@ pub(crate) struct Holding {
 
 impl ReportQuery {
     /// Whether `find` occurs in the name of the topic or of one of its channels.
-    pub(crate) fn finds(&self, view: &View, topic: &str) -> bool {
+    pub fn finds(&self, view: &View, topic: &str) -> bool {
         topic.contains(&self.find)
             || view.channels(topic).iter().any(|name| name.as_str().contains(&self.find))
     }
@@ -225,7 +225,7 @@ impl ReportQuery {
 
 impl NodeReport {
     /// Leave out the queues, of a node whose messages another one reports.
-    pub(crate) fn forget_queues(&mut self) {
+    pub fn forget_queues(&mut self) {
         self.sums = Sums { connections: self.sums.connections, change_per_s: Some(0.0), ..Sums::default() };
         (self.letters, self.topics) = Default::default();
     }
@@ -238,7 +238,7 @@ impl Sums {
         }
     }
 
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub fn add(&mut self, other: &Self) {
         self.published_per_s += other.published_per_s;
         self.finished_per_s += other.finished_per_s;
         self.waiting += other.waiting;
@@ -278,7 +278,7 @@ impl DeadLetters {
 }
 
 /// Add up the values by name, and return the `count` largest names first.
-pub(crate) fn top(named: impl Iterator<Item = (String, f64)>, count: usize) -> Vec<String> {
+pub fn top(named: impl Iterator<Item = (String, f64)>, count: usize) -> Vec<String> {
     let mut sums: BTreeMap<String, f64> = BTreeMap::new();
     named.for_each(|(name, value)| *sums.entry(name).or_default() += value);
     let mut sums: Vec<(String, f64)> = sums.into_iter().collect();

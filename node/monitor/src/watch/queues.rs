@@ -20,7 +20,7 @@ const ROUGH: f64 = 0.01;
 
 /// The rows of this node's topics, sorted by name. Each is made when it is asked for, since all of them may be very large.
 #[derive(Default)]
-pub(crate) struct OwnRows {
+pub struct OwnRows {
     /// A name comes several times if the node serves it for absent owners.
     topics: VecDeque<Arc<Topic>>,
     is_replicated: bool,
@@ -28,16 +28,16 @@ pub(crate) struct OwnRows {
 
 impl OwnRows {
     /// At least as many as there are rows left.
-    pub(crate) fn most(&self) -> usize {
+    pub fn most(&self) -> usize {
         self.topics.len()
     }
 
     /// The topic of the next row.
-    pub(crate) fn name(&self) -> Option<&str> {
+    pub fn name(&self) -> Option<&str> {
         self.topics.front().map(|topic| topic.name().as_str())
     }
 
-    pub(crate) async fn next(&mut self, watch: &Watch) -> Option<TopicRow> {
+    pub async fn next(&mut self, watch: &Watch) -> Option<TopicRow> {
         let mut sum = TopicRow::default();
         loop {
             let topic = self.topics.pop_front()?;
@@ -52,7 +52,7 @@ impl OwnRows {
 
 impl Watch {
     /// The rows of all topics, or of `only` one.
-    pub(crate) fn own_rows(&self, only: Option<&String>) -> OwnRows {
+    pub fn own_rows(&self, only: Option<&String>) -> OwnRows {
         let mut topics = self.served(only.map(std::slice::from_ref));
         topics.sort_by(|one, other| one.name().as_str().cmp(other.name().as_str()));
         OwnRows { topics: topics.into(), is_replicated: self.replication.is_fully_replicated() }
@@ -74,12 +74,12 @@ impl Watch {
     }
 
     /// The topics of absent owners for which this node answers.
-    pub(crate) fn taken_over(&self) -> impl Iterator<Item = Arc<Topic>> {
+    pub fn taken_over(&self) -> impl Iterator<Item = Arc<Topic>> {
         self.broker.failover_topics().filter(|topic| self.replication.answers_for(topic))
     }
 
     /// The row of a topic with `channels`. Counts are current; rates and ages are from the last measurement.
-    pub(crate) fn row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
+    pub fn row(&self, topic: &Topic, channels: &[Arc<Channel>]) -> TopicRow {
         let (stats, rate) = (topic.stats(), self.rates.lock().counts.rate(topic.number()));
         let all = topic.channels();
         TopicRow {

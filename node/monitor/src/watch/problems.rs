@@ -92,7 +92,7 @@ impl Problems {
 impl Watch {
     /// What `bruit doctor` would say if it asked no other node: of this one everything, and of the others what gossip and
     /// its neighbours have told.
-    pub(crate) fn here(&self) -> Snapshot {
+    pub fn here(&self) -> Snapshot {
         let (active, view, now_ms) = (self.active(), self.mesh.view(), self.now_ms());
         let stranded = self.stranded();
         let mut nodes = self.member_rows(&view);

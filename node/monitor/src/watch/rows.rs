@@ -24,23 +24,23 @@ pub struct TopicRow {
     /// `depth` plus the depths of all channels.
     pub waiting: u64,
     pub message_count: u64,
-    pub(crate) message_bytes: u64,
+    pub message_bytes: u64,
     /// One rate under two names: older nodes send the first in `/mesh/queues` and the second in `/ui/data`.
     pub in_per_s: f64,
     pub published_per_s: f64,
     /// Points for the chart, if one was asked for.
     #[serde(serialize_with = "brief")]
-    pub(crate) published: Vec<f32>,
+    pub published: Vec<f32>,
     #[serde(deserialize_with = "known_trouble")]
     pub trouble: Option<Trouble>,
     /// `channels` may list fewer.
-    pub(crate) channel_count: u64,
+    pub channel_count: u64,
     pub channels: Vec<ChannelRow>,
     /// The parts that were summed, without their channels.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<At<Self>>,
     #[serde(skip)]
-    pub(crate) local: LocalTopic,
+    pub local: LocalTopic,
 }
 
 /// A channel.
@@ -63,18 +63,18 @@ pub struct ChannelRow {
     /// Age of the oldest message that waits to be delivered or answered.
     pub oldest_ms: Option<u64>,
     /// How long nobody has consumed it; `None` if nobody has since the node started.
-    pub(crate) idle_ms: Option<u64>,
+    pub idle_ms: Option<u64>,
     /// Whether `idle_ms` is only the age of a node that has just started, to which consumers may yet return.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_young: bool,
+    pub is_young: bool,
     /// How long it has had consumers, if it has some.
-    pub(crate) served_ms: Option<u64>,
+    pub served_ms: Option<u64>,
     /// By how much the number of waiting messages grows; `None` if that is not known yet.
     #[serde(default = "unchanged")]
-    pub(crate) change_per_s: Option<f64>,
+    pub change_per_s: Option<f64>,
     /// If it is not: the same for the parts of a sum in which it is.
     #[serde(skip)]
-    pub(crate) partial_change_per_s: f64,
+    pub partial_change_per_s: f64,
     /// Messages that consumers have finished and failed in the last minutes.
     pub finished_lately: u64,
     pub failed_lately: u64,
@@ -89,30 +89,30 @@ pub struct ChannelRow {
     /// Messages wait, and its consumers are too new to say whether they keep up.
     pub unsettled: bool,
     #[serde(flatten)]
-    pub(crate) detail: Option<ChannelDetail>,
+    pub detail: Option<ChannelDetail>,
     /// The parts that were summed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<At<Self>>,
     #[serde(skip)]
-    pub(crate) local: LocalChannel,
+    pub local: LocalChannel,
 }
 
 /// The part of a topic's row that is neither sent to other nodes nor summed. So its counters do not jump when this node takes
 /// over another's backlog.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LocalTopic {
+pub struct LocalTopic {
     pub(crate) stats: TopicStats,
     pub(crate) durability: &'static str,
     /// `None` if latencies are not kept, or the topic has no channels.
-    pub(crate) latency: Option<Latency>,
+    pub latency: Option<Latency>,
 }
 
 /// The same for a channel.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LocalChannel {
+pub struct LocalChannel {
     pub(crate) stats: ChannelStats,
     /// `None` if latencies are not kept.
-    pub(crate) latency: Option<Latency>,
+    pub latency: Option<Latency>,
     /// `None` if clients were not requested.
     pub(crate) clients: Option<Vec<ClientStats>>,
     /// Other nodes that consume for their own clients.
@@ -123,15 +123,15 @@ pub(crate) struct LocalChannel {
 
 /// Recent latencies of messages, from publishing to FIN.
 #[derive(Debug, Clone)]
-pub(crate) struct Latency {
-    pub(crate) count: u64,
+pub struct Latency {
+    pub count: u64,
     /// Each quantile with its latency in ns.
     pub(crate) quantiles: Vec<(f64, u64)>,
 }
 
 /// A channel's charts and consumers, which only `/ui/data` has.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct ChannelDetail {
+pub struct ChannelDetail {
     #[serde(serialize_with = "brief")]
     pub(crate) finished: Vec<f32>,
     #[serde(serialize_with = "brief")]
@@ -145,18 +145,18 @@ pub(crate) struct ChannelDetail {
 /// A connection.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ClientRow {
-    pub(crate) id: String,
-    pub(crate) host: String,
+pub struct ClientRow {
+    pub id: String,
+    pub host: String,
     pub(crate) address: String,
     pub(crate) agent: String,
-    pub(crate) identity: String,
+    pub identity: String,
     /// The node to which it is connected, and its id. Filled in by the node that asked.
-    pub(crate) node: String,
-    pub(crate) at: String,
+    pub node: String,
+    pub at: String,
     /// The queue that it consumes; empty for a producer.
-    pub(crate) topic: String,
-    pub(crate) channel: String,
+    pub topic: String,
+    pub channel: String,
     pub(crate) ready: u64,
     pub(crate) in_flight: u64,
     pub(crate) finished: u64,
@@ -168,7 +168,7 @@ pub(crate) struct ClientRow {
     pub(crate) takes_ms: Option<u64>,
     pub(crate) published: u64,
     pub(crate) since_ms: u64,
-    pub(crate) tls: bool,
+    pub tls: bool,
     pub(crate) compression: String,
 }
 
@@ -185,7 +185,7 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Unread => "unread",
             Self::Behind => "behind",
@@ -220,7 +220,7 @@ impl TopicRow {
     }
 
     /// Add another part of the topic. The channels here must be sorted by name.
-    pub(crate) fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         self.topic = other.topic;
         self.paused |= other.paused;
         self.copied |= other.copied;

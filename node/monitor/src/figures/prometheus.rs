@@ -15,7 +15,7 @@ use super::{NodeFigures, Sources, exposition::Exposition, series::Series};
 use crate::watch::findings::State;
 
 /// Render all figures, with series for all topics or for one.
-pub(crate) fn render(sources: &Sources, topic: Option<String>) -> String {
+pub fn render(sources: &Sources, topic: Option<String>) -> String {
     let mut out = Exposition::default();
     let help = "Always 1; the labels are the versions of bruit and of the nsqd it is compatible with.";
     out.gauge("build_info", help).sample(&[("version", BRUIT_VERSION), ("nsq_version", NSQ_VERSION)], 1);

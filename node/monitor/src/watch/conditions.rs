@@ -80,7 +80,7 @@ impl NodeRow {
 
 impl Snapshot {
     /// Check every condition.
-    pub(crate) fn diagnose(&mut self, alarms: &Alarms) {
+    pub fn diagnose(&mut self, alarms: &Alarms) {
         self.topics.iter_mut().for_each(|topic| topic.diagnose(alarms));
         self.unsettled = queues::unsettled(self, alarms);
         self.unanswered = nodes::unanswered(self);
@@ -113,7 +113,7 @@ impl Snapshot {
     }
 
     /// Why no further node should be stopped now, each as a code and a sentence. A lapse counts however brief it is.
-    pub(crate) fn hazards(&self) -> Vec<(&'static str, String)> {
+    pub fn hazards(&self) -> Vec<(&'static str, String)> {
         let unprotected = messages::unprotected(self);
         let found = self.findings.iter().chain(&self.pending).chain(&unprotected).filter_map(|finding| {
             let code = UNSAFE.into_iter().find(|kind| *kind == finding.kind)?;

@@ -5,10 +5,10 @@
 //! that of one channel at a time.
 
 pub(crate) mod exposition;
-pub(crate) mod json;
-pub(crate) mod prometheus;
+pub mod json;
+pub mod prometheus;
 pub(crate) mod series;
-pub(crate) mod text;
+pub mod text;
 
 use std::{
     collections::BTreeSet,
@@ -65,22 +65,22 @@ pub struct Sources {
 
 /// Which topics and channels to gather, and in what detail.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub struct Wanted {
     /// Only this topic.
-    pub(crate) topic: Option<String>,
+    pub topic: Option<String>,
     /// Only channels of this name, and the topics that have one.
-    pub(crate) channel: Option<String>,
+    pub channel: Option<String>,
     /// Include each client.
-    pub(crate) clients: bool,
+    pub clients: bool,
     /// Include each link to another node.
-    pub(crate) links: bool,
+    pub links: bool,
     /// Include `#ephemeral` topics and channels.
-    pub(crate) ephemeral: bool,
+    pub ephemeral: bool,
 }
 
 /// The figures of a node. Those of its topics may be taken only while they are shown.
 #[derive(Debug, Clone)]
-pub(crate) struct Figures<Topics> {
+pub struct Figures<Topics> {
     node: NodeFigures,
     /// Sorted by name. `None` if the requested topic does not exist.
     topics: Option<Topics>,
@@ -111,6 +111,11 @@ struct NodeFigures {
     auth: Option<[(&'static str, u64); 3]>,
 }
 
+/// A time as NSQ shows it.
+pub fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
 impl Default for Wanted {
     fn default() -> Self {
         Self { topic: None, channel: None, clients: true, links: true, ephemeral: true }
@@ -137,7 +142,7 @@ impl Wanted {
 
 impl Sources {
     /// Gather everything that is wanted.
-    pub(crate) fn gather(&self, wanted: &Wanted) -> Figures<impl Iterator<Item = TopicRow> + use<>> {
+    pub fn gather(&self, wanted: &Wanted) -> Figures<impl Iterator<Item = TopicRow> + use<>> {
         let topics = self.topics(wanted, |_| true);
         let mut producers = Vec::new();
         if wanted.clients && topics.is_some() {
@@ -173,7 +178,7 @@ impl Sources {
 
     /// The wanted topics for which `has_room` accepts the number of channels. `None` if the requested topic does
     /// not exist. Each row is made when it is asked for.
-    pub(crate) fn topics<F: FnMut(usize) -> bool>(
+    pub fn topics<F: FnMut(usize) -> bool>(
         &self,
         wanted: &Wanted,
         mut has_room: F,

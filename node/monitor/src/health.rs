@@ -15,13 +15,13 @@ const JOINING_MAX: Duration = Duration::from_secs(30);
 
 /// Why a probe fails.
 #[derive(Debug, Serialize)]
-pub(crate) struct Reason {
-    pub(crate) code: &'static str,
-    pub(crate) message: String,
+pub struct Reason {
+    pub code: &'static str,
+    pub message: String,
 }
 
 /// Why the start is not complete. The journal is open, or nobody could ask.
-pub(crate) fn why_not_started(node: &Sources) -> Vec<Reason> {
+pub fn why_not_started(node: &Sources) -> Vec<Reason> {
     if node.mesh.has_settled() || node.started_at.elapsed() >= JOINING_MAX {
         return Vec::new();
     }
@@ -33,7 +33,7 @@ pub(crate) fn why_not_started(node: &Sources) -> Vec<Reason> {
 }
 
 /// Why publishers should go to another node.
-pub(crate) fn why_not_ready(node: &Sources) -> Vec<Reason> {
+pub fn why_not_ready(node: &Sources) -> Vec<Reason> {
     let mut reasons = why_not_started(node);
     if let Err(message) = node.broker.health() {
         let view = node.mesh.view();

@@ -1,7 +1,0 @@
-//! The mesh's own events, as messages of the topic `bruit.events`.
-//!
-//! [`event`] is their format, and `log` writes and reads them. `http::audit`, `watch::membership` and `watch::problems` record
-//! them.
-
-pub mod event;
-pub(crate) mod log;
