@@ -11,10 +11,7 @@ mod nsqd_import;
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_access::auth::Auth;
-use bruit_admin::{
-    http::{self, HttpState},
-    listen::{Address, listen, listen_in_background},
-};
+use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Opening, Tasks};
 use bruit_clients::ServerFacts;
 use bruit_cluster::{MeshHandle, policies};
@@ -24,6 +21,7 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
 };
 use bruit_gossip::NodeId;
+use bruit_http::listen::{Address, listen, listen_in_background};
 use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
 use bruit_lookupd::Registry;
@@ -44,13 +42,13 @@ use self::data::DataDirectory;
 
 pub use self::data::DataError;
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard, Optional};
-pub use bruit_admin::listen::ListenError;
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
     Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, PushTarget, Relay, Reload, ReplicationConfig,
     Role, SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, WhenAlone,
 };
+pub use bruit_http::listen::ListenError;
 
 /// How long connections may take to close when the node stops.
 const CLOSING: Duration = Duration::from_millis(100);

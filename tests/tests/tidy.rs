@@ -136,8 +136,16 @@ fn the_picture_of_the_crates_is_the_one_that_their_dependencies_draw() {
 }
 
 /// Crates whose `lib.rs` only puts parts together.
-const ORDERED: [&str; 7] =
-    ["node", "node/access", "node/admin", "node/broker", "node/journal", "node/layers", "node/monitor"];
+const ORDERED: [&str; 8] = [
+    "node",
+    "node/access",
+    "node/admin",
+    "node/broker",
+    "node/http",
+    "node/journal",
+    "node/layers",
+    "node/monitor",
+];
 
 #[test]
 fn modules_do_not_import_in_circles() {

@@ -3,9 +3,9 @@
 //! [`http`] serves the endpoints. [`selection`] parses which messages a request means.
 
 pub mod http;
-pub mod listen;
 pub mod selection;
 mod time;
 
 // Releases have offered these here.
+pub use bruit_http::listen;
 pub use bruit_monitor::{events, figures, health, statsd, watch};

@@ -1,7 +1,7 @@
 //! The page below `/nsq/`, for clusters with classic nsqds. It borrows the web UI's style and DOM library.
 
 use axum::response::{IntoResponse, Response};
-use bruit_admin::http::protect;
+use bruit_http::page::protect;
 use http::{
     StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE},

@@ -6,9 +6,14 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use bruit_admin::http::{Bodies, Origins, Prelude, Service, reply, serve_with};
 use bruit_config::Limits;
 use bruit_env::{Env, exit::Exiting};
+use bruit_http::{
+    body::Bodies,
+    origin::Origins,
+    reply,
+    serve::{Prelude, Service, serve_with},
+};
 use bytes::Bytes;
 use http::{
     HeaderName, StatusCode,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, escaped};
-use bruit_admin::http::reply::HINT;
+use bruit_http::reply::HINT;
 use bruit_wire::Endpoint;
 use bytes::Bytes;
 use futures_util::future::join_all;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bruit_access::auth::lacks;
-use bruit_admin::http::has_tls;
+use bruit_http::serve::has_tls;
 use bruit_wire::auth::{Grant, Scope};
 use http::request::Parts;
 

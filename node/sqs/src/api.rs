@@ -9,10 +9,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_admin::http::{Endpoints, reply::ApiError};
+use bruit_admin::http::Endpoints;
 use bruit_broker::Refused;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{NodeId, View};
+use bruit_http::reply::ApiError;
 use bruit_monitor::figures::Sources;
 use bruit_pull::{Leased, Queue, Receipt};
 use http::StatusCode;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bruit_access::http_client::escaped;
-use bruit_admin::http::reply::hinted;
 use bruit_gossip::Name;
+use bruit_http::reply::hinted;
 use bruit_monitor::watch::rows::TopicRow;
 use http::Method;
 use serde::Deserialize;

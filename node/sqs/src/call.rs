@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{body::Body, response::Response};
-use bruit_admin::http::{Received, scheme};
+use bruit_http::{body::Received, serve::scheme};
 use http::{
     HeaderValue, StatusCode,
     header::{CONTENT_TYPE, HOST},

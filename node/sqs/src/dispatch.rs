@@ -7,9 +7,10 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use bruit_admin::http::{Endpoints, Extension, Received, reply};
+use bruit_admin::http::Endpoints;
 use bruit_cluster::ask::QUESTION_MAX;
 use bruit_env::BoxFut;
+use bruit_http::{body::Received, extension::Extension, reply};
 use http::{HeaderMap, Method, StatusCode, header::AUTHORIZATION, request::Parts};
 use tokio::sync::oneshot;
 

@@ -40,8 +40,9 @@ mod task_list;
 
 use std::sync::Arc;
 
-use bruit_admin::http::{Endpoints, Extension, HttpState};
+use bruit_admin::http::{Endpoints, HttpState};
 use bruit_env::exit::Exiting;
+use bruit_http::extension::Extension;
 
 use self::api::Api;
 

@@ -2,8 +2,8 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use bruit_admin::http::reply::hinted;
 use bruit_cluster::ask::{INTERACTIVE, NORMAL};
+use bruit_http::reply::hinted;
 use bruit_pull::{Leased, Outcome};
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};

@@ -5,6 +5,10 @@ use std::{sync::Arc, time::Duration};
 use bruit_access::http_client::{Bounds, HttpClient, Url};
 use bruit_config::Config;
 use bruit_env::Env;
+use bruit_http::{
+    query::Query,
+    serve::{ClientAddress, scheme},
+};
 use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_monitor::{
     events::event::{Change, Event, Level},
@@ -19,11 +23,6 @@ use http::{
     request::Parts,
 };
 use serde::Serialize;
-
-use super::{
-    query::Query,
-    serve::{ClientAddress, scheme},
-};
 
 const TIMEOUT: Bounds =
     Bounds { connect: Duration::from_secs(2), answer: Duration::from_secs(5), body_max: 64 << 10 };

@@ -8,25 +8,22 @@ use axum::{
 };
 use bruit_cluster::ask::{Answers, At, Missing, NodeName, Question, SCAN, Who};
 use bruit_gossip::NodeId;
+use bruit_http::{
+    body::Received,
+    extension::FromPeer,
+    query::Query,
+    reply::{self, ApiError},
+    serve::ClientAddress,
+};
 use bruit_wire::auth::Grant;
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    HttpState,
-    body::Received,
-    query::Query,
-    reply::{self, ApiError},
-    serve::ClientAddress,
-};
+use super::HttpState;
 
 /// Longest body of a request that should have none, in bytes.
 const STRAY_BODY_MAX: usize = 4096;
-
-/// Marks a request that came from another node.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct FromPeer;
 
 /// A request with its parsed query and the node's state.
 pub(crate) struct Call {

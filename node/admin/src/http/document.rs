@@ -6,10 +6,9 @@
 use std::{convert::Infallible, future::ready};
 
 use axum::{body::Body, response::Response};
+use bruit_http::reply;
 use bruit_monitor::json_parts::list;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
-
-use super::reply;
 
 pub(super) use bruit_monitor::json_parts::item;
 

@@ -2,9 +2,13 @@
 //!
 //! Whatever requires `Admin` is audited unless its row says otherwise. A test holds the manual's page `http` to this table.
 
+use bruit_http::{
+    guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
+    reply,
+};
+
 use super::{
     HttpState,
-    guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     handlers::{
         change::{self, Action},
         dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options, ping,
@@ -12,7 +16,6 @@ use super::{
     },
     openapi,
     parameters::{Parameter, flag, number, optional_number, text},
-    reply,
     route::{App, Route, get, post, put},
     ui,
 };

@@ -4,17 +4,20 @@ use std::{net::SocketAddr, sync::Arc};
 
 use bruit_config::Config;
 use bruit_env::{Env, Listener, exit::Exiting};
+use bruit_http::{
+    extension::Extension,
+    listen::{Address, ListenError, listen_in_background},
+    serve::{Prelude, Service, serve_with},
+};
 use bruit_layers::{TlsAcceptor, TlsRequired};
 use tokio::sync::oneshot;
 
 use super::{
     HttpState,
     endpoints::{app, lookup_app},
-    route::{Extension, Refusing},
-    serve::{Prelude, Service, serve_with},
+    route::Refusing,
     shortcut,
 };
-use crate::listen::{Address, ListenError, listen_in_background};
 
 /// Listeners that are bound but not served yet.
 pub struct Listeners {

@@ -10,35 +10,27 @@
 //! sizes in `serve`, bodies in `body`, long answers in `expensive` and `document`.
 
 mod audit;
-mod body;
 mod call;
-mod cookie;
 mod document;
 mod endpoints;
-mod expensive;
 #[cfg(test)]
 mod fixture;
-mod guard;
 mod handlers;
 mod listeners;
 mod openapi;
-mod origin;
 mod parameters;
-mod query;
-pub mod reply;
 mod route;
-mod serve;
 mod shared;
 mod shortcut;
 #[cfg(test)]
 mod states;
-mod timeouts;
 mod ui;
 
 use std::{future::Future, ops::Deref, sync::Arc};
 
 use bruit_config::Ports;
 use bruit_env::LogThrottle;
+use bruit_http::{expensive::Expensive, reply::ApiError};
 use bruit_lookupd::Lookups;
 use bruit_monitor::figures::Sources;
 use bytes::Bytes;
@@ -46,20 +38,19 @@ use tokio::sync::{Semaphore, oneshot};
 
 use self::{
     endpoints::app,
-    expensive::Expensive,
     handlers::{options::LiveOptions, recent_changes::RecentChanges},
-    reply::ApiError,
 };
 
-pub use self::{
+pub use self::{listeners::Listeners, route::App, shared::Endpoints};
+// Releases have offered these here.
+pub use bruit_http::{
     body::{Bodies, Received},
+    extension::Extension,
     guard::Guard,
-    listeners::Listeners,
     origin::Origins,
-    route::{App, Extension},
+    page::protect,
+    reply,
     serve::{Prelude, Service, TakeShortcut, has_tls, scheme, serve_with},
-    shared::Endpoints,
-    ui::protect,
 };
 // The answers that commands read.
 pub use self::handlers::{
@@ -115,7 +106,7 @@ impl HttpState {
                 (node.config.limits.max_http_connections as usize * 3 / 4).max(1),
             )),
             options: Arc::new(LiveOptions::new(log.level.clone(), Arc::clone(&log.set), lookups)),
-            guard: Guard::new(&node),
+            guard: Guard::new(&node.config, &node.env, &node.mesh, node.auth.as_ref()),
             refusals: Arc::default(),
             recent_changes: RecentChanges::default(),
             snapshots: ui::SnapshotCache::default(),
@@ -160,7 +151,9 @@ pub fn answer_peers(state: &HttpState, extension: Option<Arc<dyn Extension>>) ->
 
 #[cfg(test)]
 mod tests {
+    use bruit_env::real;
     use serde_json::{Value, json};
+    use tokio::runtime::{Builder, Handle};
 
     use super::fixture::{Fixture, error, ok};
 
@@ -237,5 +230,26 @@ mod tests {
         assert_eq!(node.post("/pub?topic=t", "one").await, error(503, "EXITING"));
         assert_eq!(node.post("/topic/create?topic=new", "").await, error(503, "EXITING"));
         node.exit.tell();
+    }
+
+    #[tokio::test]
+    async fn probes_publishes_and_lookups_are_answered_while_a_query_computes() {
+        let thread = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let queries = real::spawn(thread.handle().clone());
+        let (end, computing) = std::sync::mpsc::channel::<()>();
+        queries.spawn(Box::pin(async move { computing.recv().unwrap_or_default() }));
+        let mut env = real::env(Handle::current(), Handle::current());
+        env.queries = Some(queries);
+        let node = Fixture::start_in(env).await;
+        let others = async {
+            assert_eq!(node.post("/pub?topic=t", "one").await.0, 200);
+            for path in ["/ping", "/health/live", "/health/ready", "/lookup?topic=t"] {
+                assert_eq!(node.read(path).await.0, 200, "{path}");
+            }
+            drop(end);
+        };
+        let ((_, stats), ()) = tokio::join!(biased; node.read("/stats?format=json"), others);
+        assert!(stats.contains(r#""message_count":1"#), "it was asked first, and has waited: {stats}");
+        thread.shutdown_background();
     }
 }

@@ -4,9 +4,10 @@
 //! NSQ's endpoints, which the table lacks because they are not checked.
 
 use bruit_config::BRUIT_VERSION;
+use bruit_http::guard::Right;
 use serde_json::{Map, Value, json};
 
-use super::{guard::Right, route::Route};
+use super::route::Route;
 
 const MANUAL: &str = include_str!("../../../manual/http.md");
 const COMPONENTS: &str = include_str!("openapi.json");

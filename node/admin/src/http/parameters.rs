@@ -7,9 +7,8 @@
 //! for bruit's own words, with which a client expects less to happen.
 
 use bruit_access::http_client::escaped;
+use bruit_http::query::{pairs, unescape};
 use strsim::damerau_levenshtein;
-
-use super::query::{pairs, unescape};
 
 /// Parameters that each of these endpoints knows. `nodes` keeps a request to one node. NSQ's clients ask for JSON everywhere.
 const COMMON: [Parameter; 2] = [one_of("nodes", &["here", "all"]), one_of("format", &["json"])];

@@ -9,6 +9,14 @@ use axum::{
 };
 use bruit_cluster::ask::ANSWER_MAX;
 use bruit_env::BoxFut;
+use bruit_http::{
+    extension::{Extension, FromPeer},
+    guard::Right,
+    origin::Origins,
+    page::protect,
+    query::Query,
+    reply::{self, ApiError},
+};
 use bytes::Bytes;
 use http::{
     HeaderValue, Method, StatusCode,
@@ -20,12 +28,8 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use super::{
     HttpState,
     audit::AuditLog,
-    call::{Call, FromPeer, forward},
-    guard::Right,
-    origin::Origins,
+    call::{Call, forward},
     parameters::{self, Caller, Checked, Parameter},
-    query::Query,
-    reply::{self, ApiError},
     ui,
 };
 
@@ -71,15 +75,6 @@ pub(super) fn put<F: Answering>(path: &'static str, right: Right, handler: fn(Ca
 pub(super) enum Refusing {
     AllButProbes,
     Changes,
-}
-
-/// Another API on the node's HTTP ports. It is offered the requests that match no endpoint.
-pub trait Extension: Send + Sync {
-    /// Whether a request is for it.
-    fn claims(&self, request: &Request) -> bool;
-
-    /// Answer a request that it has claimed. No guard has seen that, and it may come from another node.
-    fn answer(self: Arc<Self>, request: Request) -> BoxFut<'static, Response>;
 }
 
 /// Marks a request that an extension makes for a client whose rights it has checked.
@@ -198,7 +193,7 @@ impl App {
         };
         let mut response = reply::hinted(work.await, hint);
         if route.path.starts_with("/ui/") {
-            ui::protect(&mut response);
+            protect(&mut response);
         }
         response
     }

@@ -2,6 +2,9 @@
 
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::BoxFut;
+use bruit_http::{
+    body::Received, extension::FromPeer, guard::Guard, output::WaitingOutput, query::Query, reply::ApiError,
+};
 use bruit_monitor::figures::Sources;
 use bruit_pull::{Leased, Outcome, Pull, Queue, Receipt};
 use bruit_wire::auth::Grant;
@@ -16,16 +19,8 @@ use http_body_util::BodyExt;
 use super::{
     HttpState,
     audit::author,
-    body::Received,
-    call::FromPeer,
     endpoints::app,
-    guard::Guard,
-    handlers::{
-        leases::settle_in_mesh,
-        pull::{WaitingOutput, wait_for_messages},
-    },
-    query::Query,
-    reply::ApiError,
+    handlers::{leases::settle_in_mesh, pull::wait_for_messages},
     route::{Admitted, App},
 };
 

@@ -21,6 +21,10 @@ use std::{
 
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::{Conn, exit::Exiting};
+use bruit_http::{
+    serve::{BUFFER_MAX, ClientAddress, IDLE_MAX, Prelude},
+    timeouts::WRITE_STALL_MAX,
+};
 use bruit_wire::TopicName;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderValue, header::CONNECTION};
@@ -32,12 +36,7 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-use super::{
-    handlers::publish::store_bare,
-    route::App,
-    serve::{BUFFER_MAX, ClientAddress, IDLE_MAX, Prelude},
-    timeouts::WRITE_STALL_MAX,
-};
+use super::{handlers::publish::store_bare, route::App};
 
 /// How the requests that are taken begin.
 const POST: &[u8] = b"POST /";

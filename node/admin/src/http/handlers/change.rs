@@ -10,17 +10,13 @@ use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NORMAL, Question, Who};
 use bruit_gossip::{Name, NodeId, Order, PAUSES_MAX, View};
+use bruit_http::reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND};
 use bruit_monitor::watch::{neighbours::QueueReport, rows::ChannelRow};
 use bruit_wire::{ChannelName, TopicName, human::grouped};
 use serde::{Deserialize, Serialize};
 
 use super::{directory::Directory, names, publish::topic_name};
-use crate::http::{
-    HttpState,
-    audit::Touched,
-    call::Call,
-    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
-};
+use crate::http::{HttpState, audit::Touched, call::Call};
 
 /// The least time for which a node waits for a peer's answer. It gives up as soon as the peer is marked down.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);

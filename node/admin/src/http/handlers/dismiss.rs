@@ -1,12 +1,10 @@
 //! `/mesh/dismiss`: ends the findings that stay until somebody has seen them.
 
 use bruit_cluster::ask::{Answers, Missing, NORMAL, Who};
+use bruit_http::reply::{self, Answer, ApiError};
 use serde::{Deserialize, Serialize};
 
-use crate::http::{
-    call::Call,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::call::Call;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

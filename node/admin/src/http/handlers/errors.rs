@@ -11,16 +11,13 @@ use std::{
 use bruit_broker::{ERRORS, dead_letter_channel, source_channel};
 use bruit_cluster::ask::{Answers, Missing, Question, SCAN, Who};
 use bruit_gossip::NodeId;
+use bruit_http::reply::{self, Answer, ApiError};
 use bruit_pull::{Failure, Queue};
 use bruit_wire::{ChannelName, MessageId, human::cut};
 use serde::{Deserialize, Serialize};
 
 use super::pull::queue;
-use crate::http::{
-    HttpState,
-    call::Call,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::{HttpState, call::Call};
 
 /// How far apart a failure and a death may be to belong together, in ms. The two nodes' clocks may differ, and a text from
 /// before a redrive must not explain a later death.

@@ -2,14 +2,12 @@
 
 use bruit_broker::EVENTS;
 use bruit_cluster::ask::{Answers, Missing, SCAN, Who};
+use bruit_http::reply::{self, Answer, ApiError};
 use bruit_monitor::events::event::{Event, newest};
 use serde::{Deserialize, Serialize};
 
 use super::history::selected;
-use crate::http::{
-    call::Call,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::call::Call;
 
 const EVENTS_MAX: usize = 10_000;
 

@@ -9,6 +9,10 @@ use bruit_cluster::{
     policies,
 };
 use bruit_gossip::NodeId;
+use bruit_http::{
+    query::Query,
+    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
+};
 use bruit_wire::{ChannelName, MessageId, TopicName};
 use http::StatusCode;
 use jiff::tz::TimeZone;
@@ -21,12 +25,7 @@ use super::{
     publish::topic_name,
 };
 use crate::{
-    http::{
-        audit::Touched,
-        call::Call,
-        query::Query,
-        reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
-    },
+    http::{audit::Touched, call::Call},
     selection::{Selection, SelectionInput},
     time,
 };

@@ -2,11 +2,12 @@
 
 use axum::response::Response;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
+use bruit_http::{query::Query, reply};
 use bruit_monitor::figures::unix_seconds;
 use http::StatusCode;
 use serde::Serialize;
 
-use crate::http::{call::Call, query::Query, reply};
+use crate::http::call::Call;
 
 /// `GET /ping`: `OK`, or 500 with the last disk error until a write succeeds again.
 pub(crate) async fn ping(Call { state, .. }: Call) -> Response {

@@ -1,12 +1,10 @@
 //! `/mesh/keys`: the cluster's keys, for clients that prove they know one. `bruit_cluster::keys` describes how.
 
 use bruit_cluster::keys::Refusal;
+use bruit_http::reply::{self, Answer, ApiError};
 use http::StatusCode;
 
-use crate::http::{
-    call::Call,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::call::Call;
 
 /// Longest request, bytes.
 const REQUEST_MAX: usize = 4096;

@@ -9,17 +9,16 @@ use bruit_access::http_client::escaped;
 use bruit_broker::millis;
 use bruit_cluster::ask::{Missing, NORMAL, Question, Who};
 use bruit_gossip::{Member, NodeId};
+use bruit_http::{
+    query::Query,
+    reply::{self, Answer, ApiError},
+};
 use bruit_pull::{Outcome, Queue, Receipt, Via};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::pull::{BATCH_MAX, lease, queue};
-use crate::http::{
-    HttpState,
-    call::Call,
-    query::Query,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::{HttpState, call::Call};
 
 #[derive(Serialize, Deserialize)]
 struct Settled {

@@ -6,6 +6,7 @@ use axum::response::Response;
 use bruit_broker::is_dead_letter_channel;
 use bruit_config::{NSQ_VERSION, Relay, Sockets};
 use bruit_gossip::{About, Member};
+use bruit_http::reply::{self, Answer, TOPIC_NOT_FOUND};
 use bruit_lookupd::{FOR_A_NODE, known_channels};
 use bruit_wire::{ChannelName, TopicName};
 use http::StatusCode;
@@ -15,7 +16,6 @@ use super::directory::Directory;
 use crate::http::{
     call::Call,
     document::{document, item},
-    reply::{self, Answer, TOPIC_NOT_FOUND},
 };
 
 /// `GET /lookup?topic=`: the channels, and the nodes to connect to. A known topic that no node holds has no

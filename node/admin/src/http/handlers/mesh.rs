@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use axum::response::Response;
 use bruit_cluster::{GOSSIP_PORT, MeshReport, ask::INTERACTIVE};
 use bruit_gossip::{About, Member, MemberState, NodeId};
+use bruit_http::reply::{self, Answer, ApiError};
 use bruit_relay::RelayReport;
 use bruit_replication::drain;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
@@ -16,7 +17,6 @@ use super::directory::Directory;
 use crate::http::{
     call::Call,
     document::{document, item},
-    reply::{self, Answer, ApiError},
 };
 
 /// `GET /mesh/members`: all current nodes, and former ones for as long as they are remembered.

@@ -6,15 +6,14 @@
 //! topic (its tombstone) and then deletes the topic there, the delete applies to that node only.
 
 use bruit_gossip::Name;
-use bruit_wire::{ChannelName, TopicName};
-
-use super::directory::Directory;
-use crate::http::{
-    HttpState,
-    call::Call,
+use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND},
 };
+use bruit_wire::{ChannelName, TopicName};
+
+use super::directory::Directory;
+use crate::http::{HttpState, call::Call};
 
 /// `POST /topic/create?topic=` where only nsqlookupd's API is served: creates only the name.
 pub(crate) async fn create_topic(Call { state, query, .. }: Call) -> Answer {

@@ -7,13 +7,13 @@ use std::{
 
 use axum::response::Response;
 use bruit_gossip::{About, Member, MemberState, NodeId};
+use bruit_http::reply::{self, Answer};
 use bruit_wire::{TopicName, lookup};
 
 use super::directory::{Directory, version};
 use crate::http::{
     call::Call,
     document::{document, item},
-    reply::{self, Answer},
 };
 
 /// `GET /nodes`: every live node, with its topics.

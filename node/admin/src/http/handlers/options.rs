@@ -5,17 +5,14 @@ use std::{sync::Arc, time::Duration};
 use bruit_access::auth::AuthMethod;
 use bruit_cluster::GOSSIP_PORT;
 use bruit_config::Config;
+use bruit_http::reply::{self, Answer, ApiError};
 use bruit_lookupd::Lookups;
 use bruit_wire::Endpoint;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use crate::http::{
-    HttpState,
-    call::Call,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::{HttpState, call::Call};
 
 const INVALID_OPTION: ApiError = ApiError::bad("INVALID_OPTION");
 const INVALID_VALUE: ApiError = ApiError::bad("INVALID_VALUE");

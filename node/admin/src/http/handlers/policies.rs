@@ -7,6 +7,7 @@ use bruit_cluster::{
     policies,
 };
 use bruit_gossip::{POLICIES_MAX, POLICY_MAX, View};
+use bruit_http::reply::{self, Answer, ApiError};
 use bruit_wire::{
     auth::Scope,
     human::{counted, grouped},
@@ -14,11 +15,7 @@ use bruit_wire::{
 use serde::{Deserialize, Serialize};
 
 use super::sifting::{self, Lost};
-use crate::http::{
-    audit::author,
-    call::Call,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::{audit::author, call::Call};
 
 /// Longest name of a user who sets a policy.
 const BY_MAX: usize = 40;

@@ -1,11 +1,12 @@
 //! `/health/...`: probes for supervisors and load balancers. Those about one node need neither a token nor TLS.
 
 use axum::response::{IntoResponse, Response};
+use bruit_http::reply;
 use bruit_monitor::health::{self, Reason};
 use http::StatusCode;
 use serde_json::json;
 
-use crate::http::{call::Call, reply, ui};
+use crate::http::{call::Call, ui};
 
 /// `GET /health/live`: always succeeds, since a restart would fix neither a bad disk nor a broken mesh.
 pub(crate) async fn live(_: Call) -> Response {

@@ -5,17 +5,18 @@ use std::{iter, time::Duration};
 use axum::response::{IntoResponse, Response};
 use bruit_access::message_headers;
 use bruit_broker::{Limits, Refused, Ticket};
+use bruit_http::{
+    query::Query,
+    reply::{self, Answer, ApiError},
+};
 use bruit_wire::{TopicName, nsq::Content, show_duration};
 use http::{HeaderValue, StatusCode};
 use serde_json::json;
 
-use crate::http::{
-    HttpState,
-    call::Call,
-    query::Query,
-    reply::{self, Answer, ApiError},
+use crate::{
+    http::{HttpState, call::Call},
+    time,
 };
-use crate::time;
 
 /// `POST /pub?topic=&defer=`: the body is one message.
 pub(crate) async fn publish(call: Call) -> Answer {

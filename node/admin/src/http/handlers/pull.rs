@@ -1,22 +1,20 @@
 //! `/pull`: messages for workers that speak only HTTP. `leases` takes their answers.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use axum::body::Body;
-use bruit_broker::{Broker, LEASE_MAX, millis};
+use bruit_broker::{LEASE_MAX, millis};
+use bruit_http::{
+    output::WaitingOutput,
+    query::Query,
+    reply::{self, Answer, ApiError},
+};
 use bruit_pull::{Leased, Pull, PullError, Queue, Via};
 use bruit_wire::nsq::MessageView;
-use bytes::Bytes;
 use http::StatusCode;
 use serde::Serialize;
 
 use super::message::{BYTES_MAX, Message};
-use crate::http::{
-    HttpState,
-    call::Call,
-    query::Query,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::{HttpState, call::Call};
 
 /// Most messages in one answer, and receipts in one request.
 pub(crate) const BATCH_MAX: u64 = 100;
@@ -99,30 +97,5 @@ fn refusal(error: PullError) -> ApiError {
     match error {
         PullError::Refused(refused) => refused.into(),
         other => ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
-    }
-}
-
-/// An answer that counts against `--max-waiting-output` until its client has read it.
-pub(crate) struct WaitingOutput {
-    broker: Arc<Broker>,
-    bytes: Vec<u8>,
-}
-
-impl WaitingOutput {
-    pub(crate) fn body(broker: &Arc<Broker>, bytes: Vec<u8>) -> Body {
-        broker.track_output(0, bytes.len());
-        Body::from(Bytes::from_owner(Self { broker: Arc::clone(broker), bytes }))
-    }
-}
-
-impl AsRef<[u8]> for WaitingOutput {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl Drop for WaitingOutput {
-    fn drop(&mut self) {
-        self.broker.track_output(self.bytes.len(), 0);
     }
 }

@@ -9,6 +9,10 @@ use axum::{
 };
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Who};
 use bruit_gossip::{MemberState, NodeId};
+use bruit_http::{
+    expensive::Holds,
+    reply::{self, Answer, TOPIC_NOT_FOUND},
+};
 use bruit_monitor::{
     json_parts::{filled, item},
     watch::{
@@ -21,12 +25,7 @@ use bruit_monitor::{
 use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 
-use crate::http::{
-    call::Call,
-    document::in_pieces,
-    expensive::Holds,
-    reply::{self, Answer, TOPIC_NOT_FOUND},
-};
+use crate::http::{call::Call, document::in_pieces};
 
 /// The answer, without the rows that go into `topics`.
 #[derive(Serialize)]

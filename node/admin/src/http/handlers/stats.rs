@@ -1,14 +1,13 @@
 //! `/stats` and `/metrics`: what every topic, channel and client is doing.
 
 use axum::{Extension, response::IntoResponse};
-use bruit_monitor::figures::{Wanted, json, prometheus, text};
-
-use crate::http::{
-    call::Call,
-    document::in_pieces,
+use bruit_http::{
     expensive::Holds,
     reply::{self, Answer},
 };
+use bruit_monitor::figures::{Wanted, json, prometheus, text};
+
+use crate::http::{call::Call, document::in_pieces};
 
 /// `GET /stats?format=&topic=&channel=&include_clients=&include_mem=`
 pub(crate) async fn stats(Call { state, query, .. }: Call) -> Answer {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bruit_broker::Topic;
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Who};
 use bruit_gossip::NodeId;
+use bruit_http::reply::{self, Answer, ApiError, TOPIC_NOT_FOUND};
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 
@@ -12,10 +13,7 @@ use super::{
     filter::Filter,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
 };
-use crate::http::{
-    call::Call,
-    reply::{self, Answer, ApiError, TOPIC_NOT_FOUND},
-};
+use crate::http::call::Call;
 
 /// One node's messages.
 #[derive(Debug, Default, Serialize, Deserialize)]

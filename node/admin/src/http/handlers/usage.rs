@@ -5,13 +5,11 @@ use std::sync::Arc;
 use bruit_broker::{Topic, Usage, Why};
 use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
 use bruit_gossip::NodeId;
+use bruit_http::reply::{self, Answer};
 use bruit_wire::TopicKey;
 use serde::{Deserialize, Serialize};
 
-use crate::http::{
-    call::Call,
-    reply::{self, Answer},
-};
+use crate::http::call::Call;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct DiskUsage {

@@ -9,6 +9,7 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{INTERACTIVE, NORMAL, Question, Who};
 use bruit_gossip::{NodeId, View};
+use bruit_http::reply::{self, Answer, ApiError};
 use bruit_monitor::watch::{
     charts::{ChartRange, STEP_MS},
     collect::TROUBLED_MAX,
@@ -20,10 +21,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{sync::OnceCell, time::Instant};
 
-use crate::http::{
-    call::Call,
-    reply::{self, Answer, ApiError},
-};
+use crate::http::call::Call;
 
 /// How long to wait for other nodes when a screen is first opened.
 const FIRST_PAINT: Duration = Duration::from_millis(300);

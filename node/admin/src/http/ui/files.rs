@@ -6,13 +6,14 @@
 use std::{fmt::Write as _, sync::LazyLock};
 
 use axum::response::{IntoResponse, Response};
+use bruit_http::reply::ApiError;
 use http::{
-    HeaderName, HeaderValue, StatusCode,
+    StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, LOCATION},
 };
 use ring::digest;
 
-use crate::http::{call::Call, reply::ApiError};
+use crate::http::call::Call;
 
 macro_rules! files {
     ($($name:literal),+ $(,)?) => { [$(($name, include_str!(concat!("page/", $name)))),+] };
@@ -62,12 +63,6 @@ static FOLDER: LazyLock<String> = LazyLock::new(|| {
     bruit_gossip::hex::encode(&hash.finish().as_ref()[..8])
 });
 
-/// What a page of the UI may do: run its own scripts and styles, and talk to the node from which it came. Text never becomes
-/// markup or a script.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
-    connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
-    require-trusted-types-for 'script'; trusted-types 'none'";
-
 /// `GET /ui/`
 pub(in crate::http) async fn page(_: Call) -> Response {
     answer("text/html", PAGE.as_str(), "no-store")
@@ -115,17 +110,6 @@ fn stem(path: &str) -> &str {
 fn answer(kind: &str, content: &'static str, cache: &'static str) -> Response {
     let headers = [(CONTENT_TYPE, &*format!("{kind}; charset=utf-8")), (CACHE_CONTROL, cache)];
     (headers, content).into_response()
-}
-
-/// Add the headers that every answer below `/ui/` has.
-pub fn protect(response: &mut Response) {
-    for (name, value) in [
-        ("content-security-policy", POLICY),
-        ("x-content-type-options", "nosniff"),
-        ("referrer-policy", "no-referrer"),
-    ] {
-        response.headers_mut().insert(HeaderName::from_static(name), HeaderValue::from_static(value));
-    }
 }
 
 /// Lead a browser from the address of the node to the page. The URL is relative, since a proxy may serve the node below a path.

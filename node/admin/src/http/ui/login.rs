@@ -4,13 +4,11 @@
 //! taken back ends at once. Scripts cannot read it, and other sites' pages cannot have it sent.
 
 use axum::response::{IntoResponse, Response};
+use bruit_http::reply::{self, ApiError};
 use bruit_layers::Layered;
 use http::header::SET_COOKIE;
 
-use crate::http::{
-    call::Call,
-    reply::{self, ApiError},
-};
+use crate::http::call::Call;
 
 /// Longest token, in bytes: a browser keeps no cookie of more than 4096 characters.
 const TOKEN_MAX: usize = 2900;

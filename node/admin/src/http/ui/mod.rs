@@ -6,7 +6,6 @@ mod data;
 mod files;
 mod login;
 
-pub use self::files::protect;
 pub(super) use self::{
     data::{SnapshotCache, data, hazards},
     files::{file, lead, page},

@@ -23,18 +23,18 @@ pub const HINT: HeaderName = HeaderName::from_static("x-bruit-hint");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
-pub(super) const TOPIC_NOT_FOUND: ApiError = ApiError::absent("TOPIC_NOT_FOUND");
-pub(super) const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
+pub const TOPIC_NOT_FOUND: ApiError = ApiError::absent("TOPIC_NOT_FOUND");
+pub const CHANNEL_NOT_FOUND: ApiError = ApiError::absent("CHANNEL_NOT_FOUND");
 
 /// What a handler returns.
-pub(crate) type Answer = Result<Response, ApiError>;
+pub type Answer = Result<Response, ApiError>;
 
 /// A refusal: a status with one of NSQ's codes or a sentence, sent as `{"message":"CODE"}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
-    pub(super) status: StatusCode,
-    pub(super) code: Cow<'static, str>,
-    pub(super) hint: Option<String>,
+    pub status: StatusCode,
+    pub code: Cow<'static, str>,
+    pub hint: Option<String>,
 }
 
 impl ApiError {
@@ -47,46 +47,46 @@ impl ApiError {
         self.hint.as_ref().map_or_else(|| self.code.to_string(), |hint| format!("{}: {hint}", self.code))
     }
 
-    pub(super) const fn new(status: StatusCode, code: &'static str) -> Self {
+    pub const fn new(status: StatusCode, code: &'static str) -> Self {
         Self { status, code: Cow::Borrowed(code), hint: None }
     }
 
-    pub(super) const fn sentence(status: StatusCode, why: String) -> Self {
+    pub const fn sentence(status: StatusCode, why: String) -> Self {
         Self { status, code: Cow::Owned(why), hint: None }
     }
 
     /// Add a sentence that names the limit, the right or the cause behind a code.
-    pub(super) fn because(self, hint: impl Into<String>) -> Self {
+    pub fn because(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
 
     /// A value is invalid, and `why` says what to write instead: 400.
-    pub(super) const fn invalid(why: String) -> Self {
+    pub const fn invalid(why: String) -> Self {
         Self::sentence(StatusCode::BAD_REQUEST, why)
     }
 
     /// The request is wrong: 400.
-    pub(super) const fn bad(code: &'static str) -> Self {
+    pub const fn bad(code: &'static str) -> Self {
         Self::new(StatusCode::BAD_REQUEST, code)
     }
 
     /// The request names something that does not exist: 404.
-    pub(super) const fn absent(code: &'static str) -> Self {
+    pub const fn absent(code: &'static str) -> Self {
         Self::new(StatusCode::NOT_FOUND, code)
     }
 
     /// The request is too large, or NSQ answers it as if it were: 413.
-    pub(super) const fn too_large(code: &'static str) -> Self {
+    pub const fn too_large(code: &'static str) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, code)
     }
 
     /// The node cannot serve the request now: 503.
-    pub(super) const fn unavailable(code: &'static str) -> Self {
+    pub const fn unavailable(code: &'static str) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, code)
     }
 
     /// The node failed: 500.
-    pub(super) const fn internal() -> Self {
+    pub const fn internal() -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL_ERROR")
     }
 }
@@ -143,7 +143,7 @@ pub fn json(document: &impl Serialize) -> Response {
 }
 
 /// Success with a JSON document that is already written, or is written while it is sent.
-pub(super) fn json_bytes(body: Body) -> Response {
+pub fn json_bytes(body: Body) -> Response {
     with_headers(body, Some(JSON))
 }
 
@@ -154,17 +154,17 @@ pub fn message(status: StatusCode, message: &str) -> Response {
 }
 
 /// Success with figures for Prometheus, which asks for exactly this type.
-pub(super) fn metrics(body: String) -> Response {
+pub fn metrics(body: String) -> Response {
     with_headers(Body::from(body), Some(HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8")))
 }
 
 /// Success with no body, and therefore no content type.
-pub(super) fn empty() -> Response {
+pub fn empty() -> Response {
     with_headers(Body::empty(), None)
 }
 
 /// A text without NSQ's header, for the endpoints that are not part of its versioned API.
-pub(super) fn bare_text(status: StatusCode, body: impl Into<Body>) -> Response {
+pub fn bare_text(status: StatusCode, body: impl Into<Body>) -> Response {
     (status, [(CONTENT_TYPE, TEXT)], body.into()).into_response()
 }
 

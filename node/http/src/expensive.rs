@@ -23,7 +23,7 @@ const SMALL: usize = 64 * 1024;
 const READER: usize = 4 * 1024 * 1024;
 
 #[derive(Debug)]
-pub(super) struct Expensive {
+pub struct Expensive {
     thread: Option<Arc<dyn Spawn>>,
     readers: Semaphore,
     /// Bytes of large answers that clients have yet to read.
@@ -33,11 +33,11 @@ pub(super) struct Expensive {
 
 /// Marks an answer that is made piece by piece with the bytes that it keeps in memory meanwhile.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Holds(pub(super) usize);
+pub struct Holds(pub usize);
 
 impl Holds {
     /// A list of `count` topics, and the pieces that are under way.
-    pub(super) const fn topics(count: usize) -> Self {
+    pub const fn topics(count: usize) -> Self {
         Self(count * size_of::<usize>() + 3 * SMALL)
     }
 }
@@ -53,18 +53,18 @@ struct Unread {
 
 impl Expensive {
     /// Half of the `budget`, in bytes, is for answers that are being made, and half for those that are being sent.
-    pub(super) fn new(thread: Option<Arc<dyn Spawn>>, budget: usize) -> Self {
+    pub fn new(thread: Option<Arc<dyn Spawn>>, budget: usize) -> Self {
         let readers = Semaphore::new((budget / 2 / READER).max(2));
         Self { thread, readers, unread: Arc::default(), unread_max: budget / 2 }
     }
 
     /// Wait for a turn to read messages.
-    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         self.readers.acquire().await.ok()
     }
 
     /// Run a handler, and make the pieces of its answer. Both end if the client goes.
-    pub(super) async fn run(&self, handler: BoxFut<'static, Response>) -> Response {
+    pub async fn run(&self, handler: BoxFut<'static, Response>) -> Response {
         let Some(thread) = &self.thread else { return handler.await };
         // Not `Spawn::run`: cancelling that blocks this thread until the handler yields.
         let (mut done, answer) = oneshot::channel();
@@ -80,7 +80,7 @@ impl Expensive {
     }
 
     /// Count a large answer until it is sent, or refuse it if others use up the budget. One always passes, however large.
-    pub(super) async fn admit(&self, response: Response) -> Response {
+    pub async fn admit(&self, response: Response) -> Response {
         let length =
             response.body().size_hint().exact().map(|len| usize::try_from(len).unwrap_or(usize::MAX));
         let held = length.or(response.extensions().get().map(|Holds(bytes)| *bytes)).unwrap_or_default();
@@ -145,9 +145,9 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use bruit_env::real;
-    use tokio::runtime::{Builder, Handle};
+    use tokio::runtime::Builder;
 
-    use super::{super::fixture::Fixture, *};
+    use super::*;
 
     #[tokio::test]
     async fn large_answers_are_refused_while_others_are_unread() {
@@ -187,26 +187,5 @@ mod tests {
         let body = made_on(&*real::spawn(thread.handle().clone()), Body::from("never made"));
         thread.shutdown_background();
         assert!(body.collect().await.is_err());
-    }
-
-    #[tokio::test]
-    async fn probes_publishes_and_lookups_are_answered_while_a_query_computes() {
-        let thread = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let queries = real::spawn(thread.handle().clone());
-        let (end, computing) = std::sync::mpsc::channel::<()>();
-        queries.spawn(Box::pin(async move { computing.recv().unwrap_or_default() }));
-        let mut env = real::env(Handle::current(), Handle::current());
-        env.queries = Some(queries);
-        let node = Fixture::start_in(env).await;
-        let others = async {
-            assert_eq!(node.post("/pub?topic=t", "one").await.0, 200);
-            for path in ["/ping", "/health/live", "/health/ready", "/lookup?topic=t"] {
-                assert_eq!(node.read(path).await.0, 200, "{path}");
-            }
-            drop(end);
-        };
-        let ((_, stats), ()) = tokio::join!(biased; node.read("/stats?format=json"), others);
-        assert!(stats.contains(r#""message_count":1"#), "it was asked first, and has waited: {stats}");
-        thread.shutdown_background();
     }
 }

@@ -11,7 +11,6 @@
 //! at its start, and its cookies hold at that node alone.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::Secret;
@@ -21,26 +20,29 @@ use http::{HeaderMap, header::COOKIE};
 const SESSION: u64 = 12 * 3600;
 const SALT_LEN: usize = 16;
 
+/// Returns the cluster's secrets as they are now, if it has any.
+type SharedSecrets = Box<dyn Fn() -> Option<Vec<Secret>> + Send + Sync>;
+
 /// Makes and opens the cookies of this node's cluster.
-pub(super) struct Cookies {
+pub struct Cookies {
     /// Browsers send a cookie to every port of a host, so its name holds the cluster's.
     name: String,
     cluster: String,
     /// In place of the cluster's secret, if it has none.
     own: Secret,
-    mesh: MeshHandle,
+    shared: SharedSecrets,
     env: Env,
 }
 
 impl Cookies {
-    pub(super) fn new(config: &Config, env: &Env, mesh: &MeshHandle) -> Self {
+    pub(crate) fn new(config: &Config, env: &Env, shared: SharedSecrets) -> Self {
         let cluster = config.mesh.cluster_name.clone();
         let name = format!("bruit-{}", BASE64.encode(&cluster));
-        Self { name, cluster, own: Secret::new(env.random()), mesh: mesh.clone(), env: env.clone() }
+        Self { name, cluster, own: Secret::new(env.random()), shared, env: env.clone() }
     }
 
     /// The token of a request. A cookie that is damaged, of another cluster, or too old counts as none.
-    pub(super) fn token(&self, headers: &HeaderMap) -> Option<Vec<u8>> {
+    pub(crate) fn token(&self, headers: &HeaderMap) -> Option<Vec<u8>> {
         let cookies = headers.get_all(COOKIE).iter().filter_map(|header| header.to_str().ok());
         let mut pairs = cookies.flat_map(|header| header.split("; ")).filter_map(|pair| pair.split_once('='));
         let (_, value) = pairs.find(|(name, _)| *name == self.name)?;
@@ -55,7 +57,7 @@ impl Cookies {
     }
 
     /// The text of `Set-Cookie` that has a browser keep `token`.
-    pub(super) fn keep(&self, token: &[u8]) -> Option<String> {
+    pub fn keep(&self, token: &[u8]) -> Option<String> {
         let salt = self.env.random();
         let content = [&self.env.wall_ms().to_be_bytes(), token].concat();
         let sealed = self.secrets().first()?.seal_once(&self.cluster, &purpose(&salt), content)?;
@@ -63,7 +65,7 @@ impl Cookies {
     }
 
     /// The text of `Set-Cookie` that has a browser forget its token.
-    pub(super) fn forget(&self) -> String {
+    pub fn forget(&self) -> String {
         self.set("", 0)
     }
 
@@ -73,7 +75,7 @@ impl Cookies {
 
     /// The secrets that may have sealed a cookie, first the one that seals now.
     fn secrets(&self) -> Vec<Secret> {
-        self.mesh.secrets().unwrap_or_else(|| vec![self.own.clone()])
+        (self.shared)().unwrap_or_else(|| vec![self.own.clone()])
     }
 }
 
@@ -95,7 +97,7 @@ mod tests {
     use http::HeaderValue;
     use tokio::runtime::Handle;
 
-    use super::{super::fixture::Fixture, *};
+    use super::*;
 
     /// Seconds since 1970.
     #[derive(Debug, Default)]
@@ -107,12 +109,12 @@ mod tests {
         }
     }
 
-    fn cookies(node: &Fixture, cluster: &str, clock: &Arc<Clock>) -> Cookies {
+    fn cookies(cluster: &str, clock: &Arc<Clock>) -> Cookies {
         let mut config = Config::default();
         config.mesh.cluster_name = cluster.to_owned();
         let wall: Arc<dyn WallClock> = Arc::clone(clock) as _;
         let env = Env { wall, ..real::env(Handle::current(), Handle::current()) };
-        Cookies::new(&config, &env, &node.mesh)
+        Cookies::new(&config, &env, Box::new(|| None))
     }
 
     fn headers(cookie: &str) -> HeaderMap {
@@ -121,9 +123,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_cookie_hides_its_token_and_ends() {
-        let (node, clock) = (Fixture::start().await, Arc::new(Clock::default()));
+        let clock = Arc::new(Clock::default());
         clock.0.store(1_800_000_000, Relaxed);
-        let cookies = cookies(&node, "shop", &clock);
+        let cookies = cookies("shop", &clock);
         let set = cookies.keep(b"s3cret").unwrap();
         assert!(!set.contains("s3cret") && !set.contains(&BASE64.encode("s3cret")), "{set}");
         assert_ne!(set, cookies.keep(b"s3cret").unwrap(), "nobody can see that two have the same token");
@@ -136,8 +138,8 @@ mod tests {
 
     #[tokio::test]
     async fn damaged_and_foreign_cookies_count_as_none() {
-        let (node, clock) = (Fixture::start().await, Arc::default());
-        let shop = cookies(&node, "shop", &clock);
+        let clock = Arc::default();
+        let shop = cookies("shop", &clock);
         let set = shop.keep(b"s3cret").unwrap();
         let (name, value) = set.split(';').next().and_then(|pair| pair.split_once('=')).unwrap();
         let token = |value: &str| shop.token(&headers(&format!("{name}={value}")));
@@ -152,10 +154,10 @@ mod tests {
         assert_eq!(token("%%"), None);
         assert_eq!(token(&BASE64.encode("s3cret")), None);
 
-        let bank = cookies(&node, "bank", &clock);
+        let bank = cookies("bank", &clock);
         assert_eq!(bank.token(&headers(&set)), None);
         assert_eq!(bank.token(&headers(&format!("{}={value}", bank.name))), None);
-        let restarted = cookies(&node, "shop", &clock);
+        let restarted = cookies("shop", &clock);
         assert_eq!(restarted.token(&headers(&set)), None, "without a secret, each start has its own key");
     }
 }

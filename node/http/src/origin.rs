@@ -24,7 +24,7 @@ pub struct Origins {
 }
 
 impl Origins {
-    pub(super) fn new(config: &Config) -> Self {
+    pub fn new(config: &Config) -> Self {
         let own = config.broadcast_addresses.iter().chain([&config.hostname]).cloned().collect();
         Self { own, proxies: config.ui_hosts.clone() }
     }

@@ -27,7 +27,7 @@ use tokio::{
 /// How long a request's head may take from its first byte.
 const HEAD_MAX: Duration = Duration::from_secs(10);
 /// A reply is given up if the peer reads none of it for this long.
-pub(super) const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
+pub const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
 /// How long a closing connection keeps reading.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 /// How much a closing connection still reads, bytes.

@@ -10,11 +10,11 @@ use super::reply::ApiError;
 
 /// A query string, still escaped.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Query(String);
+pub struct Query(String);
 
 impl Query {
     /// The parameters of `uri`, without those that cannot be decoded.
-    pub(super) fn lenient(uri: &Uri) -> Self {
+    pub fn lenient(uri: &Uri) -> Self {
         Self(uri.query().unwrap_or_default().to_owned())
     }
 
@@ -22,13 +22,13 @@ impl Query {
     ///
     /// # Errors
     /// `INVALID_REQUEST` if any part of the query has a `;` or a broken escape, even an unused part.
-    pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
+    pub fn of(uri: &Uri) -> Result<Self, ApiError> {
         Self::parse(uri.query().unwrap_or_default()).ok_or(ApiError::bad("INVALID_REQUEST"))
     }
 
     /// The first value of `key`; later ones are ignored. `None` if the key is absent, `Some("")` if it has no
     /// value.
-    pub(super) fn first(&self, key: &str) -> Option<String> {
+    pub fn first(&self, key: &str) -> Option<String> {
         pairs(&self.0)
             .filter_map(|(k, v)| Some((unescape(k)?, v)))
             .find(|(k, _)| k == key)
@@ -36,28 +36,28 @@ impl Query {
     }
 
     /// Like [`Self::first`], but fails with NSQ's `MISSING_ARG_KEY`.
-    pub(super) fn required(&self, key: &str) -> Result<String, ApiError> {
+    pub fn required(&self, key: &str) -> Result<String, ApiError> {
         self.first(key).ok_or_else(|| ApiError::invalid(format!("MISSING_ARG_{}", key.to_uppercase())))
     }
 
     /// Like [`Self::first`], but an empty value counts as absent.
-    pub(super) fn text(&self, key: &str) -> Option<String> {
+    pub fn text(&self, key: &str) -> Option<String> {
         self.first(key).filter(|value| !value.is_empty())
     }
 
-    pub(super) fn number<T: FromStr>(&self, key: &str) -> Option<T> {
+    pub fn number<T: FromStr>(&self, key: &str) -> Option<T> {
         self.first(key)?.parse().ok()
     }
 
     /// The name of a topic or channel, for endpoints that explain their errors.
-    pub(super) fn name<T: FromStr<Err = InvalidName>>(&self, key: &str) -> Result<T, ApiError> {
+    pub fn name<T: FromStr<Err = InvalidName>>(&self, key: &str) -> Result<T, ApiError> {
         let name =
             self.text(key).ok_or_else(|| ApiError::invalid(format!("write {key}=NAME into the URL")))?;
         name.parse().map_err(|error| ApiError::invalid(format!("{key}: {error}")))
     }
 
     /// A duration that has to be in the range `allowed`. `None` if it is absent or empty.
-    pub(super) fn duration(
+    pub fn duration(
         &self,
         key: &str,
         allowed: RangeInclusive<Duration>,
@@ -73,13 +73,13 @@ impl Query {
         }
     }
 
-    pub(super) fn is(&self, key: &str, value: &str) -> bool {
+    pub fn is(&self, key: &str, value: &str) -> bool {
         self.first(key).as_deref() == Some(value)
     }
 
     /// A yes-or-no parameter: `true`, `1`, `false`, `0`. If it is absent or anything else, `default`, as in NSQ. Endpoints with
     /// a table of `parameters` get nothing else.
-    pub(super) fn flag(&self, key: &str, default: bool) -> bool {
+    pub fn flag(&self, key: &str, default: bool) -> bool {
         match self.first(key).as_deref() {
             Some("true" | "1") => true,
             Some("false" | "0") => false,
@@ -94,13 +94,13 @@ impl Query {
 }
 
 /// The keys and values of a query string, still escaped.
-pub(super) fn pairs(raw: &str) -> impl Iterator<Item = (&str, &str)> {
+pub fn pairs(raw: &str) -> impl Iterator<Item = (&str, &str)> {
     raw.split('&').filter(|part| !part.is_empty()).map(|part| part.split_once('=').unwrap_or((part, "")))
 }
 
 /// Decode `%41` and `+`. `None` if an escape is broken. Bytes that are not UTF-8 become U+FFFD, which no valid
 /// name contains.
-pub(super) fn unescape(escaped: &str) -> Option<String> {
+pub fn unescape(escaped: &str) -> Option<String> {
     // Most values need nothing, and a hundred receipts are long.
     if !escaped.contains('%') && !escaped.contains('+') {
         return Some(escaped.to_owned());

@@ -18,9 +18,9 @@ use super::timeouts::{Phase, TimedConn};
 
 /// How long a connection may be idle between two requests. The limit is long because closing races with the next
 /// request: a client that publishes only now and then would lose one.
-pub(super) const IDLE_MAX: Duration = Duration::from_secs(75);
+pub const IDLE_MAX: Duration = Duration::from_secs(75);
 /// Largest head of a request, and size of a connection's buffers, bytes.
-pub(super) const BUFFER_MAX: usize = 64 * 1024;
+pub const BUFFER_MAX: usize = 64 * 1024;
 /// Delay after a failed accept. Descriptors may have run out, and retrying at once does not free any.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long requests in progress may take to finish when the node stops.
@@ -28,7 +28,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The address that a request came from. Handlers find it among the request's extensions.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ClientAddress(pub(super) SocketAddr);
+pub struct ClientAddress(pub SocketAddr);
 
 /// The scheme of the URL that a client has requested. A proxy that terminates TLS says so in a header, as for nsqadmin.
 pub fn scheme(request: &Parts) -> &'static str {
@@ -209,7 +209,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::http::{body::Bodies, reply};
+    use crate::{body::Bodies, reply};
     use bruit_broker::Limits;
     use bruit_env::{BoxFut, exit, exit::Exit};
 

@@ -1,13 +1,15 @@
 //! Authorisation of HTTP requests, if the API is guarded: a token in `Authorization: Bearer`, checked like the
 //! secret of AUTH.
 //!
-//! `endpoints` says which [`Right`] each path requires. Browsers keep the token in a `cookie`.
+//! Each API says which [`Right`] each path requires. Browsers keep the token in a `cookie`.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use bruit_access::auth::{self, Auth, Caller, Decision, HttpGuard, Optional, Undecided, Via};
+use bruit_cluster::MeshHandle;
+use bruit_config::Config;
+use bruit_env::Env;
 use bruit_layers::Layered;
-use bruit_monitor::figures::Sources;
 use bruit_wire::auth::{Grant, Scope};
 use http::{
     StatusCode,
@@ -27,14 +29,14 @@ pub struct Guard {
     auth: Arc<Auth>,
     /// Whether reading needs a token too.
     all: bool,
-    pub(super) cookies: Cookies,
+    pub cookies: Cookies,
     /// Decisions of servers, by a digest of the client and its secret.
     known: Mutex<BTreeMap<Vec<u8>, Decision>>,
 }
 
 /// What a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Right {
+pub enum Right {
     Anyone,
     /// Any valid token: producers and consumers need to find the TCP port.
     Token,
@@ -52,11 +54,13 @@ pub(super) enum Right {
 
 impl Guard {
     /// Create the guard, if one is configured.
-    pub(super) fn new(Sources { config, auth, env, mesh, .. }: &Sources) -> Option<Arc<Self>> {
+    pub fn new(config: &Config, env: &Env, mesh: &MeshHandle, auth: Option<&Arc<Auth>>) -> Option<Arc<Self>> {
         let wanted = config.auth.http;
         let all = wanted == HttpGuard::All;
-        let auth = Arc::clone(auth.as_ref().filter(|_| wanted != HttpGuard::Off)?);
-        Some(Arc::new(Self { auth, all, cookies: Cookies::new(config, env, mesh), known: Mutex::default() }))
+        let auth = Arc::clone(auth.filter(|_| wanted != HttpGuard::Off)?);
+        let mesh = mesh.clone();
+        let cookies = Cookies::new(config, env, Box::new(move || mesh.secrets()));
+        Some(Arc::new(Self { auth, all, cookies, known: Mutex::default() }))
     }
 
     /// Whether the guard refuses anybody. While tokens are optional, it only takes notes.
@@ -68,7 +72,7 @@ impl Guard {
     ///
     /// # Errors
     /// The answer to send instead.
-    pub(super) async fn admit(&self, request: &Parts, right: Right) -> Result<Option<Arc<Grant>>, ApiError> {
+    pub async fn admit(&self, request: &Parts, right: Right) -> Result<Option<Arc<Grant>>, ApiError> {
         let only_reads = matches!(right, Right::Token | Right::LookUp | Right::Read | Right::Screen);
         let secret = bearer(request).map(<[u8]>::to_vec).or_else(|| self.cookies.token(&request.headers));
         if right == Right::Anyone || (only_reads && !self.all) {
@@ -126,7 +130,7 @@ impl Guard {
     ///
     /// # Errors
     /// It allows nothing, or nobody can say.
-    pub(super) async fn knows(&self, request: &Parts, secret: &[u8]) -> Result<Arc<Grant>, ApiError> {
+    pub async fn knows(&self, request: &Parts, secret: &[u8]) -> Result<Arc<Grant>, ApiError> {
         match self.decide(request, secret).await {
             Ok(decision) if decision.allows_something() => Ok(decision.grant),
             Ok(_) => Err(UNAUTHORIZED.because(auth::UNKNOWN_TOKEN)),

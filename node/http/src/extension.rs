@@ -1,0 +1,19 @@
+//! How a further API gets its requests from the node's HTTP ports.
+
+use std::sync::Arc;
+
+use axum::{extract::Request, response::Response};
+use bruit_env::BoxFut;
+
+/// Another API on the node's HTTP ports. It is offered the requests that match no endpoint.
+pub trait Extension: Send + Sync {
+    /// Whether a request is for it.
+    fn claims(&self, request: &Request) -> bool;
+
+    /// Answer a request that it has claimed. No guard has seen that, and it may come from another node.
+    fn answer(self: Arc<Self>, request: Request) -> BoxFut<'static, Response>;
+}
+
+/// Marks a request that came from another node.
+#[derive(Debug, Clone, Copy)]
+pub struct FromPeer;

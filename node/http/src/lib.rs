@@ -1,0 +1,21 @@
+//! What every API over HTTP needs. It knows no path.
+//!
+//! [`listen`] binds an address, and [`serve`] runs its connections within [`timeouts`]. A request is checked by [`origin`] and
+//! the [`guard`], read by [`query`] and [`body`], and answered with a [`reply`].
+//!
+//! **Invariant:** nothing a client sends makes this crate hold more than its named limits: connections and header sizes in
+//! [`serve`], bodies in [`body`], and long answers in [`expensive`] and [`output`].
+
+pub mod body;
+pub mod cookie;
+pub mod expensive;
+pub mod extension;
+pub mod guard;
+pub mod listen;
+pub mod origin;
+pub mod output;
+pub mod page;
+pub mod query;
+pub mod reply;
+pub mod serve;
+pub mod timeouts;
