@@ -97,7 +97,7 @@ impl Evidence {
         self.protection.push((now, node, is_protected));
 
         for owner in list(&copies["owners"]).iter().filter(|owner| owner["handed_out"] == true) {
-            let key = (node, owner["node"].to_string());
+            let key = (node, text(&owner["node"]).to_owned());
             if owner["messages"] == 0 {
                 // The node may have let go of it in between, and taken it over again.
                 let (since, until) = self.idle_owners.entry(key).or_insert((now, now));

@@ -20,7 +20,73 @@ pub enum Excuse {
     // Of the audit.
     /// Only one copy of the message was asked for.
     OneCopy,
+    /// Its topic has `durability=os`, and a host has lost power since.
+    Unsynced,
+    /// A fault without `when safe` has harmed a disk since the publish.
+    UnsafeFault,
+    /// The channel is ephemeral, or has a policy that drops messages.
+    NotFollowed,
+    /// The topic was being deleted during the publish.
+    TopicDeleted,
+    /// Something has happened that is not part of an ordinary day, or the hosts are slow.
+    NotCalm,
+    /// A node has come, gone or been disturbed within the check's deadline.
+    RecentFault,
+    /// The node that has to act or to tell is down or hindered.
+    NodeUnwell,
+    /// Too few other nodes are well and take copies.
+    NoCandidate,
+    /// The plan gives the node's disk a size.
+    SmallDisk,
+    /// The refusal names the policy `max-depth`.
+    MaxDepth,
+    /// The channel is paused, has no consumers, or a fault has hit them.
+    ConsumersAway,
+    /// The consumers are getting other old messages, each for the first time.
+    CatchingUp,
+    /// The message is deferred, and off by no more than clocks have been wrong since its publish.
+    DueByWrongClock,
+    /// An attempt at the same publish, which got no `OK`, may have been stored too.
+    OtherAttempt,
+    /// `doctor` says that a live node has not answered.
+    PartialVerdict,
+    /// Amid other faults, `doctor` names another condition about nodes.
+    OtherFinding,
+    /// No node that is still up can have heard of the message, or of a retirement.
+    Unwitnessed,
+    /// The message is only on a new node that has been cut off since its start.
+    Stranger,
+    /// A disk was destroyed, restored or cloned.
+    DiskLost,
+    /// A replay has asked for the message again, after its removal or its FIN.
+    Replayed,
+    /// The channel was deleted before the publish, and not made again before the removal.
+    NoChannel,
+    /// It arrives within the network's delay of the answer.
+    OnItsWay,
+    /// Its owner was missing or out of reach, and no replica certainly had the message and could tell it.
+    OwnerDidNotFollow,
+    /// A node that keeps copies was missing or out of reach, and has been without the owner since.
+    ReplicaDidNotFollow,
+    /// A backup or a clone has run since the removal.
+    DiskSetBack,
+    /// The server's disk has had history or error texts of that owner within the deadline.
+    History,
+    /// The node has just refused a publish.
+    Refused,
+    /// A node or the consumer stopped or started within 3 s of the FIN.
+    FinInFlight,
+    /// A node is back that was away at the FIN, and one that may know of the FIN is down.
+    WitnessDown,
 }
+
+/// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.
+macro_rules! first_excuse {
+    ($($holds:expr => $excuse:ident),+ $(,)?) => {
+        $(if $holds { Some($crate::excuse::Excuse::$excuse) } else)+ { None }
+    };
+}
+pub(crate) use first_excuse;
 
 /// How many cases each check has judged, and how many of them each excuse has let pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use bruit_chaos::{Copy, Disks, Standing};
 use bruit_env::Env;
-use bruit_gossip::Identity;
+use bruit_gossip::{Identity, NodeId};
 use bruit_journal::{JournalConfig, Opened, checkpoint::ChannelState, ranges::RangeSet};
 use bruit_machine::disk::SimDisk;
 use futures_util::future::LocalBoxFuture;
@@ -110,6 +110,11 @@ impl Disks for Inspection {
                 _ => Standing::PartlyDead,
             },
         }
+    }
+
+    fn has_copies(&self, node: usize, owner: &str, topic: &str) -> bool {
+        let shares = owner.parse().ok().and_then(|owner: NodeId| self.nodes[node].shares.get(&owner.bits()));
+        shares.and_then(|shares| shares.get(topic)).is_some_and(|share| !share.present.is_empty())
     }
 
     fn numbers_of(&self, body: u64) -> String {

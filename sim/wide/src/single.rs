@@ -23,7 +23,8 @@ pub(crate) fn run(
     let (mut report, _) = paths::simulate(plan, seed, trace)?;
     let has_passed = report.findings.is_empty();
     let Some(folder) = out.filter(|_| !has_passed) else {
-        writeln!(io::stdout(), "{}{}", report.to_text(), if has_passed { "passed" } else { "failed" })?;
+        let verdict = if has_passed { "passed" } else { "failed" };
+        writeln!(io::stdout(), "{}\n{}{verdict}", report.checks, report.to_text())?;
         return Ok(has_passed);
     };
 
@@ -103,7 +104,11 @@ mod tests {
         let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation).unwrap();
         for seed in 1..=6 {
             let (report, _) = paths::simulate(&plan, seed, false).unwrap();
-            assert!(report.published > 0 && report.repeated == 0, "{}", report.to_text());
+            assert!(
+                report.published > 0 && report.repeated == 0 && report.findings.is_empty(),
+                "{}",
+                report.to_text()
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs many seeds, and sums up which checks fail and which paths are reached.
+//! Runs many seeds, and sums up which checks fail, what excuses them, and which paths are reached.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Result;
+use bruit_chaos::Tally;
 use bruit_sweep::Seeds;
 
 use crate::{
@@ -19,54 +20,56 @@ const SEEDS_FOR_ALL_PATHS: u64 = 200;
 const NAMED: usize = 6;
 
 /// What is kept of one run.
+#[derive(Default)]
 struct Run {
     seed: u64,
     /// Each check that has failed, and its finding.
     findings: Vec<(&'static str, String)>,
     paths: Paths,
     acknowledged: u64,
+    checks: Tally,
 }
 
 #[derive(Default)]
-struct Tally {
+struct Totals {
     runs: u64,
     failed: u64,
     acknowledged: u64,
+    checks: Tally,
     seeds_by_check: BTreeMap<&'static str, BTreeSet<u64>>,
     runs_by_path: BTreeMap<&'static str, u64>,
 }
 
 /// Return whether every run has passed, and every path was reached.
 pub(crate) fn run(seeds: &Seeds, count: u64) -> Result<bool> {
-    let mut tally = Tally::default();
+    let mut totals = Totals::default();
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
             writeln!(io::stdout(), "seed {}: {}", run.seed, finding.replace('\n', " "))?;
         }
-        tally.add(&run);
+        totals.add(&run);
         Ok(())
     })?;
-    write!(io::stdout(), "{}", tally.summary())?;
-    Ok(tally.is_good())
+    write!(io::stdout(), "{}", totals.summary())?;
+    Ok(totals.is_good())
 }
 
 fn simulate(seed: u64) -> Run {
     match mesh::plan(seed).and_then(|plan| paths::simulate(&plan, seed, false)) {
         Ok((report, paths)) => {
             let findings = report.failed.into_iter().zip(report.findings).collect();
-            Run { seed, findings, paths, acknowledged: report.published }
+            Run { seed, findings, paths, acknowledged: report.published, checks: report.checks }
         }
-        Err(error) => {
-            Run { seed, findings: vec![("run", format!("{error:#}"))], paths: Paths::new(), acknowledged: 0 }
-        }
+        Err(error) => Run { seed, findings: vec![("run", format!("{error:#}"))], ..Run::default() },
     }
 }
 
-impl Tally {
+impl Totals {
     fn add(&mut self, run: &Run) {
         self.runs += 1;
         self.failed += u64::from(!run.findings.is_empty());
         self.acknowledged += run.acknowledged;
+        self.checks.add(&run.checks);
         for (check, _) in &run.findings {
             self.seeds_by_check.entry(check).or_default().insert(run.seed);
         }
@@ -90,6 +93,7 @@ impl Tally {
         for path in paths::all() {
             text += &format!("{:5}  {path}\n", self.runs_by_path.get(path).unwrap_or(&0));
         }
+        text += &format!("\n{}", self.checks);
         if self.failed > 0 {
             text += "\n RUNS  FAILED CHECK    SEEDS\n";
             for (check, seeds) in &self.seeds_by_check {
@@ -114,14 +118,13 @@ mod tests {
     fn a_large_sweep_fails_if_no_seed_reaches_a_path() {
         let mut others = paths::all();
         let last = others.pop_last().unwrap();
-        let run =
-            |paths: &Paths| Run { seed: 1, findings: Vec::new(), paths: paths.clone(), acknowledged: 1 };
-        let mut tally = Tally::default();
-        (1..SEEDS_FOR_ALL_PATHS).for_each(|_| tally.add(&run(&others)));
-        assert!(tally.is_good());
-        tally.add(&run(&others));
-        assert!(!tally.is_good() && tally.summary().contains(&format!("reached this path: {last}")));
-        tally.add(&run(&[last].into()));
-        assert!(tally.is_good());
+        let run = |paths: &Paths| Run { paths: paths.clone(), ..Run::default() };
+        let mut totals = Totals::default();
+        (1..SEEDS_FOR_ALL_PATHS).for_each(|_| totals.add(&run(&others)));
+        assert!(totals.is_good());
+        totals.add(&run(&others));
+        assert!(!totals.is_good() && totals.summary().contains(&format!("reached this path: {last}")));
+        totals.add(&run(&[last].into()));
+        assert!(totals.is_good());
     }
 }

@@ -6,15 +6,14 @@ use bruit_wire::human::span;
 
 use super::{
     Check, Violations,
-    schedule::{Schedule, before},
+    schedule::{Period, Schedule, before},
 };
 use crate::{
-    evidence::{FORGET_MS, Refusal, Takeover, Unanswered, Verdict},
-    fault::{Fault, Kind},
-    ledger::Delivered,
+    evidence::{Refusal, Takeover, Unanswered, Verdict},
+    excuse::{Excuse, first_excuse},
+    fault::Kind,
     ledger::Outage,
-    loss::clock_error_ms,
-    operations::{Operation, Verb},
+    operations::Verb,
     report::clock,
 };
 
@@ -26,23 +25,20 @@ const RECOVER_MS: u64 = 90_000;
 const MOMENT_MS: u64 = 3000;
 /// How long after a refusal its connection is closed.
 const CLOSE_MS: u64 = 1500;
-/// How long after a removal its messages may still be on their way to consumers.
-const REMOVE_MS: u64 = 10_000;
 
 pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
     protection(schedule, found);
     refusals(schedule, found);
     takeovers(schedule, found);
-    idle_owners(schedule, found);
     false_alarms(schedule, found);
     for queue in &schedule.plan.channels {
-        removals(schedule, queue, found);
         answers(schedule, queue, found);
         repeats(schedule, queue, found);
+        found.judge(Check::Ids, schedule.ledger.messages(queue).count());
         if let Some(message) = schedule.ledger.displaced.get(queue).and_then(|all| all.first()) {
             let id = String::from_utf8_lossy(&message.id);
             let again = schedule.ledger.channels[queue].get(&message.id).map_or(0, |later| later.first);
-            found.add(Check::Ids, again, format!("two messages of {queue} have the id {id}"));
+            found.accuse(Check::Ids, again, None, || format!("two messages of {queue} have the id {id}"));
         }
     }
 }
@@ -50,91 +46,126 @@ pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
 /// Saying that messages are at risk is not enough: the node has to mend it.
 fn protection(schedule: &Schedule<'_>, found: &mut Violations) {
     let mut since: BTreeMap<usize, u64> = BTreeMap::new();
+    found.judge(Check::Protected, schedule.evidence.protection.len());
     for &(at, node, is_protected) in &schedule.evidence.protection {
         if is_protected {
             since.remove(&node);
             continue;
         }
-        let period = before(at, PROTECT_MS);
-        let wanted = schedule.plan.config_of(node).copies.others();
-        if at - *since.entry(node).or_insert(at) >= PROTECT_MS
-            && schedule.is_steady(&period)
-            && schedule.is_well(node, &period)
-            && schedule.candidates(node, &period).count() >= wanted
-        {
-            let (name, time) = (schedule.name(node), span(PROTECT_MS));
-            let text = format!("{name} has lacked copies for {time}, although enough nodes are well");
-            return found.add(Check::Protected, at, text);
+        if at - *since.entry(node).or_insert(at) < PROTECT_MS {
+            continue;
         }
+        let period = before(at, PROTECT_MS);
+        let excuse = first_excuse! {
+            !schedule.is_well(node, &period) => NodeUnwell,
+            !schedule.has_candidates(node, &period) => NoCandidate,
+            !schedule.is_steady(&period) => RecentFault,
+        };
+        found.accuse(Check::Protected, at, excuse, || {
+            let name = schedule.name(node);
+            format!("{name} has lacked copies for {}, although enough nodes are well", span(PROTECT_MS))
+        });
     }
 }
 
 /// `bruit doctor` names only what has a cause.
 fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
-    let (plan, nodes) = (schedule.plan, || 0..schedule.plan.nodes.len());
     for Verdict { at, node, failing, pending, .. } in &schedule.evidence.verdicts {
-        let (ever, lately) = (0..=at + MOMENT_MS, at.saturating_sub(PROTECT_MS)..=at + MOMENT_MS);
-        let has_happened = |kinds: &[Kind]| schedule.any(&ever, |fault| kinds.contains(&fault.kind));
-        let is_calm = schedule.is_calm(*ever.end());
-        let is_supplied = |node| {
-            schedule.is_well(node, &lately)
-                && plan.disk_of(node).is_none()
-                && schedule.candidates(node, &lately).count() >= plan.config_of(node).copies.others()
-        };
-        let is_at_rest =
-            is_calm && *at >= PROTECT_MS && schedule.is_steady(&lately) && nodes().all(is_supplied);
-
+        let ever = 0..=at + MOMENT_MS;
+        let lately = at.saturating_sub(PROTECT_MS)..=at + MOMENT_MS;
+        let unrest = unrest(schedule, &lately);
+        let loses_disk = |kind| matches!(kind, Kind::Destroy | Kind::Restore | Kind::Clone);
         // Replicas may have dropped what is replayed, and get it with the next comparison.
         let mut operations = schedule.ledger.operations.iter();
         let is_replaying = operations.any(|it| it.verb == Verb::Replay && lately.contains(&it.sent));
 
-        for (condition, sentence) in failing.iter().chain(pending.iter().filter(|_| is_at_rest)) {
-            let has_cause = match condition.as_str() {
-                "accounted" => {
-                    has_happened(&[Kind::Destroy, Kind::Restore, Kind::Clone])
-                        || schedule.has_unwitnessed_drain(*at)
-                }
-                "records" | "disks" | "clocks" => !is_calm,
-                "copies" => !is_at_rest || is_replaying,
-                "nodes" | "served" | "zones" | "publishes" => !is_at_rest,
-                // A plan's own consumers may be slow or fail, and its nodes may differ.
-                _ => true,
-            };
-            if !has_cause {
-                let text = format!("doctor at {} says without a cause: {sentence}", schedule.name(*node));
-                return found.add(Check::FalseAlarm, *at, text);
+        // Other conditions are about consumers and settings. A plan's own consumers may be slow or fail, and its nodes may differ.
+        let causes = [
+            (
+                &["accounted"][..],
+                first_excuse! {
+                    schedule.any(&ever, |fault| loses_disk(fault.kind)) => DiskLost,
+                    schedule.has_unwitnessed_drain(*at) => Unwitnessed,
+                },
+            ),
+            (&["records", "disks", "clocks"], first_excuse! { !schedule.is_calm(*ever.end()) => NotCalm }),
+            (&["copies"], unrest.or(first_excuse! { is_replaying => Replayed })),
+            (&["nodes", "served", "zones", "publishes"], unrest),
+        ];
+        for (conditions, cause) in causes {
+            found.judge(Check::FalseAlarm, conditions.len());
+            for condition in conditions {
+                let (sentence, excuse) = match (failing.get(*condition), pending.get(*condition)) {
+                    (Some(sentence), _) => (sentence, cause),
+                    (None, Some(sentence)) => (sentence, cause.or(unrest)),
+                    (None, None) => continue,
+                };
+                found.accuse(Check::FalseAlarm, *at, excuse, || {
+                    format!("doctor at {} says without a cause: {sentence}", schedule.name(*node))
+                });
             }
         }
     }
 }
 
+/// Why the mesh was not at rest throughout `period`.
+fn unrest(schedule: &Schedule<'_>, period: &Period) -> Option<Excuse> {
+    let nodes = || 0..schedule.plan.nodes.len();
+    first_excuse! {
+        !schedule.is_calm(*period.end()) => NotCalm,
+        *period.start() == 0 || !schedule.is_steady(period) => RecentFault,
+        !nodes().all(|node| schedule.is_well(node, period)) => NodeUnwell,
+        nodes().any(|node| schedule.plan.disk_of(node).is_some()) => SmallDisk,
+        !nodes().all(|node| schedule.has_candidates(node, period)) => NoCandidate,
+    }
+}
+
 fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
     let plan = schedule.plan;
+    let answered = acknowledged(schedule) + schedule.evidence.refusals.len();
+    found.judge(Check::CalmRefusals, answered);
+    found.judge(Check::Accepting, answered);
+
     for Refusal { node: name, at, error } in &schedule.evidence.refusals {
-        let Some(node) = schedule.position(name).filter(|_| !error.contains("max-depth")) else { continue };
-        let has_no_reason = |period| {
-            schedule.is_well(node, period)
-                && schedule.candidates(node, period).count() >= plan.config_of(node).copies.others_synced()
+        let Some(node) = schedule.position(name) else { continue };
+        let wanted = plan.config_of(node).copies.others_synced();
+        let reason = |period: &Period| {
+            first_excuse! {
+                error.contains("max-depth") => MaxDepth,
+                !schedule.is_well(node, period) => NodeUnwell,
+                schedule.candidates(node, period).count() < wanted => NoCandidate,
+            }
         };
 
         let around = at.saturating_sub(MOMENT_MS)..=at + MOMENT_MS;
-        if schedule.is_calm(*around.end()) && plan.disk_of(node).is_none() && has_no_reason(&around) {
-            found.add(Check::CalmRefusals, *at, format!("{name} refuses a publish: {error}"));
-        }
+        let excuse = reason(&around).or(first_excuse! {
+            plan.disk_of(node).is_some() => SmallDisk,
+            !schedule.is_calm(*around.end()) => NotCalm,
+        });
+        found.accuse(Check::CalmRefusals, *at, excuse, || format!("{name} refuses a publish: {error}"));
 
         let period = before(*at, RECOVER_MS);
-        let piles_up = schedule
-            .any(&period, |fault| plan.channels.iter().any(|it| fault.hits_consumers_of(it)))
-            || !plan.channels.iter().all(|queue| plan.keeps_consuming(queue));
-        if *at >= RECOVER_MS && !piles_up && schedule.is_steady(&period) && has_no_reason(&period) {
-            let text = format!("{name} refuses a publish after {} without faults: {error}", span(RECOVER_MS));
-            found.add(Check::Accepting, *at, text);
-        }
+        let piles_up = |queue: &String| {
+            !plan.keeps_consuming(queue) || schedule.any(&period, |fault| fault.hits_consumers_of(queue))
+        };
+        let excuse = reason(&period).or(first_excuse! {
+            *at < RECOVER_MS || !schedule.is_steady(&period) => RecentFault,
+            plan.channels.iter().any(piles_up) => ConsumersAway,
+        });
+        found.accuse(Check::Accepting, *at, excuse, || {
+            format!("{name} refuses a publish after {} without faults: {error}", span(RECOVER_MS))
+        });
     }
+}
+
+/// How many publishes got `OK`.
+fn acknowledged(schedule: &Schedule<'_>) -> usize {
+    schedule.ledger.acknowledged.values().map(Vec::len).sum()
 }
 
 /// A node takes an owner over again only if that owner, or a node that keeps copies, has come or gone since.
 fn takeovers(schedule: &Schedule<'_>, found: &mut Violations) {
+    found.judge(Check::CalmTakeovers, schedule.evidence.takeovers.len());
     let mut last = BTreeMap::new();
     for Takeover { at, server, owner, host } in &schedule.evidence.takeovers {
         let Some((previous, earlier_host)) = last.insert((server, owner), (*at, host)) else { continue };
@@ -148,89 +179,47 @@ fn takeovers(schedule: &Schedule<'_>, found: &mut Violations) {
         let mut restarts = schedule.ledger.outages.iter().filter(|it| it.kind == Kind::Restart && is_its(it));
         let has_cause = servers.any(|node| !schedule.is_well(node, &period))
             || restarts.any(|it| it.from_ms <= *at && it.until_ms.is_none_or(|end| end >= *period.start()));
-        if schedule.is_calm(*at) && !has_cause {
-            let text =
-                format!("{} takes over for {host} again, as at {}", schedule.name(*server), clock(previous));
-            found.add(Check::CalmTakeovers, *at, text);
-        }
-    }
-}
-
-fn idle_owners(schedule: &Schedule<'_>, found: &mut Violations) {
-    let plan = schedule.plan;
-    let has_history = |queue: &String| plan.policies_of(queue).iter().any(|it| it.key == "keep");
-    // History has to be served. So have the errors of dead letters, and events, which only real nodes record.
-    if plan.channels.iter().any(has_history) || plan.keeps_error_texts() || !plan.is_simulated() {
-        return;
-    }
-    for ((server, _), (since, until)) in &schedule.evidence.idle_owners {
-        if until - since >= FORGET_MS {
-            let (name, time) = (schedule.name(*server), span(FORGET_MS));
-            let text = format!("{name} still serves a node of which nothing has been left for {time}");
-            found.add(Check::Forgotten, since + FORGET_MS, text);
-        }
-    }
-}
-
-fn removals(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
-    let operations = || schedule.ledger.operations.iter().filter(|it| it.is_about(queue));
-    // Emptying a topic leaves what its channels have.
-    let removes =
-        |it: &&Operation| it.verb == Verb::Delete || (it.verb == Verb::Empty && it.channel.is_some());
-    let margin = MOMENT_MS + clock_error_ms(schedule.ledger);
-
-    for (removal, answered) in operations().filter(removes).filter_map(|it| Some((it, it.answered?))) {
-        let ignorance = schedule.ignorance_of(&(removal.sent..=answered + MOMENT_MS), REMOVE_MS);
-        // What is published after a deletion waits for the first channel, and removing one that is not there takes nothing.
-        let is_made_between = |deletion: &Operation| {
-            let between = deletion.sent..=removal.sent;
-            let mut creations = operations().filter(|it| it.verb == Verb::Create && it.channel.is_some());
-            creations.any(|it| it.answered.is_some_and(|at| between.contains(&at)))
+        let excuse = first_excuse! {
+            has_cause => RecentFault,
+            !schedule.is_calm(*at) => NotCalm,
         };
-        let earlier = operations().filter(|it| it.verb == Verb::Delete && it.sent < removal.sent);
-        let missing_since =
-            earlier.filter(|it| removal.channel.is_some() && !is_made_between(it)).map(|it| it.sent).min();
-        let until = missing_since.unwrap_or(removal.sent);
-        let is_back = |message: &&Delivered| {
-            let keeps_news_away = |fault: &Fault| {
-                use Kind::{Clone, FailDisk, FillDisk, HangDisk, Partition, Restore, Stall};
-                matches!(fault.kind, Partition | Stall | HangDisk | FailDisk | FillDisk | Restore | Clone)
-            };
-            message.published + margin < until
-                && message.first > answered + REMOVE_MS
-                && schedule.is_up(removal.node, &(removal.sent..=answered + MOMENT_MS))
-                && !schedule.any(&(removal.sent..=message.first), keeps_news_away)
-                && !ignorance.iter().any(|period| period.contains(&message.first))
-                && !operations().any(|it| it.verb == Verb::Replay && it.sent <= message.first)
-        };
-        if let Some(first) = schedule.ledger.messages(queue).filter(is_back).map(|it| it.first).min() {
-            let how = if removal.verb == Verb::Delete { "deleted" } else { "emptied" };
-            let text = format!("{queue} delivers a message that was {how} at {}", clock(removal.sent));
-            found.add(Check::Removed, first, text);
-        }
+        found.accuse(Check::CalmTakeovers, *at, excuse, || {
+            format!("{} takes over for {host} again, as at {}", schedule.name(*server), clock(previous))
+        });
     }
 }
 
 /// A publish that is stored and not answered is published again, and comes twice.
 fn answers(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
-    let (mut once, ledger) = (BTreeSet::new(), schedule.ledger);
+    let ledger = schedule.ledger;
+    found.judge(Check::CalmAnswers, ledger.publishes(queue).len());
+    let mut once = BTreeSet::new();
     let twice =
         BTreeSet::from_iter(ledger.messages(queue).map(|it| it.body).filter(|body| !once.insert(*body)));
     for Unanswered { node, at, bodies } in &schedule.evidence.unanswered {
+        if !bodies.iter().any(|body| twice.contains(body)) {
+            continue;
+        }
         // A refusal closes the connection, as in NSQ, and so stands for the publishes behind it. It is judged by itself.
         let mut refusals = schedule.evidence.refusals.iter();
         let is_refused = refusals.any(|it| it.node == *node && before(*at, CLOSE_MS).contains(&it.at));
-        if schedule.is_calm(*at) && !is_refused && bodies.iter().any(|body| twice.contains(body)) {
-            let text = format!("{node} stores a publish and does not answer it");
-            found.add(Check::CalmAnswers, *at, text);
-        }
+        let excuse = first_excuse! {
+            is_refused => Refused,
+            !schedule.is_calm(*at) => NotCalm,
+        };
+        found.accuse(Check::CalmAnswers, *at, excuse, || {
+            format!("{node} stores a publish and does not answer it")
+        });
     }
 }
 
 fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
-    let replays =
-        schedule.ledger.operations.iter().filter(|it| it.verb == Verb::Replay && it.is_about(queue));
-    let first_replay = replays.map(|it| it.sent).min().unwrap_or(u64::MAX);
+    let operations = schedule.ledger.operations.iter();
+    let replays = Vec::from_iter(operations.filter(|it| it.verb == Verb::Replay && it.is_about(queue)));
+    found.judge(
+        Check::CalmRepeats,
+        schedule.ledger.messages(queue).filter(|it| it.finished.is_some()).count(),
+    );
     for message in schedule.ledger.messages(queue).filter(|it| it.repeated) {
         let Some((finished, _)) = message.finished else { continue };
         let mut deliveries = message.steps.iter().filter(|step| step.attempt.is_some());
@@ -240,32 +229,42 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
         let around = finished.saturating_sub(MOMENT_MS)..=finished + MOMENT_MS;
         let was_in_flight =
             schedule.has_turnover(&around) || schedule.any(&around, |fault| fault.hits_consumers_of(queue));
-        let is_unheard_of = may_not_have_heard(schedule, finished, again.at);
-
-        if again.at < first_replay && schedule.is_calm(again.at) && !was_in_flight && !is_unheard_of {
+        let excuse = first_excuse! {
+            replays.iter().any(|it| it.ended() >= message.first && it.sent <= again.at) => Replayed,
+            was_in_flight => FinInFlight,
+            may_not_have_heard(schedule, finished, again.at) => WitnessDown,
+            !schedule.is_calm(again.at) => NotCalm,
+        };
+        found.accuse(Check::CalmRepeats, again.at, excuse, || {
             let id = String::from_utf8_lossy(&message.id);
-            let text = format!("{queue} delivers {id} again, which was finished at {}", clock(finished));
-            found.add(Check::CalmRepeats, again.at, text);
-        }
+            format!("{queue} delivers {id} again, which was finished at {}", clock(finished))
+        });
     }
 }
 
 /// Whether a node that was away when a message was `finished` is back by the time it comes `again`, and no node can tell it.
 fn may_not_have_heard(schedule: &Schedule<'_>, finished: u64, again: u64) -> bool {
-    let (nodes, outages) = (|| 0..schedule.plan.nodes.len(), &schedule.ledger.outages);
-    let (then, lately, now) = (finished..=finished, before(again, MOMENT_MS), again..=again);
-    let has_returned = |node| !schedule.is_up(node, &then) && schedule.is_up(node, &now);
-    let has_gone = |node| schedule.is_up(node, &then) && !schedule.is_up(node, &lately);
+    let nodes = || 0..schedule.plan.nodes.len();
+    let outages = || schedule.ledger.outages.iter();
+    let was_up = |node| schedule.is_up(node, &(finished..=finished));
+    let has_returned = |node| !was_up(node) && schedule.is_up(node, &(again..=again));
 
-    // A node that is drained hands what it knows to any other one. That one keeps a tombstone, and does not hand it on.
-    let is_later_drain = |it: &&Outage| it.kind == Kind::Drain && (finished..=again).contains(&it.from_ms);
-    let drained = Vec::from_iter(outages.iter().filter(is_later_drain).map(|it| schedule.position(&it.node)));
-    let could_inherit = |node: usize| schedule.plan.config_of(node).copies.hold;
-    let is_heir_gone = drained.split_first().is_some_and(|(_, later)| {
-        let down = nodes().filter(|node| !schedule.is_up(*node, &now));
-        down.chain(later.iter().flatten().copied()).any(could_inherit)
-    });
-    nodes().any(has_returned) && (nodes().any(has_gone) || is_heir_gone)
+    // A node that is drained hands what it knows to any other that keeps copies, if there is one.
+    let drains = || outages().filter(|it| it.kind == Kind::Drain && (finished..=again).contains(&it.from_ms));
+    let had_no_heir = |drain: &Outage| {
+        let left = drain.from_ms..=drain.from_ms;
+        schedule.position(&drain.node).is_some_and(|node| schedule.candidates(node, &left).next().is_none())
+    };
+    let may_know =
+        |node| was_up(node) || (schedule.plan.config_of(node).copies.hold && drains().next().is_some());
+    let is_witness_down = |it: &Outage| {
+        let is_over = it.until_ms.is_some_and(|until| until + MOMENT_MS < again);
+        it.kind != Kind::Drain
+            && (finished..=again).contains(&it.from_ms)
+            && !is_over
+            && schedule.position(&it.node).is_some_and(may_know)
+    };
+    nodes().any(has_returned) && (outages().any(is_witness_down) || drains().any(had_no_heir))
 }
 
 #[cfg(test)]

@@ -3,36 +3,46 @@
 //! Whatever looks wrong has to look so for a while before it counts: the nodes need time to notice a fault, and a change
 //! may reach two disks at different moments.
 
+mod idle;
+mod sighting;
 mod told;
 
 use std::collections::BTreeMap;
 
-use bruit_wire::human::{counted, span};
+use bruit_wire::human::counted;
 use futures_util::future::LocalBoxFuture;
 
+use self::{
+    idle::IdleOwners,
+    sighting::{Sighting, Suspicion},
+};
 use super::{
     Check, Violations,
     schedule::{Schedule, before},
 };
 use crate::{
     evidence::News,
+    excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     loss::{self, removed_until},
     operations::{Operation, Verb},
-    plan::{Plan, topic_of},
-    report::clock,
+    plan::topic_of,
 };
 
 /// How often the disks are read.
 pub(crate) const INTERVAL_MS: u64 = 5000;
 /// How long the mesh may take to notice that a copy is missing. A failover begins within half of that.
 const NOTICE_MS: u64 = 30_000;
-/// How much longer it may take for each unfinished message if the copy is damaged. Nodes read 32 small records a second back.
-pub(crate) const READ_BACK_MS: u64 = 32;
+/// How long it may take to find damage, however large the backlog is.
+pub(crate) const DAMAGE_FOUND_MS: u64 = 60_000;
 /// How long it may take to notice that a node is down.
 const DOWN_NOTICED_MS: u64 = 10_000;
 /// How long it may take to put copies where they belong, or to serve what an ailing node cannot.
 const REPAIR_MS: u64 = 60_000;
+
+/// The checks that judge each open message at each reading.
+const OF_EACH_MESSAGE: [Check; 6] =
+    [Check::Stored, Check::Copies, Check::Damage, Check::Finished, Check::Zones, Check::Served];
 
 /// The disks of all nodes, by their positions. Messages are named by the fingerprints of their bodies.
 pub trait Disks {
@@ -44,6 +54,11 @@ pub trait Disks {
 
     /// What the node's disk says of a message in a channel, whether or not it has the message.
     fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> Standing;
+
+    /// Whether a node has any message, finished or not, of a topic of the owner with this id.
+    fn has_copies(&self, _node: usize, _owner: &str, _topic: &str) -> bool {
+        false
+    }
 
     /// The owners and sequence numbers under which a message was ever stored, for a trace.
     fn numbers_of(&self, _body: u64) -> String {
@@ -80,6 +95,8 @@ struct Open {
     /// The node that acknowledged it.
     owner: String,
     sent: u64,
+    /// On how many disks it has to be.
+    wanted: usize,
     /// The earliest time at which it can be delivered.
     due: u64,
     /// The time by which it is due for certain. A node defers from when it takes the message, which a stall delays.
@@ -100,19 +117,7 @@ pub(crate) struct DiskAudit {
     catching_up: BTreeMap<String, u64>,
     /// By channel and finished message: when the latest replay began after which it has come again.
     replayed: BTreeMap<(String, u64), u64>,
-}
-
-/// One message, at one reading of the disks.
-struct Sighting<'a> {
-    schedule: &'a Schedule<'a>,
-    disks: &'a dyn Disks,
-    now: u64,
-    body: u64,
-    message: &'a Open,
-    /// The nodes that have it intact.
-    holders: Vec<usize>,
-    /// How many messages are unfinished in all.
-    backlog: u64,
+    idle_owners: IdleOwners,
 }
 
 impl DiskAudit {
@@ -126,7 +131,7 @@ impl DiskAudit {
     ) {
         match news {
             News::Acknowledged(topic, index) => {
-                self.follow(schedule, &topic, index);
+                self.follow(schedule, &topic, index, violations);
                 check_acknowledgement(schedule, disks, &topic, index, violations);
             }
             News::Delivered(queue, body) => {
@@ -164,17 +169,24 @@ impl DiskAudit {
     }
 
     /// Begin to follow the messages of a publish. A consumer may have been quicker than its `OK`.
-    fn follow(&mut self, Schedule { plan, ledger, .. }: &Schedule<'_>, topic: &str, index: usize) {
+    fn follow(&mut self, schedule: &Schedule<'_>, topic: &str, index: usize, found: &mut Violations) {
+        let Schedule { plan, ledger, .. } = schedule;
         let publish = &ledger.acknowledged[topic][index];
-        let is_audited = |queue: &&String| {
-            topic_of(queue) == topic
-                && loss::obstacle(plan, queue).is_none()
-                && !loss::drops_failures(plan, queue)
+        let mut audited = Vec::new();
+        for queue in plan.channels.iter().filter(|queue| topic_of(queue) == topic) {
+            let excuse = first_excuse! {
+                loss::obstacle(plan, queue).is_some() || loss::drops_failures(plan, queue) => NotFollowed,
                 // A publish that a removal may have taken must not use up the FIN of its retry.
-                && removed_until(ledger, queue).is_none_or(|until| publish.sent > until)
-                && !loss::was_beyond_partition(plan, ledger, queue, &publish.party.node, publish.sent)
-        };
-        let audited = Vec::from_iter(plan.channels.iter().filter(is_audited));
+                removed_until(ledger, queue).is_some_and(|until| publish.sent <= until) => Removed,
+            };
+            found.judge(Check::Stored, 1);
+            match excuse {
+                Some(excuse) => found.excuse(Check::Stored, excuse),
+                None => audited.push(queue),
+            }
+        }
+
+        let wanted = schedule.wanted_copies(topic);
         for &body in &publish.bodies {
             let mut early = self.early.remove(&body).unwrap_or_default();
             let mut queues = BTreeMap::new();
@@ -202,6 +214,7 @@ impl DiskAudit {
                 topic: topic.to_owned(),
                 owner: publish.party.node.clone(),
                 sent: publish.sent,
+                wanted,
                 due: publish.sent + publish.defer,
                 due_by: if publish.defer > 0 { publish.answered + publish.defer } else { publish.sent },
                 queues,
@@ -219,227 +232,90 @@ impl DiskAudit {
         now: u64,
         found: &mut Violations,
     ) {
-        self.close(schedule);
+        self.close(schedule, found);
+        self.idle_owners.look(schedule, disks, now, found);
+        OF_EACH_MESSAGE.into_iter().for_each(|check| found.judge(check, self.open.len()));
 
         // How many messages lack a copy, by the check and the nodes that would have to say so.
         let mut short: BTreeMap<(Check, Vec<usize>), (u64, String)> = BTreeMap::new();
-        let backlog = self.open.len() as u64;
         for (&body, message) in &mut self.open {
             let nodes = 0..schedule.plan.nodes.len();
             let holders: Vec<usize> =
                 nodes.filter(|node| disks.copy(*node, &message.topic, body) == Copy::Intact).collect();
-            let sighting = Sighting { schedule, disks, now, body, message, holders, backlog };
-            let wrongs = sighting.wrongs(&self.catching_up);
+            let sighting = Sighting { schedule, disks, now, body, message, holders };
 
             let mut wrong_since = BTreeMap::new();
-            for (check, patience, text) in wrongs {
-                let since =
-                    *wrong_since.entry(check).or_insert(*message.wrong_since.get(&check).unwrap_or(&now));
+            let mut since =
+                |check| *wrong_since.entry(check).or_insert(*message.wrong_since.get(&check).unwrap_or(&now));
+            for (check, suspicion) in sighting.suspicions(&self.catching_up) {
+                let text = match suspicion {
+                    Suspicion::Wrong(text) => text,
+                    Suspicion::Excused(excuse) => {
+                        found.excuse(check, excuse);
+                        continue;
+                    }
+                };
                 tracing::debug!("audit: {body:x} {text}; {}", sighting.details());
-                if now - since < patience {
+                let is_of_copies = matches!(check, Check::Copies | Check::Damage);
+                let patience = if is_of_copies { sighting.time_to_notice() } else { INTERVAL_MS };
+                if now - since(check) < patience {
                     continue;
                 }
                 let text = format!("{} {text}", sighting.subject());
-                if matches!(check, Check::Copies | Check::Damage) {
+                if is_of_copies {
                     short.entry((check, sighting.holders.clone())).or_insert((0, text)).0 += 1;
                 } else {
-                    found.add(check, now, text);
+                    found.accuse(check, now, None, || text);
                 }
             }
             if let Some(check) = sighting.to_tell() {
-                let since =
-                    *wrong_since.entry(check).or_insert(*message.wrong_since.get(&check).unwrap_or(&now));
-                if let Some(text) = sighting.is_untold(check, since) {
-                    found.add(check, now, format!("{} {text}", sighting.subject()));
-                }
+                sighting.judge_verdict(check, since(check), found);
             }
             message.wrong_since = wrong_since;
         }
 
         for ((check, holders), (count, example)) in short {
-            let reported: Option<u64> = holders.iter().map(|node| at_risk(schedule, *node, now)).sum();
-            if let Some(reported) = reported.filter(|reported| *reported < count) {
-                let count = counted(count, "such message");
-                found.add(
-                    check,
-                    now,
-                    format!("{example}. There is a total of {count}, and {reported} at risk"),
-                );
+            let reports = holders.iter().filter_map(|node| schedule.evidence.at_risk.get(node));
+            let reported: u64 = reports.map(|(_, at_risk)| at_risk).sum();
+            let excuse = holders.iter().find_map(|node| why_unaware(schedule, *node, now));
+            for _ in reported..count {
+                found.accuse(check, now, excuse, || {
+                    let count = counted(count, "such message");
+                    format!("{example}. There is a total of {count}, and {reported} at risk")
+                });
             }
         }
     }
 
     /// Forget the messages that are finished everywhere, or were removed on purpose.
-    fn close(&mut self, Schedule { plan, ledger, .. }: &Schedule<'_>) {
+    fn close(&mut self, Schedule { plan, ledger, .. }: &Schedule<'_>, found: &mut Violations) {
         let removed: BTreeMap<&String, Option<u64>> =
             plan.channels.iter().map(|queue| (queue, removed_until(ledger, queue))).collect();
         self.open.retain(|_, Open { queues, sent, .. }| {
-            queues.retain(|queue, _| removed[queue].is_none_or(|until| *sent > until));
+            queues.retain(|queue, _| {
+                let is_removed = removed[queue].is_some_and(|until| *sent <= until);
+                if is_removed {
+                    found.excuse(Check::Stored, Excuse::Removed);
+                }
+                !is_removed
+            });
             !queues.is_empty()
         });
     }
 }
 
-impl Sighting<'_> {
-    fn subject(&self) -> String {
-        let Open { topic, owner, sent, .. } = self.message;
-        format!("a message of {topic} that {owner} acknowledged at {}.{:03}", clock(*sent), sent % 1000)
-    }
-
-    /// What is wrong with the message now: each check, for how long that may be so, and the end of a sentence.
-    fn wrongs(&self, catching_up: &BTreeMap<String, u64>) -> Vec<(Check, u64, String)> {
-        let wrongs = [
-            self.is_gone().map(|text| (Check::Stored, INTERVAL_MS, text)),
-            self.lacks_copies().map(|(check, text)| (check, NOTICE_MS + self.read_back_ms(), text)),
-            self.is_called_finished().map(|text| (Check::Finished, INTERVAL_MS, text)),
-            self.is_in_one_zone().map(|text| (Check::Zones, INTERVAL_MS, text)),
-            self.is_stranded(catching_up).map(|text| (Check::Served, INTERVAL_MS, text)),
-        ];
-        wrongs.into_iter().flatten().collect()
-    }
-
-    /// How long a node may take to come across the message's record, if that may have been damaged.
-    fn read_back_ms(&self) -> u64 {
-        let may_be_damaged = self.schedule.any(&(self.message.sent..=self.now), |it| it.kind == Kind::Damage);
-        if may_be_damaged { self.backlog * READ_BACK_MS } else { 0 }
-    }
-
-    fn nodes(&self) -> std::ops::Range<usize> {
-        0..self.schedule.plan.nodes.len()
-    }
-
-    /// Its numbers, and what each disk says of it.
-    fn details(&self) -> String {
-        let says = |queue| (queue, Vec::from_iter(self.standings(queue).map(|(_, standing)| standing)));
-        let standings = Vec::from_iter(self.message.queues.keys().map(|queue| says(queue.as_str())));
-        format!("stored as {}; {standings:?}", self.disks.numbers_of(self.body))
-    }
-
-    fn holder_names(&self) -> String {
-        Vec::from_iter(self.holders.iter().map(|node| self.schedule.name(*node))).join(" and ")
-    }
-
-    fn standings(&self, queue: &str) -> impl Iterator<Item = (usize, Standing)> {
-        let (topic, channel) = queue.split_once('/').unwrap_or_default();
-        self.nodes().map(move |node| (node, self.disks.standing(node, topic, channel, self.body)))
-    }
-
-    fn is_gone(&self) -> Option<String> {
-        // A plan that does not wait for the mesh may take the last copy itself.
-        let is_reckless =
-            |fault: &Fault| fault.kind.harms_disk() && fault.kind != Kind::Drain && !fault.when_safe;
-        let is_excused = || {
-            wanted_copies(self.schedule.plan, &self.message.topic) < 2
-                || self.schedule.any(&(self.message.sent..=self.now), is_reckless)
-        };
-        let queue = self.message.queues.keys().next()?;
-        (self.holders.is_empty() && !is_excused())
-            .then(|| format!("is unfinished in {queue}, and on no disk"))
-    }
-
-    fn lacks_copies(&self) -> Option<(Check, String)> {
-        let wanted = wanted_copies(self.schedule.plan, &self.message.topic);
-        // Nodes that are down cannot say anything.
-        let can_tell = |node: &usize| self.schedule.is_up(*node, &(self.now..=self.now));
-        if !(1..wanted).contains(&self.holders.len()) || !self.holders.iter().all(can_tell) {
-            return None;
-        }
-        let is_damaged =
-            |node: &usize| self.disks.copy(*node, &self.message.topic, self.body) == Copy::Damaged;
-        Some(match self.nodes().find(is_damaged).map(|node| self.schedule.name(node)) {
-            Some(node) => {
-                (Check::Damage, format!("is damaged on {node}, and intact only on {}", self.holder_names()))
-            }
-            None => (Check::Copies, format!("is only on {}", self.holder_names())),
-        })
-    }
-
-    fn is_called_finished(&self) -> Option<String> {
-        let is_clock_right = || !self.schedule.any(&(0..=self.now), |fault| fault.kind == Kind::Clock);
-        self.message.queues.iter().find_map(|(queue, is_delivered)| {
-            let says = |wanted| self.standings(queue).find(|(_, it)| *it == wanted).map(|(node, _)| node);
-            let (node, what) = match says(Standing::DeadLetter) {
-                // Nobody can have failed at it yet.
-                Some(node) if self.now < self.message.due && !is_delivered && is_clock_right() => {
-                    (node, "is not due, but a dead letter")
-                }
-                Some(_) => return None,
-                // That may be an earlier attempt, which was due earlier.
-                None if says(Standing::PartlyDead).is_some() => return None,
-                None => (says(Standing::Finished)?, "was finished by nobody, but is finished"),
-            };
-            // A second partition may have made the first one long since the message was acknowledged.
-            let (Schedule { plan, ledger, .. }, Open { owner, sent, .. }) = (self.schedule, self.message);
-            (!loss::was_beyond_partition(plan, ledger, queue, owner, *sent))
-                .then(|| format!("{what} in {queue} on the disk of {}", self.schedule.name(node)))
-        })
-    }
-
-    fn is_in_one_zone(&self) -> Option<String> {
-        let zone = |node: usize| &self.schedule.plan.nodes[node].1;
-        let [first, _, ..] = self.holders[..] else { return None };
-        let period = before(self.now, REPAIR_MS);
-        let is_spread = self.holders.iter().any(|node| zone(*node) != zone(first));
-        if is_spread || self.now < REPAIR_MS || !self.schedule.is_steady(&period) {
-            return None;
-        }
-        let elsewhere = self.schedule.candidates(first, &period).find(|node| zone(*node) != zone(first))?;
-        let are_well = self.holders.iter().all(|node| self.schedule.is_well(*node, &period));
-        are_well.then(|| {
-            let (holders, other) = (self.holder_names(), self.schedule.name(elsewhere));
-            format!("is only on {holders}, in zone {}, although {other} is in another", zone(first))
-        })
-    }
-
-    fn is_stranded(&self, catching_up: &BTreeMap<String, u64>) -> Option<String> {
-        let (schedule, period) = (self.schedule, before(self.now, REPAIR_MS));
-        if self.now < self.message.due_by + REPAIR_MS || schedule.has_turnover(&period) {
-            return None;
-        }
-        let holder = self.holders.iter().find(|node| schedule.is_well(**node, &period))?;
-        let is_stranded = |(queue, is_delivered): &(&String, &bool)| {
-            // A disk that was broken before the period began is no excuse: the copy on the other one is well.
-            let delays = |fault: &Fault| match fault.kind {
-                Kind::FailDisk | Kind::HangDisk => fault.at.as_millis() as u64 > *period.start(),
-                Kind::Partition | Kind::Stall | Kind::Delay | Kind::SlowDisk => true,
-                _ => fault.hits_consumers_of(queue),
-            };
-            !**is_delivered
-                && schedule.plan.keeps_consuming(queue)
-                && catching_up.get(*queue).is_none_or(|at| at + NOTICE_MS < self.now)
-                && !schedule.any(&period, delays)
-                && !schedule.any(&(0..=self.now), |fault| fault.kind == Kind::Clock)
-                && self
-                    .standings(queue)
-                    .all(|(_, standing)| matches!(standing, Standing::Open | Standing::Finished))
-        };
-        let (queue, _) = self.message.queues.iter().find(is_stranded)?;
-        let (waited, holder) = (span(self.now - self.message.due), schedule.name(*holder));
-        Some(format!("has not reached the idle consumers of {queue} for {waited}, although {holder} has it"))
-    }
-}
-
-/// How many disks each message of a topic has to be on. Topics with rules of their own are held to one.
-fn wanted_copies(plan: &Plan, topic: &str) -> usize {
-    let has_own_rule = plan.policies_of(topic).iter().any(|it| matches!(&*it.key, "copies" | "durability"));
-    let configs = (0..plan.nodes.len()).map(|node| &plan.config_of(node).copies);
-    let each = configs.map(|it| if has_own_rule || !it.uncopied.is_empty() { 1 } else { it.copies });
-    each.min().unwrap_or(1)
-}
-
-/// What a node has just said is at risk. `None` if it has not answered, or could not have noticed everything yet.
-fn at_risk(schedule: &Schedule<'_>, node: usize, now: u64) -> Option<u64> {
+/// Why a node's latest count of messages at risk need not be complete.
+fn why_unaware(schedule: &Schedule<'_>, node: usize, now: u64) -> Option<Excuse> {
     let period = before(now, NOTICE_MS);
     let is_deaf = |fault: &Fault| {
         fault.nodes().contains(&node) && matches!(fault.kind, Kind::Stall | Kind::HangDisk | Kind::FailDisk)
     };
-    let (said_at, count) = *schedule.evidence.at_risk.get(&node)?;
-    // The node that has just gone may have got its copies since the last reading.
-    if schedule.ledger.outages.iter().any(|it| before(now, DOWN_NOTICED_MS).contains(&it.from_ms)) {
-        return None;
+    let has_answered = schedule.evidence.at_risk.get(&node).is_some_and(|(at, _)| at + INTERVAL_MS > now);
+    first_excuse! {
+        !has_answered || !schedule.is_up(node, &period) || schedule.any(&period, is_deaf) => NodeUnwell,
+        // The node that has just gone may have got its copies since the last reading.
+        schedule.ledger.outages.iter().any(|it| before(now, DOWN_NOTICED_MS).contains(&it.from_ms)) => RecentFault,
     }
-    (said_at + INTERVAL_MS > now && schedule.is_up(node, &period) && !schedule.any(&period, is_deaf))
-        .then_some(count)
 }
 
 /// In a calm mesh, a message is on a second disk at the moment of its `OK`.
@@ -450,34 +326,36 @@ fn check_acknowledgement(
     index: usize,
     violations: &mut Violations,
 ) {
-    let (plan, publish) = (schedule.plan, &schedule.ledger.acknowledged[topic][index]);
+    let plan = schedule.plan;
+    let publish = &schedule.ledger.acknowledged[topic][index];
     let Some((owner, &body)) = schedule.position(&publish.party.node).zip(publish.bodies.last()) else {
         return;
     };
-    if plan.config_of(owner).copies.others_synced() == 0 || !schedule.is_calm(publish.answered) {
-        return;
-    }
-    // A message that is deleted with its topic as it is stored has nothing to be copied for.
-    let deletes_it = |it: &Operation| {
-        let is_meanwhile = it.sent <= publish.answered && it.ended() >= publish.sent;
-        it.verb == Verb::Delete && it.topic == topic && it.channel.is_none() && is_meanwhile
-    };
-    if schedule.ledger.operations.iter().any(deletes_it) {
-        return;
+    violations.judge(Check::CalmCopies, 1);
+    // Reading the disks for each `OK` takes long, so this excuse comes before the look.
+    if !schedule.is_calm(publish.answered) {
+        return violations.excuse(Check::CalmCopies, Excuse::NotCalm);
     }
 
     // A large commit fills several segments. Reading all of them for every message would take too long.
     let others = || (0..plan.nodes.len()).filter(|node| *node != owner);
     let mut is_in = |latest| others().any(|node| disks.has_just_written(node, body, latest));
-    if is_in(2) || is_in(usize::MAX) || wanted_copies(plan, topic) < 2 {
+    if is_in(2) || is_in(usize::MAX) {
         return;
     }
-    let candidate = schedule.candidates(owner, &(publish.sent..=publish.answered)).next();
-    if let Some(candidate) = candidate.map(|node| schedule.name(node)) {
-        let text =
-            format!("{} gives an OK on one disk, although {candidate} could keep a copy", publish.party.node);
-        violations.add(Check::CalmCopies, publish.answered, text);
-    }
+
+    let deletes_it = |it: &Operation| {
+        let is_meanwhile = it.sent <= publish.answered && it.ended() >= publish.sent;
+        it.verb == Verb::Delete && it.topic == topic && it.channel.is_none() && is_meanwhile
+    };
+    let excuse = first_excuse! {
+        plan.config_of(owner).copies.others_synced() == 0 || schedule.wanted_copies(topic) < 2 => OneCopy,
+        schedule.ledger.operations.iter().any(deletes_it) => TopicDeleted,
+        schedule.candidates(owner, &(publish.sent..=publish.answered)).next().is_none() => NoCandidate,
+    };
+    violations.accuse(Check::CalmCopies, publish.answered, excuse, || {
+        format!("{} gives an OK on one disk, although another node could keep a copy", publish.party.node)
+    });
 }
 
 #[cfg(test)]

@@ -1,21 +1,24 @@
 //! Checks the mesh itself, in plans that say `audit = true`. Pure.
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
-//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`] judges afterwards
-//! what the nodes said and did. Both ask the [`schedule`] what the faults can excuse.
+//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`] and
+//! [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`], for which they
+//! ask the [`schedule`] of faults.
 
 mod conduct;
 mod disks;
+mod removed;
 mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::disks::{Copy, Disks, Standing};
 pub(crate) use self::{
-    disks::{DiskAudit, INTERVAL_MS, READ_BACK_MS},
+    disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},
     schedule::Schedule,
 };
 use crate::{
+    excuse::{Excuse, Tally},
     ledger::{Event, Ledger},
     plan::Plan,
     report::{Report, clock},
@@ -94,20 +97,36 @@ impl Check {
     }
 }
 
-/// The first violation of each check. Later ones usually have the same cause.
+/// What the checks have found.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Violations(BTreeMap<Check, Event>);
+pub(crate) struct Violations {
+    /// The first violation of each check. Later ones usually have the same cause.
+    first: BTreeMap<Check, Event>,
+    tally: Tally,
+}
 
 impl Violations {
-    pub(crate) fn add(&mut self, check: Check, at_ms: u64, text: String) {
-        if self.0.get(&check).is_none_or(|first| at_ms < first.at_ms) {
-            self.0.insert(check, Event { at_ms, text });
+    /// Count the `cases` that a check looks at.
+    fn judge(&mut self, check: Check, cases: usize) {
+        self.tally.judge(check.key(), cases as u64);
+    }
+
+    fn excuse(&mut self, check: Check, excuse: Excuse) {
+        self.tally.excuse(check.key(), excuse, 1);
+    }
+
+    /// Record a case that looks wrong. Without an excuse, it is a violation.
+    fn accuse(&mut self, check: Check, at_ms: u64, excuse: Option<Excuse>, text: impl FnOnce() -> String) {
+        if let Some(excuse) = excuse {
+            self.excuse(check, excuse);
+        } else if self.first.get(&check).is_none_or(|first| at_ms < first.at_ms) {
+            self.first.insert(check, Event { at_ms, text: text() });
         }
     }
 
     #[cfg(test)]
     fn checks(&self) -> Vec<Check> {
-        self.0.keys().copied().collect()
+        self.first.keys().copied().collect()
     }
 }
 
@@ -116,7 +135,10 @@ impl Report {
     pub(crate) fn judge_audit(&mut self, plan: &Plan, ledger: &Ledger, mut violations: Violations) {
         let Some(schedule) = Schedule::new(plan, ledger, BTreeSet::new()) else { return };
         conduct::judge(&schedule, &mut violations);
-        for (check, Event { at_ms, text }) in violations.0 {
+        plan.channels.iter().for_each(|queue| removed::judge(&schedule, queue, &mut violations));
+
+        self.checks.add(&violations.tally);
+        for (check, Event { at_ms, text }) in violations.first {
             self.fail(check.key(), &format!("{}: at {}, {text}", check.key(), clock(at_ms)));
             self.noticed_ms.insert(check.key(), at_ms);
             self.events.push(Event { at_ms, text: format!("WRONG: {text}") });

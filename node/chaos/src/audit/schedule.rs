@@ -2,6 +2,9 @@
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
+use bruit_policy::Policies;
+use bruit_wire::TopicName;
+
 use crate::{
     evidence::Evidence,
     fault::{Fault, Kind, Target},
@@ -48,9 +51,14 @@ impl<'a> Schedule<'a> {
         })
     }
 
+    /// The faults that were in force at some time of `period`, each with how long it lasted.
+    pub(super) fn during(&self, period: &Period) -> impl Iterator<Item = (&'a Fault, Period)> {
+        self.faults().filter(move |(_, lasts)| overlap(lasts, period))
+    }
+
     /// Whether a fault of which `holds` is true was in force at some time of `period`.
     pub(super) fn any(&self, period: &Period, holds: impl Fn(&Fault) -> bool) -> bool {
-        self.faults().any(|(fault, lasts)| overlap(&lasts, period) && holds(fault))
+        self.during(period).any(|(fault, _)| holds(fault))
     }
 
     pub(super) fn name(&self, node: usize) -> &'a str {
@@ -73,7 +81,7 @@ impl<'a> Schedule<'a> {
     /// Whether a node ran throughout `period`, and no fault hindered it.
     pub(super) fn is_well(&self, node: usize, period: &Period) -> bool {
         let hinders = |fault: &Fault| {
-            fault.nodes().contains(&node) && !matches!(fault.kind, Kind::Backup | Kind::Damage)
+            fault.nodes().contains(&node) && !matches!(fault.kind, Kind::Backup | Kind::Damage | Kind::Clock)
         };
         self.is_up(node, period) && !self.any(period, hinders)
     }
@@ -92,38 +100,27 @@ impl<'a> Schedule<'a> {
         })
     }
 
-    /// The periods in which a node runs that cannot have heard the news of `told`, which takes `spread_ms` to spread.
-    ///
-    /// Those know it that were up throughout `told`. Others learn it by being up beside one that knows, and a node forgets
-    /// it with its disk.
-    pub(super) fn ignorance_of(&self, told: &Period, spread_ms: u64) -> Vec<Period> {
-        const STEP_MS: u64 = 1000;
-        let nodes = || 0..self.plan.nodes.len();
-        let mut informed = BTreeSet::from_iter(nodes().filter(|node| self.is_up(*node, told)));
-        let changes = self.ledger.outages.iter().flat_map(|it| [Some(it.from_ms), it.until_ms]).flatten();
-        let last = changes.max().unwrap_or(0).max(*told.end()) + spread_ms + STEP_MS;
+    /// Whether a node's disk was lost, retired, restored or damaged during `period`.
+    pub(super) fn harms_disk_of(&self, node: usize, period: &Period) -> bool {
+        self.any(period, |fault| fault.kind.harms_disk() && fault.nodes().contains(&node))
+    }
 
-        let mut periods = Vec::new();
-        for now in (*told.end()..=last).step_by(STEP_MS as usize) {
-            let (step, spread) = (before(now, STEP_MS), before(now, spread_ms));
-            let lost =
-                self.ledger.outages.iter().filter(|it| it.kind.harms_disk() && step.contains(&it.from_ms));
-            for node in lost.filter_map(|it| self.position(&it.node)) {
-                informed.remove(&node);
-            }
+    /// How many disks each message of a topic has to be on, whichever node serves it.
+    pub(super) fn wanted_copies(&self, topic: &str) -> usize {
+        let policies = Policies::new(self.plan.policies.iter().cloned());
+        let configs = (0..self.plan.nodes.len()).map(|node| &self.plan.config_of(node).copies);
+        let each = configs.map(|config| match policies.copies(topic, config.copies) {
+            Some(copies) if copies > 1 && config.copies > 1 => copies.max(config.copies),
+            None if TopicName::new(topic).is_ok_and(|name| config.covers(&name)) => config.copies,
+            _ => 1,
+        });
+        each.min().unwrap_or(1)
+    }
 
-            let is_spreading = informed.iter().any(|node| self.is_up(*node, &spread));
-            if is_spreading {
-                informed.extend(nodes().filter(|node| self.is_up(*node, &spread)));
-            }
-            let is_ignorant = |node| !informed.contains(&node) && self.is_up(node, &(now..=now));
-            if !is_spreading && nodes().any(is_ignorant) {
-                // After the last change, nothing can tell it any more.
-                let until = if now + STEP_MS > last { u64::MAX } else { now + STEP_MS };
-                periods.push(*step.start()..=until);
-            }
-        }
-        periods
+    /// Whether enough nodes could have kept copies for `owner` throughout `period`, also those that policies ask for.
+    pub(super) fn has_candidates(&self, owner: usize, period: &Period) -> bool {
+        let copies = self.plan.config_of(owner).copies.copies.max(self.plan.most_copies());
+        self.candidates(owner, period).count() + 1 >= copies
     }
 
     /// Whether a node has retired by `at` behind a partition, and all that could hear of it lost their disks before that ended.
@@ -173,6 +170,7 @@ impl<'a> Schedule<'a> {
             Kind::Backup | Kind::Restart | Kind::Kill | Kind::PowerOff | Kind::Destroy | Kind::Restore => {
                 false
             }
+            Kind::Clock => false,
             _ => !fault.nodes().is_empty(),
         };
         !self.has_turnover(period) && !self.any(period, disturbs)

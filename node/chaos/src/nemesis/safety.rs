@@ -13,7 +13,7 @@ use super::{
     strike::{Held, Skipped, Strike},
 };
 use crate::{
-    audit::READ_BACK_MS,
+    audit::DAMAGE_FOUND_MS,
     fault::{Fault, Kind},
     json::{list, number, text},
 };
@@ -55,11 +55,9 @@ impl Safety {
         Harm(self)
     }
 
-    /// Whether nodes that store so many `messages` have had time to read them back since the last damage. Until then they
-    /// cannot say that it has put one at risk.
-    fn is_read_back(&self, messages: u64) -> bool {
-        let pass = Duration::from_millis(messages.saturating_mul(READ_BACK_MS));
-        self.harms.lock().last_damaged.is_none_or(|at| at.elapsed() >= CALM + pass)
+    /// Whether the last damage has to have been found. Until then the nodes cannot say that it has put a message at risk.
+    fn is_read_back(&self) -> bool {
+        self.harms.lock().last_damaged.is_none_or(|at| at.elapsed() >= Duration::from_millis(DAMAGE_FOUND_MS))
     }
 
     fn is_calm(&self) -> bool {
@@ -112,9 +110,7 @@ impl Nemesis {
             }
             reports.insert(*node, copies);
         }
-        let owners = reports.values().flat_map(|copies| list(&copies["owners"]));
-        let stored = owners.map(|owner| number(&owner["messages"])).sum();
-        if fault.kind.harms_disk() && !self.safety.is_read_back(stored) {
+        if fault.kind.harms_disk() && !self.safety.is_read_back() {
             return Err("a damaged record may not have been found yet".to_owned());
         }
         for (node, copies) in reports.iter().filter(|(node, _)| fault.nodes().contains(node)) {

@@ -56,7 +56,7 @@ pub struct Plan {
     pub channels: Vec<String>,
     /// The requests that create its policies, topics and channels.
     pub(crate) setup: Vec<String>,
-    policies: Vec<Policy>,
+    pub(crate) policies: Vec<Policy>,
     pub(crate) faults: Vec<Fault>,
     pub(crate) random: Option<Intensity>,
     pub(crate) producers: Vec<Producer>,
@@ -204,6 +204,12 @@ impl Plan {
         let mut deciding = all.about(topic_of(queue), queue.split_once('/').map(|(_, channel)| channel));
         deciding.dedup_by_key(|policy| &policy.key);
         deciding.into_iter().cloned().collect()
+    }
+
+    /// The most copies that any policy asks for.
+    pub(crate) fn most_copies(&self) -> usize {
+        let policies = self.policies.iter().filter(|policy| policy.key == "copies");
+        policies.filter_map(|policy| policy.value.parse().ok()).max().unwrap_or(0)
     }
 
     /// How long a packet takes between two nodes. Simulated time passes in milliseconds.

@@ -13,15 +13,6 @@ impl Plan {
         self.consumers.iter().filter(|consumer| consumer.protocol == Protocol::Push).zip(1..)
     }
 
-    /// Whether an application's errors make dead letters, whose texts the nodes then keep as history.
-    /// The workers that pull give no texts.
-    pub(crate) fn keeps_error_texts(&self) -> bool {
-        self.pushed().filter(|(consumer, _)| consumer.fails > 0).any(|(consumer, _)| {
-            let policies = self.policies_of(&consumer.queue);
-            policies.iter().any(|it| it.key == "max-attempts" && it.makes_dead_letters())
-        })
-    }
-
     pub(crate) fn pushed_at(&self, port: u16) -> Option<&Consumer> {
         self.pushed().find(|(_, own)| *own == port).map(|(consumer, _)| consumer)
     }

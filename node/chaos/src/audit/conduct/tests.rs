@@ -93,54 +93,11 @@ fn a_returning_node_repeats_what_was_finished_only_while_a_node_that_knows_is_do
     assert_eq!(checks(&format!("[{away}, '15s drain n3 for 1s']")), []);
     assert_eq!(checks(&format!("[{away}, '15s restart n3 for 1s']")), [Check::CalmRepeats]);
     assert_eq!(checks("['1s restart n2 for 17s', '15s drain n3 for 1s']"), [Check::CalmRepeats]);
-    let twice = "['1s restart n2 for 17s', '14s drain n1 for 1s', '15s drain n3 for 1s']";
+
+    // The second drain has an heir only if there is a fourth node.
+    let twice = "['1s restart n2 for 17s', '14s drain n1 for 3s', '15s drain n3 for 1s']";
     assert_eq!(checks(twice), []);
-    assert_eq!(checks(&format!("{twice}\nsettings.n3.hold_copies = false")), [Check::CalmRepeats]);
-}
-
-#[test]
-fn a_node_that_was_down_delivers_emptied_messages_only_until_it_has_met_one_that_knows() {
-    let checks = |others: &str| {
-        let faults = format!("faults = ['1s kill n3 for 29s', '20s destroy n2 for 1s', '{others}']");
-        let mut scene = Scene::audited(&faults);
-        scene.now = 10_000;
-        scene.operate(Verb::Empty, BILLING);
-        scene.now = 60_000;
-        scene.deliver(BILLING, "a");
-        judged(&scene)
-    };
-    assert_eq!(checks("25s kill n1 for 9m"), []);
-    assert_eq!(checks("25s destroy n1 for 1s"), []);
-    assert_eq!(checks("25s kill n1 for 20s"), [Check::Removed]);
-    assert_eq!(checks("45s kill n1 for 9m"), [Check::Removed]);
-}
-
-#[test]
-fn an_emptied_message_comes_back_only_from_a_node_that_could_not_hear_of_it() {
-    let come_back = |scene: &mut Scene| {
-        scene.now = 10_000;
-        scene.operate(Verb::Empty, BILLING);
-        scene.now = 30_000;
-        scene.deliver(BILLING, "a");
-    };
-    assert_eq!(audit("5s partition n2 for 1m", come_back), [vec![Check::Removed], vec![]]);
-}
-
-#[test]
-fn deleting_a_channel_that_has_not_been_made_again_takes_no_messages() {
-    let checks = |first: &[Verb]| {
-        let mut scene = Scene::audited("");
-        first.iter().for_each(|verb| scene.operate(*verb, BILLING));
-        scene.now = 10_000;
-        scene.operate(Verb::Delete, BILLING);
-        scene.now = 30_000;
-        scene.deliver(BILLING, "a");
-        judged(&scene)
-    };
-    assert_eq!(
-        [checks(&[Verb::Delete]), checks(&[Verb::Delete, Verb::Create])],
-        [vec![], vec![Check::Removed]]
-    );
+    assert_eq!(checks(&format!("{twice}\nnodes.a = ['n1', 'n2', 'n3', 'n4']")), [Check::CalmRepeats]);
 }
 
 #[test]
@@ -152,33 +109,6 @@ fn a_node_goes_on_refusing_only_while_a_fault_lasts() {
         judged(&scene)
     };
     assert_eq!([checks("5s"), checks("9m")], [vec![Check::Accepting], vec![]]);
-}
-
-#[test]
-fn an_owner_with_nothing_left_is_served_for_minutes_at_most() {
-    let checks = |until| {
-        let mut scene = Scene::audited("");
-        scene.evidence().idle_owners.insert((0, "1".to_owned()), (0, until));
-        judged(&scene)
-    };
-    assert_eq!([checks(FORGET_MS), checks(FORGET_MS - 1)], [vec![Check::Forgotten], vec![]]);
-}
-
-#[test]
-fn an_owner_is_served_for_longer_only_if_an_application_can_have_left_error_texts() {
-    let checks = |protocol: &str, fails: &str, attempts: &str| {
-        let mut scene = Scene::audited(&format!(
-            "consumers.app = {{ channel = '{BILLING}', protocol = '{protocol}', fails = '{fails}' }}\n\
-             policies.'{BILLING}'.max-attempts = '{attempts}'"
-        ));
-        scene.evidence().idle_owners.insert((0, "1".to_owned()), (0, FORGET_MS));
-        judged(&scene)
-    };
-    assert_eq!(checks("push", "10%", "2"), []);
-    assert_eq!(checks("push", "10%", "2 drop"), [Check::Forgotten]);
-    assert_eq!(checks("push", "0%", "2"), [Check::Forgotten]);
-    assert_eq!(checks("http", "10%", "2"), [Check::Forgotten]);
-    assert_eq!(checks("nsq", "10%", "2"), [Check::Forgotten]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{ledger::fingerprint, scene::Scene};
+use crate::{evidence::FORGET_MS, ledger::fingerprint, scene::Scene};
 
 /// Three disks that say the same of every message, for as long as the run lasts.
 struct Fixed([Copy; 3], [Standing; 3]);
@@ -17,6 +17,10 @@ impl Disks for Fixed {
 
     fn standing(&self, node: usize, _: &str, _: &str, _: u64) -> Standing {
         self.1[node]
+    }
+
+    fn has_copies(&self, node: usize, _: &str, topic: &str) -> bool {
+        self.0[node] == Copy::Intact && topic == "orders"
     }
 
     fn has_just_written(&mut self, node: usize, _: u64, _: usize) -> bool {
@@ -94,29 +98,43 @@ fn a_disk_may_call_a_message_finished_only_if_it_was_finished_or_is_a_dead_lette
 }
 
 #[test]
-fn a_disk_may_call_a_message_finished_for_a_channel_that_two_partitions_in_a_row_have_hidden() {
-    let checks = |second: &str| {
-        let faults = format!("faults = ['0s partition n1 for 12s', '{second} partition n1 for 9m']");
-        let mut scene = Scene::audited(&faults);
-        for queue in ["orders/billing", "orders/mail"] {
-            [Verb::Delete, Verb::Create].into_iter().for_each(|verb| scene.operate(verb, queue));
-        }
-        scene.ledger.operations.iter_mut().for_each(|it| it.node = 1);
-        let (mut audit, mut found) = (DiskAudit::default(), Violations::default());
-        let mut disks = Fixed(TWO, [Standing::Finished; 3]);
-        scene.now = 10_000;
-        scene.publish("a");
+fn a_policy_decides_how_many_copies_its_topic_is_held_to() {
+    let checks = |copies, disks| {
+        audit(&format!("{ROUGH}\npolicies.orders.copies = {copies}"), Fixed(disks, OPEN), 0, vec![])
+    };
+    assert_eq!(checks(3, [Copy::Intact; 3]), []);
+    assert_eq!(checks(3, TWO), [Check::Copies]);
+    assert_eq!(checks(3, [Copy::Absent; 3]), [Check::Stored]);
+    assert_eq!(checks(1, ONE), []);
+}
 
-        // The second partition begins after the publish.
-        let later = scene.ledger.faults.pop_last();
+#[test]
+fn an_idle_owner_is_served_for_long_only_while_its_server_has_its_history() {
+    let checks = |plan: &str, server, until| {
+        let mut scene = Scene::audited(plan);
+        scene.evidence().idle_owners.insert((server, "1".to_owned()), (0, until));
         let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
-        audit.hear(News::Acknowledged("orders".to_owned(), 0), &schedule, &mut disks, scene.now, &mut found);
-        scene.ledger.faults.extend(later);
-        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
-        [20_000, 30_000].into_iter().for_each(|now| audit.look(&schedule, &disks, now, &mut found));
+        let mut found = Violations::default();
+        DiskAudit::default().look(&schedule, &Fixed(ONE, OPEN), until, &mut found);
         found.checks()
     };
-    assert_eq!([checks("11s"), checks("18s")], [vec![], vec![Check::Finished]]);
+    assert_eq!(checks("", 0, FORGET_MS - 1), []);
+    assert_eq!(checks("", 0, FORGET_MS), [Check::Forgotten]);
+    assert_eq!(checks("policies.orders.keep = '1h'", 0, FORGET_MS), []);
+    assert_eq!(checks("policies.orders.keep = '1h'", 1, FORGET_MS), [Check::Forgotten]);
+}
+
+#[test]
+fn a_wrong_clock_delays_only_a_deferred_message_and_only_by_its_error() {
+    let checks = |defer, error: &str| {
+        let consumer = "consumers.billing.channel = 'orders/billing'";
+        let mut scene = Scene::audited(&format!("{consumer}\nfaults = '1s clock n1 by {error} for 9m'"));
+        scene.defer = defer;
+        audit_in(scene, Fixed(TWO, OPEN), 0, vec![])
+    };
+    assert_eq!(checks(1000, "1h"), []);
+    assert_eq!(checks(1000, "9s"), [Check::Served]);
+    assert_eq!(checks(0, "1h"), [Check::Served]);
 }
 
 #[test]
@@ -252,16 +270,11 @@ fn a_deletion_that_is_never_answered_excuses_an_ok_only_until_its_request_has_ti
 }
 
 #[test]
-fn damage_in_a_large_backlog_is_given_the_time_to_be_read_back() {
-    let checks = |fault: &str, backlog: usize| {
-        let mut scene = Scene::audited(&format!("faults = ['0s disconnect billing', '11s {fault}']"));
-        (0..backlog).for_each(|number| scene.publish(&number.to_string()));
-        let news = (0..backlog).map(|index| News::Acknowledged("orders".to_owned(), index)).collect();
-        audit_in(scene, Fixed(ONE, OPEN), 0, news)
-    };
-    assert_eq!(checks("damage n2", 3000), []);
-    assert_eq!(checks("damage n2", 2000), [Check::Copies]);
-    assert_eq!(checks("backup n2", 3000), [Check::Copies]);
+fn a_large_backlog_gives_no_more_time_to_find_damage() {
+    let mut scene = Scene::audited("faults = ['0s disconnect billing', '11s damage n2']");
+    (0..3000).for_each(|number| scene.publish(&number.to_string()));
+    let news = (0..3000).map(|index| News::Acknowledged("orders".to_owned(), index)).collect();
+    assert_eq!(audit_in(scene, Fixed(ONE, OPEN), 0, news), [Check::Copies]);
 }
 
 const WITH_CONSUMER: &str = "consumers.billing.channel = 'orders/billing'\nfaults = '0s disconnect mail'";
@@ -304,6 +317,7 @@ fn doctor_has_to_name_the_right_condition_once_warn_after_has_passed() {
     for (faults, copies, condition, check) in [
         ("", ONE, "copies", Check::ToldAtRisk),
         ("'23s destroy n1 for 1s'", [Copy::Absent; 3], "accounted", Check::ToldLost),
+        ("'1s backup n1', '23s restore n1 for 1s'", [Copy::Absent; 3], "accounted", Check::ToldLost),
         ("'23s kill n1 for 5m', '23s kill n2 for 5m'", TWO, "served", Check::ToldUnserved),
     ] {
         assert_eq!(judged(faults, copies, condition), []);

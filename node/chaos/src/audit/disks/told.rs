@@ -3,10 +3,11 @@
 
 use bruit_wire::human::span;
 
-use super::{INTERVAL_MS, NOTICE_MS, Sighting};
+use super::{INTERVAL_MS, NOTICE_MS, Sighting, Suspicion};
 use crate::{
-    audit::{Check, schedule::before},
+    audit::{Check, Violations, schedule::before},
     evidence::Verdict,
+    excuse::first_excuse,
     fault::{Fault, Kind},
 };
 
@@ -25,46 +26,58 @@ impl Sighting<'_> {
             Some(Check::ToldUnserved)
         } else {
             // Whether damage is found in time is a check of its own.
-            self.lacks_copies().filter(|(check, _)| *check == Check::Copies).map(|_| Check::ToldAtRisk)
+            matches!(self.lacks_copies(), Some((Check::Copies, Suspicion::Wrong(_))))
+                .then_some(Check::ToldAtRisk)
         }
     }
 
-    /// The end of a sentence, if the latest verdict passes over what has been so `since` then.
-    pub(super) fn is_untold(&self, check: Check, since: u64) -> Option<String> {
+    /// Judge whether the latest verdict names what has been so `since` then.
+    pub(super) fn judge_verdict(&self, check: Check, since: u64, found: &mut Violations) {
         let schedule = self.schedule;
-        let verdict = schedule.evidence.verdicts.last().filter(|it| it.at + 2 * INTERVAL_MS > self.now)?;
-        let patience = schedule.plan.config_of(verdict.node).alarms.settled.as_millis() as u64 + NOTICE_MS;
-        let period = before(verdict.at, patience);
-        if verdict.at < since + patience + self.read_back_ms() || verdict.is_partial {
-            return None;
+        let latest = schedule.evidence.verdicts.last();
+        let Some(verdict) = latest.filter(|it| it.at + 2 * INTERVAL_MS > self.now) else { return };
+        let warn_after = schedule.plan.config_of(verdict.node).alarms.settled.as_millis() as u64;
+        if verdict.at < since + warn_after + self.time_to_notice() {
+            return;
         }
+
+        found.judge(check, 1);
         let (conditions, truth): (&[&str], _) = match check {
-            Check::ToldLost if self.is_loss_unknowable(since) => return None,
             // Until its node is replaced, nobody knows that the disk is gone.
             Check::ToldLost => (&["accounted", "served", "records"], "on no disk"),
-            Check::ToldAtRisk if self.is_hidden_from(verdict) => return None,
             Check::ToldAtRisk => (&["copies"], "on too few disks"),
-            _ if self.is_unknown_to_neighbours(since) => (&["nodes"], "only on nodes that are down"),
             _ => (&["served"], "only on nodes that are down"),
         };
+        if conditions.iter().any(|name| verdict.failing.contains_key(*name)) {
+            return;
+        }
 
         // A node that does not reach the others can tell only that. A restart sets back the age of a lapse.
         let confuses = |fault: &Fault| {
             use Kind::{Clone, Delay, FailDisk, FillDisk, HangDisk, Partition, Stall};
             matches!(fault.kind, Partition | Stall | Delay | Clone | FailDisk | FillDisk | HangDisk)
         };
-        let is_told = match schedule.any(&period, confuses) || schedule.has_turnover(&period) {
-            true => OF_NODES.iter().any(|name| verdict.doubts(name)),
-            false => conditions.iter().any(|name| verdict.failing.contains_key(*name)),
+        let period = before(verdict.at, warn_after + NOTICE_MS);
+        let is_confused = schedule.any(&period, confuses) || schedule.has_turnover(&period);
+        // Whoever has not heard of the message still has to say that its node is down.
+        let needs_witness = check == Check::ToldLost
+            || (check == Check::ToldUnserved && verdict.failing.contains_key("nodes"));
+        let excuse = first_excuse! {
+            verdict.is_partial => PartialVerdict,
+            is_confused && OF_NODES.iter().any(|name| verdict.doubts(name)) => OtherFinding,
+            !schedule.is_up(verdict.node, &before(verdict.at, NOTICE_MS)) => NodeUnwell,
+            needs_witness && self.is_unknown_to_neighbours(since) => Unwitnessed,
+            check == Check::ToldAtRisk && self.is_hidden_from(verdict) => Stranger,
         };
-        let asked = schedule.name(verdict.node);
-        (!is_told && schedule.is_up(verdict.node, &before(verdict.at, NOTICE_MS))).then(|| {
-            let failing = Vec::from_iter(verdict.failing.keys());
+        found.accuse(check, self.now, excuse, || {
             format!(
-                "has been {truth} for {}, and the conditions that fail at {asked} are {failing:?}",
-                span(self.now - since)
+                "{} has been {truth} for {}, and the conditions that fail at {} are {:?}",
+                self.subject(),
+                span(self.now - since),
+                schedule.name(verdict.node),
+                Vec::from_iter(verdict.failing.keys())
             )
-        })
+        });
     }
 
     /// Whether the message came so shortly before its node went, or was cut off, that no other may have heard of it.
@@ -83,13 +96,6 @@ impl Sighting<'_> {
     fn is_hidden_from(&self, verdict: &Verdict) -> bool {
         let lately = verdict.at.saturating_sub(NOTICE_MS);
         self.holders.iter().all(|node| *node != verdict.node && self.schedule.is_stranger(*node, lately))
-    }
-
-    fn is_loss_unknowable(&self, since: u64) -> bool {
-        // A restore is an event. What the backup lacks, the node cannot know.
-        let is_restored =
-            self.schedule.any(&(self.message.sent..=since), |fault| fault.kind == Kind::Restore);
-        is_restored || self.is_unknown_to_neighbours(since)
     }
 }
 

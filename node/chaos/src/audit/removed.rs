@@ -1,0 +1,258 @@
+//! The check `removed`: what was acknowledged before a channel was emptied or deleted is not delivered after the answer.
+//!
+//! Both "before" and "after" are as the clients saw them. No node's clock comes into it.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Check, Violations,
+    schedule::{Period, Schedule, before},
+};
+use crate::{
+    excuse::{Excuse, first_excuse},
+    fault::{Fault, Kind},
+    ledger::{Delivered, Publish},
+    operations::{Operation, Verb},
+    plan::topic_of,
+    report::clock,
+};
+
+/// How long a message takes from its owner to a consumer's socket, besides the distance between the hosts.
+const TRANSIT_MS: u64 = 50;
+/// How long two nodes may take to count each other as members again, once nothing is between them.
+const REJOIN_MS: u64 = 10_000;
+/// How long before its `OK` a publish may have been refused by another node.
+const RETRY_MS: u64 = 10_000;
+
+/// A message that was first delivered after the answer to a removal that should have taken it.
+struct Comeback<'a> {
+    schedule: &'a Schedule<'a>,
+    queue: &'a str,
+    removal: &'a Operation,
+    answered: u64,
+    publish: &'a Publish,
+    message: &'a Delivered,
+}
+
+pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
+    let ledger = schedule.ledger;
+    // Emptying a topic leaves what its channels have.
+    let removes = |it: &&Operation| {
+        it.is_about(queue) && (it.verb == Verb::Delete || (it.verb == Verb::Empty && it.channel.is_some()))
+    };
+    // A delivery of a body that was acknowledged twice may be of the later message.
+    let bodies = ledger.publishes(queue).iter().flat_map(|it| it.bodies.iter().map(move |body| (*body, it)));
+    let latest: BTreeMap<u64, &Publish> = bodies.collect();
+
+    for removal in ledger.operations.iter().filter(removes) {
+        let Some(answered) = removal.answered else { continue };
+        let is_earlier = |publish: &&Publish| publish.answered < removal.sent;
+        found.judge(Check::Removed, latest.values().copied().filter(is_earlier).count());
+
+        for message in ledger.messages(queue).filter(|it| it.first > answered) {
+            let Some(publish) = latest.get(&message.body).copied().filter(is_earlier) else { continue };
+            let excuse = Comeback { schedule, queue, removal, answered, publish, message }.excuse();
+            found.accuse(Check::Removed, message.first, excuse, || {
+                let how = if removal.verb == Verb::Delete { "deleted" } else { "emptied" };
+                format!(
+                    "{queue} delivers a message of {} that was {how} at {}, {} ms after the answer",
+                    publish.party.node,
+                    clock(removal.sent),
+                    message.first - answered
+                )
+            });
+        }
+    }
+}
+
+impl Comeback<'_> {
+    fn excuse(&self) -> Option<Excuse> {
+        let owner = self.schedule.position(&self.publish.party.node)?;
+        let sets_back = |fault: &Fault| matches!(fault.kind, Kind::Restore | Kind::Clone);
+        first_excuse! {
+            self.is_replayed() => Replayed,
+            self.was_in_no_channel() => NoChannel,
+            self.was_on_its_way() => OnItsWay,
+            self.may_be_another_attempt() => OtherAttempt,
+            !self.has_followed(owner) && !self.had_reachable_copy(owner) => OwnerDidNotFollow,
+            self.may_be_from_stale_replica(owner) => ReplicaDidNotFollow,
+            self.schedule.any(&self.meanwhile(), sets_back) => DiskSetBack,
+        }
+    }
+
+    /// From the request until the delivery.
+    const fn meanwhile(&self) -> Period {
+        self.removal.sent..=self.message.first
+    }
+
+    fn operations(&self) -> impl Iterator<Item = &Operation> {
+        self.schedule.ledger.operations.iter().filter(|it| it.is_about(self.queue))
+    }
+
+    /// A replay that was over before the removal began is taken by it, like any other backlog.
+    fn is_replayed(&self) -> bool {
+        let mut replays = self.operations().filter(|it| it.verb == Verb::Replay);
+        replays.any(|it| it.ended() >= self.removal.sent && it.sent <= self.message.first)
+    }
+
+    /// What is published after a deletion waits for the next channel, and removing one that is not there takes nothing.
+    fn was_in_no_channel(&self) -> bool {
+        let is_made_again = |deletion: &Operation| {
+            let mut creations =
+                self.operations().filter(|it| it.verb == Verb::Create && it.channel.is_some());
+            creations.any(|it| {
+                it.sent >= deletion.ended() && it.answered.is_some_and(|at| at <= self.removal.sent)
+            })
+        };
+        let mut earlier =
+            self.operations().filter(|it| it.verb == Verb::Delete && it.sent <= self.publish.answered);
+        self.removal.channel.is_some() && earlier.any(|it| !is_made_again(it))
+    }
+
+    /// Whether it may have left its node before the answer.
+    fn was_on_its_way(&self) -> bool {
+        let transit_ms = TRANSIT_MS + 2 * self.schedule.plan.distance.as_millis() as u64;
+        let around = self.answered..=self.answered + transit_ms;
+        let relay = self.message.steps.first().and_then(|step| self.schedule.position(&step.party.node));
+        let held_until = self.schedule.during(&around).map(|(fault, lasts)| match fault.kind {
+            Kind::Delay => self.answered + 2 * fault.by.as_millis() as u64,
+            Kind::Stall if relay.is_some_and(|node| fault.nodes().contains(&node)) => *lasts.end(),
+            Kind::Partition | Kind::Stall if fault.hits_consumers_of(self.queue) => *lasts.end(),
+            _ => self.answered,
+        });
+        self.message.first <= held_until.fold(self.answered, u64::max).saturating_add(transit_ms)
+    }
+
+    /// An attempt without an answer may be stored at any time. One that was refused may be stored by the node that refused it.
+    fn may_be_another_attempt(&self) -> bool {
+        let evidence = self.schedule.evidence;
+        let refusals =
+            evidence.refusals.iter().filter(|it| before(self.publish.sent, RETRY_MS).contains(&it.at));
+        evidence.unanswered.iter().any(|it| it.bodies.contains(&self.message.body))
+            || refusals.filter_map(|it| self.schedule.position(&it.node)).any(|node| !self.has_followed(node))
+    }
+
+    /// Whether the answer speaks for the disk that a node had when the message was published.
+    fn has_followed(&self, node: usize) -> bool {
+        let schedule = self.schedule;
+        let asked = self.removal.node;
+        // The answer cannot name a node that is no live member in the eyes of the one that was asked.
+        let lately = self.removal.sent.saturating_sub(REJOIN_MS)..=self.answered;
+        let parts = |fault: &Fault| match fault.kind {
+            Kind::Partition => fault.separates(asked, node) || fault.separates(node, asked),
+            Kind::Stall => fault.nodes().contains(&node) || fault.nodes().contains(&asked),
+            _ => false,
+        };
+        let is_member = node == asked
+            || (schedule.is_up(node, &lately)
+                && schedule.is_up(asked, &lately)
+                && !schedule.any(&lately, parts));
+        is_member && !schedule.harms_disk_of(node, &(self.publish.sent..=self.answered))
+    }
+
+    /// Whether a node that followed had the message for certain, and was there to tell the owner.
+    fn had_reachable_copy(&self, owner: usize) -> bool {
+        let Self { schedule, publish, .. } = self;
+        let is_copied = schedule.is_calm(publish.answered)
+            && schedule.wanted_copies(topic_of(self.queue)) > 1
+            && schedule.plan.config_of(owner).copies.others_synced() > 0
+            && schedule.candidates(owner, &(publish.sent..=publish.answered)).next().is_some();
+        let stays =
+            |node| self.has_followed(node) && schedule.is_well(node, &(publish.sent..=self.message.first));
+        let isolates = |fault: &Fault| fault.nodes().contains(&owner) && !fault.kind.stops();
+        is_copied && self.keepers(owner).all(stays) && !schedule.any(&self.meanwhile(), isolates)
+    }
+
+    /// Whether a replica that did not follow may have taken over from the owner.
+    fn may_be_from_stale_replica(&self, owner: usize) -> bool {
+        let period = self.removal.sent.saturating_sub(REJOIN_MS)..=self.message.first;
+        self.keepers(owner).filter(|node| !self.has_followed(*node)).any(|node| {
+            let parts = |fault: &Fault| {
+                fault.kind == Kind::Partition
+                    && (fault.separates(owner, node) || fault.separates(node, owner))
+            };
+            !self.schedule.is_well(owner, &period) || self.schedule.any(&period, parts)
+        })
+    }
+
+    /// The nodes that may have an owner's copies.
+    fn keepers(&self, owner: usize) -> impl Iterator<Item = usize> {
+        let plan = self.schedule.plan;
+        (0..plan.nodes.len()).filter(move |node| *node != owner && plan.config_of(*node).copies.hold)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::scene::Scene;
+
+    const BILLING: &str = "orders/billing";
+
+    /// n1 acknowledges a message at 0:20, and n2 empties its channel at 1:00.
+    fn emptied(faults: &str) -> Scene {
+        let mut scene = Scene::audited(&format!("faults = [{faults}]"));
+        scene.now = 20_000;
+        scene.publish("a");
+        scene.now = 60_000;
+        scene.operate(Verb::Empty, BILLING);
+        scene.ledger.operations[0].node = 1;
+        scene
+    }
+
+    fn may_deliver(mut scene: Scene, at: u64) -> bool {
+        scene.now = at;
+        scene.deliver(BILLING, "a");
+        let mut found = Violations::default();
+        judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
+        found.checks().is_empty()
+    }
+
+    #[test]
+    fn only_what_was_on_its_way_arrives_after_the_answer_whatever_the_clocks_say() {
+        assert!(may_deliver(emptied(""), 60_010));
+        assert!(!may_deliver(emptied(""), 60_200));
+        assert!(may_deliver(emptied("'50s delay n1 by 300ms for 1m'"), 60_200));
+        assert!(!may_deliver(emptied("'1s clock n1 by 1h for 9m'"), 60_200));
+    }
+
+    #[test]
+    fn an_owner_that_did_not_follow_delivers_only_what_no_replica_could_tell_it_of() {
+        assert!(may_deliver(emptied("'10s partition n1 for 1m'"), 90_000));
+        assert!(!may_deliver(emptied("'10s partition n1 for 20s'"), 90_000));
+        assert!(!may_deliver(emptied("'50s kill n1 for 20s'"), 90_000));
+        assert!(may_deliver(emptied("'50s kill n1 for 20s', '65s kill n3 for 1m'"), 90_000));
+    }
+
+    #[test]
+    fn a_replica_that_did_not_follow_delivers_only_in_place_of_the_owner() {
+        assert!(!may_deliver(emptied("'50s kill n3 for 20s'"), 90_000));
+        assert!(!may_deliver(emptied("'65s kill n1 for 1m'"), 90_000));
+        assert!(may_deliver(emptied("'50s kill n3 for 20s', '65s kill n1 for 1m'"), 90_000));
+    }
+
+    #[test]
+    fn only_a_later_replay_brings_a_message_back() {
+        let after_replay = |at| {
+            let mut scene = emptied("");
+            scene.now = at;
+            scene.operate(Verb::Replay, BILLING);
+            may_deliver(scene, 90_000)
+        };
+        assert_eq!([50_000, 70_000].map(after_replay), [false, true]);
+    }
+
+    #[test]
+    fn emptying_a_channel_that_has_not_been_made_again_takes_no_messages() {
+        let after = |verbs: &[Verb]| {
+            let mut scene = emptied("");
+            scene.now = 0;
+            verbs.iter().for_each(|verb| scene.operate(*verb, BILLING));
+            may_deliver(scene, 90_000)
+        };
+        assert!(after(&[Verb::Delete]));
+        assert!(!after(&[Verb::Delete, Verb::Create]));
+    }
+}
