@@ -118,7 +118,7 @@ pub struct Catalogue {
     /// By node: of whose messages it has copies.
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
     /// By node: a generation, and what the node has said about its disk in that one.
-    storages: BTreeMap<NodeId, (u64, Storage)>,
+    storages: BTreeMap<NodeId, (u64, Storage, crate::Capabilities)>,
     /// Each with when it was heard of, oldest first.
     removals: VecDeque<(Duration, Removal)>,
     outbox: Outbox,

@@ -16,6 +16,7 @@
 )]
 
 mod broadcast;
+mod capabilities;
 mod catalogue;
 mod codec;
 mod config;
@@ -43,6 +44,7 @@ mod suspicion;
 mod timers;
 mod view;
 
+pub use capabilities::{Capabilities, Capability};
 pub use catalogue::{
     Catalogue, CatalogueStats, FAILOVER_OWNERS_MAX, Heard, Merged, NEWS_MAX, NewsKey, PAUSES_MAX,
     POLICIES_MAX, POLICY_MAX, Policy, Removal, Seniority, Storage, rank, saved_notes,

@@ -13,7 +13,7 @@ use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    About, Name, NodeId, Peer,
+    About, Capabilities, Capability, Name, NodeId, Peer,
     catalogue::{FailoverNodes, Hide, Policies, Policy, Storage, differing, naming},
     fact::{Items, holds},
     names::{Handle, Mark, Table},
@@ -95,7 +95,7 @@ pub struct View {
     hidden: Arc<Hidden>,
     policies: Arc<Policies>,
     failover_nodes: FailoverNodes,
-    storages: BTreeMap<NodeId, Storage>,
+    storages: BTreeMap<NodeId, (Storage, Capabilities)>,
 }
 
 impl View {
@@ -150,14 +150,40 @@ impl View {
         Self { me, members, held, missed, registrants, names, hidden, failover_nodes, policies, storages }
     }
 
-    pub(crate) fn with_notes(self, policies: &Arc<Policies>, storages: BTreeMap<NodeId, Storage>) -> Self {
+    pub(crate) fn with_notes(
+        self,
+        policies: &Arc<Policies>,
+        storages: BTreeMap<NodeId, (Storage, Capabilities)>,
+    ) -> Self {
         Self { policies: Arc::clone(policies), storages, ..self }
     }
 
     /// Return what a member says about its disk. `None` until that has arrived, and for earlier releases.
     #[must_use]
     pub fn storage(&self, id: NodeId) -> Option<Storage> {
-        self.storages.get(&id).copied()
+        self.storages.get(&id).map(|(storage, _)| *storage)
+    }
+
+    /// Return what a member can do, or could when it last ran. `None` until it has said anything about itself.
+    #[must_use]
+    pub fn capabilities(&self, node: NodeId) -> Option<Capabilities> {
+        if node == self.me {
+            return Some(Capabilities::OWN);
+        }
+        let announced = self.storages.get(&node).map(|(_, capabilities)| *capabilities);
+        announced.or_else(|| Some(Capabilities::of_release(&self.member(node)?.about.as_ref()?.version)))
+    }
+
+    /// Whether a member is known to have a capability.
+    #[must_use]
+    pub fn can(&self, node: NodeId, capability: Capability) -> bool {
+        self.capabilities(node).is_some_and(|known| known.has(capability))
+    }
+
+    /// Whether a member is known to lack a capability. For one that has only just appeared, neither is known.
+    #[must_use]
+    pub fn lacks(&self, node: NodeId, capability: Capability) -> bool {
+        self.capabilities(node).is_some_and(|known| !known.has(capability))
     }
 
     /// Whether a node delivers its own messages: it is live, and its disk works.

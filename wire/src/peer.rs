@@ -25,6 +25,7 @@ pub const VERSIONS: RangeInclusive<u8> = 1..=3;
 pub const SIDECAR: u8 = 3;
 
 /// Whether the release that gossip names for a node speaks only versions before [`SIDECAR`].
+#[deprecated = "ask `bruit_gossip::View::lacks` for `Capability::Headers`"]
 pub fn drops_headers(release: &str) -> bool {
     release.starts_with("0.1.")
 }

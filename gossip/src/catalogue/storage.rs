@@ -1,11 +1,12 @@
 //! What a node says about its disk: whether it keeps copies for others, whether it still works, and whether it is new.
 //!
-//! This is a [note](super::notes), because [`About`](crate::About) cannot grow. Released versions write none, so the note
-//! also tells that a node speaks the current replication protocol.
+//! This is a [note](super::notes), because [`About`](crate::About) cannot grow. It also lists the node's
+//! [capabilities](Capabilities). 0.1.0 writes no such note, and 0.2.0 stops writing and reading before them.
 //!
 //! ```text
 //! key   1 | the node's id
 //! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed
+//!       | capabilities (u64 LE)
 //! ```
 
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
-use crate::{Member, NodeId, Now};
+use crate::{Capabilities, Member, NodeId, Now};
 
 const STORAGE: u8 = 1;
 const HOLDS_COPIES: u8 = 1;
@@ -52,7 +53,7 @@ impl Catalogue {
         generation: u64,
         storage: Storage,
     ) -> Option<(NewsKey, Bytes)> {
-        if self.storages.get(&self.me) == Some(&(generation, storage)) {
+        if self.storages.get(&self.me) == Some(&(generation, storage, Capabilities::OWN)) {
             return None;
         }
         let seniority = match storage.seniority {
@@ -63,7 +64,8 @@ impl Catalogue {
         let flags = (u8::from(storage.holds_copies) * HOLDS_COPIES)
             | (u8::from(storage.has_failed) * HAS_FAILED)
             | seniority;
-        self.write_storage(now, self.me, &[&generation.to_le_bytes()[..], &[flags]].concat())
+        let value = [&generation.to_le_bytes()[..], &[flags], &Capabilities::OWN.to_bytes()].concat();
+        self.write_storage(now, self.me, &value)
     }
 
     /// Delete the note of a node that is gone. Such notes would pile up.
@@ -84,7 +86,7 @@ impl Catalogue {
         let [STORAGE, node @ ..] = note.key else { return };
         let Ok(node) = node.try_into().map(u64::from_le_bytes).map(NodeId::new) else { return };
         self.changed += 1;
-        let Some((generation, [flags, ..])) = note.value.split_first_chunk() else {
+        let Some((generation, [flags, rest @ ..])) = note.value.split_first_chunk() else {
             self.storages.remove(&node);
             return;
         };
@@ -95,14 +97,15 @@ impl Catalogue {
             (true, true) => Seniority::MissesSeed,
         };
         let storage = Storage { holds_copies: has(HOLDS_COPIES), has_failed: has(HAS_FAILED), seniority };
-        self.storages.insert(node, (u64::from_le_bytes(*generation), storage));
+        let capabilities = rest.first_chunk().copied().map_or(Capabilities::OF_0_2, Capabilities::from_bytes);
+        self.storages.insert(node, (u64::from_le_bytes(*generation), storage, capabilities));
     }
 
     /// What these members have said since they last started.
-    pub(super) fn storages_of(&self, members: &[Member]) -> BTreeMap<NodeId, Storage> {
+    pub(super) fn storages_of(&self, members: &[Member]) -> BTreeMap<NodeId, (Storage, Capabilities)> {
         let current = |Member { peer, .. }: &Member| {
-            let (generation, storage) = self.storages.get(&peer.id)?;
-            (*generation == peer.generation).then_some((peer.id, *storage))
+            let (generation, storage, capabilities) = self.storages.get(&peer.id)?;
+            (*generation == peer.generation).then_some((peer.id, (*storage, *capabilities)))
         };
         members.iter().filter_map(current).collect()
     }
@@ -113,9 +116,49 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{About, MemberState, Peer};
+    use crate::{About, Capability, MemberState, Peer};
 
     const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+
+    #[test]
+    fn a_node_can_do_what_its_note_says_or_else_what_its_release_could() {
+        let node = NodeId::new(1);
+        // Whether a member that is down has SQS, has positions, and is known to lack them.
+        let seen = |catalogue: &Catalogue, generation, version: Option<&str>| {
+            let peer =
+                Peer { id: node, generation, renewal: 0, gossip: ([127, 0, 0, 1], 1).into(), mesh_port: 2 };
+            let about =
+                version.map(|version| About { version: version.to_owned(), ..About::default() }.into());
+            let view = catalogue.view(vec![Member {
+                peer,
+                state: MemberState::Down,
+                about,
+                rtt: None,
+                since_ms: 0,
+            }]);
+            [
+                view.can(node, Capability::Sqs),
+                view.can(node, Capability::Positions),
+                view.lacks(node, Capability::Positions),
+            ]
+        };
+        let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
+        assert_eq!(seen(&hearer, 3, None), [false, false, false]);
+        assert_eq!(seen(&hearer, 3, Some("0.1.0+5d12dc6")), [false, false, true]);
+        assert_eq!(seen(&hearer, 3, Some("0.2.0")), [true, false, true]);
+        assert_eq!(seen(&hearer, 3, Some("0.10.0")), [true, true, false]);
+
+        let mut teller = Catalogue::new(node, 3, About::default());
+        let storage = Storage { holds_copies: true, has_failed: false, seniority: Seniority::New };
+        hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage).unwrap().1);
+        assert_eq!(seen(&hearer, 3, None), [true, true, false]);
+        assert_eq!(seen(&hearer, 4, Some("0.1.0")), [false, false, true], "it was rolled back");
+
+        hearer.write_storage(NOW, node, b"\x05\0\0\0\0\0\0\0\x01");
+        assert_eq!(seen(&hearer, 5, None), [true, false, true], "the note of 0.2.0");
+        hearer.write_storage(NOW, node, b"\x06\0\0\0\0\0\0\0\x01\x10\0\0\0\0\0\0\xffmore");
+        assert_eq!(seen(&hearer, 6, Some("9.0.0")), [false, true, false], "the note of a later release");
+    }
 
     #[test]
     fn a_note_holds_for_one_generation_and_goes_with_its_node() {

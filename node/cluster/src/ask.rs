@@ -110,6 +110,7 @@ impl fmt::Display for NodeName {
 
 impl Missing {
     /// Whether it runs a release that does not know the question.
+    #[deprecated = "ask `View::lacks` for a capability"]
     pub fn lacks_page(&self) -> bool {
         self.why == NO_PAGE
     }

@@ -134,7 +134,7 @@ pub(crate) async fn set_policies(call: &Call, name: &QueueName, policies: &[Poli
                 .any(|it| it.pattern == policy.pattern && it.key == policy.key)
     };
     let added = policies.iter().filter(is_new).count();
-    let has_older = view.members().iter().any(peers::is_older);
+    let has_older = view.members().iter().any(|member| peers::is_older(&view, member));
     let (most, advice) =
         if has_older { (OLDER_POLICIES_MAX, ", or upgrade all nodes") } else { (QUEUE_POLICIES_MAX, "") };
     if added > 0 && view.policies().len() + added > most {

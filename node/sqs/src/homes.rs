@@ -78,7 +78,7 @@ fn successor(api: &Api, view: &View, home: NodeId, is_forgotten: bool) -> Option
         let about = member.about.as_ref().filter(|about| about.tcp_port != 0);
         view.serves_itself(member.peer.id)
             && about.is_some_and(|about| !about.draining)
-            && !peers::is_older(member)
+            && !peers::is_older(view, member)
     };
     let mut fit = view.members().iter().filter(is_fit).map(|member| member.peer.id);
 

@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_gossip::{Member, NodeId, Peer};
-use bruit_wire::peer::drops_headers;
+use bruit_gossip::{Capability, Member, NodeId, Peer, View};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -32,13 +31,13 @@ pub(crate) enum Reply<T> {
 /// The other nodes that are alive, without those whose release lacks this API. They would seem not to answer.
 pub(crate) fn others(api: &Api) -> Vec<Peer> {
     let view = api.node().mesh.view();
-    let is_asked = |it: &&Member| it.is_live() && it.peer.id != view.me() && !is_older(it);
+    let is_asked = |it: &&Member| it.is_live() && it.peer.id != view.me() && !is_older(&view, it);
     view.members().iter().filter(is_asked).map(|it| it.peer).collect()
 }
 
 /// Whether a node runs a release without this API.
-pub(crate) fn is_older(member: &Member) -> bool {
-    member.about.as_ref().is_some_and(|about| drops_headers(&about.version))
+pub(crate) fn is_older(view: &View, member: &Member) -> bool {
+    view.lacks(member.peer.id, Capability::Sqs)
 }
 
 /// Those of them that have not missed their last deadline.

@@ -1,6 +1,6 @@
 //! What gossip tells about the members, as rows for a snapshot.
 
-use bruit_gossip::{Member, MemberState, NodeId, View};
+use bruit_gossip::{Capability, Member, MemberState, NodeId, View};
 use bruit_wire::TopicName;
 
 use super::{Watch, snapshot::NodeRow};
@@ -27,6 +27,7 @@ impl Watch {
                 why: why.to_owned(),
                 is_unserved,
                 keeps_copies: keeps_copies(view, member),
+                drops_headers: view.lacks(id, Capability::Headers),
                 ..row
             })
         });

@@ -95,6 +95,9 @@ pub struct NodeRow {
     pub(crate) takes_messages: bool,
     #[serde(skip)]
     pub(crate) keeps_copies: bool,
+    /// Whether it stores copies without their headers.
+    #[serde(skip)]
+    pub(crate) drops_headers: bool,
     /// Whether it is away, and has a topic that no replica stands in for.
     #[serde(skip)]
     pub(crate) is_unserved: bool,

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_gossip::{About, MemberState, NodeId, Peer, Storage, View};
+use bruit_gossip::{About, Capabilities, Capability, MemberState, NodeId, Peer, Storage, View};
 
 use crate::Time;
 
@@ -38,6 +38,8 @@ pub struct Node {
     pub about: Option<Arc<About>>,
     /// `None` if it runs an earlier release, or its note has yet to arrive.
     pub storage: Option<Storage>,
+    /// `None` until it has said anything about itself.
+    pub capabilities: Option<Capabilities>,
 }
 
 impl Facts {
@@ -59,10 +61,15 @@ impl Facts {
     pub fn of(view: &View) -> Self {
         let mut facts = Self::alone(view.me());
         for member in view.members() {
-            let (peer, about) = (member.peer, member.about.clone());
-            facts
-                .nodes
-                .insert(peer.id, Node { peer, state: member.state, about, storage: view.storage(peer.id) });
+            let id = member.peer.id;
+            let node = Node {
+                peer: member.peer,
+                state: member.state,
+                about: member.about.clone(),
+                storage: view.storage(id),
+                capabilities: view.capabilities(id),
+            };
+            facts.nodes.insert(id, node);
         }
         for (owner, node) in view.all_orphaned_replicas().filter(|(_, node)| *node != view.me()) {
             facts.announced.entry(owner).or_default().insert(node);
@@ -106,7 +113,12 @@ impl Node {
     }
 
     /// Whether it takes a stream for each owner.
-    pub(crate) const fn is_current(&self) -> bool {
-        self.storage.is_some()
+    pub(crate) fn has_lanes(&self) -> bool {
+        self.capabilities.is_some_and(|known| known.has(Capability::Lanes))
+    }
+
+    /// Whether it is known to store copies without their headers.
+    pub(crate) fn drops_headers(&self) -> bool {
+        self.capabilities.is_some_and(|known| !known.has(Capability::Headers))
     }
 }

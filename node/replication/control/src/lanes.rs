@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bruit_gossip::{NodeId, rank};
-use bruit_wire::peer::drops_headers;
 
 use crate::{
     Action, Comparison, Control, Lane, Round, Share, Standing, Stream, StreamId, Time,
@@ -225,11 +224,10 @@ impl Control {
         } else {
             Outlook::Good
         };
-        let is_older = node.about.as_ref().is_some_and(|about| drops_headers(&about.version));
         Some(Candidate {
             node,
             outlook,
-            drops_headers: self.facts.has_headers && is_older,
+            drops_headers: self.facts.has_headers && node.drops_headers(),
             is_established: is_member || lane.holders.contains(&id),
         })
     }
@@ -248,7 +246,7 @@ impl Control {
     fn would_ignore(&self, owner: NodeId, node: &Node) -> bool {
         let (id, me) = (node.peer.id, self.facts.me);
         owner != me
-            && !node.is_current()
+            && !node.has_lanes()
             && rank(owner, id) > rank(owner, me)
             && self.facts.announcers(owner).any(|announcer| announcer == id)
     }
@@ -299,7 +297,7 @@ impl Control {
     /// topics. So that stream restarts whenever this node gains or loses an owner.
     fn route(&self, routes: &mut Routes, owner: NodeId, node: NodeId, share: Share) {
         let me = self.facts.me;
-        let lane = if self.facts.nodes.get(&node).is_some_and(Node::is_current) { owner } else { me };
+        let lane = if self.facts.nodes.get(&node).is_some_and(Node::has_lanes) { owner } else { me };
         let cargo = routes.entry((node, lane)).or_default();
         cargo.entry(lane).or_insert(Share::Progress);
         cargo.insert(owner, share);

@@ -175,7 +175,7 @@ impl Owner {
     /// and they may be the only ones.
     fn is_unclaimed(&self, id: NodeId, facts: &Facts) -> bool {
         let is_back = |node: &Node| {
-            node.is_current() && self.server.is_some_and(|server| server != (id, node.peer.generation))
+            node.has_lanes() && self.server.is_some_and(|server| server != (id, node.peer.generation))
         };
         self.role == Role::Following && self.silent_since.is_some() && facts.working(id).is_some_and(is_back)
     }
@@ -484,7 +484,7 @@ impl Control {
     pub fn awaits_read_back(&self, owner: NodeId) -> bool {
         let is_unchecked = |stream: &Inbound| {
             stream.read_back != ReadBack::Intact
-                && self.facts.nodes.get(&stream.offer.server).is_some_and(Node::is_current)
+                && self.facts.nodes.get(&stream.offer.server).is_some_and(Node::has_lanes)
         };
         self.facts.is_draining()
             && self.is_irreplaceable(owner)

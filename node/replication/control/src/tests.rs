@@ -7,7 +7,7 @@ mod safety;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_gossip::{About, MemberState, NodeId, Peer, Storage, rank};
+use bruit_gossip::{About, Capabilities, MemberState, NodeId, Peer, Storage, rank};
 
 use crate::*;
 
@@ -90,8 +90,13 @@ impl Scene {
         let gossip = ([10, 0, 0, id.bits() as u8], 4160).into();
         let about = About { tcp_port: 4150, topology_zone: zone.to_owned(), ..About::default() };
         let peer = Peer { id, generation, renewal: 0, gossip, mesh_port: 4161 };
-        let node =
-            Node { peer, state: MemberState::Alive, about: Some(Arc::new(about)), storage: Some(WORKS) };
+        let node = Node {
+            peer,
+            state: MemberState::Alive,
+            about: Some(Arc::new(about)),
+            storage: Some(WORKS),
+            capabilities: Some(Capabilities::OWN),
+        };
         self.facts.nodes.insert(id, node);
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_wire::{human::counted, peer::drops_headers};
+use bruit_wire::human::counted;
 
 use super::Outcome;
 use crate::watch::{
@@ -65,7 +65,7 @@ pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
 
         let is_replica =
             |other: &&NodeRow| node.copies.holders.iter().any(|it| it.node.to_string() == other.id);
-        let older = mesh.nodes.iter().filter(is_replica).find(|other| drops_headers(&other.version));
+        let older = mesh.nodes.iter().filter(is_replica).find(|other| other.drops_headers);
         if let Some(older) = older.filter(|_| node.figures.has_headers) {
             let says =
                 format!("has messages whose copies on {} lack their headers. Upgrade that node.", older.host);

@@ -49,7 +49,7 @@ fn copies_move_for_rank_only_to_a_node_that_has_stayed_a_while() {
 fn once_there_are_headers_copies_move_to_a_release_that_keeps_them() {
     let [older, upgraded] = ranked(ME);
     let mut scene = Scene::new(&[older, upgraded]);
-    Arc::make_mut(scene.node(older).about.as_mut().unwrap()).version = "0.1.0".to_owned();
+    scene.node(older).capabilities = Some(Capabilities::NONE);
     scene.complete(ME, older);
     assert_eq!((scene.share(ME, older), scene.share(ME, upgraded)), (Some(Share::Full), None));
 
@@ -182,10 +182,10 @@ fn a_policy_gets_extra_replicas_for_which_no_publisher_waits() {
 
 #[test]
 fn a_takeover_leaves_this_nodes_own_stream_alone_unless_the_replica_is_of_an_earlier_release() {
-    for (storage, streams) in [(Some(WORKS), 2), (None, 1)] {
+    for (capabilities, streams) in [(Capabilities::OWN, 2), (Capabilities::NONE, 1)] {
         let [replica] = ranked(ME);
         let mut scene = Scene::new(&[replica]);
-        scene.node(replica).storage = storage;
+        scene.node(replica).capabilities = Some(capabilities);
         scene.complete(ME, replica);
         scene.retire_owner(&[]);
         assert!(scene.takes_over(Left::Backlog));
@@ -400,14 +400,14 @@ fn a_replica_that_is_drained_does_not_push_out_one_that_lacks_history() {
 fn an_earlier_release_that_would_serve_an_owner_itself_gets_none_of_its_copies() {
     let (before, after) = (rivals(true).next().unwrap(), rivals(false).next().unwrap());
     let cases = [
-        (before, None, true, false),
-        (after, None, true, true),
-        (before, None, false, true),
-        (before, Some(WORKS), true, true),
+        (before, Capabilities::NONE, true, false),
+        (after, Capabilities::NONE, true, true),
+        (before, Capabilities::NONE, false, true),
+        (before, Capabilities::OWN, true, true),
     ];
-    for (node, storage, has_copies, gets_them) in cases {
+    for (node, capabilities, has_copies, gets_them) in cases {
         let mut scene = Scene::new(&[node]);
-        scene.node(node).storage = storage;
+        scene.node(node).capabilities = Some(capabilities);
         scene.retire_owner(&[]);
         scene.facts.announced.insert(OWNER, [if has_copies { node } else { NodeId::new(77) }].into());
         assert!(scene.takes_over(Left::Backlog));

@@ -396,7 +396,7 @@ fn each_drain_of_the_last_replica_waits_until_a_current_server_has_read_its_back
         scene.wait(0);
     }
 
-    scene.node(OWNER).storage = None;
+    scene.node(OWNER).capabilities = Some(Capabilities::NONE);
     scene.drain(ME);
     assert!(!scene.control.awaits_read_back(OWNER));
 }

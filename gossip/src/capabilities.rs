@@ -1,0 +1,68 @@
+//! What a node can do, for features that need more than one node.
+//!
+//! A node announces its capabilities in its [note](crate::Storage). Code asks for a capability, and never for a version: only
+//! [`Capabilities::of_release`] knows what versions mean.
+
+/// Something that not every release can do. The values are bit positions on the wire, and are never reused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Capability {
+    /// It keeps the headers of messages, also in copies.
+    Headers = 0,
+    /// It speaks SQS's API, and answers what other nodes ask for that.
+    Sqs = 1,
+    /// As a replica, it takes a stream for each owner, and leaves an owner to the node that serves it already.
+    Lanes = 2,
+    /// It has findings that stay until a user dismisses them.
+    Dismissals = 3,
+    /// It decides removals and beginnings once, as positions, and answers the barrier.
+    Positions = 4,
+}
+
+/// A set of capabilities. It may contain some that this version does not know.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capabilities(u64);
+
+impl Capabilities {
+    /// What 0.1.0 can do.
+    pub const NONE: Self = Self(0);
+    /// What 0.2.0 can do. It writes a note, but lists nothing there.
+    pub(crate) const OF_0_2: Self = Self::NONE
+        .with(Capability::Headers)
+        .with(Capability::Sqs)
+        .with(Capability::Lanes)
+        .with(Capability::Dismissals);
+    /// What every release can do that announces its capabilities.
+    const OF_0_3: Self = Self::OF_0_2.with(Capability::Positions);
+    /// What this node announces. New capabilities are added here, and not above.
+    pub const OWN: Self = Self::OF_0_3;
+
+    /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
+    pub(crate) fn of_release(version: &str) -> Self {
+        if version.starts_with("0.1.") {
+            Self::NONE
+        } else if version.starts_with("0.2.") {
+            Self::OF_0_2
+        } else {
+            Self::OF_0_3
+        }
+    }
+
+    /// Whether the set contains `capability`.
+    #[must_use]
+    pub const fn has(self, capability: Capability) -> bool {
+        self.0 & (1 << capability as u8) != 0
+    }
+
+    const fn with(self, capability: Capability) -> Self {
+        Self(self.0 | (1 << capability as u8))
+    }
+
+    pub(crate) const fn from_bytes(bytes: [u8; 8]) -> Self {
+        Self(u64::from_le_bytes(bytes))
+    }
+
+    pub(crate) const fn to_bytes(self) -> [u8; 8] {
+        self.0.to_le_bytes()
+    }
+}
