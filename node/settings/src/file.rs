@@ -59,6 +59,19 @@ pub(super) fn parse(path: &Path, content: &str) -> Result<File, Vec<String>> {
             problems.push(format!("{}: {name} {hint} {name}_file", place(line)));
             continue;
         }
+        if let (DeValue::Table(table), "push") = (value.get_ref(), setting.name) {
+            let mut text = String::new();
+            for (queue, value) in table {
+                let at = place(line_of(content, queue.span().start));
+                match push::of_entry(queue.get_ref(), value.get_ref()) {
+                    Ok(entry) => text.push_str(&entry),
+                    Err(problem) => problems.push(format!("{at}: {} in [push] {problem}", queue.get_ref())),
+                }
+            }
+            let origin = Origin::File { path: path.to_owned(), line };
+            file.texts.insert(setting.name, Given { text, origin });
+            continue;
+        }
         match text(setting, value) {
             Ok(text) => {
                 if let Some(number) = bare(setting, &text) {
@@ -86,10 +99,8 @@ fn line_of(content: &str, offset: usize) -> usize {
 
 /// The value in the form that a flag takes.
 fn text(setting: &Setting, value: &Spanned<DeValue<'_>>) -> Result<String, String> {
-    match (value.get_ref(), setting.name) {
-        (DeValue::Table(table), "policy") => return policies::of_table(table),
-        (DeValue::Table(table), "push") => return push::of_table(table),
-        _ => {}
+    if let (DeValue::Table(table), "policy") = (value.get_ref(), setting.name) {
+        return policies::of_table(table);
     }
     let DeValue::Array(values) = value.get_ref() else { return scalar(value.get_ref()) };
     if setting.shape != Shape::Many {

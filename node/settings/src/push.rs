@@ -3,13 +3,17 @@
 use bruit_access::http_client::Url;
 use bruit_node::PushTarget;
 use bruit_wire::{ChannelName, is_valid_name};
-use toml::de::{DeTable, DeValue};
+use toml::de::DeValue;
 
 use super::form::Form;
 
 /// Requests at a time, by default and at most.
 const CONCURRENCY: usize = 16;
 const CONCURRENCY_MAX: usize = 1_000;
+
+/// Ends each entry that comes from a table. No flag, variable or URL can contain it, so nobody has to guess which commas
+/// belong to a URL.
+const ENTRY_END: char = '\0';
 
 const EXAMPLE: &str = "orders/billing=http://127.0.0.1:8080/orders";
 
@@ -46,6 +50,9 @@ impl Form<Vec<PushTarget>> for PushTargets {
 }
 
 fn entries(text: &str) -> Vec<String> {
+    if text.ends_with(ENTRY_END) {
+        return text.split_terminator(ENTRY_END).map(str::to_owned).collect();
+    }
     let mut entries: Vec<String> = Vec::new();
     for part in text.split(',') {
         match entries.last_mut() {
@@ -85,27 +92,48 @@ fn target(entry: &str) -> Result<PushTarget, String> {
     Ok(PushTarget { topic: topic.to_owned(), channel, url, concurrency })
 }
 
-/// The table `[push]` of a file in the form that a flag takes: `"orders/billing" = { url = "http://…", concurrency = 4 }`.
-pub(super) fn of_table(table: &DeTable<'_>) -> Result<String, String> {
-    let mut entries = Vec::new();
-    for (queue, value) in table {
-        let queue = queue.get_ref();
-        let wrong = || {
-            format!(
-                "needs a URL for {queue}, or a table such as {{ url = \"http://127.0.0.1:8080/\", concurrency = 16 }}"
-            )
-        };
-        let (mut url, mut option) = (value.get_ref().as_str(), String::new());
-        for (key, value) in value.get_ref().as_table().into_iter().flatten() {
-            match (&**key.get_ref(), value.get_ref()) {
-                ("url", DeValue::String(text)) => url = Some(text),
-                ("concurrency", DeValue::Integer(number)) => {
-                    option = format!(" concurrency={}", number.as_str())
-                }
-                _ => return Err(wrong()),
-            }
-        }
-        entries.push(format!("{queue}={}{option}", url.ok_or_else(wrong)?));
+/// One entry of the table `[push]`, as a part of the setting's text: `"orders/billing" = { url = "http://…", concurrency = 4 }`.
+pub(super) fn of_entry(queue: &str, value: &DeValue<'_>) -> Result<String, String> {
+    if !queue.contains('/') || queue.contains('=') {
+        return Err(
+            "should be \"TOPIC/CHANNEL\". If it is a setting, move it above the first table".to_owned()
+        );
     }
-    Ok(entries.join(","))
+    let wrong = || {
+        "needs a URL, or a table such as { url = \"http://127.0.0.1:8080/\", concurrency = 16 }".to_owned()
+    };
+    let mut url = value.as_str();
+    let mut option = String::new();
+    for (key, value) in value.as_table().into_iter().flatten() {
+        match (&**key.get_ref(), value.get_ref()) {
+            ("url", DeValue::String(text)) => url = Some(text),
+            ("concurrency", DeValue::Integer(number)) => option = format!(" concurrency={}", number.as_str()),
+            _ => return Err(wrong()),
+        }
+    }
+    let entry = format!("{queue}={}{option}", url.ok_or_else(wrong)?);
+    target(&entry)?;
+    Ok(format!("{entry}{ENTRY_END}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Config, Settings};
+
+    fn read(content: &str) -> Result<Settings, String> {
+        Settings::from_files(Config::default(), &[("f", content)]).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_setting_below_the_table_is_refused_with_its_line() {
+        let error = read("[push]\n'alerts/mail' = 'http://a/'\n\nhttp_auth = 'all'").unwrap_err();
+        assert!(error.starts_with("f:4: http_auth in [push]") && error.contains("move it above"), "{error}");
+    }
+
+    #[test]
+    fn a_url_in_the_table_may_look_like_several_entries() {
+        let targets =
+            read("[push]\n'a/b' = 'http://a/?tags=a,b/c=d'\n'e/f' = 'http://e/'").unwrap().config.push;
+        assert_eq!(Vec::from_iter(targets.iter().map(|it| it.url.target())), ["/?tags=a,b/c=d", "/"]);
+    }
 }
