@@ -40,6 +40,8 @@ pub use self::{
 
 /// Longest settings file, bytes.
 const FILE_MAX: u64 = 16 << 20;
+/// Settings whose text no error repeats. A URL may hold a secret, and under a service manager errors go to the log.
+const WITH_URLS: [&str; 3] = ["push", "auth-http-address", "notification-http-endpoint"];
 
 /// The node's settings, resolved and checked.
 #[derive(Debug)]
@@ -213,11 +215,13 @@ fn apply(mut config: Config, texts: &Texts, warnings: &mut Vec<String>) -> Resul
                 Ok(secret) => secrets.push((secret, name, &given.origin)),
                 Err(problem) => problems.push(format!("{name}: {problem}")),
             },
-            Effect::Applied { apply, .. } => {
-                if let Err(problem) = apply(&mut config, &given.text) {
-                    problems.push(format!("{name}: {:?} {problem}", given.text));
+            Effect::Applied { apply, .. } => match apply(&mut config, &given.text) {
+                Ok(()) => {}
+                Err(problem) if WITH_URLS.contains(&setting.name) => {
+                    problems.push(format!("{name}: {problem}"))
                 }
-            }
+                Err(problem) => problems.push(format!("{name}: {:?} {problem}", given.text)),
+            },
             Effect::Ignored(_) if setting.shape == Shape::Switch && !given.is_switch() => {
                 problems.push(format!("{name}: {:?} is neither true nor false", given.text));
             }

@@ -23,8 +23,8 @@ pub(super) struct PushTargets;
 impl Form<Vec<PushTarget>> for PushTargets {
     fn parse(&self, text: &str) -> Result<Vec<PushTarget>, String> {
         let mut targets: Vec<PushTarget> = Vec::new();
-        for entry in entries(text) {
-            let target = target(&entry)?;
+        for (index, entry) in entries(text).iter().enumerate() {
+            let target = target(entry).map_err(|problem| format!("entry {} {problem}", index + 1))?;
             if targets.iter().any(|known| (&known.topic, &known.channel) == (&target.topic, &target.channel))
             {
                 return Err(format!(
@@ -122,6 +122,21 @@ mod tests {
 
     fn read(content: &str) -> Result<Settings, String> {
         Settings::from_files(Config::default(), &[("f", content)]).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn no_refusal_repeats_a_url() {
+        let flags = [
+            "--push=a/b=http://u:SECRET@a/,c/d=b/SECRET",
+            "--auth-http-address=http://u:SECRET@a/,htp://u:SECRET@b/",
+            "--notification-http-endpoint=hooks.example/SECRET",
+        ];
+        let errors = flags.map(|flag| crate::tests::resolve(&[flag], &[]).unwrap_err());
+        assert!(errors[0].starts_with("--push: entry 2 has no valid URL"), "{errors:?}");
+        assert!(!errors.concat().contains("SECRET"), "{errors:?}");
+
+        let error = read("[push]\n'a/b' = 'http://u:SECRET@a/'\n'c/d' = 'b/SECRET'").unwrap_err();
+        assert!(error.starts_with("f:3: c/d") && !error.contains("SECRET"), "{error}");
     }
 
     #[test]

@@ -83,7 +83,10 @@ impl AuthConfig {
 pub fn auth_server(text: &str) -> Result<Url, String> {
     let found = if text.contains("://") { Url::parse(text) } else { Url::at_address(text, "/auth") };
     found.ok_or_else(|| {
-        format!("is not an authorisation server: {text:?} should be host:port or https://host:port/path")
+        // Any part but the host may be a secret.
+        let address = text.rsplit('@').next().and_then(|rest| rest.rsplit("://").next()).unwrap_or_default();
+        let host = address.split(['/', '?']).next().unwrap_or_default();
+        format!("is not an authorisation server: {host:?} should be host:port or https://host:port/path")
     })
 }
 
