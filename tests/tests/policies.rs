@@ -206,6 +206,6 @@ fn a_file_takes_the_values_that_the_command_takes_and_sets_them_once() {
     let first = import(file);
     assert!(first.code == Some(0) && first.stdout.contains("set expire=\"90m\" for a/*"), "{first:?}");
     assert_eq!(import(file).stdout, "the mesh has all of it already\n");
-    let refused = import("[policies]\nb = { keep = '1d' }\n'b/*' = { only = 'json:/n >= 5' }");
+    let refused = import("[policies]\nb = { keep = '1d' }\n'b/*' = { only = 'json:/n != 5' }");
     assert!(refused.code == Some(1) && refused.stdout.is_empty(), "{refused:?}");
 }

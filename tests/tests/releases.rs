@@ -143,6 +143,21 @@ fn a_directory_of_the_fourth_release_opens_whole() {
 }
 
 #[test]
+fn policies_that_a_release_has_accepted_are_exported_and_imported_with_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    unpack("5d12dc6", directory.path());
+    let upgraded = Options::new().data_path(directory.path()).start();
+    let export = asked(&upgraded, &["export"]).stdout;
+    assert!(export.contains("de or at"), "{export}");
+
+    let empty = Node::start();
+    let address = format!("--node={}", empty.http_address());
+    let imported = bruit_with(&["import", "-", &address], &[], export.as_bytes());
+    assert!(imported.code == Some(0) && imported.stderr.contains("none/b is doubtful"), "{imported:?}");
+    wait::until("both have the same", || asked(&empty, &["export"]).stdout == export);
+}
+
+#[test]
 fn policies_outlive_a_release_that_does_not_know_them() {
     let mut node = Node::start();
     node.http().post_ok("/policies/set?pattern=orders&key=keep&value=7d", "");

@@ -144,8 +144,12 @@ fn bruit() -> Vec<Route> {
             .takes(&[number("n")]),
         get("/usage", Read, usage::usage).takes(&[text("topic")]),
         get("/policies", Read, policies::list).takes(&[text("topic"), text("channel")]),
-        get("/policies/losses", Screen, policies::losses).takes(&["pattern", "key", "value"].map(text)),
-        post("/policies/set", Admin, policies::set).takes(&["pattern", "key", "value", "by"].map(text)),
+        get("/policies/losses", Screen, policies::losses)
+            .takes(&["pattern", "key", "value"].map(text))
+            .takes(&[flag("force")]),
+        post("/policies/set", Admin, policies::set)
+            .takes(&["pattern", "key", "value", "by"].map(text))
+            .takes(&[flag("force")]),
         post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
         get("/mesh/keys", Read, keys::offer).lenient().takes(&[]),
         post("/mesh/keys", Admin, keys::change).lenient().takes(&[]),

@@ -171,7 +171,7 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
     }
     for step in &steps {
         if let Step::Policy { pattern, key, value } = step {
-            policy::confirm(http, (pattern, key, value.as_deref()), args.careful).await?;
+            policy::confirm(http, (pattern, key, value.as_deref()), step.force(), args.careful).await?;
         }
         step.take(http).await?;
         table::print(&format!("{}\n", step.says()))?;
@@ -311,12 +311,18 @@ impl Definitions {
     }
 
     /// Read the policies as `bruit policy set` does. What the mesh has `now`, word for word, stays as it is.
+    ///
+    /// A doubtful value gets only a warning, since a mesh may have had it ever since a release that accepted it.
     fn understand(&mut self, now: &Self) -> anyhow::Result<()> {
         for (pattern, keys) in &mut self.policies {
             for (key, value) in keys {
                 if now.policies.get(pattern).and_then(|keys| keys.get(key)) != Some(value) {
                     let policy = Policy { pattern: pattern.clone(), key: key.clone(), value: value.show() };
-                    *value = Text::Text(policy.typed().map_err(|wrong| anyhow!("{pattern}: {wrong}"))?.value);
+                    if let Some(doubt) = policy.doubt() {
+                        eprintln!("bruit: the policy {key} of {pattern} is doubtful: {doubt}");
+                    }
+                    *value =
+                        Text::Text(policy.written().map_err(|wrong| anyhow!("{pattern}: {wrong}"))?.value);
                 }
             }
         }
@@ -345,9 +351,18 @@ impl Step {
         }
     }
 
+    /// The parameter with which a node accepts a doubtful policy. Other steps go without, since earlier releases refuse it.
+    fn force(&self) -> &'static str {
+        let Self::Policy { pattern, key, value: Some(value) } = self else { return "" };
+        let policy = Policy { pattern: pattern.clone(), key: key.clone(), value: value.clone() };
+        if policy.doubt().is_some() { "&force=true" } else { "" }
+    }
+
     fn target(&self) -> String {
         match self {
-            Self::Policy { pattern, key, value } => policy::target(pattern, key, value.as_deref()),
+            Self::Policy { pattern, key, value } => {
+                policy::target(pattern, key, value.as_deref()) + self.force()
+            }
             Self::Queue { verb, topic, channel: None } => format!("/topic/{verb}?topic={}", escaped(topic)),
             Self::Queue { verb, topic, channel: Some(channel) } => {
                 format!("/channel/{verb}?topic={}&channel={}", escaped(topic), escaped(channel))

@@ -120,18 +120,20 @@ pub(crate) async fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
 /// A pattern, a key, and the value to set, or `None` to unset it.
 type Change<'a> = (&'a str, &'a str, Option<&'a str>);
 
-/// Say what a change costs, and ask if it does. Return the value as the node has understood it.
+/// Say what a change costs, and ask if it does. Return the value as the node has understood it. `more` are further
+/// parameters.
 ///
 /// # Errors
 /// The command must not go on, or the node cannot be reached or refuses.
 pub(crate) async fn confirm(
     http: &Http,
     change: Change<'_>,
+    more: &str,
     careful: Confirmation,
 ) -> anyhow::Result<Option<String>> {
     let (pattern, key, value) = change;
     let value = value.map(|value| format!("&value={}", escaped(value))).unwrap_or_default();
-    let target = format!("/policies/losses?pattern={}&key={}{value}", escaped(pattern), escaped(key));
+    let target = format!("/policies/losses?pattern={}&key={}{value}{more}", escaped(pattern), escaped(key));
     let answer = http.get(&target).await?;
     if answer.status == 400 {
         bail!("{}", answer.message());
@@ -161,7 +163,7 @@ fn accept(key: &str, found: &Losses, careful: Confirmation) -> anyhow::Result<()
 }
 
 async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyhow::Result<()> {
-    let understood = confirm(http, change, careful).await?;
+    let understood = confirm(http, change, "", careful).await?;
     if careful.dry_run {
         return Ok(());
     }

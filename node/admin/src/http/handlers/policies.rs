@@ -112,7 +112,8 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
     let pattern = query.required("pattern")?;
     let key = query.required("key")?;
     // A peer has judged what its client typed.
-    let read = if call.is_from_peer() { Policy::written } else { Policy::typed };
+    let read =
+        if call.is_from_peer() || query.flag("force", false) { Policy::written } else { Policy::typed };
     let changed =
         query.first("value").map(|value| read(Policy { pattern: pattern.clone(), key: key.clone(), value }));
     let changed = changed.transpose().map_err(ApiError::invalid)?;
@@ -244,8 +245,9 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
     let key = query.required("key")?;
     let view = state.mesh.view();
     let is_set = view.policies().any(|policy| policy.pattern == pattern && policy.key == key);
+    let read = if query.flag("force", false) { Policy::written } else { Policy::typed };
     let value = match value {
-        Some(value) => match (Policy { pattern: pattern.clone(), key: key.clone(), value }).typed() {
+        Some(value) => match read(Policy { pattern: pattern.clone(), key: key.clone(), value }) {
             Ok(policy) => Some(policy.value),
             Err(wrong) => return Err(ApiError::invalid(wrong)),
         },
