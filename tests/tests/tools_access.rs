@@ -215,3 +215,28 @@ fn other_servers_are_reached_by_https_and_never_see_the_token() {
     tool.signal("TERM");
     assert_eq!(tool.end().code, Some(0));
 }
+
+#[test]
+fn a_token_is_never_sent_unencrypted_however_tls_was_asked_for() {
+    let guarded = Guarded::start();
+    let token = guarded.token();
+    let trust = guarded.trust();
+    let https = format!("--node=https://{}", guarded.node.https_address());
+    let plain = format!("--node={}", guarded.node.http_address());
+    // This node takes the token only with TLS.
+    for words in [
+        &["pub", "t", "x", &https][..],
+        &["tail", "t", "--channel=c", "-n1", &https],
+        &["topics", "--tls", &plain],
+    ] {
+        let ended = bruit(&[words, &[&token, &trust]].concat());
+        assert_eq!(ended.code, Some(0), "{words:?}: {ended:?}");
+    }
+
+    // This one has no TLS, and would take it.
+    let tokens = format!("--auth-tokens-file={}", guarded.directory.path().join("tokens.toml").display());
+    let node = bruit_tests::Options::new().arg(tokens).arg("--http-auth=all").start();
+    let plain = format!("--node={}", node.http_address());
+    refused(&bruit(&["topics", "--tls", &plain, &token]), "name its port for HTTPS");
+    assert_eq!(bruit(&["topics", &plain, &token]).code, Some(0));
+}

@@ -30,7 +30,7 @@ pub(crate) struct AccessArgs {
     /// File with the token for nodes that ask for one [env: BRUIT_TOKEN]
     #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
     token_file: Option<PathBuf>,
-    /// Use TLS for NSQ's protocol; for HTTP, use an address that begins with https://
+    /// Use TLS for NSQ's protocol, and never send the token unencrypted; an address with https:// encrypts everything
     #[arg(long, global = true, hide_short_help = true)]
     tls: bool,
     /// Certificate authorities to trust (PEM); by default those of the system
@@ -99,7 +99,7 @@ impl AccessArgs {
 pub(crate) struct Access {
     /// The token for nodes that ask for one.
     pub(crate) token: Option<String>,
-    /// Whether connections of NSQ's protocol use TLS.
+    /// Whether connections of NSQ's protocol use TLS, and the token is kept off plain HTTP.
     pub(crate) tls: bool,
     pub(crate) trust: Trust,
     /// How connections of NSQ's protocol are compressed.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
 use bruit_admin::http::reply::HINT;
 use bruit_env::real;
@@ -16,13 +16,17 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, sync::OnceCell};
 
 use super::Access;
 
 /// Limits of a request to a node.
 pub(crate) const NODE_BOUNDS: Bounds =
     Bounds { connect: Duration::from_secs(5), answer: Duration::from_secs(30), body_max: 256 << 20 };
+
+/// The default ports of a node for HTTP and HTTPS.
+pub(super) const HTTP_PORT: u16 = 4151;
+const HTTPS_PORT: u16 = 4152;
 
 /// The limits that the command line sets instead.
 static CHOSEN_BOUNDS: OnceLock<Bounds> = OnceLock::new();
@@ -75,6 +79,8 @@ pub(crate) struct Http {
     access: Access,
     /// Created by the first request, on the runtime of that request.
     client: Arc<OnceLock<HttpClient>>,
+    /// The encrypted side of a plain `server`, once a token has needed it.
+    https: Arc<OnceCell<Option<HttpServer>>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -89,12 +95,18 @@ pub(crate) struct Answer {
 impl Http {
     /// A node, or an nsqlookupd.
     pub(crate) fn new(server: HttpServer) -> Self {
-        Self { server, role: "node", access: Access::chosen(), client: Arc::default() }
+        Self { server, role: "node", access: Access::chosen(), client: Arc::default(), https: Arc::default() }
     }
 
     /// A server that is not a node, and gets no token.
     pub(crate) fn stranger(server: HttpServer) -> Self {
-        Self { server, role: "server", access: Access::of_strangers(), client: Arc::default() }
+        Self {
+            server,
+            role: "server",
+            access: Access::of_strangers(),
+            client: Arc::default(),
+            https: Arc::default(),
+        }
     }
 
     /// Accept any certificate of a node at a loopback address, unless the user has named authorities. Nobody can get in
@@ -105,6 +117,17 @@ impl Http {
         let mut trust = self.access.trust.clone();
         trust.anyone |= is_loopback && trust.authorities.is_none();
         Self { access: self.access.trusting(trust), client: Arc::default(), ..self }
+    }
+
+    /// Whether the user has named it with `https://`.
+    pub(crate) const fn is_secure(&self) -> bool {
+        self.server.secure
+    }
+
+    /// Keep the token off plain HTTP as `--tls` does, if `is_wanted`.
+    pub(crate) const fn guarding_token(mut self, is_wanted: bool) -> Self {
+        self.access.tls |= is_wanted;
+        self
     }
 
     pub(crate) const fn address(&self) -> &Endpoint {
@@ -161,22 +184,71 @@ impl Http {
         mut request: Request<Bytes>,
         bounds: Bounds,
     ) -> anyhow::Result<Response<Bytes>> {
-        if let Some(token) = &self.access.token {
-            let token =
-                HeaderValue::try_from(format!("Bearer {token}")).context("the token cannot be sent")?;
-            request.headers_mut().insert(AUTHORIZATION, token);
-        }
-        let make = || {
-            let runtime = Handle::current();
-            HttpClient::new(&real::env(runtime.clone(), runtime), self.access.trust.clone())
-        };
         let what = match self.role {
             "node" => format!("{} {}", request.method(), request.uri().path()),
             // The path of a webhook is often its secret.
             _ => request.method().to_string(),
         };
-        let answered = self.client.get_or_init(make).fetch(&self.server, request, bounds).await;
-        answered.map_err(|error| self.explain(error, &what))
+        let explain = |error| self.explain(error, &what);
+        let Some(token) = &self.access.token else {
+            return self.client().fetch(&self.server, request, bounds).await.map_err(explain);
+        };
+
+        if let Some(server) = self.server_for_token(bounds).await.map_err(explain)? {
+            let token =
+                HeaderValue::try_from(format!("Bearer {token}")).context("the token cannot be sent")?;
+            request.headers_mut().insert(AUTHORIZATION, token);
+            return self.client().fetch(server, request, bounds).await.map_err(explain);
+        }
+
+        // Lookups and the like are often open, and only NSQ's protocol needs the token.
+        let answer = self.client().fetch(&self.server, request, bounds).await.map_err(explain)?;
+        if answer.status() == 401 {
+            bail!(
+                "the node at {} wants a token, but TLS was asked for and this port has none: name its port for HTTPS, as in \
+                 https://HOST:{HTTPS_PORT}",
+                self.address()
+            );
+        }
+        Ok(answer)
+    }
+
+    fn client(&self) -> &HttpClient {
+        self.client.get_or_init(|| {
+            let runtime = Handle::current();
+            HttpClient::new(&real::env(runtime.clone(), runtime), self.access.trust.clone())
+        })
+    }
+
+    /// Where the token may go. `None` if TLS was asked for, and no port of the node is known to have it.
+    async fn server_for_token(&self, bounds: Bounds) -> Result<Option<&HttpServer>, RequestError> {
+        if !self.access.tls || self.server.secure || self.address().path().is_some() {
+            return Ok(Some(&self.server));
+        }
+        Ok(self.https.get_or_try_init(|| self.find_https(bounds)).await?.as_ref())
+    }
+
+    /// A node that requires TLS names its port for HTTPS. Another may have the usual one.
+    async fn find_https(&self, bounds: Bounds) -> Result<Option<HttpServer>, RequestError> {
+        let at = |port| {
+            let mut server = self.server.clone();
+            server.endpoint = Endpoint::new(self.address().host(), port)?;
+            server.secure = true;
+            Some(server)
+        };
+        let mut ping = Request::new(Bytes::new());
+        *ping.uri_mut() = http::Uri::from_static("/ping");
+
+        let answer = self.client().ask(&self.server, ping.clone(), bounds).await?;
+        let refusal: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+        if let Some(port) = refusal["https_port"].as_u64() {
+            return Ok(port.try_into().ok().and_then(at));
+        }
+
+        let Some(usual) = at(HTTPS_PORT).filter(|_| self.address().port() == HTTP_PORT) else {
+            return Ok(None);
+        };
+        Ok(self.client().ask(&usual, ping, bounds).await.is_ok().then_some(usual))
     }
 
     /// Explain an error to a user who has asked for `what`.

@@ -32,6 +32,8 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Introduction {
     fields: Map<String, Value>,
     access: Access,
+    /// Whether the node was found through an address with `https://`.
+    follows_https: bool,
 }
 
 impl Introduction {
@@ -40,7 +42,14 @@ impl Introduction {
         let hostname = hostname();
         let fields = [("client_id", hostname.as_str()), ("hostname", &hostname), ("user_agent", user_agent)];
         let fields = fields.map(|(name, value)| (name.to_owned(), value.into())).into_iter().collect();
-        Self { fields, access: Access::chosen() }
+        Self { fields, access: Access::chosen(), follows_https: false }
+    }
+
+    /// If the node was found through `https://`, use TLS where it has that, and never send the token without. A node behind a
+    /// proxy for HTTPS may have none.
+    pub(crate) const fn following_https(mut self, follows: bool) -> Self {
+        self.follows_https = follows;
+        self
     }
 
     /// Add what `options` say.
@@ -48,6 +57,7 @@ impl Introduction {
     /// # Errors
     /// An option has an invalid value.
     pub(crate) fn with(mut self, options: &Options) -> anyhow::Result<Self> {
+        self.follows_https &= options.text("tls_v1").is_none();
         self.fields.extend(options.fields()?);
         self.access = options.access(self.access)?;
         Ok(self)
@@ -68,7 +78,7 @@ impl Introduction {
     fn identify(&self) -> Vec<u8> {
         let (access, mut fields) = (&self.access, self.fields.clone());
         fields.insert("feature_negotiation".to_owned(), true.into());
-        fields.insert("tls_v1".to_owned(), access.tls.into());
+        fields.insert("tls_v1".to_owned(), (access.tls || self.follows_https).into());
         match access.compression {
             None => {}
             Some(Compression::Snappy) => drop(fields.insert("snappy".to_owned(), true.into())),
@@ -102,9 +112,17 @@ impl Client {
         };
         self.msg_timeout = granted["msg_timeout"].as_u64().map_or(self.msg_timeout, Duration::from_millis);
         self.has_headers = granted["headers"] == true;
-        let access = &introduction.access;
-        self.agree(access, &granted).await?;
+        let mut access = introduction.access.clone();
+        access.tls |= introduction.follows_https && granted["tls_v1"] == true;
+        self.agree(&access, &granted).await?;
         if granted["auth_required"] == true || (granted["auth_optional"] == true && access.token.is_some()) {
+            if introduction.follows_https && !access.tls && access.token.is_some() {
+                bail!(
+                    "the node at {0} has no TLS, so the token would go unencrypted despite https://: give it --tls-cert and \
+                     --tls-key, or accept that with --nsqd-tcp-address {0}",
+                    self.address
+                );
+            }
             self.authenticate(access.token.as_deref()).await?;
         }
         Ok(())

@@ -11,13 +11,11 @@ use bruit_access::http_client::HttpServer;
 use bruit_wire::Endpoint;
 use clap::Args;
 
-use super::http::{self, Http};
+use super::http::{self, HTTP_PORT, Http};
 use crate::text::plain;
 
 /// Environment variable that names the node, unless the flag does.
 const VARIABLE: &str = "BRUIT_NODE";
-/// The port of a node for HTTP, by default.
-const HTTP_PORT: u16 = 4151;
 /// The port of a node for clients that speak NSQ's protocol, by default.
 const TCP_PORT: u16 = 4150;
 

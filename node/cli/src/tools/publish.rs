@@ -120,8 +120,10 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     };
     let topic = args.topic.as_ref().or(args.named_topic.as_ref()).context("name a topic")?;
     let options = Options::of_producer(&args.producer_opt)?;
-    let mut introduction =
-        Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION"))).with(&options)?;
+    let is_https = args.nsqd_tcp_address.is_none() && args.node.http().is_secure();
+    let mut introduction = Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION")))
+        .following_https(is_https)
+        .with(&options)?;
     let headers = args.header_block()?;
     if !args.headers.is_empty() {
         introduction = introduction.with_headers();

@@ -118,7 +118,10 @@ pub(crate) async fn watch(args: &StatArgs, output: &mut impl Write) -> anyhow::R
 /// are told to the user and put into `named`, once.
 async fn figures(args: &StatArgs, named: &mut BTreeSet<NodeId>) -> anyhow::Result<Option<Figures>> {
     if !args.nsqd_http_address.is_empty() || !args.lookupd_http_address.is_empty() {
-        return of_nodes(args, servers(args).await?.into_iter().map(Http::new)).await;
+        // Lookups name the plain ports.
+        let is_https = args.lookupd_http_address.iter().any(|lookup| lookup.secure);
+        let nodes = servers(args).await?.into_iter().map(|node| Http::new(node).guarding_token(is_https));
+        return of_nodes(args, nodes).await;
     }
     let http = args.node.http();
     match queues::document_of(&http, &args.topic).await {

@@ -226,7 +226,8 @@ impl Consumer {
         let introduction = Introduction::new(&format!("{tool}/{} bruit", env!("CARGO_PKG_VERSION")));
         let options = from.options()?;
         options.warn_of_idle(&[]);
-        let mut introduction = introduction.with(&options)?;
+        let is_https = from.catalogues().iter().any(Http::is_secure);
+        let mut introduction = introduction.following_https(is_https).with(&options)?;
         if from.is_without_relay() {
             introduction = introduction.without_relay();
         }
