@@ -226,3 +226,34 @@ fn the_audit_trail_says_how_many_messages_and_which() {
         wait::until(words, || mesh[0].http().get("/events").text().contains(words));
     }
 }
+
+/// A node with a message for tomorrow and one for now in `t/c`.
+fn with_a_schedule() -> Node {
+    let node = Options::new().arg("--policy=t: keep=1h").arg("--policy=t/audit: start=first").start();
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok("/channel/create?topic=t&channel=c", "");
+    let tomorrow = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 86_400;
+    assert_eq!(node.http().post(&format!("/publish?topic=t&at={tomorrow}"), "tomorrow").status, 200);
+    node.client().publish("t", "now");
+    node.wait_for("t", "c", "depth", 1);
+    node
+}
+
+#[test]
+fn a_scheduled_message_keeps_its_time_however_a_channel_comes_by_it() {
+    let mut node = with_a_schedule();
+    node.http().post_ok("/channel/create?topic=t&channel=audit", "");
+    said(&node, &["replay", "t/new", "--from", "first", "--create"]);
+    said(&node, &["skip", "t/c", "--contains", "tomorrow", "--yes"]);
+    said(&node, &["replay", "t/c", "--from", "first"]);
+    let check = |node: &Node| {
+        for channel in ["audit", "new", "c"] {
+            node.wait_for("t", channel, "deferred_count", 1);
+            node.wait_for("t", channel, "depth", 1);
+        }
+    };
+    check(&node);
+    node.terminate();
+    node.start_again();
+    check(&node);
+}

@@ -35,7 +35,7 @@ impl QueuedAt {
 
     /// The first time that is not before `wall_ms`.
     pub(crate) const fn after(wall_ms: u64, in_failover: bool) -> Self {
-        Self { ms: wall_ms.next_multiple_of(GRAIN), cause: None, in_failover }
+        Self { ms: wall_ms.saturating_add(GRAIN - 1) / GRAIN * GRAIN, cause: None, in_failover }
     }
 
     /// The due time to journal.

@@ -138,7 +138,23 @@ impl Channel {
             let (step, at_once) = steps(rate, messages);
             let pace = Pace { now: clock.now(), since: queued.encode(), step, at_once };
             tail.redeliveries += 1;
-            state.queue.redeliver(&redeliveries, pace);
+            // A message that was published for a later time keeps that time, however the channel comes by it.
+            let mut due_now: RangeSet = redeliveries.iter().cloned().collect();
+            let mut scheduled = Vec::new();
+            if queued.cause.is_none() {
+                let wall = clock.wall();
+                for part in redeliveries.iter().flat_map(|range| tail.due_from(wall + 1, range.clone())) {
+                    // The very time of the publish would make the journal take this for the first delivery.
+                    let due =
+                        QueuedAt::after(tail.due(part.start).saturating_add(1), queued.in_failover).encode();
+                    due_now.remove(part.start, part.end);
+                    scheduled.push((part.start, part.end, due, Some(clock.monotonic(due))));
+                }
+            }
+            state.queue.redeliver(&Vec::from_iter(due_now.ranges()), pace);
+            if !scheduled.is_empty() {
+                state.queue.redeliver_at(&scheduled);
+            }
             if queued.in_failover {
                 let ChannelCore { queue, resumed, .. } = &mut *state;
                 for (first, end, due) in
