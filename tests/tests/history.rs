@@ -257,3 +257,14 @@ fn a_scheduled_message_keeps_its_time_however_a_channel_comes_by_it() {
     node.start_again();
     check(&node);
 }
+
+#[test]
+fn skip_says_how_many_messages_are_not_due_yet() {
+    let node = with_a_schedule();
+    let skip = ["skip", "t/c", "--from", "-1h"];
+    let note = "skipped, including 1 scheduled or deferred until later";
+    assert!(said(&node, &[&skip[..], &["--dry-run"]].concat()).contains(note));
+    assert!(said(&node, &["skip", "t/c", "--contains", "now", "--dry-run"]).ends_with("would be skipped\n"));
+    let done = asked(&node, &[&skip[..], &["--yes"]].concat());
+    assert!(done.stderr.contains(note), "{done:?}");
+}

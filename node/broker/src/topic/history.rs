@@ -40,6 +40,8 @@ pub struct Selector {
 pub struct Picked {
     /// Messages that were finished or redelivered, or would have been.
     pub messages: u64,
+    /// How many of the finished ones were not due yet.
+    pub deferred: u64,
     /// Where the search for a text goes on, if it has not come to the end: when the next message was published, in
     /// milliseconds since 1970.
     pub next_ms: Option<u64>,
@@ -80,7 +82,9 @@ impl Topic {
     /// The disk cannot be read.
     pub async fn skip(&self, channel: &Arc<Channel>, wanted: &Selector, dry: bool) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
-        Ok(Picked { messages: channel.skip(ranges, dry), next_ms })
+        let deferred = channel.holding().ranges(Some(MessageState::Deferred), self.end());
+        let deferred = deferred.intersection(&ranges).count();
+        Ok(Picked { messages: channel.skip(ranges, dry), deferred, next_ms })
     }
 
     /// Have a channel deliver those of the selected messages again that it is done with: `rate` of them a second, or at
@@ -101,7 +105,7 @@ impl Topic {
         if !ranges.is_empty() && !dry {
             self.note_redeliveries(channel);
         }
-        Ok(Picked { messages, next_ms })
+        Ok(Picked { messages, deferred: 0, next_ms })
     }
 
     /// Count the selected messages that the topic still has: what a new channel would get from a replay.
@@ -114,7 +118,7 @@ impl Topic {
             let existing = ranges.ranges().flat_map(|range| tail.existing(range));
             existing.map(|range| range.end - range.start).sum()
         });
-        Ok(Picked { messages, next_ms })
+        Ok(Picked { messages, deferred: 0, next_ms })
     }
 
     /// Look at the first `count` selected messages, or about `bytes` of them: those of the topic, or those that are in

@@ -11,7 +11,7 @@ use bruit_admin::{
     selection::{Selection, SelectionInput},
 };
 use bruit_cluster::ask::{At, Missing};
-use bruit_wire::human::counted;
+use bruit_wire::human::{counted, grouped};
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::Value;
@@ -77,8 +77,8 @@ pub(crate) struct PeekArgs {
 /// Arguments of `bruit skip`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Messages in flight are not skipped. `bruit replay` brings skipped messages back for as long as the \
-    topic has them.\n\n\
+    after_help = "Messages in flight are not skipped, but scheduled and deferred ones are. `bruit replay` brings skipped \
+    messages back for as long as the topic has them.\n\n\
     Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name, 4 some nodes did not respond."
 )]
 pub(crate) struct SkipArgs {
@@ -278,11 +278,15 @@ pub(crate) async fn drop_selected(
     let target = format!("/messages/finish?{}", channel.query());
     let (counted, search) = send(http, channel, &target, selection, true).await?;
     let messages = summary(&counted, channel, selection);
+    let not_due = match search.deferred {
+        0 => String::new(),
+        count => format!(", including {} scheduled or deferred until later", grouped(count as f64)),
+    };
     if dry_run {
-        table::print(&format!("{messages} would be skipped\n"))?;
+        table::print(&format!("{messages} would be skipped{not_due}\n"))?;
         return Ok(search.end(channel));
     }
-    consent::obtain(&format!("{messages} will be skipped"), yes)?;
+    consent::obtain(&format!("{messages} will be skipped{not_due}"), yes)?;
     report(channel, &send(http, channel, &target, selection, false).await?, "skipped", &Selection::default())
 }
 
@@ -341,11 +345,13 @@ async fn send(
         // finds out how far all of them get, and the request ends there.
         let trial = if rest.contains.is_some() { Some(post(&rest, true).await?) } else { None };
         let end = trial.as_ref().and_then(|trial| trial.next_ms).filter(|end| Some(*end) > rest.from_ms);
-        let Outcome { report, next_ms, gone, .. } = match trial.filter(|_| is_dry && end.is_none()) {
+        let Outcome { report, deferred, next_ms, gone, .. } = match trial.filter(|_| is_dry && end.is_none())
+        {
             Some(trial) => trial,
             None => post(&Selection { to_ms: end.or(rest.to_ms), ..rest.clone() }, is_dry).await?,
         };
         whole.done.extend(report.done);
+        search.deferred += deferred;
         if !search.goes_on(&mut rest, Part { missing: report.missing, next_ms: next_ms.or(end), gone }) {
             return Ok((whole, search));
         }

@@ -97,6 +97,9 @@ pub struct Gone {
 pub struct Outcome {
     #[serde(flatten)]
     pub report: Report,
+    /// How many of the skipped messages were not due yet.
+    #[serde(default)]
+    pub deferred: u64,
     /// Whether the messages were only counted.
     #[serde(default)]
     dry: bool,
@@ -193,9 +196,11 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
         let picked = change_here(&wanted, queue, verb).await?;
         let sum = mine.get_or_insert_default();
         sum.messages += if counts { picked.messages } else { 0 };
+        sum.deferred += if counts && verb == Verb::Skip { picked.deferred } else { 0 };
         sum.next_ms = sum.next_ms.into_iter().chain(picked.next_ms).min();
     }
-    let mine = mine.map(|Picked { messages, next_ms }| Outcome {
+    let mine = mine.map(|Picked { messages, deferred, next_ms }| Outcome {
+        deferred,
         report: Report::here(&wanted.call, messages),
         next_ms,
         gone,
@@ -203,12 +208,13 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
     });
     let Answers { nodes, missing } = wanted.ask(mine).await?;
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
+    let deferred = nodes.iter().map(|node| node.value.deferred).sum();
     let gone = nodes.iter().filter_map(|node| node.value.gone.clone()).max();
     let report =
         Report { done: nodes.into_iter().flat_map(|node| node.value.report.done).collect(), missing };
     let touched = Touched { messages: report.messages(), which: wanted.which() };
     let mut response =
-        reply::json(&Outcome { report, dry: wanted.dry, period: wanted.period, next_ms, gone });
+        reply::json(&Outcome { report, deferred, dry: wanted.dry, period: wanted.period, next_ms, gone });
     response.extensions_mut().insert(touched);
     Ok(response)
 }

@@ -29,6 +29,8 @@ pub(super) struct Part {
 pub(super) struct Search {
     pub(super) missing: Vec<Missing>,
     pub(super) gone: Option<Gone>,
+    /// How many of the skipped messages were not due yet.
+    pub(super) deferred: u64,
     /// Where it has got no further.
     pub(super) stuck_ms: Option<u64>,
 }
