@@ -26,7 +26,7 @@ use serde_json::Value;
 
 use crate::{cli_mesh::asked, tools::http_server};
 
-const RELEASES: [&str; 4] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6"];
+const RELEASES: [&str; 5] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d"];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
 
@@ -100,6 +100,12 @@ fn opens_whole(release: &str) {
         let found = list["messages"].as_array().unwrap().iter().find(|message| message["body"] == body);
         assert_eq!(found.unwrap()["due_ms"].to_string(), due, "{line}");
     }
+    for line in of("answer ") {
+        let [_, target, pointer, value] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
+        assert_eq!(http.get(target).json().pointer(pointer).and_then(Value::as_str), Some(value), "{line}");
+    }
     let policies = http.get("/policies").json();
     for line in of("policy ") {
         let shown = policies["policies"].as_array().unwrap().iter().map(|policy| {
@@ -140,6 +146,11 @@ fn a_directory_of_the_third_release_opens_whole() {
 #[test]
 fn a_directory_of_the_fourth_release_opens_whole() {
     opens_whole(RELEASES[3]);
+}
+
+#[test]
+fn a_directory_of_the_fifth_release_opens_whole() {
+    opens_whole(RELEASES[4]);
 }
 
 #[test]
