@@ -208,11 +208,11 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
     let replication = Replication::start(&config, &env, &broker, &mesh, mesh_exiting).await;
-    let replication =
-        replication.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?;
+    let replication = replication.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
     let pulls = Pulls::start(&config, &env, &broker, &relays, node_id, &exiting);
+    bruit_queues::establish_pulled(&pulls, &mesh);
     let pushes = Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {

@@ -247,6 +247,29 @@ fn a_retired_sidecar_leaves_nothing_to_serve() {
 }
 
 #[test]
+fn a_send_to_sqs_on_one_disk_is_said_like_any_other_publish() {
+    let mesh = copying(2, &Options::new());
+    let http = mesh[0].http();
+    http.post_ok("/", "Action=CreateQueue&QueueName=q");
+    http.post_ok(
+        "/",
+        "Action=CreateQueue&QueueName=q.fifo&Attribute.1.Name=FifoQueue&Attribute.1.Value=true",
+    );
+    let copies_said = |send| http.post("/", send).header("x-bruit-copies").map(str::to_owned);
+    let sends = [
+        "Action=SendMessage&QueueUrl=q&MessageBody=x",
+        "Action=SendMessageBatch&QueueUrl=q&SendMessageBatchRequestEntry.1.Id=a&SendMessageBatchRequestEntry.1.MessageBody=x",
+        "Action=SendMessage&QueueUrl=q.fifo&MessageBody=x&MessageGroupId=g&MessageDeduplicationId=1",
+    ];
+    wait::until("an ordinary answer says nothing", || copies_said(sends[0]).is_none());
+    mesh[1].signal("STOP");
+    for send in sends {
+        assert_eq!(copies_said(send).as_deref(), Some("1"), "{send}");
+    }
+    mesh[1].signal("CONT");
+}
+
+#[test]
 fn an_ok_on_one_disk_is_said_counted_and_recorded() {
     let mesh = copying(2, &Options::new());
     let copies_said = || mesh[0].http().post("/pub?topic=t", "x").header("x-bruit-copies").map(str::to_owned);

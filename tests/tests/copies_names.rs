@@ -315,6 +315,31 @@ fn a_channel_that_is_created_outlives_a_deletion_that_its_node_has_not_heard_of(
 }
 
 #[test]
+fn create_queue_outlives_a_deletion_that_its_node_has_not_heard_of() {
+    let mut mesh = copying(2, &Options::new());
+    // DeleteQueue takes the whole topic, unless that has another channel.
+    make_channel(&mesh[0], "other");
+    let call = |node: &Node, request: &str| {
+        ["t", "alone"].iter().for_each(|queue| node.http().post_ok("/", format!("Action={request}={queue}")));
+    };
+    call(&mesh[0], "CreateQueue&QueueName");
+    call(&mesh[0], "SendMessage&MessageBody=before&QueueUrl");
+    assert!(mesh[0].terminate().success());
+    call(&mesh[1], "DeleteQueue&QueueUrl");
+
+    mesh[1].signal("STOP");
+    mesh[0].start_again();
+    call(&mesh[0], "CreateQueue&QueueName");
+    call(&mesh[0], "SendMessage&MessageBody=after&QueueUrl");
+    mesh[1].signal("CONT");
+    for queue in ["t", "alone"] {
+        mesh[1].wait_for_channel_name(queue, "sqs");
+        mesh[0].wait_for(queue, "sqs", "depth", 1);
+        assert_eq!(texts(&mesh[0].consumer(queue, "sqs", 5).finish_messages(1)), ["after"]);
+    }
+}
+
+#[test]
 fn a_deletion_that_a_paused_node_reads_late_spares_the_channel_that_was_made_since() {
     let mesh = copying(2, &Options::new());
     mesh.iter().for_each(|node| make_channel(node, "c"));

@@ -99,6 +99,13 @@ fn dependencies(folder: &str) -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
+/// The direct dependencies of each crate.
+fn graph() -> BTreeMap<String, BTreeSet<String>> {
+    let named =
+        |folder: &String| (folder.rsplit('/').next().unwrap_or_default().to_owned(), dependencies(folder));
+    crates().iter().map(named).collect()
+}
+
 /// Everything that `name` depends on, directly or not.
 fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTreeSet<&'a String> {
     graph[name].iter().flat_map(|next| below(next, graph).into_iter().chain([next])).collect()
@@ -118,9 +125,7 @@ fn no_crate_outgrows_its_readers() {
 
 #[test]
 fn the_picture_of_the_crates_is_the_one_that_their_dependencies_draw() {
-    let named =
-        |folder: &String| (folder.rsplit('/').next().unwrap_or_default().to_owned(), dependencies(folder));
-    let graph: BTreeMap<_, _> = crates().iter().map(named).collect();
+    let graph = graph();
     let mut arrows = BTreeSet::new();
     for (name, direct) in graph.iter().filter(|(_, direct)| !direct.is_empty()) {
         let implied: BTreeSet<_> = direct.iter().flat_map(|next| below(next, &graph)).collect();
@@ -135,8 +140,26 @@ fn the_picture_of_the_crates_is_the_one_that_their_dependencies_draw() {
     assert!(dependencies("tests").is_empty(), "black-box tests share no code with bruit");
 }
 
+#[test]
+fn no_protocol_imports_another() {
+    const PROTOCOLS: [&str; 4] = ["admin", "clients", "nsqadmin", "sqs"];
+    let graph = graph();
+    let mut findings = Vec::new();
+    for protocol in PROTOCOLS {
+        let others = below(protocol, &graph).into_iter().filter(|name| PROTOCOLS.contains(&name.as_str()));
+        findings.extend(others.map(|other| format!("{protocol} depends on {other}")));
+    }
+    assert_none(&findings, "move what they share to node/queues or node/http");
+}
+
+#[test]
+fn nothing_makes_up_a_request_to_its_own_node() {
+    let found = mentions(&["node/"], &["Endpoints::new"], |_| false);
+    assert_none(&found, "that is kept for programs written against 0.2.0; call node/queues");
+}
+
 /// Crates whose `lib.rs` only puts parts together.
-const ORDERED: [&str; 8] = [
+const ORDERED: [&str; 9] = [
     "node",
     "node/access",
     "node/admin",
@@ -145,6 +168,7 @@ const ORDERED: [&str; 8] = [
     "node/journal",
     "node/layers",
     "node/monitor",
+    "node/queues",
 ];
 
 #[test]

@@ -20,7 +20,8 @@ use std::{
 };
 
 use bruit_broker::{Broker, Client, Topic, Want, millis};
-use bruit_env::{Conn, exit::Exit};
+use bruit_cluster::MeshHandle;
+use bruit_env::{BoxFut, Conn, exit::Exit};
 use bruit_layers::Layered;
 use bruit_relay::{Relays, Subscription};
 use bruit_wire::{
@@ -81,6 +82,7 @@ enum End {
 struct Connection {
     broker: Arc<Broker>,
     relays: Arc<Relays>,
+    mesh: MeshHandle,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     session: Session,
@@ -108,6 +110,8 @@ struct Connection {
     topic: Option<Arc<Topic>>,
     published: u64,
     subscription: Option<Subscription>,
+    /// What the answer to SUB waits for while other nodes have yet to follow the channel.
+    establishing: Option<BoxFut<'static, ()>>,
     first_delivery: FirstDelivery,
     sampler: u64,
     /// Nothing more is read, and the connection ends once everything owed is written.
@@ -118,6 +122,7 @@ struct Connection {
 pub(super) async fn run(
     broker: Arc<Broker>,
     relays: Arc<Relays>,
+    mesh: MeshHandle,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     seed: u64,
@@ -132,6 +137,7 @@ pub(super) async fn run(
     let mut connection = Connection {
         broker,
         relays,
+        mesh,
         client,
         facts,
         session,
@@ -153,6 +159,7 @@ pub(super) async fn run(
         topic: None,
         published: 0,
         subscription: None,
+        establishing: None,
         first_delivery: FirstDelivery::Now,
         sampler: seed.max(1),
         ending: false,
@@ -188,7 +195,7 @@ impl Connection {
                 progressed |= read;
                 reads += usize::from(read);
             }
-            progressed |= self.settle();
+            progressed |= self.settle(cx);
             progressed |= !self.ending && self.deliver(cx);
             let Ok(wrote) = self.write(cx) else { return Poll::Ready(Err(())) };
             progressed |= wrote;
@@ -347,8 +354,11 @@ impl Connection {
         self.outbox.reply(frame.into());
     }
 
-    /// Answer publishes that are now durable.
-    fn settle(&mut self) -> bool {
+    /// Answer publishes that are now durable, and SUB once its channel is established too.
+    fn settle(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.establishing.take_if(|barrier| barrier.as_mut().poll(cx).is_ready()).is_some() {
+            self.outbox.hold_sub(false);
+        }
         let commits = self.broker.commits();
         match self.outbox.settle(commits.settled(), |ticket| commits.outcome(ticket)) {
             Ok(progressed) => progressed,

@@ -33,7 +33,9 @@ pub async fn serve(
         let (broker, relays, facts, mesh) =
             (Arc::clone(&broker), Arc::clone(&relays), Arc::clone(&facts), mesh.clone());
         env.spawn.spawn(Box::pin(async move {
-            let trunk = connection::run(broker, relays, client, facts, u64::from_le_bytes(seed), conn).await;
+            let trunk =
+                connection::run(broker, relays, mesh.clone(), client, facts, u64::from_le_bytes(seed), conn)
+                    .await;
             if let Some(conn) = trunk
                 && let Err(error) = mesh.accept_trunk(conn).await
             {

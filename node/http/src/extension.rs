@@ -17,3 +17,8 @@ pub trait Extension: Send + Sync {
 /// Marks a request that came from another node.
 #[derive(Debug, Clone, Copy)]
 pub struct FromPeer;
+
+/// Whether another node has sent a request. It has authorised its own client.
+pub fn is_from_peer(request: &Request) -> bool {
+    request.extensions().get::<FromPeer>().is_some()
+}

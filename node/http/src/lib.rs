@@ -1,7 +1,7 @@
 //! What every API over HTTP needs. It knows no path.
 //!
 //! [`listen`] binds an address, and [`serve`] runs its connections within [`timeouts`]. A request is checked by [`origin`] and
-//! the [`guard`], read by [`query`] and [`body`], and answered with a [`reply`].
+//! the [`guard`], read by [`query`] and [`body`], and answered with a [`reply`]. The APIs of a node share one [`front`].
 //!
 //! **Invariant:** nothing a client sends makes this crate hold more than its named limits: connections and header sizes in
 //! [`serve`], bodies in [`body`], and long answers in [`expensive`] and [`output`].
@@ -10,6 +10,7 @@ pub mod body;
 pub mod cookie;
 pub mod expensive;
 pub mod extension;
+pub mod front;
 pub mod guard;
 pub mod listen;
 pub mod origin;

@@ -7,6 +7,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bruit_broker::Refused;
+use bruit_cluster::ask::Missing;
+use bruit_queues::Error;
 use http::{
     HeaderName, HeaderValue, StatusCode,
     header::{CONTENT_TYPE, WWW_AUTHENTICATE},
@@ -107,6 +109,19 @@ impl From<Refused> for ApiError {
     }
 }
 
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::NoTopic => TOPIC_NOT_FOUND,
+            Error::NoChannel => CHANNEL_NOT_FOUND,
+            Error::NoPolicy => Self::absent("POLICY_NOT_FOUND"),
+            Error::InvalidPolicy(_) | Error::PolicyTooLong(_) => Self::invalid(error.to_string()),
+            Error::Refused(refused) => refused.into(),
+            other => Self::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
+        }
+    }
+}
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         hinted(message(self.status, &self.code), self.hint)
@@ -124,6 +139,28 @@ pub fn hinted(mut response: Response, hint: Option<String>) -> Response {
         response.headers_mut().append(HINT, hint);
     }
     response
+}
+
+/// Say how many nodes have what was published, if that is too few. The body has to be nsqd's or Amazon's.
+pub fn with_copies(mut response: Response, too_few_copies: Option<usize>) -> Response {
+    if let Some(copies) = too_few_copies {
+        response.headers_mut().insert("x-bruit-copies", copies.into());
+    }
+    response
+}
+
+/// Name the nodes that have yet to make a change, if there are any.
+pub fn late_nodes(missing: &[Missing]) -> Option<String> {
+    let late = missing.iter().map(|Missing { at, why }| format!("{at} ({why}) does it when it is back"));
+    late.reduce(|all, one| format!("{all}; {one}"))
+}
+
+/// Name the first of those nodes in a hint. Proxies refuse long headers.
+pub fn naming_late_nodes(response: Response, missing: &[Missing]) -> Response {
+    const NAMED_MAX: usize = 8;
+    let (named, others) = missing.split_at(missing.len().min(NAMED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!("; and {} more", others.len()) };
+    hinted(response, late_nodes(named).map(|late| late + &more))
 }
 
 /// Success with a text.

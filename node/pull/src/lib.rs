@@ -14,13 +14,13 @@ mod receipt;
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use bruit_broker::{Broker, LEASE_MAX, Location, Refused, Ticket, millis};
 use bruit_config::Config;
-use bruit_env::{Env, exit::Exiting};
+use bruit_env::{BoxFut, Env, exit::Exiting};
 use bruit_gossip::NodeId;
 use bruit_relay::{NotSubscribed, Reach, Relays};
 use bruit_wire::{ChannelName, TopicName};
@@ -134,7 +134,11 @@ pub struct Pulls {
     usual_lease: u32,
     /// `None` once the node stops.
     consumers: Mutex<Option<Consumers>>,
+    barrier: OnceLock<Barrier>,
 }
+
+/// Returns what a pull has to wait for once its channel exists on this node, if anything.
+pub type Barrier = Box<dyn Fn(&Queue) -> Option<BoxFut<'static, ()>> + Send + Sync>;
 
 type Consumers = BTreeMap<(Queue, Via), Arc<PullConsumer>>;
 
@@ -159,7 +163,13 @@ impl Pulls {
             place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
             usual_lease: millis(config.limits.msg_timeout).min(LEASE_MAX) as u32,
             consumers: Mutex::new(Some(Consumers::new())),
+            barrier: OnceLock::new(),
         })
+    }
+
+    /// Have all further pulls wait for `barrier`. A node has one; another is ignored.
+    pub fn wait_for(&self, barrier: Barrier) {
+        drop(self.barrier.set(barrier));
     }
 
     /// The lease of a channel's messages unless a worker names one, in ms.
@@ -180,6 +190,10 @@ impl Pulls {
     ) -> Result<Vec<Leased>, PullError> {
         debug_assert!(pull.messages > 0 && pull.bytes > 0, "it would wait in vain");
         let (request, created) = self.request((queue.clone(), via), pull)?;
+        // Also if another pull has made the channel: that one may still be waiting, or have been cancelled.
+        if let Some(barrier) = self.barrier.get().and_then(|barrier| barrier(queue)) {
+            barrier.await;
+        }
         if let Some(created) = created {
             // An answer, even an empty one, means that the channel survives a restart.
             self.issuer.broker.settled(created).await?;

@@ -43,7 +43,7 @@ pub(crate) enum Claim {
 impl Claim {
     /// `None` if the node asks for no tokens.
     pub(crate) async fn of(api: &Api, request: &Parts) -> Option<Result<Self>> {
-        let guard = api.endpoints.guard()?;
+        let guard = api.front.guard()?;
         if let Some(grant) = guard.grant_of_bearer(request).await {
             return Some(grant.map(Self::Bearer).map_err(Into::into));
         }

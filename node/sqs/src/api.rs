@@ -9,20 +9,17 @@ use std::{
     time::Duration,
 };
 
-use bruit_admin::http::Endpoints;
 use bruit_broker::Refused;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{NodeId, View};
-use bruit_http::reply::ApiError;
+use bruit_http::{front::Front, reply::ApiError};
 use bruit_monitor::figures::Sources;
 use bruit_pull::{Leased, Queue, Receipt};
+use bruit_queues::Queues;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::{
-    task::yield_now,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     checksum::{Uuid, uuid},
@@ -38,7 +35,7 @@ pub(crate) const REMEMBERED_MAX: usize = 100_000;
 pub(crate) const ATTEMPTS_MAX: usize = 16 * 1024 * 1024;
 
 pub(crate) struct Api {
-    pub(crate) endpoints: Endpoints,
+    pub(crate) front: Front,
     pub(crate) exit: Exiting,
     /// Ids of requests are this random number and a count.
     id_prefix: [u8; 8],
@@ -80,10 +77,10 @@ pub(crate) struct Inherited {
 }
 
 impl Api {
-    pub(crate) fn new(endpoints: Endpoints, exit: Exiting) -> Self {
+    pub(crate) fn new(front: Front, exit: Exiting) -> Self {
         Self {
-            id_prefix: endpoints.node().env.random(),
-            endpoints,
+            id_prefix: front.node().env.random(),
+            front,
             exit,
             requests: AtomicU64::new(0),
             first_received: Recent::new(REMEMBERED_MAX).into(),
@@ -95,7 +92,11 @@ impl Api {
     }
 
     pub(crate) fn node(&self) -> &Sources {
-        self.endpoints.node()
+        self.front.node()
+    }
+
+    pub(crate) const fn queues(&self) -> &Arc<Queues> {
+        &self.front.queues
     }
 
     pub(crate) fn next_request_id(&self) -> Uuid {
@@ -107,7 +108,7 @@ impl Api {
 
     /// Whether the mesh knows a queue, as far as this node has heard.
     pub(crate) fn knows(&self, name: &QueueName) -> bool {
-        self.node().mesh.view().knows_channel(name.topic(), name.channel())
+        self.queues().knows(&name.queue)
     }
 
     /// Fail if a queue is gone. Publishing and pulling would create it again, so no await may come between this and them.
@@ -138,20 +139,6 @@ impl Api {
             mesh.view_after(shown).await;
         }
     }
-
-    /// Wait for at most `patience` until something `holds` that follows from the mesh's view. Return whether it does.
-    pub(crate) async fn until(&self, patience: Duration, holds: impl Fn() -> bool) -> bool {
-        let (mesh, deadline) = (&self.node().mesh, Instant::now() + patience);
-        loop {
-            let shown = mesh.views_shown();
-            // The broker follows the policies of a view in a task of its own.
-            yield_now().await;
-            if holds() || Instant::now() >= deadline {
-                return holds();
-            }
-            let _ = tokio::time::timeout(Duration::from_millis(10), mesh.view_after(shown)).await;
-        }
-    }
 }
 
 impl From<ApiError> for Error {
@@ -164,6 +151,16 @@ impl From<ApiError> for Error {
             _ => Kind::ServiceUnavailable,
         };
         kind.because(refusal.why())
+    }
+}
+
+impl From<bruit_queues::Error> for Error {
+    fn from(error: bruit_queues::Error) -> Self {
+        match error {
+            bruit_queues::Error::PolicyTooLong(_) => Kind::InvalidAttributeValue
+                .because("The names of the queue and of its dead-letter queue are too long together."),
+            other => ApiError::from(other).into(),
+        }
     }
 }
 

@@ -2,12 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bruit_access::http_client::escaped;
-use bruit_gossip::Name;
 use bruit_http::reply::hinted;
-use bruit_monitor::watch::rows::TopicRow;
-use http::Method;
-use serde::Deserialize;
+use bruit_queues::Counts;
 use serde_json::json;
 
 use crate::{
@@ -15,7 +11,7 @@ use crate::{
     api::Api,
     call::{Answer, Call, Nothing},
     catalogue,
-    error::{Error, Kind, Result},
+    error::{Error, Result},
     home::HOME,
     name::QueueName,
     requests::QueueRequest,
@@ -41,16 +37,6 @@ const OPTIONAL: [&str; 10] = [
     "RedrivePolicy",
 ];
 
-/// A queue's messages in the whole mesh.
-#[derive(Default)]
-pub(crate) struct Counts {
-    pub(crate) visible: u64,
-    in_flight: u64,
-    delayed: u64,
-    /// Whether some node did not answer. What it was last known to have is counted.
-    is_partial: bool,
-}
-
 /// GetQueueAttributes
 pub(crate) async fn read(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
@@ -70,7 +56,7 @@ pub(crate) async fn read(mut call: Call) -> Answer {
     let counts =
         if COUNTS.into_iter().any(is_asked) { count(&call, &name).await? } else { Counts::default() };
     all.extend(
-        COUNTS.into_iter().zip([counts.visible, counts.in_flight, counts.delayed].map(|it| it.to_string())),
+        COUNTS.into_iter().zip([counts.waiting, counts.in_flight, counts.deferred].map(|it| it.to_string())),
     );
     all.retain(|attribute, _| is_asked(attribute));
 
@@ -87,34 +73,14 @@ fn times_ms(api: &Api, name: &QueueName) -> [u64; 2] {
     let own = view.policies_naming(name.topic()).filter(|it| it.pattern == pattern && it.key != HOME);
     let set_ms = Vec::from_iter(own.map(|policy| policy.set_ms));
     // A crash right after CreateQueue leaves the channel without a time, but its policies were saved before.
-    let made_ms = mesh.made_ms(&Name::channel(name.queue.topic.clone(), name.queue.channel.clone()));
+    let made_ms = mesh.made_ms(&name.in_mesh());
     let made_ms = made_ms.filter(|ms| *ms > 0).or(set_ms.iter().copied().min()).unwrap_or(0);
     [made_ms, set_ms.into_iter().fold(made_ms, u64::max)]
 }
 
 /// Ask all nodes anew. Autoscalers poll these figures, and those of the web UI may be seconds old.
 pub(crate) async fn count(call: &Call, name: &QueueName) -> Result<Counts> {
-    #[derive(Default, Deserialize)]
-    #[serde(default)]
-    struct Queues {
-        topics: Vec<TopicRow>,
-        missing: Vec<Self>,
-    }
-    let target = format!("/mesh/queues?topic={}", escaped(name.topic()));
-    let answer = call.api.endpoints.call(&call.request, Method::GET, &target).await?;
-    let queues: Queues =
-        serde_json::from_slice(&answer).map_err(|why| Kind::ServiceUnavailable.because(why))?;
-
-    let mut counts = Counts { is_partial: !queues.missing.is_empty(), ..Counts::default() };
-    for topic in queues.topics.iter().chain(queues.missing.iter().flat_map(|missing| &missing.topics)) {
-        counts.visible += topic.depth;
-        for channel in topic.channels.iter().filter(|row| row.channel == name.channel()) {
-            counts.visible += channel.depth;
-            counts.in_flight += channel.in_flight;
-            counts.delayed += channel.deferred;
-        }
-    }
-    Ok(counts)
+    Ok(call.api.queues().count(name.queue.clone()).await?)
 }
 
 /// SetQueueAttributes
@@ -133,9 +99,10 @@ pub(crate) async fn write(mut call: Call) -> Answer {
 
     let policies = after.policies(&before, &name);
     let listed = Vec::from_iter(policies.iter().map(|it| format!("{}={}", it.key, it.value))).join(", ");
-    catalogue::change(&call, &name, policies, &format!("set the policies of the queue {name}: {listed}"))
-        .await?;
-    call.reply(&Nothing {})
+    let missing =
+        catalogue::change(&call, &name, policies, &format!("set the policies of the queue {name}: {listed}"))
+            .await?;
+    call.reply_naming(missing, &Nothing {})
 }
 
 /// Fail if the settings name a dead-letter queue that cannot be one.

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use axum::{body::Body, response::Response};
-use bruit_http::{body::Received, serve::scheme};
+use bruit_cluster::ask::Missing;
+use bruit_http::{body::Received, reply::naming_late_nodes, serve::scheme};
+use bruit_queues::Author;
 use http::{
     HeaderValue, StatusCode,
     header::{CONTENT_TYPE, HOST},
@@ -88,7 +90,7 @@ impl Call {
     }
 
     pub(crate) fn require(&self, right: Right<'_>) -> Result<()> {
-        let (Some(guard), Err(refusal)) = (self.api.endpoints.guard(), self.check(right)) else {
+        let (Some(guard), Err(refusal)) = (self.api.front.guard(), self.check(right)) else {
             return Ok(());
         };
         let grant = self.known().map(|identity| &*identity.grant);
@@ -97,12 +99,12 @@ impl Call {
 
     /// Whether the client has a right. One that lacks it is not noted.
     pub(crate) fn may(&self, right: Right<'_>) -> bool {
-        self.check(right).is_ok() || self.api.endpoints.guard().is_some_and(|guard| !guard.is_enforced())
+        self.check(right).is_ok() || self.api.front.guard().is_some_and(|guard| !guard.is_enforced())
     }
 
     fn check(&self, right: Right<'_>) -> Result<()> {
         let is_open =
-            right.only_reads() && self.api.endpoints.guard().is_some_and(|guard| !guard.guards_reading());
+            right.only_reads() && self.api.front.guard().is_some_and(|guard| !guard.guards_reading());
         match self.identity.as_ref().filter(|_| !is_open) {
             None => Ok(()),
             Some(Ok(identity)) => right.check(&identity.grant),
@@ -138,6 +140,25 @@ impl Call {
         format!("{}://{}/{ACCOUNT}/{name}", scheme(&self.request), host.unwrap_or("localhost"))
     }
 
+    /// Who makes a change. The URL lacks its query, where a signature would let others repeat the request.
+    pub(crate) fn author(&self) -> Author {
+        let mut author = self.api.front.author(&self.request);
+        author.url.truncate(author.url.find('?').unwrap_or(author.url.len()));
+        author
+    }
+
+    /// Audit a change. `did` ends a sentence that begins with its author.
+    pub(crate) fn record(&self, name: &QueueName, what: &str, did: &str) {
+        self.api.queues().audit.record_other(&self.author(), &name.queue, what, did);
+    }
+
+    /// Answer a change. Amazon's answers have no room for the nodes that are late, so a hint names them.
+    pub(crate) fn reply_naming(&self, mut missing: Vec<Missing>, answer: &impl Serialize) -> Answer {
+        missing.sort_by_key(|it| it.at.node);
+        missing.dedup_by_key(|it| it.at.node);
+        Ok(naming_late_nodes(self.reply(answer)?, &missing))
+    }
+
     pub(crate) fn reply(&self, answer: &impl Serialize) -> Answer {
         Ok(self.writer.answer(&self.api, answer))
     }
@@ -145,7 +166,7 @@ impl Call {
 
 impl Writer {
     pub(crate) fn answer(&self, api: &Api, answer: &impl Serialize) -> Response {
-        self.response(api.endpoints.output(self.protocol.write(self.action, answer, &self.request_id)))
+        self.response(api.front.output(self.protocol.write(self.action, answer, &self.request_id)))
     }
 
     pub(crate) fn error(&self, error: &Error) -> Response {

@@ -1,14 +1,12 @@
-//! Whether a queue exists, and how a change to it reaches all nodes.
-//!
-//! Gossip takes a moment, and a client's next request may go to any node. So a change is answered once the others have heard of it.
+//! Whether a queue exists, and changes to its policies. Those return the nodes that do not follow yet.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
-use bruit_admin::http::Endpoints;
 use bruit_broker::{Policy, named_topic};
-use bruit_gossip::{POLICIES_MAX, POLICY_MAX};
+use bruit_cluster::ask::Missing;
+use bruit_gossip::POLICIES_MAX;
+use bruit_queues::Existence;
 use bruit_wire::human::grouped;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     access::Right,
@@ -16,46 +14,15 @@ use crate::{
     call::Call,
     error::{Error, Kind, Result},
     name::QueueName,
-    peers::{self, Question, Reply},
+    peers,
+    sees::{PATIENCE, announce, is_seen_elsewhere},
     settings::REDRIVE,
 };
 
-/// How long a node waits for gossip.
-const PATIENCE: Duration = Duration::from_secs(3);
 /// Most policies that the mesh may have when this API adds one. The rest is left to operators.
 pub(crate) const QUEUE_POLICIES_MAX: usize = POLICIES_MAX / 4 * 3;
 /// The same beside a node of 0.1.0, which drops the oldest of 16,384.
 const OLDER_POLICIES_MAX: usize = 12_288;
-
-/// Whether a node sees a queue as described.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Sees {
-    name: String,
-    exists: bool,
-    /// Patterns, keys and values. An empty value stands for a policy that is unset.
-    policies: Vec<[String; 3]>,
-    /// Whether to wait for gossip.
-    waits: bool,
-}
-
-impl Question for Sees {
-    type Answer = bool;
-    const PATH: &str = "/sqs/sees";
-    const TIMEOUT: Duration = PATIENCE.saturating_add(Duration::from_millis(500));
-
-    async fn answer(self, api: &Api) -> Result<bool> {
-        let name = QueueName::parse(&self.name).ok_or_else(Error::no_queue)?;
-        let holds = || {
-            let followed = api.node().broker.policies();
-            let is_followed = |[pattern, key, value]: &[String; 3]| {
-                let found = followed.naming(name.topic()).find(|it| it.pattern == *pattern && it.key == *key);
-                found.map_or("", |it| &it.value) == value
-            };
-            api.knows(&name) == self.exists && self.policies.iter().all(is_followed)
-        };
-        Ok(api.until(if self.waits { PATIENCE } else { Duration::ZERO }, holds).await)
-    }
-}
 
 /// The queue that a request names, if the client has the right and the queue exists.
 pub(crate) async fn named(
@@ -96,35 +63,26 @@ pub(crate) async fn find(api: &Api, name: &QueueName) -> Result<()> {
 
 /// Whether a queue exists. Before saying no, ask the other nodes.
 pub(crate) async fn exists(api: &Api, name: &QueueName) -> Result<bool> {
-    let mesh = &api.node().mesh;
-    let has_settled = api.until(PATIENCE, || mesh.has_settled() || api.knows(name)).await;
-    let view = mesh.current_view().await;
-    if view.knows_channel(name.topic(), name.channel()) {
-        return Ok(true);
-    }
-    if !has_settled {
-        return Err(Kind::ServiceUnavailable
-            .because("This node has not reached its mesh yet, and does not know its queues."));
-    }
-    // Others may not have heard of the deletion yet.
-    if view.channel_was_deleted(name.topic(), name.channel()) {
-        return Ok(false);
-    }
-
-    let question = Sees { name: name.to_string(), exists: true, policies: Vec::new(), waits: false };
-    let replies = peers::ask_all(api, peers::responsive(api), &question).await;
-    if !replies.values().any(|reply| matches!(reply, Reply::Answered(Ok(true)))) {
-        return Ok(false);
-    }
-    match api.until(PATIENCE, || api.knows(name)).await {
-        true => Ok(true),
-        false => Err(Kind::ServiceUnavailable
-            .because("Another node has this queue, and this one has yet to hear of it.")),
-    }
+    let why = match api.queues().exists(&name.queue, PATIENCE).await {
+        Existence::Known => return Ok(true),
+        // Others may not have heard of the deletion yet.
+        Existence::Deleted => return Ok(false),
+        Existence::CannotTell => "This node has not reached its mesh yet, and does not know its queues.",
+        Existence::UnheardOf => {
+            if !is_seen_elsewhere(api, name).await {
+                return Ok(false);
+            }
+            if api.queues().until(PATIENCE, || api.knows(name)).await {
+                return Ok(true);
+            }
+            "Another node has this queue, and this one has yet to hear of it."
+        }
+    };
+    Err(Kind::ServiceUnavailable.because(why))
 }
 
 /// Set a queue's policies in the client's name, and wait until they are on disk. An empty value unsets one.
-pub(crate) async fn set_policies(call: &Call, name: &QueueName, policies: &[Policy]) -> Result<()> {
+pub(crate) async fn set_policies(call: &Call, name: &QueueName, policies: &[Policy]) -> Result<Vec<Missing>> {
     let mesh = &call.api.node().mesh;
     let view = mesh.view();
     let is_new = |policy: &&Policy| {
@@ -145,35 +103,26 @@ pub(crate) async fn set_policies(call: &Call, name: &QueueName, policies: &[Poli
         return Err(Kind::OverLimit.because(why));
     }
 
-    let longest =
-        policies.iter().map(|it| it.pattern.len() + it.key.len() + it.value.len()).max().unwrap_or(0);
-    let Some(room) = POLICY_MAX.checked_sub(longest) else {
-        return Err(Kind::InvalidAttributeValue
-            .because("The names of the queue and of its dead-letter queue are too long together."));
-    };
-    let author = Endpoints::author(&call.request);
-    let fitting = author.char_indices().take_while(|(at, c)| at + c.len_utf8() <= room).map(|(_, c)| c);
-    match mesh.set_policies(policies.to_vec(), &String::from_iter(fitting)).await {
-        true => Ok(()),
+    let change = call.api.queues().set_policies(policies, &call.author()).await?;
+    match change.is_saved {
+        true => Ok(change.missing),
         false => Err(Kind::ServiceUnavailable
             .because("The change is not saved on this node yet. Check its disk, and try again.")),
     }
 }
 
-/// Wait until all nodes that answer see whether a queue `exists`, and follow its `policies`.
-pub(crate) async fn announce(api: &Api, name: &QueueName, exists: bool, policies: Vec<Policy>) {
-    let policies = policies.into_iter().map(|it| [it.pattern, it.key, it.value]).collect();
-    let question = Sees { name: name.to_string(), exists, policies, waits: true };
-    // One that is late catches up by gossip.
-    let _ = tokio::join!(biased; peers::ask_all(api, peers::responsive(api), &question), question.clone().answer(api));
-}
-
 /// Change the policies of a queue that exists, and audit that as what the client `did`.
-pub(crate) async fn change(call: &Call, name: &QueueName, policies: Vec<Policy>, did: &str) -> Result<()> {
-    if !policies.is_empty() {
-        set_policies(call, name, &policies).await?;
-        call.api.endpoints.record(&call.request, &name.queue, "policies set", did);
-        announce(&call.api, name, true, policies).await;
+pub(crate) async fn change(
+    call: &Call,
+    name: &QueueName,
+    policies: Vec<Policy>,
+    did: &str,
+) -> Result<Vec<Missing>> {
+    if policies.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(())
+    let missing = set_policies(call, name, &policies).await?;
+    call.record(name, "policies set", did);
+    announce(&call.api, name, true, policies).await;
+    Ok(missing)
 }

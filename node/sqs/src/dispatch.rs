@@ -7,10 +7,13 @@ use axum::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use bruit_admin::http::Endpoints;
 use bruit_cluster::ask::QUESTION_MAX;
 use bruit_env::BoxFut;
-use bruit_http::{body::Received, extension::Extension, reply};
+use bruit_http::{
+    body::Received,
+    extension::{Extension, is_from_peer},
+    reply,
+};
 use http::{HeaderMap, Method, StatusCode, header::AUTHORIZATION, request::Parts};
 use tokio::sync::oneshot;
 
@@ -19,7 +22,6 @@ use crate::{
     api::Api,
     attributes,
     call::{Answer, Call, Writer},
-    catalogue::Sees,
     error::{Kind, Result, quoted},
     homes::Oldest,
     move_tasks::{self, Cancel, TasksOf},
@@ -32,7 +34,9 @@ use crate::{
         Action::{ChangeVisibility, Delete},
         Settle,
     },
-    receive, send,
+    receive,
+    sees::Sees,
+    send,
     settings::no_permissions,
     signature::is_signed,
     store::Accept,
@@ -92,13 +96,13 @@ fn expensive<F: Future<Output = Answer> + Send + 'static>(
 ) -> BoxFut<'static, Answer> {
     let (api, writer) = (Arc::clone(&call.api), call.writer);
     let work = Box::pin(async move { action(call).await.unwrap_or_else(|error| writer.error(&error)) });
-    Box::pin(async move { Ok(api.endpoints.run_expensive(work).await) })
+    Box::pin(async move { Ok(api.front.expensive.run(work).await) })
 }
 
 impl Extension for Api {
     fn claims(&self, request: &Request) -> bool {
         let (method, path) = (request.method(), request.uri().path());
-        if Endpoints::is_from_peer(request) {
+        if is_from_peer(request) {
             return path.starts_with("/sqs/");
         }
         if json_action(request.headers()).is_some() {
@@ -112,7 +116,7 @@ impl Extension for Api {
     }
 
     fn answer(self: Arc<Self>, request: Request) -> BoxFut<'static, Response> {
-        if Endpoints::is_from_peer(&request) {
+        if is_from_peer(&request) {
             return Box::pin(answer_peer(self, request));
         }
         let protocol =
@@ -181,12 +185,12 @@ async fn begin(api: Arc<Api>, request: Request, writer: Writer) -> Result<Option
 /// Read the body, and tell who has sent it if the node asks for tokens.
 async fn read_body(api: &Api, request: &Parts, body: Body) -> Result<(Received, Option<Result<Identity>>)> {
     let claim = Claim::of(api, request).await;
-    let is_enforced = api.endpoints.guard().is_some_and(|guard| guard.is_enforced());
+    let is_enforced = api.front.guard().is_some_and(|guard| guard.is_enforced());
     let body = match &claim {
         Some(Err(refusal)) if is_enforced => {
-            api.endpoints.body(request, body, STRANGERS_MAX).await.map_err(|_| refusal.clone())?
+            api.front.body(request, body, STRANGERS_MAX).await.map_err(|_| refusal.clone())?
         }
-        _ => api.endpoints.body(request, body, REQUEST_MAX).await?,
+        _ => api.front.body(request, body, REQUEST_MAX).await?,
     };
     let identity = claim.map(|claim| claim?.verify(api, request, &body));
     Ok((body, identity))
@@ -197,7 +201,7 @@ async fn answer_peer(api: Arc<Api>, request: Request) -> Response {
         postcard::to_stdvec(&postcard::from_bytes::<Q>(question).ok()?.answer(api).await).ok()
     }
     let (request, body) = request.into_parts();
-    let Ok(question) = api.endpoints.body(&request, body, QUESTION_MAX).await else {
+    let Ok(question) = api.front.body(&request, body, QUESTION_MAX).await else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     let answered = match request.uri.path() {

@@ -4,7 +4,8 @@
 //! Amazon's protocols into the same [`requests`], and writes the answers. The actions are in [`queues`], [`attributes`], [`tags`],
 //! [`send`], [`receive`], [`receipts`] and [`move_tasks`].
 //!
-//! Nothing is stored here. The [`catalogue`] says which queues exist, their [`settings`] are policies, a message's attributes are headers ([`content`]), and a receive is
+//! Nothing is stored here, and the work is done by [`bruit_queues`].
+//! The [`catalogue`] says which queues exist, their [`settings`] are policies, a message's attributes are headers ([`content`]), and a receive is
 //! a pull. A FIFO queue has a [`home`] node that [`store`]s all its messages, and [`homes`] replaces one that has gone. The
 //! [`mover`] takes dead letters to their queue.
 //!
@@ -31,6 +32,7 @@ mod receipts;
 mod receive;
 mod recent;
 mod requests;
+mod sees;
 mod send;
 mod settings;
 mod signature;
@@ -40,15 +42,14 @@ mod task_list;
 
 use std::sync::Arc;
 
-use bruit_admin::http::{Endpoints, HttpState};
 use bruit_env::exit::Exiting;
-use bruit_http::extension::Extension;
+use bruit_http::{extension::Extension, front::Front};
 
 use self::api::Api;
 
 /// Start the API's tasks, and return what answers its requests.
-pub fn start(state: &HttpState, exit: &Exiting) -> Arc<dyn Extension> {
-    let api = Arc::new(Api::new(Endpoints::new(state), exit.clone()));
+pub fn start(front: &impl AsRef<Front>, exit: &Exiting) -> Arc<dyn Extension> {
+    let api = Arc::new(Api::new(front.as_ref().clone(), exit.clone()));
     api.node().env.spawn_until(exit, homes::tend(Arc::clone(&api)));
     api.node().env.spawn_until(exit, mover::redrive(Arc::clone(&api)));
     api

@@ -56,7 +56,7 @@ pub(crate) async fn start(mut call: Call) -> Answer {
         return Err(Error::invalid("DestinationArn", wrong, "It has to be another queue of the same type"));
     }
 
-    let to_move = attributes::count(&call, &source).await?.visible;
+    let to_move = attributes::count(&call, &source).await?.waiting;
     let (elsewhere, _) = tasks_elsewhere(api, &source).await;
     let task = Task {
         handle: format!("{}-{}", api.node().mesh.node_id(), &*api.next_request_id()),
@@ -82,12 +82,7 @@ pub(crate) async fn start(mut call: Call) -> Answer {
         }
     }
 
-    api.endpoints.record(
-        &call.request,
-        &source.queue,
-        "messages move",
-        &format!("began to move the messages of the queue {source}"),
-    );
+    call.record(&source, "messages move", &format!("began to move the messages of the queue {source}"));
     let answer = call.reply(&json!({ "TaskHandle": task.handle }));
     api.node().env.spawn_until(&api.exit, Run { api: Arc::clone(api), task, source, destination }.run());
     answer
@@ -191,12 +186,7 @@ pub(crate) async fn cancel(mut call: Call) -> Answer {
     let task =
         peers::ask(&call.api, node, &Cancel { handle: handle.to_owned() }, Kind::ServiceUnavailable).await?;
     if let Some(source) = QueueName::parse(&task.source) {
-        call.api.endpoints.record(
-            &call.request,
-            &source.queue,
-            "messages move",
-            &format!("stopped moving the messages of the queue {source}"),
-        );
+        call.record(&source, "messages move", &format!("stopped moving the messages of the queue {source}"));
     }
     call.reply(&json!({ "ApproximateNumberOfMessagesMoved": task.moved }))
 }

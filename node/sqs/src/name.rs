@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bruit_gossip::Name;
 use bruit_pull::Queue;
 use bruit_wire::{ChannelName, TopicName};
 use ring::digest::{SHA256, digest};
@@ -78,6 +79,11 @@ impl QueueName {
 
     pub(crate) fn channel(&self) -> &str {
         self.queue.channel.as_str()
+    }
+
+    /// Its channel, as the mesh names it.
+    pub(crate) fn in_mesh(&self) -> Name {
+        Name::channel(self.queue.topic.clone(), self.queue.channel.clone())
     }
 
     pub(crate) fn is_fifo(&self) -> bool {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bruit_access::http_client::escaped;
 use bruit_broker::{Policies, Policy, dead_letter_channel};
-use http::Method;
+use bruit_cluster::ask::Missing;
+use bruit_gossip::Name;
+use bruit_queues::{Action, Asker};
 use serde::Serialize;
 use serde_json::json;
 
@@ -18,6 +19,7 @@ use crate::{
     home::{HOME, Home},
     name::{CHANNEL, FULL_NAME, QUEUE_NAME_MAX, QueueName},
     requests::{QueueRequest, required, within},
+    sees::announce,
     settings::{Settings, USUAL_RETENTION, channel_policy},
     tags,
 };
@@ -51,12 +53,18 @@ pub(crate) async fn create(mut call: Call) -> Answer {
     let mut policies = essential_policies(&call, &followed, &name);
     if exists {
         check_same(&before, &after, &name)?;
+        let mut missing = Vec::new();
         // The channel may have been made in another way, or its first CreateQueue was cut short.
         if !policies.is_empty() {
             call.require(Right::Admin)?;
-            catalogue::change(&call, &name, policies, &format!("completed the queue {name}")).await?;
+            missing =
+                catalogue::change(&call, &name, policies, &format!("completed the queue {name}")).await?;
         }
-        return call.reply(&json!({ "QueueUrl": call.url_of(&name) }));
+        // It may have been deleted beyond a partition. Only a client that could make the channel again may overrule that.
+        if call.may(Right::Admin) || call.may(Right::Receive(&name)) {
+            missing.extend(call.api.queues().confirm(&name.in_mesh()).await);
+        }
+        return call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }));
     }
 
     call.require(Right::Admin)?;
@@ -67,11 +75,12 @@ pub(crate) async fn create(mut call: Call) -> Answer {
     policies.extend(tags::policies_to_add(&followed, &name, request.tags)?);
 
     // The policies come first, so that they hold for the first message.
-    catalogue::set_policies(&call, &name, &policies).await?;
-    post(&call, "/topic/create", &name).await?;
-    post(&call, "/channel/create", &name).await?;
-    catalogue::announce(&call.api, &name, true, policies).await;
-    call.reply(&json!({ "QueueUrl": call.url_of(&name) }))
+    let mut missing = catalogue::set_policies(&call, &name, &policies).await?;
+    for part in [Name::topic(name.queue.topic.clone()), name.in_mesh()] {
+        missing.extend(call.api.queues().create(&part, &call.author()).await?);
+    }
+    announce(&call.api, &name, true, policies).await;
+    call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }))
 }
 
 /// The policies without which a queue is not what its name says, as far as it lacks them.
@@ -109,16 +118,9 @@ fn check_same(before: &Settings, after: &Settings, name: &QueueName) -> Result<(
     Err(Kind::QueueAlreadyExists.because(why))
 }
 
-/// Have one of the node's own endpoints act on a queue's topic or channel.
-async fn post(call: &Call, path: &str, name: &QueueName) -> Result<()> {
-    let channel = if path.starts_with("/channel/") {
-        format!("&channel={}", escaped(name.channel()))
-    } else {
-        String::new()
-    };
-    let target = format!("{path}?topic={}{channel}", escaped(name.topic()));
-    call.api.endpoints.call(&call.request, Method::POST, &target).await?;
-    Ok(())
+/// Empty or delete a topic or channel. Return the nodes that do it later.
+async fn remove(call: &Call, name: Name, action: Action) -> Result<Vec<Missing>> {
+    Ok(call.api.queues().change(&name, action, &Asker::client(call.author())).await?.missing)
 }
 
 /// GetQueueUrl
@@ -134,8 +136,8 @@ pub(crate) async fn url(mut call: Call) -> Answer {
 pub(crate) async fn purge(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
     let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
-    post(&call, "/channel/empty", &name).await?;
-    call.reply(&Nothing {})
+    let missing = remove(&call, name.in_mesh(), Action::Empty).await?;
+    call.reply_naming(missing, &Nothing {})
 }
 
 /// DeleteQueue
@@ -149,14 +151,14 @@ pub(crate) async fn delete(mut call: Call) -> Answer {
         .into_iter()
         .partition(|it| *it == name.queue.channel || Some(it) == dead.as_ref());
 
+    let mut missing = Vec::new();
     if others.is_empty() {
-        post(&call, "/topic/delete", &name).await?;
+        missing = remove(&call, Name::topic(name.queue.topic.clone()), Action::Delete).await?;
     } else {
         // In the order of their names, so the queue goes before its dead letters and adds none to them.
         for channel in own {
-            let mut part = name.clone();
-            part.queue.channel = channel;
-            post(&call, "/channel/delete", &part).await?;
+            let part = Name::channel(name.queue.topic.clone(), channel);
+            missing.extend(remove(&call, part, Action::Delete).await?);
         }
     }
 
@@ -174,9 +176,9 @@ pub(crate) async fn delete(mut call: Call) -> Answer {
         value: String::new(),
     };
     let policies = Vec::from_iter(view.policies_naming(name.topic()).filter(is_its).map(unset));
-    catalogue::set_policies(&call, &name, &policies).await?;
-    catalogue::announce(&call.api, &name, false, policies).await;
-    call.reply(&Nothing {})
+    missing.extend(catalogue::set_policies(&call, &name, &policies).await?);
+    announce(&call.api, &name, false, policies).await;
+    call.reply_naming(missing, &Nothing {})
 }
 
 #[derive(Serialize)]

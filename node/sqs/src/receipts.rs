@@ -111,7 +111,7 @@ async fn apply(api: &Api, name: &QueueName, receipts: &[Receipt], change: Change
     if name.is_fifo() {
         return Box::pin(apply_at_issuers(api, name, receipts, change)).await;
     }
-    Ok(api.endpoints.settle(&name.queue, receipts, change.outcome()).await?)
+    Ok(api.queues().settle(&name.queue, receipts, change.outcome()).await?)
 }
 
 /// In a FIFO queue an expired receipt deletes nothing, and only its issuer can tell whether it has expired.
@@ -164,7 +164,7 @@ impl Question for Settle {
         let counts =
             |it: &Receipt| node.pulls.holds(&queue, Via::Pull, it) || (deletes && !node.pulls.has_issued(it));
         let mut done = Vec::from_iter(receipts.iter().copied().filter(counts));
-        let left = api.endpoints.settle(&queue, &done, self.change.outcome()).await?;
+        let left = api.queues().settle(&queue, &done, self.change.outcome()).await?;
         done.retain(|receipt| !left.contains(receipt));
 
         let answer = {

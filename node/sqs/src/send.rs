@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bruit_http::reply::with_copies;
 use bruit_wire::nsq::HeaderBlock;
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
@@ -18,7 +19,7 @@ use crate::{
     name::QueueName,
     requests::{BatchRequest, SendRequest, required, within},
     settings::{DELAY, MESSAGE_MAX, Options},
-    store::{Outgoing, store},
+    store::{Accepted, Outgoing, store},
 };
 
 /// Longest group, deduplication id or attempt id.
@@ -53,8 +54,8 @@ pub(crate) async fn one(mut call: Call) -> Answer {
     let rules = Rules::of(&call, &name);
     rules.check_fifo(&request)?;
     let (message, sent) = rules.prepare(request)?;
-    let stored = store(&call.api, &name, vec![message]).await?;
-    call.reply(&sent.at(&name, stored.first())?)
+    let Accepted { stored, too_few_copies } = store(&call.api, &name, vec![message]).await?;
+    Ok(with_copies(call.reply(&sent.at(&name, stored.first())?)?, too_few_copies))
 }
 
 /// SendMessageBatch
@@ -79,11 +80,12 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
         messages.extend(message);
         outcomes.push((id, sent));
     }
-    let stored = store(&call.api, &name, messages).await?;
+    let Accepted { stored, too_few_copies } = store(&call.api, &name, messages).await?;
     let mut stored = stored.iter();
-    call.reply(&Batch::from_iter(
+    let batch = Batch::from_iter(
         outcomes.into_iter().map(|(id, sent)| (id, sent.and_then(|sent| sent.at(&name, stored.next())))),
-    ))
+    );
+    Ok(with_copies(call.reply(&batch)?, too_few_copies))
 }
 
 /// The size of a message that has not been checked yet.

@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bruit_broker::{Gate, Refused};
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::{NodeId, View};
+use bruit_queues::{Published, Publisher};
 use bruit_wire::nsq::{Content, HeaderBlock, Headers, MessageView};
 use ring::digest::{SHA256, digest};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -38,18 +39,31 @@ pub(crate) struct Accept {
     messages: Vec<Outgoing>,
 }
 
+/// Messages that are stored.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Accepted {
+    pub(crate) stored: Vec<Stored>,
+    /// How many nodes have them, if that is too few. It has to come last: 0.2.0 neither sends it nor reads that far.
+    #[serde(deserialize_with = "if_sent")]
+    pub(crate) too_few_copies: Option<usize>,
+}
+
+fn if_sent<'de, D: Deserializer<'de>>(rest: D) -> std::result::Result<Option<usize>, D::Error> {
+    Ok(Option::deserialize(rest).unwrap_or_default())
+}
+
 /// Store messages as `OK` promises, and say where each one is. A repeat is where the first one is.
-pub(crate) async fn store(api: &Api, name: &QueueName, messages: Vec<Outgoing>) -> Result<Vec<Stored>> {
+pub(crate) async fn store(api: &Api, name: &QueueName, messages: Vec<Outgoing>) -> Result<Accepted> {
     if name.is_fifo() {
         return Box::pin(store_at_home(api, name, Accept { name: name.to_string(), messages })).await;
     }
-    api.node().broker.wait_to_publish().await;
+    let publisher = api.queues().publisher().await;
     api.check_still_there(name)?;
-    Ok(publish(api, name, 1, &messages).await?)
+    Ok(publish(api, publisher, name, 1, &messages).await?)
 }
 
 /// The home recognises repeats, so the messages can be sent again and again.
-async fn store_at_home(api: &Api, name: &QueueName, question: Accept) -> Result<Vec<Stored>> {
+async fn store_at_home(api: &Api, name: &QueueName, question: Accept) -> Result<Accepted> {
     let deadline = Instant::now() + HOME_WAIT;
     loop {
         api.check_still_there(name)?;
@@ -73,15 +87,15 @@ pub(crate) fn home_of(view: &View, topic: &str) -> Option<Home> {
 }
 
 impl Question for Accept {
-    type Answer = Vec<Stored>;
+    type Answer = Accepted;
     const PATH: &str = "/sqs/accept";
     const TIMEOUT: Duration = NORMAL;
 
-    async fn answer(self, api: &Api) -> Result<Vec<Stored>> {
+    async fn answer(self, api: &Api) -> Result<Accepted> {
         let name = QueueName::parse(&self.name).ok_or_else(Error::no_queue)?;
         let term = own_term(api, &name)?;
         let inherited = inherited(api, &name, term).await?;
-        api.node().broker.wait_to_publish().await;
+        let publisher = api.queues().publisher().await;
         if own_term(api, &name)? != term {
             return Err(between_homes());
         }
@@ -95,8 +109,10 @@ impl Question for Accept {
         let new = self.messages.into_iter().zip(&earlier).filter(|(_, earlier)| earlier.is_none());
         let new = Vec::from_iter(new.map(|(message, _)| in_term(message, term)));
 
-        let mut stored = publish(api, &name, term, &new).await.map_err(refusal_at_home)?.into_iter();
-        Ok(earlier.into_iter().filter_map(|earlier| earlier.or_else(|| stored.next())).collect())
+        let accepted = publish(api, publisher, &name, term, &new).await.map_err(refusal_at_home)?;
+        let mut new = accepted.stored.into_iter();
+        let stored = earlier.into_iter().filter_map(|earlier| earlier.or_else(|| new.next())).collect();
+        Ok(Accepted { stored, too_few_copies: accepted.too_few_copies })
     }
 }
 
@@ -135,23 +151,19 @@ fn in_term(mut message: Outgoing, term: u64) -> Outgoing {
 
 async fn publish(
     api: &Api,
+    publisher: Publisher<'_>,
     name: &QueueName,
     term: u64,
     messages: &[Outgoing],
-) -> std::result::Result<Vec<Stored>, Refused> {
-    if messages.is_empty() {
-        return Ok(Vec::new());
-    }
-    let (broker, owner) = (&api.node().broker, api.node().mesh.node_id());
+) -> std::result::Result<Accepted, Refused> {
     let contents = messages
         .iter()
         .map(|it| (Content { headers: Headers::stored(&it.header_block), body: &it.body }, it.delay));
-    let (tickets, sequences) =
-        broker.topic_or_create(&name.queue.topic)?.publish_each(&Vec::from_iter(contents))?;
-    for ticket in tickets {
-        broker.settled(ticket).await?;
-    }
-    Ok(sequences.into_iter().map(|sequence| Stored { owner, term, sequence }).collect())
+    let Published { ids, too_few_copies } =
+        publisher.each(&name.queue.topic, &Vec::from_iter(contents)).await?;
+    let owner = api.node().mesh.node_id();
+    let stored = ids.into_iter().map(|sequence| Stored { owner, term, sequence }).collect();
+    Ok(Accepted { stored, too_few_copies })
 }
 
 /// For how long a queue recognises repeats.
@@ -197,4 +209,27 @@ async fn inherited(api: &Api, name: &QueueName, term: u64) -> Result<Option<Arc<
         Arc::new(Inherited { term, until_ms: api.node().env.wall_ms() + window_ms(api, name), messages });
     all.insert(name.topic().to_owned(), Arc::clone(&inherited));
     Ok(Some(inherited))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    fn sent<T: DeserializeOwned>(answer: impl Serialize) -> T {
+        let bytes = postcard::to_stdvec(&Result::Ok(answer)).unwrap();
+        postcard::from_bytes::<Result<T>>(&bytes).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_home_is_understood_by_nodes_with_and_without_the_count_of_copies() {
+        let stored = vec![Stored { owner: NodeId::new(1), term: 2, sequence: 3 }];
+        let from_older: Accepted = sent(&stored);
+        assert_eq!((from_older.stored[0].sequence, from_older.too_few_copies), (3, None));
+
+        let accepted = Accepted { stored, too_few_copies: Some(1) };
+        assert_eq!(sent::<Vec<Stored>>(&accepted)[0].sequence, 3);
+        assert_eq!(sent::<Accepted>(&accepted).too_few_copies, Some(1));
+    }
 }

@@ -39,8 +39,8 @@ pub(crate) async fn add(mut call: Call) -> Answer {
         return Err(Error::missing("Tags"));
     }
     let policies = policies_to_add(&call.api.node().broker.policies(), &name, request.tags)?;
-    catalogue::change(&call, &name, policies, &format!("tagged the queue {name}")).await?;
-    call.reply(&Nothing {})
+    let missing = catalogue::change(&call, &name, policies, &format!("tagged the queue {name}")).await?;
+    call.reply_naming(missing, &Nothing {})
 }
 
 /// UntagQueue
@@ -53,8 +53,9 @@ pub(crate) async fn remove(mut call: Call) -> Answer {
     }
     let followed = call.api.node().broker.policies();
     let policies = keys.iter().flat_map(|key| policies_of_tag(&followed, &name, key, "")).collect();
-    catalogue::change(&call, &name, policies, &format!("removed tags of the queue {name}")).await?;
-    call.reply(&Nothing {})
+    let missing =
+        catalogue::change(&call, &name, policies, &format!("removed tags of the queue {name}")).await?;
+    call.reply_naming(missing, &Nothing {})
 }
 
 /// ListQueueTags

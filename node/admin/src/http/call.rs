@@ -15,6 +15,7 @@ use bruit_http::{
     reply::{self, ApiError},
     serve::ClientAddress,
 };
+use bruit_queues::{Author, Queues};
 use bruit_wire::auth::Grant;
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ impl Call {
     /// Read the body. One of more than `limit` bytes is refused with the code `too_big`.
     pub(super) async fn body(&self, limit: usize, too_big: &'static str) -> Result<Received, ApiError> {
         let body = mem::take(&mut *self.body.lock());
-        self.state.bodies.take(&self.request.headers, body, limit, too_big).await
+        self.state.front.bodies.take(&self.request.headers, body, limit, too_big).await
     }
 
     /// Check that there is no body. It might hold parameters, such as `dry=true`, which would be ignored.
@@ -79,8 +80,12 @@ impl Call {
         self.request.extensions.get().map(|ClientAddress(address)| *address)
     }
 
-    pub(super) fn client_ip(&self) -> Option<String> {
-        self.client().map(|address| address.ip().to_string())
+    pub(super) fn author(&self) -> Author {
+        self.state.front.author(&self.request)
+    }
+
+    pub(super) fn queues(&self) -> &Queues {
+        &self.state.front.queues
     }
 
     /// Label a value as this node's.

@@ -6,13 +6,13 @@ use bruit_http::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     reply,
 };
+use bruit_queues::Action;
 
 use super::{
     HttpState,
     handlers::{
-        change::{self, Action},
-        dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options, ping,
-        policies, probes, publish, pull, queues, stats, tail, unauthorized, usage,
+        change, dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options,
+        ping, policies, probes, publish, pull, queues, stats, tail, unauthorized, usage,
     },
     openapi,
     parameters::{Parameter, flag, number, optional_number, text},
@@ -33,7 +33,7 @@ pub(super) fn app(state: HttpState) -> App {
 }
 
 fn routes() -> Vec<Route> {
-    [nsqd(), workers(), health(), discovery(), bruit()].into_iter().flatten().collect()
+    [nsqd(), changes(), workers(), health(), discovery(), bruit()].into_iter().flatten().collect()
 }
 
 /// A port that answers exactly as nsqlookupd.
@@ -48,6 +48,16 @@ fn nsqd() -> Vec<Route> {
         get("/stats", Read, stats::stats),
         post("/pub", Publish, publish::publish).lenient(),
         post("/mpub", Publish, publish::multi_publish),
+        get("/config/{option}", Read, options::read).lenient(),
+        put("/config/{option}", Admin, options::write).lenient(),
+        put("/debug/setblockrate", Admin, info::set_block_rate).lenient().unaudited(),
+        post("/debug/freememory", Admin, info::free_memory).lenient().unaudited(),
+    ]
+}
+
+/// Changes to queues, as in nsqd, and to policies.
+fn changes() -> Vec<Route> {
+    let routes = [
         post("/topic/create", Admin, change::create_topic).never_dry(),
         post("/topic/delete", Admin, |call| change::apply(call, Action::Delete)).drops_all(),
         post("/topic/empty", Admin, |call| change::apply(call, Action::Empty)).drops_all(),
@@ -58,11 +68,12 @@ fn nsqd() -> Vec<Route> {
         post("/channel/empty", Admin, |call| change::apply(call, Action::Empty)).drops_all(),
         post("/channel/pause", Admin, |call| change::apply(call, Action::Pause)).never_dry(),
         post("/channel/unpause", Admin, |call| change::apply(call, Action::Resume)).never_dry(),
-        get("/config/{option}", Read, options::read).lenient(),
-        put("/config/{option}", Admin, options::write).lenient(),
-        put("/debug/setblockrate", Admin, info::set_block_rate).lenient().unaudited(),
-        post("/debug/freememory", Admin, info::free_memory).lenient().unaudited(),
-    ]
+        post("/policies/set", Admin, policies::set)
+            .takes(&["pattern", "key", "value", "by"].map(text))
+            .takes(&[flag("force")]),
+        post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
+    ];
+    routes.map(Route::audited_below).into()
 }
 
 /// For applications that speak only HTTP.
@@ -109,10 +120,10 @@ fn nsqlookupd() -> Vec<Route> {
     vec![
         get("/ping", Anyone, lookup::ping).lenient(),
         get("/info", Token, lookup::info).lenient().cheap(),
-        post("/topic/create", Admin, names::create_topic).never_dry(),
-        post("/topic/delete", Admin, names::delete_topic).drops_all(),
-        post("/channel/create", Admin, names::create_channel).never_dry(),
-        post("/channel/delete", Admin, names::delete_channel).drops_all(),
+        post("/topic/create", Admin, names::create_topic).never_dry().audited_below(),
+        post("/topic/delete", Admin, names::delete_topic).drops_all().audited_below(),
+        post("/channel/create", Admin, names::create_channel).never_dry().audited_below(),
+        post("/channel/delete", Admin, names::delete_channel).drops_all().audited_below(),
     ]
 }
 
@@ -147,10 +158,6 @@ fn bruit() -> Vec<Route> {
         get("/policies/losses", Screen, policies::losses)
             .takes(&["pattern", "key", "value"].map(text))
             .takes(&[flag("force")]),
-        post("/policies/set", Admin, policies::set)
-            .takes(&["pattern", "key", "value", "by"].map(text))
-            .takes(&[flag("force")]),
-        post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
         get("/mesh/keys", Read, keys::offer).lenient().takes(&[]),
         post("/mesh/keys", Admin, keys::change).lenient().takes(&[]),
         get("/mesh/members", Read, mesh::members).lenient().takes(&[]),
@@ -179,7 +186,9 @@ mod tests {
 
     #[test]
     fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
-        for route in [nsqd(), workers(), discovery(), nsqlookupd(), health(), bruit()].iter().flatten() {
+        for route in
+            [nsqd(), changes(), workers(), discovery(), nsqlookupd(), health(), bruit()].iter().flatten()
+        {
             let expected = match route.path {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
                 path if probes::is_probe(path) => Anyone,
@@ -235,8 +244,9 @@ mod tests {
     fn the_manual_has_every_endpoint_with_its_right_and_parameters() {
         let path = &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../manual/http.md");
         let page = std::fs::read_to_string(path).unwrap();
-        let mut routes =
-            Vec::from_iter([nsqd(), workers(), discovery(), health(), bruit()].into_iter().flatten());
+        let mut routes = Vec::from_iter(
+            [nsqd(), changes(), workers(), discovery(), health(), bruit()].into_iter().flatten(),
+        );
         let name = |route: &Route| format!("`{} {}`", route.method, route.path);
 
         let mut expected = String::new();

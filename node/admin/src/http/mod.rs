@@ -4,7 +4,7 @@
 //! (authorisation) and one handler, and ends in `audit` if it changed something. Every handler takes a
 //! `call::Call`, which can ask the other nodes. Only publishes run on the data plane (`shortcut`), so a slow request never delays messages.
 //! What is `expensive` does not run in the background either, where it would delay gossip and probes.
-//! An [`Extension`] gets the requests that match no path, and reaches the handlers through `shared`.
+//! An [`Extension`] gets the requests that match no path. What both can do with queues is in [`bruit_queues`].
 //!
 //! **Invariant:** nothing a client sends makes this module hold more than its named limits: connections and header
 //! sizes in `serve`, bodies in `body`, long answers in `expensive` and `document`.
@@ -19,8 +19,8 @@ mod handlers;
 mod listeners;
 mod openapi;
 mod parameters;
+mod released;
 mod route;
-mod shared;
 mod shortcut;
 #[cfg(test)]
 mod states;
@@ -29,19 +29,16 @@ mod ui;
 use std::{future::Future, ops::Deref, sync::Arc};
 
 use bruit_config::Ports;
-use bruit_env::LogThrottle;
-use bruit_http::{expensive::Expensive, reply::ApiError};
+use bruit_http::{front::Front, reply::ApiError};
 use bruit_lookupd::Lookups;
 use bruit_monitor::figures::Sources;
+use bruit_queues::Queues;
 use bytes::Bytes;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-use self::{
-    endpoints::app,
-    handlers::{options::LiveOptions, recent_changes::RecentChanges},
-};
+use self::{endpoints::app, handlers::options::LiveOptions};
 
-pub use self::{listeners::Listeners, route::App, shared::Endpoints};
+pub use self::{listeners::Listeners, released::Endpoints, route::App};
 // Releases have offered these here.
 pub use bruit_http::{
     body::{Bodies, Received},
@@ -52,9 +49,9 @@ pub use bruit_http::{
     reply,
     serve::{Prelude, Service, TakeShortcut, has_tls, scheme, serve_with},
 };
+pub use bruit_queues::{Affected, Report};
 // The answers that commands read.
 pub use self::handlers::{
-    change::{Affected, Report},
     dismiss::Dismissed,
     errors::{ErrorGroup, ErrorGroups, error_kind},
     events::Events,
@@ -70,16 +67,9 @@ pub use self::handlers::{
 /// What the handlers share. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpState {
-    node: Sources,
+    front: Front,
     ports: Ports,
-    bodies: Bodies,
-    expensive: Arc<Expensive>,
-    /// One permit for each pull that may wait. The other connections are for acks and probes.
-    pull_places: Arc<Semaphore>,
     options: Arc<LiveOptions>,
-    refusals: Arc<LogThrottle>,
-    guard: Option<Arc<Guard>>,
-    recent_changes: RecentChanges,
     snapshots: ui::SnapshotCache,
 }
 
@@ -87,7 +77,13 @@ impl Deref for HttpState {
     type Target = Sources;
 
     fn deref(&self) -> &Sources {
-        &self.node
+        self.front.node()
+    }
+}
+
+impl AsRef<Front> for HttpState {
+    fn as_ref(&self) -> &Front {
+        &self.front
     }
 }
 
@@ -97,31 +93,15 @@ impl HttpState {
         let log = &node.config.log;
         Self {
             ports,
-            bodies: Bodies::new(&node.config.limits),
-            expensive: Arc::new(Expensive::new(
-                node.env.queries.clone(),
-                node.config.limits.max_http_answers,
-            )),
-            pull_places: Arc::new(Semaphore::new(
-                (node.config.limits.max_http_connections as usize * 3 / 4).max(1),
-            )),
             options: Arc::new(LiveOptions::new(log.level.clone(), Arc::clone(&log.set), lookups)),
-            guard: Guard::new(&node.config, &node.env, &node.mesh, node.auth.as_ref()),
-            refusals: Arc::default(),
-            recent_changes: RecentChanges::default(),
             snapshots: ui::SnapshotCache::default(),
-            node,
+            front: Front::new(Arc::new(Queues::new(node))),
         }
     }
 
     /// Whether everybody who reaches a port may do everything there.
     fn is_open(&self) -> bool {
-        self.guard.as_ref().is_none_or(|guard| !guard.is_enforced())
-    }
-
-    /// Wait until all changes so far are durable.
-    async fn commit(&self) -> Result<(), ApiError> {
-        Ok(self.broker.settled(self.broker.barrier()).await?)
+        self.front.guard().is_none_or(|guard| !guard.is_enforced())
     }
 
     /// Run `work` to completion even if the client disconnects.

@@ -26,8 +26,7 @@ use http::{
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use super::{
-    HttpState,
-    audit::AuditLog,
+    HttpState, audit,
     call::{Call, forward},
     parameters::{self, Caller, Checked, Parameter},
     ui,
@@ -46,6 +45,8 @@ pub(super) struct Route {
     pub(super) parameters: Option<Vec<Parameter>>,
     /// Parameters that it must not ignore, and cannot obey.
     refused: Vec<&'static str>,
+    /// Whether it runs to its end, also if the client hangs up.
+    is_change: bool,
     is_audited: bool,
     is_forwarded: bool,
     is_lenient: bool,
@@ -77,7 +78,7 @@ pub(super) enum Refusing {
     Changes,
 }
 
-/// Marks a request that an extension makes for a client whose rights it has checked.
+/// Marks a request that [`Endpoints::call`](super::Endpoints::call) makes for a client whose rights it has checked.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Admitted;
 
@@ -88,16 +89,14 @@ pub struct App {
     /// The requests that have to use HTTPS instead, and its port.
     refusing: Option<(Refusing, u16)>,
     origins: Origins,
-    pub(super) audit_log: AuditLog,
     extension: Option<Arc<dyn Extension>>,
 }
 
 impl App {
     pub(super) fn new(state: HttpState, routes: impl IntoIterator<Item = Vec<Route>>) -> Self {
         let table = Table(routes.into_iter().flatten().collect());
-        let audit_log = AuditLog::new(&state.env, &state.config, &state.watch);
         let origins = Origins::new(&state.config);
-        Self { state, table, refusing: None, origins, audit_log, extension: None }
+        Self { state, table, refusing: None, origins, extension: None }
     }
 
     pub(super) fn extended(self, extension: Option<Arc<dyn Extension>>) -> Self {
@@ -210,7 +209,7 @@ impl App {
         // The guard has to see the query that the handler gets, but a stranger learns nothing about parameters.
         let checked = route.check(&mut parts, is_from_peer);
         let is_admitted = is_from_peer || parts.extensions.get::<Admitted>().is_some();
-        if let Some(guard) = self.state.guard.as_ref().filter(|_| !is_admitted)
+        if let Some(guard) = self.state.front.guard().filter(|_| !is_admitted)
             && let Some(grant) = Box::pin(guard.admit(&parts, route.right)).await?
         {
             parts.extensions.insert(grant);
@@ -219,7 +218,7 @@ impl App {
 
         let query = if route.is_lenient { Ok(Query::lenient(&parts.uri)) } else { Query::of(&parts.uri) };
         let work = match query.map(|query| Call::new(self.state.clone(), query, parts, body)) {
-            Ok(call) if route.is_audited || route.is_forwarded || route.is_expensive => {
+            Ok(call) if route.is_change || route.is_forwarded || route.is_expensive => {
                 self.supervised(route, call)
             }
             Ok(call) => (route.handler)(call),
@@ -232,9 +231,9 @@ impl App {
     fn supervised(&self, route: &Route, call: Call) -> BoxFut<'static, Response> {
         let is_from_peer = call.is_from_peer();
         let audit =
-            (route.is_audited && !is_from_peer).then(|| (self.audit_log.clone(), call.request.clone()));
+            (route.is_audited && !is_from_peer).then(|| (self.state.front.clone(), call.request.clone()));
         let (handler, is_forwarded) = (Arc::clone(&route.handler), route.is_forwarded);
-        let expensive = route.is_expensive.then(|| Arc::clone(&self.state.expensive));
+        let expensive = route.is_expensive.then(|| Arc::clone(&self.state.front.expensive));
         // A peer's client has had its turn there, and two nodes must not wait for each other.
         let reads_messages = route.right == Right::Consume && !is_from_peer;
         let work = async move {
@@ -247,18 +246,19 @@ impl App {
                     expensive.run(handler(call)).await
                 }
             };
-            if let Some((log, request)) = audit.filter(|_| response.status().is_success()) {
-                log.record(&request, response.extensions().get());
+            if let Some((front, request)) = audit.filter(|_| response.status().is_success()) {
+                audit::record(&front, &request, response.extensions().get());
             }
             Ok(response)
         };
 
-        let (state, is_audited) = (self.state.clone(), route.is_audited);
+        let state = self.state.clone();
+        let is_change = route.is_change;
         let may_be_long = route.is_expensive && route.method == Method::GET && !is_from_peer;
         Box::pin(async move {
             // A client that disconnects must not leave a change half done, or unrecorded.
-            let response = if is_audited { state.finish(work).await } else { work.await }.into_response();
-            if may_be_long { state.expensive.admit(response).await } else { response }
+            let response = if is_change { state.finish(work).await } else { work.await }.into_response();
+            if may_be_long { state.front.expensive.admit(response).await } else { response }
         })
     }
 }
@@ -348,6 +348,7 @@ impl Route {
             handler,
             parameters,
             refused: Vec::new(),
+            is_change: is_audited,
             is_audited,
             is_forwarded: false,
             is_lenient: false,
@@ -393,8 +394,13 @@ impl Route {
         Self { is_expensive: true, ..self }
     }
 
-    pub(super) fn unaudited(self) -> Self {
+    /// The handler calls an operation of [`bruit_queues`], which records the change itself.
+    pub(super) fn audited_below(self) -> Self {
         Self { is_audited: false, ..self }
+    }
+
+    pub(super) fn unaudited(self) -> Self {
+        Self { is_change: false, is_audited: false, ..self }
     }
 
     /// Validate the request's parameters, and normalise them for the handler. Return a hint about those that are ignored.

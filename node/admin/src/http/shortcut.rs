@@ -141,7 +141,7 @@ impl Shortcut {
 
             let limits = &self.app.state.config.limits;
             let needs_no_check =
-                self.app.state.guard.is_none() && (1..=limits.max_msg_size).contains(&post.body_len);
+                self.app.state.front.guard().is_none() && (1..=limits.max_msg_size).contains(&post.body_len);
             match post.bare.as_ref().filter(|_| needs_no_check) {
                 Some(topic) => self.publish_bare(topic, &post).await?,
                 None => self.route(&post).await?,

@@ -316,8 +316,9 @@ impl Answer {
 
     /// Print the body of a success that is normally empty.
     pub(crate) fn print_warning(&self) {
-        if !self.body.is_empty() {
-            eprintln!("bruit: {}", self.message());
+        let message = self.message();
+        if !message.is_empty() {
+            eprintln!("bruit: {message}");
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{fmt::Display, process::ExitCode};
 
 use bruit_admin::http::Report;
-use bruit_cluster::ask::{At, NodeName};
+use bruit_cluster::ask::{At, Missing, NodeName};
 use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::{Args, ValueEnum};
 use serde_json::Value;
@@ -185,12 +185,16 @@ impl Action {
 
 /// Say what was done where, and which nodes will do it later.
 fn describe(report: &Report, queue: &QueueName, action: Action) -> String {
-    let later = match &Vec::from_iter(report.missing.iter().map(|missing| &missing.at))[..] {
+    format!("{}{}", work(report, queue, action), later(&report.missing))
+}
+
+/// The end of a sentence about a change, if some nodes have yet to make it.
+pub(super) fn later(missing: &[Missing]) -> String {
+    match &Vec::from_iter(missing.iter().map(|missing| &missing.at))[..] {
         [] => String::new(),
         [node] => format!("; {node} did not respond and will do it when it is back"),
         nodes => format!("; {} did not respond and will do it when they are back", enumerated(nodes)),
-    };
-    format!("{}{later}", work(report, queue, action))
+    }
 }
 
 fn work(report: &Report, queue: &QueueName, action: Action) -> String {

@@ -336,7 +336,7 @@ impl Step {
         if answer.status != 200 {
             bail!("cannot {}: {}", self.says(), answer.refusal());
         }
-        if matches!(self, Self::Policy { .. }) {
+        if matches!(self, Self::Policy { .. } | Self::Queue { verb: "create", .. }) {
             answer.print_warning();
         }
         Ok(())

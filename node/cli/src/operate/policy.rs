@@ -6,11 +6,12 @@ use anyhow::{anyhow, bail};
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{Losses, PolicyRow};
 use bruit_broker::KEYS;
-use bruit_cluster::ask::At;
+use bruit_cluster::ask::{At, Missing};
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use super::change::later;
 use crate::{
     client::{
         http::{self, Http},
@@ -98,19 +99,21 @@ pub(crate) async fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     match &args.action {
         Action::Set { pattern, policies, careful, node } => {
             let http = node.http();
+            let mut missing = Vec::new();
             for policy in policies {
                 let (key, value) =
                     policy.split_once('=').ok_or_else(|| anyhow!("{policy:?}: write POLICY=VALUE"))?;
-                change(&http, (pattern, key, Some(value)), *careful).await?;
+                missing.extend(change(&http, (pattern, key, Some(value)), *careful).await?);
             }
-            Ok(ExitCode::SUCCESS)
+            Ok(exit_code(missing))
         }
         Action::Unset { pattern, policies, careful, node } => {
             let http = node.http();
+            let mut missing = Vec::new();
             for key in policies {
-                change(&http, (pattern, key, None), *careful).await?;
+                missing.extend(change(&http, (pattern, key, None), *careful).await?);
             }
-            Ok(ExitCode::SUCCESS)
+            Ok(exit_code(missing))
         }
         Action::Ls(show) => list(show, "/policies").await,
         Action::Explain { queue, show } => list(show, &format!("/policies?{}", queue.query())).await,
@@ -162,13 +165,14 @@ fn accept(key: &str, found: &Losses, careful: Confirmation) -> anyhow::Result<()
     consent::obtain(&consequence, careful.yes || !asks)
 }
 
-async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyhow::Result<()> {
+/// Return the nodes that do not follow yet.
+async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyhow::Result<Vec<Missing>> {
     let understood = confirm(http, change, "", careful).await?;
     if careful.dry_run {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let (pattern, key, value) = change;
-    let answer = http.post(&target(pattern, key, value), b"").await?;
+    let answer = http.post(&format!("{}&format=json", target(pattern, key, value)), b"").await?;
     match answer.status {
         400 if value.is_some() => bail!("{}", answer.message()),
         404 if answer.message() == "POLICY_NOT_FOUND" => {
@@ -180,8 +184,15 @@ async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyho
         _ => answer.ensure_success()?,
     }
     answer.print_warning();
+
+    // The answer is JSON only if it has nodes to name.
+    let missing: Vec<Missing> = match answer.json() {
+        Ok(document) => http::read(&document["missing"], "did it, but reports it")?,
+        Err(_) => Vec::new(),
+    };
+    let reach = if missing.is_empty() { " on all nodes".to_owned() } else { later(&missing) };
     let value = understood.as_deref().or(value);
-    table::print(&format!("{key} is {} for {pattern} on all nodes\n", value.unwrap_or("unset")))?;
+    table::print(&format!("{key} is {} for {pattern}{reach}\n", value.unwrap_or("unset")))?;
     let attempts = value.and_then(|value| value.split(' ').next()?.parse().ok());
     if key == "max-attempts" && attempts > Some(CLIENTS_GIVE_UP) {
         eprintln!(
@@ -189,7 +200,7 @@ async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyho
              max_attempts or max_tries is higher"
         );
     }
-    Ok(())
+    Ok(missing)
 }
 
 /// What happens to which queues.

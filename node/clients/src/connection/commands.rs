@@ -3,6 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bruit_broker::{NotYours, Refused, RequeueError, Topic};
+use bruit_gossip::Name;
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
@@ -239,7 +240,9 @@ impl Connection {
         self.session.subscribed();
         self.client.state.store(self.session.state(), Ordering::Relaxed);
 
-        // If the channel is new, `OK` means that it survives a restart.
+        // If the channel is new, `OK` means that it survives a restart, and that the live nodes follow it.
+        self.establishing = bruit_queues::establishing(&self.mesh, Name::channel(topic_name, channel_name));
+        self.outbox.hold_sub(self.establishing.is_some());
         if let Some(created) = created {
             self.broker.commits().wake_after(created, &self.client.signal);
         }

@@ -8,18 +8,18 @@ use bruit_cluster::{
     ask::{Answers, At, INTERACTIVE, Missing, SCAN, Who},
     policies,
 };
-use bruit_gossip::NodeId;
+use bruit_gossip::{Name, NodeId};
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
 };
+use bruit_queues::{Report, establish};
 use bruit_wire::{ChannelName, MessageId, TopicName};
 use http::StatusCode;
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    change::Report,
     errors,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     publish::topic_name,
@@ -201,12 +201,17 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
     }
     let mine = mine.map(|Picked { messages, deferred, next_ms }| Outcome {
         deferred,
-        report: Report::here(&wanted.call, messages),
+        report: Report::here(&wanted.call.state.mesh, messages),
         next_ms,
         gone,
         ..Outcome::default()
     });
     let Answers { nodes, missing } = wanted.ask(mine).await?;
+    if wanted.create && !wanted.dry && !wanted.call.is_from_peer() {
+        // A node that is late is not named: that would say that it has not redelivered.
+        let name = Name { topic: wanted.topic.clone(), channel: wanted.channel.clone() };
+        establish(&wanted.call.state.mesh, &name).await;
+    }
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
     let deferred = nodes.iter().map(|node| node.value.deferred).sum();
     let gone = nodes.iter().filter_map(|node| node.value.gone.clone()).max();
@@ -236,7 +241,7 @@ async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Re
         (None, Some(channel)) => topic.replay(channel, selector, rate, dry).await,
     };
     if !dry {
-        state.commit().await?;
+        state.front.queues.commit().await?;
     }
     if topic.key().is_replica() {
         if topic.is_closed() {
@@ -290,7 +295,7 @@ impl Wanted {
             format!(" with the id {named}{more}")
         });
         // The text is a piece of the bodies, and events are shown to those who may not read these.
-        let text = contains.as_ref().map(|text| match self.call.state.guard {
+        let text = contains.as_ref().map(|text| match self.call.state.front.guard() {
             None => format!(" containing {:?}", text.chars().take(TEXT_NAMED).collect::<String>()),
             Some(_) => " containing a given text".to_owned(),
         });

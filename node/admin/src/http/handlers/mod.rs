@@ -22,7 +22,6 @@ pub(super) mod probes;
 pub(super) mod publish;
 pub(super) mod pull;
 pub(super) mod queues;
-pub(super) mod recent_changes;
 pub(super) mod sifting;
 pub(super) mod stats;
 pub(super) mod tail;

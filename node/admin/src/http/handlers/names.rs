@@ -1,99 +1,43 @@
-//! Topics and channels as names of the mesh: creating and deleting them as in nsqlookupd, and what a delete does
-//! on every node.
-//!
-//! **A delete over HTTP applies to the whole mesh**: a user who deletes a topic wants it gone, not gone from one
-//! host until gossip brings its channels back. There is one exception. If nsqadmin has hidden a producer of the
-//! topic (its tombstone) and then deletes the topic there, the delete applies to that node only.
+//! nsqlookupd's endpoints that create and delete names. Their bodies are empty, so a hint names the nodes that are late.
 
 use bruit_gossip::Name;
 use bruit_http::{
     query::Query,
-    reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND},
+    reply::{self, Answer, ApiError},
 };
 use bruit_wire::{ChannelName, TopicName};
 
-use super::directory::Directory;
-use crate::http::{HttpState, call::Call};
+use crate::http::call::Call;
 
 /// `POST /topic/create?topic=` where only nsqlookupd's API is served: creates only the name.
-pub(crate) async fn create_topic(Call { state, query, .. }: Call) -> Answer {
-    let topic = query.required("topic")?;
+pub(crate) async fn create_topic(call: Call) -> Answer {
+    let topic = call.query.required("topic")?;
     let topic = TopicName::new(&topic).map_err(|_| ApiError::bad("INVALID_ARG_TOPIC"))?;
-    state.mesh.create(Name::topic(topic)).await;
-    Ok(reply::empty())
+    let missing = call.queues().create_name(&Name::topic(topic), &call.author()).await;
+    Ok(reply::naming_late_nodes(reply::empty(), &missing))
 }
 
 /// `POST /topic/delete?topic=` where only nsqlookupd's API is served: succeeds even if there is no such topic.
-pub(crate) async fn delete_topic(Call { state, query, .. }: Call) -> Answer {
-    if let Ok(topic) = TopicName::new(&query.required("topic")?) {
-        let name = Name::topic(topic);
-        remove(&state, &name, false).await?;
-        state.mesh.spread_deletion(&name).await;
+pub(crate) async fn delete_topic(call: Call) -> Answer {
+    if let Ok(topic) = TopicName::new(&call.query.required("topic")?) {
+        call.queues().delete_name(&Name::topic(topic), &call.author()).await?;
     }
     Ok(reply::empty())
 }
 
 /// `POST /channel/create?topic=&channel=` where only nsqlookupd's API is served: creates only the names of the
 /// channel and its topic.
-pub(crate) async fn create_channel(Call { state, query, .. }: Call) -> Answer {
-    let (topic, channel) = topic_and_channel(&query)?;
-    state.mesh.create(Name::topic(topic.clone())).await;
-    state.mesh.create(Name::channel(topic, channel)).await;
-    Ok(reply::empty())
+pub(crate) async fn create_channel(call: Call) -> Answer {
+    let (topic, channel) = topic_and_channel(&call.query)?;
+    let missing = call.queues().create_name(&Name::channel(topic, channel), &call.author()).await;
+    Ok(reply::naming_late_nodes(reply::empty(), &missing))
 }
 
 /// `POST /channel/delete?topic=&channel=` where only nsqlookupd's API is served.
-pub(crate) async fn delete_channel(Call { state, query, .. }: Call) -> Answer {
-    let (topic, channel) = topic_and_channel(&query)?;
-    let name = Name::channel(topic, channel);
-    if !remove(&state, &name, false).await? {
-        return Err(CHANNEL_NOT_FOUND);
-    }
-    state.mesh.spread_deletion(&name).await;
+pub(crate) async fn delete_channel(call: Call) -> Answer {
+    let (topic, channel) = topic_and_channel(&call.query)?;
+    call.queues().delete_name(&Name::channel(topic, channel), &call.author()).await?;
     Ok(reply::empty())
-}
-
-/// Delete a topic or channel in the whole mesh. `was_elsewhere` says that another node has just deleted its part. Return
-/// whether the name was known, or had been deleted before.
-///
-/// # Errors
-/// The deletion could not be made durable on this node.
-pub(crate) async fn remove(state: &HttpState, name: &Name, was_elsewhere: bool) -> Result<bool, ApiError> {
-    let known = Directory::now(state).await;
-    let (view, broker, is_local) =
-        (known.view(), &state.broker, is_tombstoned_here(state, &known, &name.topic));
-    // Delete by number: a queue that is created in the meantime is another one, and stays.
-    let held = broker.topic(name.topic.as_str()).and_then(|topic| match &name.channel {
-        None => Some((topic.number(), topic)),
-        Some(channel) => Some((topic.channel(channel.as_str())?.number(), topic)),
-    });
-    if held.is_none() && (is_local || !(was_elsewhere || view.knows_name(name))) {
-        // A client that deletes on every node also reaches nodes that gossip has already told of the delete.
-        let topic = name.topic.as_str();
-        return Ok(match &name.channel {
-            None => view.was_deleted(topic),
-            // No channel of a deleted topic can be deleted, as in nsqd.
-            Some(channel) => !view.was_deleted(topic) && view.channel_was_deleted(topic, channel.as_str()),
-        });
-    }
-    if !is_local && !name.is_ephemeral() {
-        state.mesh.delete(name.clone()).await;
-    }
-    let ticket = held.and_then(|(number, topic)| match &name.channel {
-        None => broker.delete_topic(name.topic.as_str(), number),
-        Some(channel) => broker.delete_channel(&topic, channel.as_str(), number),
-    });
-    // If the mesh was faster, wait for its deletion.
-    broker.settled(ticket.unwrap_or_else(|| broker.barrier())).await?;
-    Ok(true)
-}
-
-/// Whether deleting the topic, or a channel of it, applies to this node only. A repeated delete applies to no more
-/// nodes than the first.
-pub(crate) fn is_tombstoned_here(state: &HttpState, known: &Directory, topic: &TopicName) -> bool {
-    let (view, topic) = (known.view(), topic.as_str());
-    let held = state.broker.topic(topic).is_some();
-    view.is_tombstoned(topic, view.me()) || (!held && view.was_tombstoned(topic, view.me()))
 }
 
 /// The names of a topic and a channel, checked as the channel endpoints of both daemons require.

@@ -6,19 +6,19 @@ use bruit_cluster::{
     ask::{At, Missing, SCAN, Who},
     policies,
 };
-use bruit_gossip::{POLICIES_MAX, POLICY_MAX, View};
+use bruit_gossip::View;
 use bruit_http::reply::{self, Answer, ApiError};
+use bruit_queues::PolicyChange;
 use bruit_wire::{
     auth::Scope,
     human::{counted, grouped},
 };
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::sifting::{self, Lost};
-use crate::http::{audit::author, call::Call};
+use crate::http::call::Call;
 
-/// Longest name of a user who sets a policy.
-const BY_MAX: usize = 40;
 const UNSAVED: &str =
     "The change is not saved on this node yet, so a restart may undo it. Check the node's disk.\n";
 
@@ -238,44 +238,26 @@ pub(crate) async fn unset(call: Call) -> Answer {
 }
 
 async fn change(call: &Call, value: Option<String>) -> Answer {
-    let Call { state, query, .. } = call;
-    let by = Some(author(call.grant(), query)).filter(|name| !name.is_empty()).or_else(|| call.client_ip());
-    let by: String = by.unwrap_or_default().chars().filter(char::is_ascii_graphic).take(BY_MAX).collect();
-    let pattern = query.required("pattern")?;
-    let key = query.required("key")?;
-    let view = state.mesh.view();
-    let is_set = view.policies().any(|policy| policy.pattern == pattern && policy.key == key);
-    let read = if query.flag("force", false) { Policy::written } else { Policy::typed };
-    let value = match value {
-        Some(value) => match read(Policy { pattern: pattern.clone(), key: key.clone(), value }) {
-            Ok(policy) => Some(policy.value),
-            Err(wrong) => return Err(ApiError::invalid(wrong)),
-        },
-        None if !is_set => return Err(ApiError::absent("POLICY_NOT_FOUND")),
-        None => None,
-    };
-    let size = pattern.len() + key.len() + value.as_ref().map_or(0, String::len) + by.len();
-    if size > POLICY_MAX {
-        return Err(ApiError::invalid(format!(
-            "the policy is too long: pattern, name, value and who sets it may have {POLICY_MAX} bytes together, and have {size}"
-        )));
-    }
-    if value.is_some() && !state.mesh.has_room_for_policy(&pattern, &key) {
-        let most = grouped(POLICIES_MAX as f64);
-        return Err(ApiError::sentence(
-            http::StatusCode::SERVICE_UNAVAILABLE,
-            format!("{most} policies are set already: unset some, and match several names with *"),
-        ));
-    }
-    tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
-    // A policy may be what frees a full disk, so this is no reason to refuse it.
-    let is_saved = state.mesh.set_policy(pattern, key, value, by).await;
-    Ok(if is_saved { reply::empty() } else { reply::text(UNSAVED.to_owned()) })
+    let pattern = call.query.required("pattern")?;
+    let key = call.query.required("key")?;
+    let is_forced = call.query.flag("force", false);
+    let PolicyChange { is_saved, missing } =
+        call.queues().set_policy(&pattern, &key, value.as_deref(), is_forced, &call.author()).await?;
+
+    let warning = if is_saved { "" } else { UNSAVED };
+    Ok(match reply::late_nodes(&missing) {
+        None if is_saved => reply::empty(),
+        None => reply::text(warning),
+        Some(_) if call.query.is("format", "json") => {
+            reply::json(&json!({ "missing": missing, "message": warning }))
+        }
+        Some(late) => reply::text(format!("{warning}{late}\n")),
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use crate::http::fixture::{Fixture, error, ok};
 
@@ -329,8 +311,8 @@ mod tests {
             serde_json::from_str::<Value>(&text).unwrap()
         };
         let said = asked("pattern=orders/*&key=only&value=json:/a==%22b%22").await;
-        assert_eq!(said["only"], serde_json::json!({ "messages": 3, "fit": 2 }));
-        assert_eq!((&said["value"], &said["notes"]), (&"json:/a = b".into(), &serde_json::json!([])));
+        assert_eq!(said["only"], json!({ "messages": 3, "fit": 2 }));
+        assert_eq!((&said["value"], &said["notes"]), (&"json:/a = b".into(), &json!([])));
         let said = asked("pattern=ord.*/.*&key=expire&value=1h30m").await;
         assert!(said["notes"][0].as_str().unwrap().ends_with("ord*/*"), "{said}");
         node.post("/channel/create?topic=orders&channel=a%23ephemeral", "").await;

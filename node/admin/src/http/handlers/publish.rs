@@ -4,13 +4,14 @@ use std::{iter, time::Duration};
 
 use axum::response::{IntoResponse, Response};
 use bruit_access::message_headers;
-use bruit_broker::{Limits, Refused, Ticket};
+use bruit_broker::{Limits, Refused};
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
+use bruit_queues::Published;
 use bruit_wire::{TopicName, nsq::Content, show_duration};
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use serde_json::json;
 
 use crate::{
@@ -58,7 +59,7 @@ pub(crate) async fn multi_publish(call: Call) -> Answer {
     if lines.peek().is_none() {
         // There is nothing to store, but the topic is created, as in nsqd.
         let created = state.broker.topic_or_create(&topic);
-        return Ok(created.map_or_else(|refused| refusal(state, &refused), |_| reply::text("OK")));
+        return Ok(created.map_or_else(|refused| refusal(&refused), |_| reply::text("OK")));
     }
     store(state, &topic, lines, delay).await
 }
@@ -82,15 +83,14 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
         return Err(ApiError::bad("the message is empty: send it as the body of the request"));
     }
 
-    state.broker.wait_to_publish().await;
+    let publisher = state.front.queues.publisher().await;
     // Only now, or the time that the body and the wait have taken would be added to `at`.
     let delay = schedule(&call.query, limits, state.broker.clock().wall())?;
-    let topic = state.broker.topic_or_create(&topic);
-    let staged = topic.and_then(|topic| topic.publish_one(Content { headers, body: &body }, delay));
-    let answer = |id: Option<_>| {
-        id.map_or_else(|| json!({ "duplicate": true }), |id| json!({ "id": format!("{id}") }))
-    };
-    Ok(once_durable(state, staged.map(|(ticket, id)| (ticket, reply::json(&answer(id))))).await)
+    let outcome = publisher.one(&topic, Content { headers, body: &body }, delay).await;
+    Ok(answer(outcome, |id| match id {
+        Some(id) => reply::json(&json!({ "id": id.to_string() })),
+        None => reply::json(&json!({ "duplicate": true })),
+    }))
 }
 
 /// How long from now a message of `/publish` is due.
@@ -127,60 +127,33 @@ async fn store<'a>(
     bodies: impl Iterator<Item = &'a [u8]> + Send,
     delay: Option<Duration>,
 ) -> Answer {
-    let staged = stage(state, topic, bodies, delay).await;
-    Ok(once_durable(state, staged.map(|ticket| (ticket, reply::text("OK")))).await)
+    let outcome = state.front.queues.publisher().await.bodies(topic, bodies, delay).await;
+    Ok(answer(outcome, |()| reply::text("OK")))
 }
 
 /// The same for one message whose size was checked. `None` stands for a plain `OK`, which need not be built.
 pub(crate) async fn store_bare(state: &HttpState, topic: &TopicName, body: &[u8]) -> Option<Response> {
-    let staged = stage(state, topic, iter::once(body), None).await;
-    let outcome = async { durable(state, staged?).await }.await;
-    (outcome != Ok(None)).then(|| answer(state, outcome, reply::text("OK")))
-}
-
-async fn stage<'a>(
-    state: &HttpState,
-    topic: &TopicName,
-    bodies: impl Iterator<Item = &'a [u8]> + Send,
-    delay: Option<Duration>,
-) -> Result<Ticket, Refused> {
-    state.broker.wait_to_publish().await;
-    state.broker.topic_or_create(topic)?.publish(bodies, delay)
-}
-
-/// Wait until a publish is as durable as its topic promises. Return how many nodes have it, if that is too few.
-async fn durable(state: &HttpState, ticket: Ticket) -> Result<Option<usize>, Refused> {
-    state.broker.settled(ticket).await.map(|()| state.broker.commits().too_few_copies(ticket))
-}
-
-/// Wait for a publish, and return its answer or a refusal.
-async fn once_durable(state: &HttpState, staged: Result<(Ticket, Response), Refused>) -> Response {
-    match staged {
-        Ok((ticket, success)) => answer(state, durable(state, ticket).await, success),
-        Err(refused) => refusal(state, &refused),
+    match state.front.queues.publisher().await.bodies(topic, iter::once(body), None).await {
+        Ok(Published { too_few_copies: None, .. }) => None,
+        outcome => Some(answer(outcome, |()| reply::text("OK"))),
     }
 }
 
-fn answer(state: &HttpState, outcome: Result<Option<usize>, Refused>, success: Response) -> Response {
+fn answer<T>(outcome: Result<Published<T>, Refused>, success: impl FnOnce(T) -> Response) -> Response {
     match outcome {
-        Ok(None) => success,
-        // The body has to be nsqd's.
-        Ok(Some(copies)) => ([("x-bruit-copies", HeaderValue::from(copies))], success).into_response(),
-        Err(refused) => refusal(state, &refused),
+        Ok(Published { ids, too_few_copies }) => reply::with_copies(success(ids), too_few_copies),
+        Err(refused) => refusal(&refused),
     }
 }
 
 /// nsqd has one answer for a publish that cannot be stored, whatever the reason: a status and `EXITING`. Clients read the
 /// status, so people get the reason.
-fn refusal(state: &HttpState, refused: &Refused) -> Response {
+fn refusal(refused: &Refused) -> Response {
     if *refused == Refused::Exiting {
         return ApiError::unavailable("EXITING").into_response();
     }
     if *refused == Refused::Reserved {
         return reply::message(StatusCode::FORBIDDEN, &refused.to_string());
-    }
-    if let Some(count) = state.refusals.due() {
-        tracing::warn!(count, "publishes over HTTP are refused: {refused}");
     }
     reply::message(StatusCode::SERVICE_UNAVAILABLE, &refused.to_string())
 }

@@ -8,21 +8,18 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_pull::{Leased, Pull, PullError, Queue, Via};
+use bruit_pull::{Leased, Pull, Queue};
 use bruit_wire::nsq::MessageView;
-use http::StatusCode;
 use serde::Serialize;
 
-use super::message::{BYTES_MAX, Message};
-use crate::http::{HttpState, call::Call};
+use super::message::Message;
+use crate::http::call::Call;
 
 /// Most messages in one answer, and receipts in one request.
 pub(crate) const BATCH_MAX: u64 = 100;
 /// How long a pull waits by default, and at most. Proxies give up after a minute.
 const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The size of an answer while too much output waits for clients. It has at least one message.
-const BYTES_TIGHT: usize = 16 * 1024;
 /// About how many bytes the JSON of a message has beyond its frame.
 const JSON_OVERHEAD: usize = 160;
 
@@ -37,7 +34,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
     let queue = queue(query)?;
     let pull = Pull {
         messages: count(query)?,
-        bytes: BYTES_MAX,
+        bytes: usize::MAX,
         whole_keys: false,
         wait: query.duration("wait", Duration::ZERO..=WAIT_MAX)?.unwrap_or(WAIT),
         lease: lease(query, Duration::from_millis(1))?.unwrap_or_else(|| state.pulls.lease(&queue)),
@@ -46,26 +43,12 @@ pub(crate) async fn pull(call: Call) -> Answer {
     call.refuse_body().await?;
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let state = call.into_state();
-    let leased = wait_for_messages(&state, &queue, pull).await?;
+    let leased = state.front.queues.pull(&queue, pull).await?;
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
     serde_json::to_writer(&mut json, &Pulled { messages }).map_err(|_| ApiError::internal())?;
     Ok(reply::json_bytes(WaitingOutput::body(&state.broker, json)))
-}
-
-/// Take messages for a client, within the limits on waiting pulls and on output.
-pub(crate) async fn wait_for_messages(
-    state: &HttpState,
-    queue: &Queue,
-    mut pull: Pull,
-) -> Result<Vec<Leased>, ApiError> {
-    let Ok(_place) = state.pull_places.try_acquire() else {
-        let why = "too many pulls are waiting: take more messages at a time on fewer connections, or raise --max-http-connections";
-        return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
-    };
-    pull.bytes = pull.bytes.min(if state.broker.is_output_tight() { BYTES_TIGHT } else { BYTES_MAX });
-    state.pulls.pull(queue, Via::Pull, pull).await.map_err(refusal)
 }
 
 fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message> {
@@ -91,11 +74,4 @@ fn count(query: &Query) -> Result<u64, ApiError> {
 pub(super) fn lease(query: &Query, shortest: Duration) -> Result<Option<u32>, ApiError> {
     let lease = query.duration("lease", shortest..=Duration::from_millis(LEASE_MAX))?;
     Ok(lease.map(|lease| millis(lease) as u32))
-}
-
-fn refusal(error: PullError) -> ApiError {
-    match error {
-        PullError::Refused(refused) => refused.into(),
-        other => ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
-    }
 }

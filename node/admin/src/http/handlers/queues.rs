@@ -1,27 +1,22 @@
 //! `/mesh/queues`: every topic and channel of the mesh with its figures, and what the nodes that are away were last known
 //! to hold.
 
-use std::{collections::BTreeMap, mem, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Extension,
     response::{IntoResponse, Response},
 };
-use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Who};
-use bruit_gossip::{MemberState, NodeId};
+use bruit_gossip::NodeId;
 use bruit_http::{
     expensive::Holds,
-    reply::{self, Answer, TOPIC_NOT_FOUND},
+    reply::{self, Answer},
 };
 use bruit_monitor::{
     json_parts::{filled, item},
-    watch::{
-        Watch,
-        neighbours::{LastKnown, QueueReport},
-        queues::OwnRows,
-        rows::{ChannelRow, TopicRow},
-    },
+    watch::rows::TopicRow,
 };
+use bruit_queues::{Absent, Survey};
 use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 
@@ -33,16 +28,6 @@ struct Queues {
     node: NodeId,
     topics: [(); 0],
     missing: Vec<Absent>,
-}
-
-/// A node whose figures are missing, with its last known backlog.
-#[derive(Serialize)]
-struct Absent {
-    #[serde(flatten)]
-    missing: Missing,
-    /// How old that backlog is.
-    as_of_ms: Option<u64>,
-    topics: Vec<TopicRow>,
 }
 
 /// `GET /mesh/queues?topic=`
@@ -60,51 +45,15 @@ pub(crate) async fn queues(call: Call) -> Answer {
         return Ok(with_rows(&state.watch.outline(topic.as_ref()), rows, holds).await);
     }
 
-    let view = state.mesh.current_view().await;
-    let mine = state.watch.outline(topic.as_ref());
-    let Answers { mut nodes, missing: late } = call.ask(Who::All, INTERACTIVE, Some(mine)).await;
-    let mut own = state.watch.own_rows(topic.as_ref());
-    // A node that has left keeps its queues, while a replica reports the same messages.
-    let mut owners = nodes.iter().flat_map(|node| &node.value.owners);
-    if state.mesh.has_left() && owners.any(|owner| owner.handed_out && owner.node == view.me()) {
-        nodes.retain(|node| node.at.node != view.me());
-        own = OwnRows::default();
-    }
-    let (others, mut last_known) = by_topic(nodes);
-    let sums = Sums { watch: Arc::clone(&state.watch), me: state.mesh.name(), own, others };
-
-    let mut absent = |missing: Missing| {
-        let known = last_known.remove(&missing.at.node).map(|known| known.stranded(&view));
-        let (as_of_ms, topics) = known.map(|known| (known.as_of_ms, known.topics)).unzip();
-        Absent { missing, as_of_ms, topics: topics.unwrap_or_default() }
-    };
-    let down = view.members().iter().filter(|member| member.state == MemberState::Down);
-    let mut missing: Vec<_> = down.map(|member| absent(Missing::away(member, state.env.wall_ms()))).collect();
-    // A node whose messages are all served by a replica leaves no gap.
-    missing.retain(|down| {
-        let owner = down.missing.at.node;
-        let is_stranded = |name: &str| {
-            topic.as_ref().is_none_or(|topic| topic == name)
-                && view.missed(owner, name)
-                && !state.broker.replicates(name)
-        };
-        !down.topics.is_empty()
-            || view.orphaned_replicas(owner).next().is_none()
-            || view.topics().iter().any(|name| is_stranded(name.as_str()))
-    });
-    missing.extend(late.into_iter().map(absent));
-    let is_known = sums.first().is_some() || missing.iter().any(|absent| !absent.topics.is_empty());
-    if topic.is_some_and(|topic| !is_known && !view.knows(&topic)) {
-        return Err(TOPIC_NOT_FOUND);
-    }
-
-    let (holds, config) = (sums.holds(), Arc::clone(&state.config));
+    let Survey { sums, missing } = call.queues().survey(topic).await?;
+    let holds = Holds(Holds::topics(sums.own_topics()).0 + sums.bytes_of_others());
+    let config = Arc::clone(&state.config);
     let rows =
         stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) }).map(move |mut row| {
             row.diagnose(&config.alarms);
             row
         });
-    Ok(with_rows(&Queues { node: view.me(), topics: [], missing }, rows, holds).await)
+    Ok(with_rows(&Queues { node: state.mesh.node_id(), topics: [], missing }, rows, holds).await)
 }
 
 /// An answer whose list of `topics` is made while it is sent.
@@ -115,88 +64,4 @@ async fn with_rows(
 ) -> Response {
     let body = in_pieces(filled(item(outline), "topics", rows.map(|row| item(&row)))).await;
     (Extension(holds), reply::json_bytes(body)).into_response()
-}
-
-/// The rows that nodes have of each topic.
-type Parts = BTreeMap<String, Vec<At<TopicRow>>>;
-
-/// Sort the rows by topic, and pick the newest figures of each node that is gone.
-fn by_topic(reports: Vec<At<QueueReport>>) -> (Parts, BTreeMap<NodeId, LastKnown>) {
-    let (mut parts, mut gone) = (Parts::new(), Vec::new());
-    for At { at, value: report } in reports {
-        gone.extend(report.remembered);
-        for mut row in report.topics {
-            // Rows are large, and a list that grows by itself has room for four.
-            row.channels.shrink_to_fit();
-            let of_topic = parts.entry(row.topic.clone()).or_insert_with(|| Vec::with_capacity(1));
-            of_topic.push(At { at: at.clone(), value: row });
-        }
-    }
-    gone.sort_by_key(|known| std::cmp::Reverse(known.as_of_ms));
-    (parts, gone.into_iter().map(|known| (known.node, known)).collect())
-}
-
-/// The rows of the mesh, sorted by topic. Each is summed when it is asked for.
-struct Sums {
-    watch: Arc<Watch>,
-    me: NodeName,
-    own: OwnRows,
-    others: Parts,
-}
-
-impl Sums {
-    /// The topic of the next row.
-    fn first(&self) -> Option<&str> {
-        self.own.name().into_iter().chain(self.others.keys().next().map(String::as_str)).min()
-    }
-
-    fn holds(&self) -> Holds {
-        let size =
-            |part: &At<TopicRow>| size_of_val(part) + part.value.channels.len() * size_of::<ChannelRow>();
-        Holds(Holds::topics(self.own.most()).0 + self.others.values().flatten().map(size).sum::<usize>())
-    }
-
-    async fn next(&mut self) -> Option<TopicRow> {
-        let name = self.first()?.to_owned();
-        let mine = if self.own.name() == Some(&name) { self.own.next(&self.watch).await } else { None };
-        let mine = mine.map(|row| At { at: self.me.clone(), value: row });
-        Some(sum(mine.into_iter().chain(self.others.remove(&name).unwrap_or_default())))
-    }
-}
-
-/// Sum the rows of a topic, keeping each node's part.
-fn sum(parts: impl IntoIterator<Item = At<TopicRow>>) -> TopicRow {
-    let mut sum = TopicRow::default();
-    for At { at, value: mut row } in parts {
-        let mut channels = mem::take(&mut row.channels);
-        channels.iter_mut().for_each(|row| row.nodes = vec![At { at: at.clone(), value: row.clone() }]);
-        sum.add(TopicRow { channels, nodes: vec![At { at: at.clone(), value: row.clone() }], ..row });
-    }
-    sum
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn figures_of_several_nodes_add_up_and_the_latest_memory_counts() {
-        let channel =
-            |depth, oldest_ms| ChannelRow { channel: "c".into(), depth, oldest_ms, ..ChannelRow::default() };
-        let row = |channels| TopicRow { topic: "t".into(), depth: 1, channels, ..TopicRow::default() };
-        let remembered = |as_of_ms| LastKnown { node: NodeId::new(9), as_of_ms, topics: Vec::new() };
-        let place = |id| NodeName { node: NodeId::new(id), host: "h".into() };
-        let held = |depth, age, as_of| QueueReport {
-            topics: vec![row(vec![channel(depth, age)])],
-            remembered: vec![remembered(as_of)],
-            ..QueueReport::default()
-        };
-        let reports = [(1, held(5, Some(7), 20)), (2, held(6, None, 10)), (3, held(7, Some(9), 30))];
-        let (mut parts, last_known) = by_topic(reports.map(|(id, value)| At { at: place(id), value }).into());
-        let topic = sum(parts.remove("t").unwrap());
-        assert_eq!((topic.depth, topic.nodes.len()), (3, 3));
-        let channel = &topic.channels[0];
-        assert_eq!((channel.depth, channel.oldest_ms, channel.nodes.len()), (18, Some(9), 3));
-        assert_eq!(last_known[&NodeId::new(9)].as_of_ms, 10);
-    }
 }

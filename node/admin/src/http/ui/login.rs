@@ -16,7 +16,7 @@ const TOKEN_MAX: usize = 2900;
 /// `POST /ui/login` with the token as its body
 pub(in crate::http) async fn login(call: Call) -> reply::Answer {
     let token = call.body(TOKEN_MAX, "TOKEN_TOO_LONG").await?;
-    let Some(guard) = &call.state.guard else { return Ok(reply::empty()) };
+    let Some(guard) = call.state.front.guard() else { return Ok(reply::empty()) };
     let token = token.trim_ascii();
     let grant = guard.knows(&call.request, token).await?;
     tracing::debug!(identity = grant.identity, "signed in to the web UI");
@@ -27,7 +27,7 @@ pub(in crate::http) async fn login(call: Call) -> reply::Answer {
 
 /// `POST /ui/logout`
 pub(in crate::http) async fn logout(Call { state, .. }: Call) -> Response {
-    state.guard.as_ref().map_or_else(reply::empty, |guard| with_cookie(guard.cookies.forget()))
+    state.front.guard().map_or_else(reply::empty, |guard| with_cookie(guard.cookies.forget()))
 }
 
 fn with_cookie(cookie: String) -> Response {

@@ -1,13 +1,12 @@
-//! What an [`Extension`](super::Extension) shares with the node's own endpoints, so that both do a thing by the same code.
+//! What 0.2.0 has offered to an [`Extension`](super::Extension). bruit itself uses none of it.
 
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::BoxFut;
 use bruit_http::{
-    body::Received, extension::FromPeer, guard::Guard, output::WaitingOutput, query::Query, reply::ApiError,
+    body::Received, extension::is_from_peer, front::authors_name, guard::Guard, reply::ApiError,
 };
 use bruit_monitor::figures::Sources;
 use bruit_pull::{Leased, Outcome, Pull, Queue, Receipt};
-use bruit_wire::auth::Grant;
 use bytes::Bytes;
 use http::{
     Method, StatusCode,
@@ -18,13 +17,11 @@ use http_body_util::BodyExt;
 
 use super::{
     HttpState,
-    audit::author,
     endpoints::app,
-    handlers::{leases::settle_in_mesh, pull::wait_for_messages},
     route::{Admitted, App},
 };
 
-/// The node's own endpoints, for an extension.
+/// The node's own endpoints, for an extension. New code takes the [`Front`](bruit_http::front::Front) of an [`HttpState`].
 pub struct Endpoints {
     state: HttpState,
     app: App,
@@ -41,12 +38,12 @@ impl Endpoints {
 
     /// `None` if the API asks for no tokens.
     pub fn guard(&self) -> Option<&Guard> {
-        self.state.guard.as_deref()
+        self.state.front.guard()
     }
 
     /// Whether another node has sent a request. It has authorised its own client.
     pub fn is_from_peer(request: &Request) -> bool {
-        request.extensions().get::<FromPeer>().is_some()
+        is_from_peer(request)
     }
 
     /// Read a body of up to `limit` bytes, within the budget for all bodies.
@@ -54,17 +51,17 @@ impl Endpoints {
     /// # Errors
     /// It is too large or too slow, or there is no room for it now.
     pub async fn body(&self, request: &Parts, body: Body, limit: usize) -> Result<Received, ApiError> {
-        self.state.bodies.take(&request.headers, body, limit, "BODY_TOO_BIG").await
+        self.state.front.body(request, body, limit).await
     }
 
     /// An answer that counts against `--max-waiting-output` until its client has read it.
     pub fn output(&self, bytes: Vec<u8>) -> Body {
-        WaitingOutput::body(&self.state.broker, bytes)
+        self.state.front.output(bytes)
     }
 
     /// Do work that grows with what the node holds, on the thread for such requests.
     pub async fn run_expensive(&self, work: BoxFut<'static, Response>) -> Response {
-        self.state.expensive.run(work).await
+        self.state.front.expensive.run(work).await
     }
 
     /// Take messages as `/pull` does.
@@ -72,7 +69,7 @@ impl Endpoints {
     /// # Errors
     /// The node cannot consume the channel now.
     pub async fn pull(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, ApiError> {
-        wait_for_messages(&self.state, queue, pull).await
+        Ok(self.state.front.queues.pull(queue, pull).await?)
     }
 
     /// Answer for messages as `/ack`, `/nack` and `/extend` do. Return the receipts that have expired.
@@ -85,7 +82,7 @@ impl Endpoints {
         receipts: &[Receipt],
         outcome: Outcome,
     ) -> Result<Vec<Receipt>, ApiError> {
-        settle_in_mesh(&self.state, queue, receipts, outcome).await
+        Ok(self.state.front.queues.settle(queue, receipts, outcome).await?)
     }
 
     /// Call an endpoint for a `client` whose rights were checked. A change is audited in its name. Return the answer's body.
@@ -112,14 +109,13 @@ impl Endpoints {
         Err(ApiError::sentence(answer.status, refusal["message"].as_str().unwrap_or_default().to_owned()))
     }
 
-    /// Who makes a change: the owner of the [`Grant`] among the request's extensions.
+    /// Who makes a change: the owner of the grant among the request's extensions.
     pub fn author(client: &Parts) -> String {
-        let grant = client.extensions.get::<std::sync::Arc<Grant>>();
-        author(grant.map(|grant| &**grant), &Query::lenient(&client.uri))
+        authors_name(client)
     }
 
     /// Audit a change that no endpoint has made. `did` ends a sentence that begins with its author.
     pub fn record(&self, client: &Parts, queue: &Queue, what: &str, did: &str) {
-        self.app.audit_log.record_other(client, queue, what, did);
+        self.state.front.queues.audit.record_other(&self.state.front.author(client), queue, what, did);
     }
 }

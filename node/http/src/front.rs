@@ -1,0 +1,90 @@
+//! What the APIs on a node's HTTP ports share: the queues behind them, one guard, and the budgets of memory.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use bruit_monitor::figures::Sources;
+use bruit_queues::{Author, Queues};
+use bruit_wire::auth::Grant;
+use http::{
+    header::{HOST, USER_AGENT},
+    request::Parts,
+};
+
+use crate::{
+    body::{Bodies, Received},
+    expensive::Expensive,
+    guard::Guard,
+    output::WaitingOutput,
+    query::Query,
+    reply::ApiError,
+    serve::{ClientAddress, scheme},
+};
+
+/// Longest name that a request may give for its author.
+const NAME_MAX: usize = 40;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Front {
+    pub queues: Arc<Queues>,
+    pub bodies: Bodies,
+    pub expensive: Arc<Expensive>,
+    guard: Option<Arc<Guard>>,
+}
+
+impl Front {
+    pub fn new(queues: Arc<Queues>) -> Self {
+        let Sources { config, env, mesh, auth, .. } = queues.node();
+        Self {
+            bodies: Bodies::new(&config.limits),
+            expensive: Arc::new(Expensive::new(env.queries.clone(), config.limits.max_http_answers)),
+            guard: Guard::new(config, env, mesh, auth.as_ref()),
+            queues,
+        }
+    }
+
+    pub fn node(&self) -> &Sources {
+        self.queues.node()
+    }
+
+    /// `None` if the node asks for no tokens.
+    pub fn guard(&self) -> Option<&Guard> {
+        self.guard.as_deref()
+    }
+
+    /// Read a body of up to `limit` bytes, within the budget for all bodies.
+    ///
+    /// # Errors
+    /// It is too large or too slow, or there is no room for it now.
+    pub async fn body(&self, request: &Parts, body: Body, limit: usize) -> Result<Received, ApiError> {
+        self.bodies.take(&request.headers, body, limit, "BODY_TOO_BIG").await
+    }
+
+    /// An answer that counts against `--max-waiting-output` until its client has read it.
+    pub fn output(&self, bytes: Vec<u8>) -> Body {
+        WaitingOutput::body(&self.node().broker, bytes)
+    }
+
+    /// Who has sent a request.
+    pub fn author(&self, request: &Parts) -> Author {
+        let header = |name| request.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let host = header(HOST).unwrap_or_else(|| self.node().config.hostname.as_str().into());
+        let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
+        Author {
+            name: authors_name(request),
+            ip: request.extensions.get().map(|ClientAddress(from)| from.ip()),
+            user_agent: header(USER_AGENT).unwrap_or_default().into_owned(),
+            url: format!("{}://{host}{target}", scheme(request)),
+        }
+    }
+}
+
+/// The owner of the [`Grant`] among a request's extensions, or else the name in its query.
+pub fn authors_name(request: &Parts) -> String {
+    if let Some(grant) = request.extensions.get::<Arc<Grant>>().filter(|grant| !grant.identity.is_empty()) {
+        return grant.identity.clone();
+    }
+    let given = Query::lenient(&request.uri).first("by").unwrap_or_default();
+    given.chars().filter(|c| !c.is_control()).take(NAME_MAX).collect()
+}

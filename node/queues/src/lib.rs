@@ -1,0 +1,35 @@
+//! What clients can do with queues, whichever protocol they speak. The operations are methods of [`Queues`]. They take names and
+//! an [`Author`], and fail with an [`Error`]. A protocol parses, checks rights, calls one of them, and words the answer.
+//!
+//! Messages go through [`publish`], [`pull`] and [`settle`]. Queues begin in [`create`], and are paused, emptied and deleted in
+//! [`change`]. [`exists`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who changed what.
+//!
+//! Other nodes are asked with the request lines of the HTTP API, since every release answers those.
+//!
+//! **Invariant:** a request that may have made a channel passes [`establish`] before it is answered.
+
+mod audit;
+mod change;
+mod count;
+mod create;
+mod error;
+mod exists;
+mod policies;
+mod publish;
+mod pull;
+mod queues;
+mod recent_changes;
+mod settle;
+
+pub use self::{
+    audit::{AuditLog, Author, VALUE_MAX},
+    change::{Action, Affected, Asker, Report},
+    count::{Absent, Counts, Sums, Survey},
+    create::{establish, establish_pulled, establishing},
+    error::Error,
+    exists::Existence,
+    policies::PolicyChange,
+    publish::{Published, Publisher},
+    queues::Queues,
+    settle::Settled,
+};

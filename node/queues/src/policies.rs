@@ -1,0 +1,91 @@
+//! Setting and unsetting policies in the whole mesh.
+
+use bruit_broker::Policy;
+use bruit_cluster::ask::Missing;
+use bruit_gossip::POLICY_MAX;
+
+use crate::{
+    audit::{Author, VALUE_MAX},
+    error::Error,
+    queues::Queues,
+};
+
+/// Longest name of a user who sets a policy.
+const BY_MAX: usize = 40;
+
+/// How far a change of policies has got. It applies in any case.
+#[derive(Debug)]
+pub struct PolicyChange {
+    /// Whether it is on this node's disk. A policy may be what frees a full disk, so that is no reason to refuse it.
+    pub is_saved: bool,
+    /// The live nodes that do not follow yet.
+    pub missing: Vec<Missing>,
+}
+
+impl Queues {
+    /// Set a policy to what a user has `typed`, or unset it. One that is valid but looks like a mistake is refused unless it
+    /// `is_forced`.
+    ///
+    /// # Errors
+    /// It is invalid, there is no room for it, or there is none to unset.
+    pub async fn set_policy(
+        &self,
+        pattern: &str,
+        key: &str,
+        typed: Option<&str>,
+        is_forced: bool,
+        author: &Author,
+    ) -> Result<PolicyChange, Error> {
+        let mesh = &self.node.mesh;
+        let read = if is_forced { Policy::written } else { Policy::typed };
+        let value = match typed {
+            Some(typed) => {
+                let policy =
+                    Policy { pattern: pattern.to_owned(), key: key.to_owned(), value: typed.to_owned() };
+                Some(read(policy).map_err(Error::InvalidPolicy)?.value)
+            }
+            None if mesh.view().policies().any(|it| it.pattern == pattern && it.key == key) => None,
+            None => return Err(Error::NoPolicy),
+        };
+
+        let by: String = author.shown().chars().filter(char::is_ascii_graphic).take(BY_MAX).collect();
+        let size = pattern.len() + key.len() + value.as_ref().map_or(0, String::len) + by.len();
+        if size > POLICY_MAX {
+            return Err(Error::PolicyTooLong(size));
+        }
+        if value.is_some() && !mesh.has_room_for_policy(pattern, key) {
+            return Err(Error::TooManyPolicies);
+        }
+
+        tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
+        let is_saved = mesh.set_policy(pattern.to_owned(), key.to_owned(), value, by).await;
+        self.record_policy(pattern, key, typed, author);
+        Ok(PolicyChange { is_saved, missing: Vec::new() })
+    }
+
+    fn record_policy(&self, pattern: &str, key: &str, typed: Option<&str>, author: &Author) {
+        let cut = |text: &str| text.chars().take(VALUE_MAX).collect::<String>();
+        let on = cut(pattern);
+        let (what, did) = match typed {
+            Some(typed) => ("policies set", format!("set the policy {on}: {key}={}", cut(typed))),
+            None => ("policies unset", format!("unset the policy {on}: {key}")),
+        };
+        self.audit.record(author, self.audit.event(author, what, &on, &did));
+    }
+
+    /// Set the policies in which a protocol keeps the settings of one queue. An empty value unsets one. The protocol has checked
+    /// them and their number, and audits the change in its own words.
+    ///
+    /// # Errors
+    /// One of them is too long.
+    pub async fn set_policies(&self, policies: &[Policy], author: &Author) -> Result<PolicyChange, Error> {
+        let longest =
+            policies.iter().map(|it| it.pattern.len() + it.key.len() + it.value.len()).max().unwrap_or(0);
+        let room = POLICY_MAX.checked_sub(longest).ok_or(Error::PolicyTooLong(longest))?;
+        let fitting = author.name.char_indices().take_while(|(at, c)| at + c.len_utf8() <= room);
+        let by = String::from_iter(fitting.map(|(_, c)| c));
+
+        let is_saved = self.node.mesh.set_policies(policies.to_vec(), &by).await;
+        Ok(PolicyChange { is_saved, missing: Vec::new() })
+    }
+}

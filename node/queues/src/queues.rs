@@ -1,0 +1,42 @@
+//! What all operations share.
+
+use bruit_broker::Refused;
+use bruit_env::LogThrottle;
+use bruit_monitor::figures::Sources;
+use tokio::sync::Semaphore;
+
+use crate::{audit::AuditLog, recent_changes::RecentChanges};
+
+/// The queues of the mesh, as one node offers them. Run a change to its end, also if its client hangs up.
+pub struct Queues {
+    pub(crate) node: Sources,
+    pub audit: AuditLog,
+    /// One permit for each pull that may wait. The other connections are for acks and probes.
+    pub(crate) pull_places: Semaphore,
+    pub(crate) refusals: LogThrottle,
+    pub(crate) recent_changes: RecentChanges,
+}
+
+impl Queues {
+    pub fn new(node: Sources) -> Self {
+        Self {
+            audit: AuditLog::new(&node.env, &node.config, &node.watch),
+            pull_places: Semaphore::new((node.config.limits.max_http_connections as usize * 3 / 4).max(1)),
+            refusals: LogThrottle::default(),
+            recent_changes: RecentChanges::default(),
+            node,
+        }
+    }
+
+    pub const fn node(&self) -> &Sources {
+        &self.node
+    }
+
+    /// Wait until all changes so far are durable.
+    ///
+    /// # Errors
+    /// They cannot be written.
+    pub async fn commit(&self) -> Result<(), Refused> {
+        self.node.broker.settled(self.node.broker.barrier()).await
+    }
+}
