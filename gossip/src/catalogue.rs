@@ -35,6 +35,7 @@ use crate::{
     view::Hidden,
 };
 
+mod boundaries;
 mod departures;
 mod exchange;
 mod failovers;
@@ -51,6 +52,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+pub use boundaries::{Absence, Boundary, BoundaryId, Entry, Verb};
 pub use exchange::Merged;
 pub(crate) use failovers::FailoverNodes;
 pub use failovers::{FAILOVER_OWNERS_MAX, rank};

@@ -46,8 +46,9 @@ mod view;
 
 pub use capabilities::{Capabilities, Capability};
 pub use catalogue::{
-    Catalogue, CatalogueStats, FAILOVER_OWNERS_MAX, Heard, Merged, NEWS_MAX, NewsKey, PAUSES_MAX,
-    POLICIES_MAX, POLICY_MAX, Policy, Removal, Seniority, Storage, rank, saved_notes,
+    Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Merged,
+    NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy, Removal, Seniority, Storage, Verb, rank,
+    saved_notes,
 };
 pub use digest::{Digest, Payload};
 pub use event::{
@@ -56,7 +57,7 @@ pub use event::{
 };
 pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
-pub use mesh::{ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity};
+pub use mesh::{Excerpt, ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity};
 pub use peer::Peer;
 pub use profile::Profile;
 pub use seal::{Opened, SEAL_OVERHEAD, SEALED_MAX, SealError, Sealer};

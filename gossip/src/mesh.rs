@@ -6,6 +6,7 @@
 //!
 //! Time comes in with each call and all timers are kept here, so the same inputs give the same outputs.
 
+mod ahead;
 mod down;
 mod exchange;
 mod join;
@@ -23,6 +24,7 @@ use std::{
     time::Duration,
 };
 
+pub use ahead::Excerpt;
 use bytes::Bytes;
 pub use exchange::ExchangeError;
 use foca::{Foca, Incarnation, NoCustomBroadcast, State};

@@ -9,6 +9,9 @@ use crate::Now;
 const AHEAD_MAX_MS: u64 = 48 * 60 * 60 * 1000;
 
 const COUNTER_BITS: u32 = 16;
+/// The lowest ten bits of the stamp of a command that has [boundaries](crate::Boundary). Older releases pass a stamp on as it is,
+/// which they would not do with a new field. Should one of their own end like this, its command takes less, and never more.
+const POSITIONED: u64 = 0x3ff;
 
 /// A moment: milliseconds since 1970 in the upper 48 bits, and below them a counter for events within one
 /// millisecond. Of two writes to one name the one with the greater stamp wins.
@@ -37,6 +40,11 @@ impl Stamp {
         self.0 >> COUNTER_BITS
     }
 
+    /// Whether its command takes effect at positions, and not at this time.
+    pub(crate) const fn is_positioned(self) -> bool {
+        self.0 & POSITIONED == POSITIONED
+    }
+
     pub(crate) const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
@@ -58,6 +66,15 @@ impl Clock {
     /// Return a stamp for what happens now.
     pub(crate) fn next(&mut self, now: Now) -> Stamp {
         self.latest = Stamp::at(self.wall_ms(now)).max(Stamp(self.latest.0.saturating_add(1)));
+        if self.latest.is_positioned() {
+            self.latest.0 = self.latest.0.saturating_add(1);
+        }
+        self.latest
+    }
+
+    /// The same for a command that takes effect at positions.
+    pub(crate) fn next_positioned(&mut self, now: Now) -> Stamp {
+        self.latest = Stamp(self.next(now).0 | POSITIONED);
         self.latest
     }
 

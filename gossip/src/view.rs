@@ -301,6 +301,12 @@ impl View {
         }
     }
 
+    /// Whether the name was made and not deleted since. A node may hold a name for a moment before and after that.
+    #[must_use]
+    pub fn was_made(&self, name: &Name) -> bool {
+        self.names.mark_of(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str)).is_live()
+    }
+
     /// Whether the channel, or its topic, was deleted not long ago and not made since.
     #[must_use]
     pub fn channel_was_deleted(&self, topic: &str, channel: &str) -> bool {

@@ -115,7 +115,7 @@ impl Catalogue {
     /// Mark a name as made now, whether or not it exists.
     pub(super) fn make(&mut self, now: Now, name: &Name) {
         let Some(handle) = self.intern(name) else { return };
-        let made = self.clock.next(now);
+        let made = self.clock.next_positioned(now);
         self.mark(now, handle, name, Mark { made, gone: Stamp::NEVER });
         self.announce(handle, name);
         self.names.release(handle);
@@ -127,7 +127,7 @@ impl Catalogue {
         let is_news = self.names.apply(handle, mark);
         if is_news {
             let deleted = self.deleted_at(name);
-            if deleted > deleted_before {
+            if deleted > deleted_before && !deleted.is_positioned() {
                 self.note_removal(
                     now,
                     Removal { name: name.clone(), until_ms: deleted.ms(), is_deletion: true },
@@ -179,7 +179,7 @@ impl Catalogue {
             self.names.apply(handle, Mark { made: instance.since, gone: Stamp::NEVER });
             self.names_changed();
             self.announce(handle, name);
-        } else {
+        } else if !(instance.since.is_positioned() && mark.made.is_positioned()) {
             self.note_second_creation(name, instance.since, mark.made);
         }
     }
@@ -259,6 +259,15 @@ impl Catalogue {
         self.outbox.push_mark(name, self.names.mark(handle));
     }
 
+    /// Broadcast the marks of a name and of its topic.
+    pub(crate) fn announce_with_topic(&mut self, name: &Name) {
+        for name in super::lasting_with_topic(name) {
+            let mark =
+                self.names.mark_of(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
+            self.outbox.push_mark(&name, mark);
+        }
+    }
+
     /// Replace the stamps that were made while the wall clock was days ahead, now that it is right again.
     pub(super) fn calm(&mut self, now: Now) {
         let limit = self.clock.limit(now);
@@ -269,7 +278,7 @@ impl Catalogue {
             .map(|(handle, name, mark)| (handle, name.clone(), mark))
             .collect();
         for (handle, name, mark) in wild {
-            let gone = if mark.gone > limit { self.clock.next(now) } else { mark.gone };
+            let gone = if mark.gone > limit { self.clock.next_positioned(now) } else { mark.gone };
             let made = if mark.is_live() { self.clock.next(now) } else { Stamp::NEVER };
             self.names.write(handle, &name, Mark { made, gone });
         }

@@ -178,6 +178,19 @@ impl Catalogue {
         News::Mark { topic, channel, made, gone }.to_bytes().filter(|_| gone > Stamp::NEVER)
     }
 
+    /// The marks of a channel and its topic. For a topic, that of its latest channel, which a deletion has to come after.
+    pub(crate) fn news_of_name(&self, name: &Name) -> Vec<Vec<u8>> {
+        let (topic, channel) = texts(name);
+        let latest =
+            || self.names.channels(topic).max_by_key(|(.., mark)| mark.made).map(|(_, it, _)| it.as_str());
+        let news = |channel| {
+            let Mark { made, gone } =
+                Some(self.names.mark_of(topic, channel)).filter(|it| *it != Mark::NONE)?;
+            News::Mark { topic, channel, made, gone }.to_bytes().map(Vec::from)
+        };
+        [None].into_iter().chain(channel.or_else(latest).map(Some)).filter_map(news).collect()
+    }
+
     /// Process one piece of news. `from` is the node that passed it on, not its subject.
     pub fn hear(&mut self, now: Now, from: NodeId, item: &[u8]) -> Heard {
         self.tick(now);

@@ -15,7 +15,7 @@
 //! ```text
 //! 1   more about a node than `About` has room for: see `storage`. The value begins with the generation that it
 //!     applies to, so that it means nothing once the node runs an older version again.
-//! 2   an order for a name: see `orders`
+//! 2   an order for a name: see `orders` and `boundaries`
 //! 3   a policy: see `policies`
 //! 4   a node that will not come back: see `departures`
 //! 5   of whose messages a node has copies: see `failovers`
@@ -26,9 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Catalogue, Heard, Merged, news::NEWS_MAX};
+use super::{Catalogue, Heard, Merged, boundaries, news::NEWS_MAX};
 use crate::{
-    Now,
+    Name, Now,
     codec::{take, take_byte, take_slice},
     names::{Mark, bytes_hash},
     packet::Items,
@@ -108,6 +108,9 @@ pub(super) struct Notes {
     write_offs: usize,
     /// The hash of each non-empty bucket: equal for equal notes, in whatever order they came.
     hashes: BTreeMap<u8, u64>,
+    /// The notes that are entries of boundaries, and the names that have got some since the shell last asked.
+    pub(super) boundaries: BTreeSet<boundaries::Keyed>,
+    pub(super) with_new_boundaries: BTreeSet<Name>,
 }
 
 impl Notes {
@@ -131,6 +134,10 @@ impl Notes {
             }
         }
         self.ranks.insert(rank);
+        if let Some(entry) = boundaries::parse(&note) {
+            self.with_new_boundaries.insert(entry.0.clone());
+            self.boundaries.insert(entry);
+        }
         self.pauses += usize::from(note.is_pause());
         self.expiring += usize::from(note.worth() == Worth::Expiring);
         self.write_offs += usize::from(note.is_write_off());
@@ -178,6 +185,9 @@ impl Notes {
         self.flip(place.0, &bytes);
         if let Some(note) = Note::parse(&bytes) {
             self.ranks.remove(&(note.worth(), note.stamp, place.clone()));
+            if let Some(entry) = boundaries::parse(&note) {
+                self.boundaries.remove(&entry);
+            }
             self.pauses -= usize::from(note.is_pause());
             self.expiring -= usize::from(note.worth() == Worth::Expiring);
             self.write_offs -= usize::from(note.is_write_off());

@@ -99,6 +99,11 @@ impl Catalogue {
         self.policies.contains_key(&key[..]).then(|| self.write_policy(now, &key, &[])).flatten()
     }
 
+    /// The note that has last set or unset a policy.
+    pub(crate) fn note_of_policy(&self, pattern: &str, key: &str) -> Option<Bytes> {
+        self.notes.get(&note_key(pattern, key))
+    }
+
     fn write_policy(&mut self, now: Now, key: &[u8], value: &[u8]) -> Option<(NewsKey, Bytes)> {
         self.tick(now);
         let bytes = Note { stamp: self.clock.next(now), key, value }.to_bytes();

@@ -1,0 +1,93 @@
+//! Changes that a node brings to the others itself, ahead of gossip, and the [boundaries](crate::Boundary) among them.
+
+use std::collections::BTreeSet;
+
+use bruit_wire::TopicName;
+use serde::{Deserialize, Serialize};
+
+use super::Mesh;
+use crate::{Boundary, BoundaryId, Entry, Heard, Name, NodeId, Now, Verb};
+
+/// A part of the catalogue that another node takes in at once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Excerpt {
+    marks: Vec<Vec<u8>>,
+    notes: Vec<Vec<u8>>,
+}
+
+impl Mesh {
+    /// Give a user's command its id, and make or delete its name. [`record`](Self::record) its boundaries before any other call.
+    pub fn decide(&mut self, now: Now, name: &Name, verb: Verb) -> BoundaryId {
+        let id = self.catalogue.decide(now, name, verb);
+        self.follow_catalogue(now);
+        id
+    }
+
+    /// Add entries to a command. Return them with the state of its name.
+    pub fn record(&mut self, now: Now, name: &Name, id: BoundaryId, entries: &[Entry]) -> Excerpt {
+        let notes = self.catalogue.record(name, id, entries);
+        self.follow_catalogue(now);
+        Excerpt { marks: self.catalogue.news_of_name(name), notes }
+    }
+
+    /// Broadcast the state of a name and its topic.
+    pub fn broadcast(&mut self, now: Now, name: &Name) {
+        self.catalogue.announce_with_topic(name);
+        self.eager = true;
+        self.spur(now);
+    }
+
+    /// Return what another node has to know of a name before it decides a command.
+    #[must_use]
+    pub fn excerpt(&self, name: &Name, verb: Verb) -> Excerpt {
+        let notes = if verb == Verb::Delete { self.catalogue.notes_of_creations(name) } else { Vec::new() };
+        Excerpt { marks: self.catalogue.news_of_name(name), notes }
+    }
+
+    /// Return the state of policies, each given by its pattern and key.
+    pub fn excerpt_of_policies<'a>(&self, policies: impl Iterator<Item = (&'a str, &'a str)>) -> Excerpt {
+        let notes = policies.filter_map(|(pattern, key)| self.catalogue.note_of_policy(pattern, key));
+        Excerpt { marks: Vec::new(), notes: notes.map(Vec::from).collect() }
+    }
+
+    /// Take in what a member has brought. It tells the others itself, and exchanges reach the rest.
+    pub fn hear_excerpt(&mut self, now: Now, sender: NodeId, excerpt: &Excerpt) {
+        let mut heard = Vec::from_iter(excerpt.notes.iter().map(|note| self.catalogue.hear_note(now, note)));
+        heard.extend(excerpt.marks.iter().map(|mark| self.catalogue.hear(now, sender, mark)));
+        for heard in heard {
+            if let Heard::Refused(why) = heard {
+                self.refuse_from(now, sender, why);
+            }
+        }
+        self.follow_catalogue(now);
+    }
+
+    /// Return the commands for this very name that still count, as they concern one owner, oldest first.
+    #[must_use]
+    pub fn boundaries(&self, name: &Name, owner: NodeId) -> Vec<Boundary> {
+        self.catalogue.boundaries(name, owner)
+    }
+
+    /// Take the names whose boundaries have changed since the last call.
+    pub fn take_names_with_new_boundaries(&mut self) -> BTreeSet<Name> {
+        self.catalogue.take_names_with_new_boundaries()
+    }
+
+    /// Make the deleted names of a topic again that a user has created without the deletion knowing of it.
+    pub fn revive(&mut self, now: Now, topic: &TopicName) {
+        self.catalogue.revive(now, topic);
+        self.follow_catalogue(now);
+    }
+
+    /// Whether a name exists, and begins at positions. One that an older release has made begins at its time.
+    #[must_use]
+    pub fn was_made_at_positions(&self, name: &Name) -> bool {
+        self.catalogue.made_at(name).is_some_and(|made| made.is_positioned())
+    }
+
+    /// The same for the latest deletion of a name or its topic, whether or not it was made again.
+    #[must_use]
+    pub fn was_deleted_at_positions(&self, name: &Name) -> bool {
+        self.catalogue.deleted_at(name).is_positioned()
+    }
+}
