@@ -36,6 +36,7 @@ use crate::{
     timer::Timed,
 };
 
+pub(crate) mod boundaries;
 pub(super) mod bounds;
 mod failover;
 pub(crate) mod figures;
@@ -58,6 +59,8 @@ pub struct Channel {
     follows: bool,
     /// A channel that turns out to be older is given the earlier messages, up to this number.
     began: AtomicU64,
+    /// See [`Channel::has_beginning`].
+    has_beginning: AtomicBool,
     /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
     ranked: AtomicBool,
     state: Mutex<ChannelCore>,
@@ -84,6 +87,8 @@ struct ChannelCore {
     deleted: bool,
     /// Redeliveries ordered during a failover that this process has carried out, with their due times.
     resumed: RangeMap<u64>,
+    /// See [`Channel::recovered_reentries`].
+    recovered: boundaries::Reentries,
     /// Messages delivered, by how near the consumer is.
     delivered: [u64; 3],
     /// How long messages take, if latencies are kept.
@@ -123,12 +128,26 @@ impl Channel {
             full: false,
             deleted: false,
             resumed: RangeMap::default(),
+            recovered: boundaries::Reentries::default(),
             delivered: [0; 3],
             latencies,
         };
         let (follows, ranked) = (state.queue.follows(), AtomicBool::new(false));
         let (began, state) = (AtomicU64::new(state.queue.cursor.next), Mutex::new(state));
-        Arc::new(Self { number, topic, name, shared, tail, moves, follows, began, ranked, state })
+        let has_beginning = AtomicBool::new(false);
+        Arc::new(Self {
+            number,
+            topic,
+            name,
+            shared,
+            tail,
+            moves,
+            follows,
+            began,
+            has_beginning,
+            ranked,
+            state,
+        })
     }
 
     /// The number of the first message that it has had. 0 if it is to get no earlier ones in any case.

@@ -68,6 +68,11 @@ impl Clock {
         lowest.and_then(|stamp| u64::try_from(stamp).ok()).unwrap_or_default()
     }
 
+    /// Notice whether the wall clock has been set. The sooner that is known, the more exact are the ages of messages.
+    pub fn notice_steps(&self) {
+        self.stamp_before(0);
+    }
+
     /// Nanoseconds since the epoch, as messages carry them.
     pub fn timestamp(&self) -> i64 {
         i64::try_from(self.since_epoch().as_nanos()).unwrap_or(i64::MAX)

@@ -8,6 +8,7 @@
 //! **Invariants:** no message body is copied between the journal's buffer and a consumer's socket on first delivery. No
 //! lock is held over an await. No task or timer exists per message. No module imports one that imports it.
 
+mod boundaries;
 mod changes;
 mod channel;
 mod clock;
@@ -37,7 +38,7 @@ pub use bruit_consumer::{
     proximity::Location,
     wait_queue::WaitState,
 };
-pub use bruit_journal::{admission::Refused, numbering::Numbering};
+pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
     Backoff, ERRORS, EVENTS, Gate, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at, named_topic,
     span,
@@ -76,6 +77,7 @@ pub use self::{
     tasks::bounds::{Loss, Sifted},
     topic::{
         Topic, TopicStats,
+        boundaries::Position,
         browse::Browsed,
         history::{Picked, Seen, Selector},
         stager::Stager,

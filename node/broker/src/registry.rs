@@ -231,8 +231,11 @@ impl Broker {
         let beginnings = self.beginnings.get();
         for channel in beginnings.map_or_else(Vec::new, |beginnings| beginnings.channels(name)) {
             // Other nodes must keep the channels that exceed this node's limits.
-            if let Err(refused) = topic.channel_or_create(&channel) {
-                tracing::warn!("the new topic {name} begins without the channel {channel}: {refused}");
+            match topic.channel_or_create(&channel) {
+                Ok(channel) => channel.note_beginning(),
+                Err(refused) => {
+                    tracing::warn!("the new topic {name} begins without the channel {channel}: {refused}")
+                }
             }
         }
         if !beginnings.is_some_and(|beginnings| beginnings.must_ask(&topic)) {
@@ -254,8 +257,24 @@ impl Broker {
 
     /// Delete a topic. The deletion may not `reach` the messages which the disk has lost.
     pub(super) fn delete_topic_within(&self, name: &str, number: u64, reach: Reach) -> Option<Ticket> {
+        self.delete_topic_below(name, number, reach, u64::MAX)
+    }
+
+    /// The same, unless the topic has accepted a message from the number `end` on.
+    pub(super) fn delete_topic_below(
+        &self,
+        name: &str,
+        number: u64,
+        reach: Reach,
+        end: u64,
+    ) -> Option<Ticket> {
         let mut floors = self.floors.lock();
-        let topic = self.topics.remove(name, number)?;
+        let topic = self.topic(name)?;
+        let mut stage = Some(topic.stage.lock()).filter(|stage| stage.next() <= end)?;
+        self.topics.remove(name, number)?;
+        stage.closed = true;
+        drop(stage);
+
         self.ephemeral.remove(name, number);
         self.shared.changes.note(topic.name(), None);
         let (ticket, next) = topic.delete();

@@ -17,7 +17,7 @@ use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 
 use crate::{
-    channel::Channel,
+    channel::{Channel, boundaries::Reentries},
     log::{
         commits::{Change, CommitSource, Stored, Ticket},
         dedupe::DedupeWindow,
@@ -29,6 +29,7 @@ use crate::{
     shared::Shared,
 };
 
+pub(crate) mod boundaries;
 pub(crate) mod browse;
 pub(crate) mod directory;
 mod events;
@@ -85,6 +86,8 @@ struct Core {
     renewals: u64,
     /// The first number of this start.
     first: u64,
+    /// From the fan-out mark to behind the last message, as the journal had them at the start.
+    hidden_at_start: Range<u64>,
     /// Numbers of this start that are below those of a life which the disk has lost. A replica may call them finished
     /// although it has never seen them.
     reissued: RangeSet,
@@ -150,6 +153,8 @@ impl Topic {
         let mut core = topic.core.lock();
         core.paused = state.paused;
         core.change = state.control;
+        let end = topic.tail.lock().runs().last().map_or(0, |run| run.span.end());
+        core.hidden_at_start = state.mark.min(end)..end;
         let mut held = state.channels.iter().flat_map(|channel| &channel.held);
         // Nodes that keep copies of an absent owner number its changes each for itself.
         let is_own = !topic.key.is_replica();
@@ -160,7 +165,11 @@ impl Topic {
             let wall = shared.clock.wall();
             let monotonic = |due| (due > wall).then(|| shared.clock.monotonic(due));
             let queue = Queue::recovered(channel, &topic.tail.lock(), topic.storage(&name), monotonic);
+            // A deferred publish has a due time too.
+            let reentries =
+                Reentries::among(channel.held.iter().filter(|it| topic.tail.lock().due(it.first) != it.due));
             let channel = topic.make_channel(name.clone(), queue);
+            channel.recover_reentries(reentries);
             channel.follow_policies(&shared.policies());
             // The journal does not say which messages it has had.
             channel.begin_at(0);
@@ -271,30 +280,7 @@ impl Topic {
     /// # Errors
     /// The topic is being deleted, or has reached its limit of channels.
     pub fn channel_or_create(self: &Arc<Self>, name: &ChannelName) -> Result<Arc<Channel>, Refused> {
-        let mut core = self.core.lock();
-        if let Some(channel) = core.channels.get(name) {
-            return Ok(Arc::clone(channel));
-        }
-        if core.deleted {
-            return Err(Refused::Exiting);
-        }
-        if core.channels.len() >= self.shared.limits.max_channels {
-            return Err(Refused::TooMany("channels"));
-        }
-        let queue = Queue::new(&self.tail.lock(), self.storage(name));
-        let start = self.tail.lock().mark();
-        let channel = self.make_channel(name.clone(), queue);
-        core.channels.insert(name.clone(), Arc::clone(&channel));
-        channel.follow_policies(&self.shared.policies());
-        self.change(&mut core, Some(name), Op::ChannelCreated { first: start, follows: channel.follows() });
-        self.advance(&core);
-        if let Some(finished) = core.finished_elsewhere.remove(name) {
-            channel.finish_ranges(&finished);
-        }
-        drop(core);
-        self.note_change(name);
-        self.begin_in_the_past(&channel, start);
-        Ok(channel)
+        self.channel_or_create_at(name, u64::MAX, &RangeSet::default())
     }
 
     fn storage(&self, channel: &ChannelName) -> Storage {

@@ -48,7 +48,15 @@ impl Channel {
     }
 
     fn remove_ranges(self: &Arc<Self>, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
-        let mut state = self.change();
+        self.remove_locked(&mut self.change(), ranges, cause)
+    }
+
+    pub(super) fn remove_locked(
+        self: &Arc<Self>,
+        state: &mut ChannelCore,
+        ranges: &RangeSet,
+        cause: Option<Cause>,
+    ) -> u64 {
         let tail = self.tail.lock();
         let before = state.queue.unfinished(&tail);
         let lost = state.queue.finish_ranges(ranges, cause, &tail);
@@ -58,7 +66,7 @@ impl Channel {
         for client in state.waiters.all() {
             client.lost(lost.get(&client.id).copied().unwrap_or_default());
         }
-        self.dispatch_pending(&mut state);
+        self.dispatch_pending(state);
         finished
     }
 

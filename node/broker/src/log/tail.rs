@@ -224,14 +224,14 @@ impl Tail {
         self.recount_hidden();
     }
 
-    /// Drop the hidden messages below `end`, but no part of a run, and move the mark past them. Return the numbers that it
+    /// Drop the hidden messages below `end`, but no part of a deferred run, and move the mark past them. Return the numbers that it
     /// has passed.
     pub(crate) fn drop_hidden_below(&mut self, end: u64) -> Range<u64> {
         let is_all = end >= self.end;
         let to = match self.runs.at_or_after(end) {
             _ if is_all => self.end,
-            Some(run) => run.span.first.min(end).max(self.mark),
-            None => end.max(self.mark),
+            Some(run) if run.due > 0 => run.span.first.min(end).max(self.mark),
+            _ => end.max(self.mark),
         };
         let dropped = self.mark..to;
         if dropped.is_empty() && !is_all {
@@ -271,6 +271,13 @@ impl Tail {
         while self.shown_records.front().is_some_and(|record| record.span.end() <= cursor) {
             self.shown_records.pop_front();
         }
+    }
+
+    /// Forget messages that every channel has finished.
+    pub(crate) fn forget_finished(&mut self, numbers: Range<u64>) {
+        self.runs.remove(numbers.start, numbers.end);
+        self.shown_records
+            .retain(|record| record.span.end() <= numbers.start || numbers.end <= record.span.first);
     }
 
     /// Drop the oldest record from memory, and return its size in bytes. Journalled messages can be read back.

@@ -27,7 +27,7 @@ impl Queue {
     ) -> Self {
         let mut queue = Self::new(tail, storage);
         queue.cursor.next = state.next;
-        queue.cursor.passed -= tail.count(state.next..tail.mark());
+        queue.cursor.passed = tail.shown().saturating_sub(tail.count(state.next..tail.mark()));
         queue.paused = state.paused;
 
         // One of these two counts applies, depending on whether the channel follows its topic.
@@ -42,6 +42,26 @@ impl Queue {
             queue.hold(held, at);
         }
         queue
+    }
+
+    /// A new channel that gets the messages from `first` on, as if it had been there and had delivered none.
+    pub(crate) fn beginning_at(
+        first: u64,
+        tail: &Tail,
+        storage: Storage,
+        monotonic: impl Fn(u64) -> Option<u64>,
+    ) -> Self {
+        let numbers = first..tail.mark();
+        let held = tail.due_from(1, numbers.clone()).map(|deferred| HeldRange {
+            first: deferred.start,
+            count: deferred.end - deferred.start,
+            due: tail.due(deferred.start),
+            attempts: 0,
+        });
+        let message_count = tail.existing(numbers).iter().map(|range| range.end - range.start).sum();
+        let state =
+            ChannelState { next: first, held: held.collect(), message_count, ..ChannelState::default() };
+        Self::recovered(&state, tail, storage, monotonic)
     }
 
     /// Put messages where the table above says. `at` is when they are due, unless that has passed.

@@ -26,6 +26,8 @@ use crate::{
 pub struct Description {
     /// Messages that are fetched only as history: every channel of this node has finished them.
     pub(super) finished_here: RangeSet,
+    /// See [`Description::note_removed`].
+    pub(super) removed_here: BTreeMap<ChannelName, RangeSet>,
     /// The messages that it has.
     pub present: RangeSet,
     /// The number behind the highest one that it has heard of.
@@ -76,6 +78,16 @@ impl Description {
             }
         }
         topics
+    }
+
+    /// Whether it has an unfinished message from the number `first` on.
+    pub fn has_backlog_from(&self, first: u64) -> bool {
+        self.backlog().within(first, u64::MAX).next().is_some()
+    }
+
+    /// Note what users have removed from a channel that the other node does not have.
+    pub fn note_removed(&mut self, channel: ChannelName, removed: RangeSet) {
+        self.removed_here.insert(channel, removed);
     }
 
     /// The dead letters of a channel.

@@ -20,6 +20,17 @@ impl Broker {
         is_gone: impl Fn(&str, Option<&str>) -> bool,
         beginnings: impl Fn(&str) -> Vec<ChannelName>,
     ) -> usize {
+        self.take_over_prepared(owner, is_gone, beginnings, |_| true)
+    }
+
+    /// The same, but `prepare` gets each topic before any consumer can. The copy is deleted if that returns false.
+    pub fn take_over_prepared(
+        &self,
+        owner: u64,
+        is_gone: impl Fn(&str, Option<&str>) -> bool,
+        beginnings: impl Fn(&str) -> Vec<ChannelName>,
+        prepare: impl Fn(&Arc<Topic>) -> bool,
+    ) -> usize {
         let mut served = 0;
         for name in self.replicas_of(owner) {
             let bare = name.name().clone();
@@ -38,6 +49,10 @@ impl Broker {
             let topic = Topic::recovered(name, self.shared(), recovered);
             if topic.is_reserved() {
                 topic.make_history();
+            }
+            if !prepare(&topic) {
+                topic.delete();
+                continue;
             }
             if topic.channels().is_empty() {
                 topic.begin(&beginnings(bare.as_str()));

@@ -139,6 +139,7 @@ impl Broker {
                 // It may have carried out a deletion of the channel, which has been made again since.
                 let mut removed = published_before(chunk, deleted_ms(Some(channel.name())));
                 removed.extend(theirs.finished_here.iter());
+                removed.extend(theirs.removed_here.get(channel.name()).into_iter().flat_map(RangeSet::iter));
                 removed
             });
         }

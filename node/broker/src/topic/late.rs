@@ -1,18 +1,14 @@
-//! Carries out what the mesh did to a topic's names while this node did not hear of it.
+//! Carries out late news by its time, for commands that went through a release without [boundaries](super::boundaries).
 //!
-//! The node has gone on accepting messages. They are treated as if the news had come in time: a deletion takes only what was
-//! published before it, and a channel gets what was published after it was made.
+//! A deletion takes what was published before it, and a channel gets what was published after it was made. That is off by as
+//! much as two clocks differ.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::Arc;
 
-use bruit_journal::{Op, Run, Span, ranges::RangeSet};
-use bruit_wire::ChannelName;
+use bruit_journal::ranges::RangeSet;
 
 use super::Topic;
-use crate::{channel::Channel, dead_letters::dead_letter_channel};
+use crate::channel::Channel;
 
 impl Topic {
     /// The number behind the last message that was published until `time_ms`, and whether later ones follow.
@@ -43,80 +39,10 @@ impl Topic {
         }
     }
 
-    /// Drop the messages below `end` and all channels but the `lasting` ones, as if the topic had been deleted there.
-    pub(crate) fn renew(self: &Arc<Self>, end: u64, lasting: &[ChannelName]) {
-        self.empty_below(end);
-        for channel in self.channels() {
-            self.empty_channel_below(&channel, end);
-        }
-        let unfinished = self.retention().lowest();
-
-        let stays = |name: &ChannelName| {
-            lasting
-                .iter()
-                .any(|one| one == name || dead_letter_channel(self.name(), one).as_ref() == Some(name))
-        };
-        let mut core = self.core.lock();
-        let (staying, going): (_, BTreeMap<_, _>) =
-            std::mem::take(&mut core.channels).into_iter().partition(|(name, _)| stays(name));
-        core.channels = staying;
-        going.values().for_each(|channel| channel.delete());
-
-        // As in any topic without channels, what is left waits for the first one.
-        if !core.channels.values().any(|channel| channel.follows()) {
-            self.tail.lock().rewind(unfinished.max(end));
-        }
-        let mark = self.tail.lock().mark();
-        for name in going.keys() {
-            self.change(&mut core, Some(name), Op::ChannelDeleted { mark });
-        }
-        core.restored.clear();
-        core.renewals += 1;
-        if !self.key.is_replica() {
-            self.shared.changes.note(self.name(), None);
-        }
-    }
-
-    /// How often the topic has outlived a deletion. Each time, it is a new instance for the mesh.
-    pub fn renewals(&self) -> u64 {
-        self.core.lock().renewals
-    }
-
     /// Give a channel that was created lately the messages that it has missed since `since_ms`. A crash at this moment may lose
     /// that.
     pub async fn backdate(&self, channel: &Arc<Channel>, since_ms: u64) {
-        let began = channel.began();
-        let has_earlier = self.with_tail(|tail| tail.run_from(0).is_some_and(|run| run.span.first < began));
-        if !has_earlier || !channel.follows() || !self.is_journalled() {
-            return;
-        }
-        let first = self.came_before(0, since_ms).await;
-        if first >= channel.began() {
-            return;
-        }
-        // A replica that knows only where the channel began would call these messages finished.
-        self.note_redeliveries(channel);
-
-        // Reclaim asks the channels what they need, and must not act on an answer from before this.
-        let _core = self.core.lock();
-        let began = channel.begin_at(first);
-        let runs: Vec<Run> = self.with_tail(|tail| {
-            tail.redeliveries += 1;
-            tail.runs().filter(|run| first < run.span.end() && run.span.first < began).copied().collect()
-        });
-        // Messages that were fetched from a replica meanwhile have reached the channel already.
-        let mut missed = RangeSet::from_iter([(first, began)]);
-        channel
-            .cursor_and_held()
-            .1
-            .iter()
-            .for_each(|held| missed.remove(held.first, held.first + held.count));
-        for run in runs {
-            let parts = missed.within(run.span.first, run.span.end());
-            for span in parts.flat_map(|(first, end)| Span::over(first, end)) {
-                channel.restore(&Run { span, ..run }, Some(&RangeSet::default()), false);
-            }
-        }
-        self.shared.has_backdated.store(true, Ordering::Relaxed);
+        let first = self.first_since(since_ms).await;
+        self.extend_channel(channel, first..channel.began(), &RangeSet::default());
     }
 }

@@ -72,6 +72,13 @@ impl Tail {
         self.lost.within(behind_messages, u64::MAX).next().map(|(first, _)| first)
     }
 
+    /// The first number from `first` on whose message is here or may come back; `u64::MAX` if there is none.
+    pub(crate) fn first_obtainable(&self, first: u64) -> u64 {
+        let stored = self.run_from(first).map(|run| run.span.first.max(first));
+        let lost = self.lost.within(first, u64::MAX).next().map(|(first, _)| first);
+        stored.into_iter().chain(lost).min().unwrap_or(u64::MAX)
+    }
+
     /// Say that all messages below `end` are committed. The numbers up to there are left out.
     pub(crate) fn skip_to(&mut self, end: u64) {
         self.end = self.end.max(end);

@@ -1,0 +1,101 @@
+//! Takes out of a channel what it had at some position, and nothing that has entered it since.
+//!
+//! A sequence number alone does not say that: a redrive, a replay or a death puts an old number into a channel. Each such
+//! entry has a [`QueuedAt`](crate::queued_at::QueuedAt), which serves as its identity here. It is only tested for equality.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use bruit_journal::{
+    checkpoint::HeldRange,
+    ranges::{RangeMap, RangeSet},
+};
+
+use super::{Channel, ChannelCore};
+use crate::queued_at::GRAIN;
+
+/// The messages that may have entered a channel in another way than by being published.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Reentries(RangeMap<u64>);
+
+impl Reentries {
+    /// Those among the messages that the journal has as held. It cannot tell a delayed retry from a redelivery.
+    pub(crate) fn among<'a>(held: impl Iterator<Item = &'a HeldRange>) -> Self {
+        let mut reentries = Self::default();
+        for held in held.filter(|held| held.due > 0) {
+            reentries.add(held.first, held.first.saturating_add(held.count), held.due);
+        }
+        reentries
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn add(&mut self, first: u64, end: u64, due: u64) {
+        // A takeover changes the lowest bits.
+        self.0.set(first, end, due / GRAIN);
+    }
+
+    /// The messages whose entry is not among the `earlier` ones.
+    fn beyond(&self, earlier: &Self) -> RangeSet {
+        let mut later = RangeSet::default();
+        for ((first, end), entry) in self.0.iter().zip(self.0.values()) {
+            let differing = earlier.0.parts(first, end).into_iter().filter(|part| part.2 != Some(entry));
+            later.extend(differing.map(|(first, end, _)| (first, end)));
+        }
+        later
+    }
+}
+
+impl ChannelCore {
+    fn reentries(&self) -> Reentries {
+        let mut reentries = self.recovered.clone();
+        for map in [&self.resumed, self.queue.since()] {
+            map.iter().zip(map.values()).for_each(|((first, end), due)| reentries.add(first, end, due));
+        }
+        reentries
+    }
+}
+
+impl Channel {
+    pub(crate) fn reentries(&self) -> Reentries {
+        self.state.lock().reentries()
+    }
+
+    /// Those that the channel had when it was recovered from the journal.
+    pub(crate) fn recovered_reentries(&self) -> Reentries {
+        self.state.lock().recovered.clone()
+    }
+
+    pub(crate) fn recover_reentries(&self, reentries: Reentries) {
+        self.state.lock().recovered = reentries;
+    }
+
+    /// Finish `numbers`, except those that have entered the channel in a way that is not among the `seen` ones. Return how many
+    /// messages went, and the number below which all are finished by that.
+    pub(crate) fn cut(self: &Arc<Self>, numbers: &RangeSet, seen: &Reentries) -> (u64, u64) {
+        let mut state = self.change();
+        let taken = numbers.difference(&state.reentries().beyond(seen));
+        let below = taken.missing(0, u64::MAX).next().map_or(u64::MAX, |(first, _)| first);
+        (self.remove_locked(&mut state, &taken, None), below)
+    }
+
+    /// Whether it has been decided where in this log the channel begins.
+    pub fn has_beginning(&self) -> bool {
+        self.has_beginning.load(Ordering::Relaxed) || !self.follows || self.began() == 0
+    }
+
+    /// The number of its first message, unless it has been recovered or emptied since.
+    pub fn beginning(&self) -> Option<u64> {
+        Some(self.began()).filter(|first| *first > 0)
+    }
+
+    pub(crate) fn note_beginning(&self) {
+        self.has_beginning.store(true, Ordering::Relaxed);
+    }
+
+    /// Close the connections of its consumers, as a deletion does.
+    pub fn close_consumers(&self) {
+        self.state.lock().waiters.all().iter().for_each(|client| client.close());
+    }
+}

@@ -1,0 +1,319 @@
+//! Begins and ends channels at positions in the topic's log. The cluster decides which.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bruit_journal::{LEFT_OUT, Op, Run, Span, admission::Refused, ranges::RangeSet};
+use bruit_wire::ChannelName;
+
+use super::Topic;
+use crate::{
+    channel::{Channel, boundaries::Reentries},
+    dead_letters::dead_letter_channel,
+    queue::Queue,
+};
+
+/// How far one owner's log of a topic had got at some moment. The default has seen nothing.
+#[derive(Debug, Default, Clone)]
+pub struct Position {
+    /// Channels saw the messages below this number.
+    pub mark: u64,
+    /// The number behind the last message.
+    pub end: u64,
+    /// The numbers that stood for messages. The gaps that starts leave are not among them: a node that is restored from a
+    /// backup may yet use those.
+    pub used: RangeSet,
+    /// From the first to behind the last dead letter of the channel in question.
+    pub dead_letters: (u64, u64),
+    pub(crate) reentries: BTreeMap<ChannelName, Reentries>,
+}
+
+impl Position {
+    /// Whether any channel had redriven, replayed or dead messages.
+    pub fn has_reentries(&self) -> bool {
+        self.reentries.values().any(|reentries| !reentries.is_empty())
+    }
+}
+
+/// The numbers of `stored` messages, and of those between them that are gone.
+pub(crate) fn used_numbers(stored: &RangeSet) -> RangeSet {
+    let (first, end) = hull(stored.iter());
+    stored
+        .iter()
+        .chain(stored.missing(first, end).filter(|(first, end)| end - first < LEFT_OUT / 2))
+        .collect()
+}
+
+/// The smallest range that contains all these.
+pub(crate) fn hull(ranges: impl Iterator<Item = (u64, u64)>) -> (u64, u64) {
+    ranges.reduce(|all, one| (all.0.min(one.0), all.1.max(one.1))).unwrap_or_default()
+}
+
+impl Topic {
+    /// The channel of this name, or with `None` all of them.
+    pub fn channels_named(&self, name: Option<&ChannelName>) -> Vec<Arc<Channel>> {
+        name.map_or_else(|| self.channels(), |name| self.channel(name.as_str()).into_iter().collect())
+    }
+
+    /// The position now, for one channel or for all.
+    pub fn position(&self, channel: Option<&ChannelName>) -> Position {
+        let (mark, end) = self.with_tail(|tail| (tail.mark(), tail.end()));
+        let dead_channel =
+            channel.and_then(|name| self.channel(dead_letter_channel(self.name(), name)?.as_str()));
+        let dead = dead_channel.map(|channel| channel.cursor_and_held().1).unwrap_or_default();
+        let dead_letters = hull(dead.iter().map(|held| (held.first, held.first + held.count)));
+        Position { dead_letters, ..self.position_at(mark, end, channel, Channel::reentries) }
+    }
+
+    /// The position at which the node's previous process left the topic.
+    pub fn position_at_start(&self, channel: Option<&ChannelName>) -> Position {
+        let hidden = self.core.lock().hidden_at_start.clone();
+        self.position_at(hidden.start, hidden.end, channel, Channel::recovered_reentries)
+    }
+
+    fn position_at(
+        &self,
+        mark: u64,
+        end: u64,
+        channel: Option<&ChannelName>,
+        read: fn(&Channel) -> Reentries,
+    ) -> Position {
+        let reentries = self.channels_named(channel).iter().map(|it| (it.name().clone(), read(it))).collect();
+        Position { mark, end, used: used_numbers(&self.stored(end)), dead_letters: (0, 0), reentries }
+    }
+
+    /// Whether it has no message on disk, finished or not.
+    pub fn is_bare(&self) -> bool {
+        self.with_tail(|tail| tail.run_from(0).is_none())
+    }
+
+    /// The messages on disk with numbers below `end`, finished or not.
+    pub fn stored(&self, end: u64) -> RangeSet {
+        self.with_tail(|tail| tail.existing(0..end)).into_iter().collect()
+    }
+
+    /// Drop these `numbers` from a channel, and return how many messages that were. Redriven, replayed and dead messages
+    /// go only if they were there at the position that was `seen`. So doing it again takes nothing more.
+    pub fn cut_channel(&self, channel: &Arc<Channel>, numbers: &RangeSet, seen: &Position) -> u64 {
+        let mut core = self.core.lock();
+        let (count, below) =
+            channel.cut(numbers, seen.reentries.get(channel.name()).unwrap_or(&Reentries::default()));
+        let end = below.min(self.tail.lock().mark());
+        if end >= channel.began() {
+            channel.begin_at(0);
+        }
+        // Unlike FINs, this record is synced, and speaks for the numbers that only a replica has.
+        if end > 0 || (count > 0 && !self.key.is_replica()) {
+            self.change(&mut core, Some(channel.name()), Op::ChannelEmptied { end });
+        }
+        count
+    }
+
+    /// Drop the oldest messages that no channel sees yet, as far as they are among `numbers`. Return how many that were.
+    pub fn cut_hidden(self: &Arc<Self>, numbers: &RangeSet) -> u64 {
+        let mark = self.unseen_from();
+        let mut later = self.stored(u64::MAX).difference(numbers).within(mark, u64::MAX);
+        let limit = later.next().map_or(u64::MAX, |(first, _)| first);
+        let Some((_, end)) = numbers.within(mark, limit.min(self.end())).last() else { return 0 };
+
+        let count = match self.is_journalled() {
+            true => self.stored(end).within(mark, end).map(|(first, end)| end - first).sum(),
+            false => self.stats().depth,
+        };
+        self.empty_below(if self.is_journalled() { end } else { u64::MAX });
+        count
+    }
+
+    /// Remove those of `numbers` from the history that every channel has finished.
+    pub fn cut_history(&self, numbers: &RangeSet) {
+        let retention = self.retention();
+        let gone = self.stored(retention.mark).intersection(numbers).difference(&retention.backlog());
+        let mut core = self.core.lock();
+        for (from, to) in gone.iter() {
+            let mut tail = self.tail.lock();
+            if tail.redeliveries != retention.redeliveries {
+                // A replay has just made some of them unfinished.
+                return;
+            }
+            tail.forget_finished(from..to);
+            drop(tail);
+            self.change(&mut core, None, Op::TopicEmptied { from, to });
+        }
+    }
+
+    /// Have a channel begin with the message `first`, and leave out those that were `removed` since. A channel that exists gets
+    /// what lies before its beginning so far.
+    ///
+    /// # Errors
+    /// The topic is being deleted, or has reached its limit of channels.
+    pub fn begin_channel(
+        self: &Arc<Self>,
+        name: &ChannelName,
+        first: u64,
+        removed: &RangeSet,
+    ) -> Result<Arc<Channel>, Refused> {
+        let channel = self.channel_or_create_at(name, first, removed)?;
+        self.extend_channel(&channel, first..channel.began(), removed);
+        channel.note_beginning();
+        Ok(channel)
+    }
+
+    /// Give a channel messages from before its beginning, except those that were `removed`.
+    pub fn extend_channel(&self, channel: &Arc<Channel>, numbers: std::ops::Range<u64>, removed: &RangeSet) {
+        if numbers.is_empty() || !channel.follows() {
+            return;
+        }
+        let mut missed =
+            RangeSet::from_iter(self.with_tail(|tail| tail.existing(numbers.clone()))).difference(removed);
+        if missed.is_empty() {
+            return;
+        }
+        // A replica that knows only where the channel began would call these messages finished.
+        self.note_redeliveries(channel);
+
+        // Reclaim asks the channels what they need, and must not act on an answer from before this.
+        let _core = self.core.lock();
+        channel.begin_at(numbers.start);
+        let runs: Vec<Run> = self.with_tail(|tail| {
+            tail.redeliveries += 1;
+            tail.runs()
+                .filter(|run| numbers.start < run.span.end() && run.span.first < numbers.end)
+                .copied()
+                .collect()
+        });
+
+        // Messages that were fetched from a replica meanwhile have reached the channel already.
+        let (cursor, held) = channel.cursor_and_held();
+        missed.remove(cursor, u64::MAX);
+        held.iter().for_each(|held| missed.remove(held.first, held.first + held.count));
+        for run in runs {
+            let parts = missed.within(run.span.first, run.span.end());
+            for span in parts.flat_map(|(first, end)| Span::over(first, end)) {
+                channel.restore(&Run { span, ..run }, Some(&RangeSet::default()), false);
+            }
+        }
+        self.shared.has_backdated.store(true, Ordering::Relaxed);
+    }
+
+    /// Where the messages begin that may have come after a replica had seen the log up to `end`. That is earlier if this node
+    /// was restored from a backup, and has numbered its messages below those of the life that it lost.
+    pub fn first_after(&self, end: u64) -> u64 {
+        let core = self.core.lock();
+        let is_set_back = end > self.tail.lock().end() || !core.reissued.is_empty();
+        if is_set_back && !self.key.is_replica() { end.min(core.first) } else { end }
+    }
+
+    /// Where the messages of the last `age_ms` begin. Only for the node's own topics, which its own clock has stamped.
+    pub async fn first_within(&self, age_ms: u64) -> u64 {
+        self.first_since(self.shared.clock.stamp_before(age_ms)).await
+    }
+
+    /// Where the messages begin that were stamped `time_ms` or later.
+    pub async fn first_since(&self, time_ms: u64) -> u64 {
+        self.came_before(0, time_ms).await
+    }
+
+    /// Go on as a new topic with the messages that have outlived a deletion, and with the `lasting` channels.
+    pub fn outlive_deletion(self: &Arc<Self>, lasting: &[ChannelName]) {
+        self.renew(0, lasting);
+        let mut stage = self.stage.lock();
+        stage.dedupe = None;
+        stage.follow(self.shared.policies().dedupe(self.name().as_str()), &self.shared.secret);
+    }
+
+    /// Drop the messages below `end` and all channels but the `lasting` ones, as if the topic had been deleted there.
+    pub(crate) fn renew(self: &Arc<Self>, end: u64, lasting: &[ChannelName]) {
+        self.empty_below(end);
+        for channel in self.channels() {
+            self.empty_channel_below(&channel, end);
+        }
+        let unfinished = self.retention().lowest();
+
+        let stays = |name: &ChannelName| {
+            lasting
+                .iter()
+                .any(|one| one == name || dead_letter_channel(self.name(), one).as_ref() == Some(name))
+        };
+        let mut core = self.core.lock();
+        let (staying, going): (_, BTreeMap<_, _>) =
+            std::mem::take(&mut core.channels).into_iter().partition(|(name, _)| stays(name));
+        core.channels = staying;
+        going.values().for_each(|channel| channel.delete());
+
+        // As in any topic without channels, what is left waits for the first one.
+        if !core.channels.values().any(|channel| channel.follows()) {
+            self.tail.lock().rewind(unfinished.max(end));
+        }
+        let mark = self.tail.lock().mark();
+        for name in going.keys() {
+            self.change(&mut core, Some(name), Op::ChannelDeleted { mark });
+        }
+        core.restored.clear();
+        core.renewals += 1;
+        if !self.key.is_replica() {
+            self.shared.changes.note(self.name(), None);
+        }
+    }
+
+    /// How often the topic has outlived a deletion. Each time, it is a new instance for the mesh.
+    pub fn renewals(&self) -> u64 {
+        self.core.lock().renewals
+    }
+
+    /// Find a channel, or create it with the messages from `first` on that were not `removed`.
+    pub(super) fn channel_or_create_at(
+        self: &Arc<Self>,
+        name: &ChannelName,
+        first: u64,
+        removed: &RangeSet,
+    ) -> Result<Arc<Channel>, Refused> {
+        let mut core = self.core.lock();
+        if let Some(channel) = core.channels.get(name) {
+            return Ok(Arc::clone(channel));
+        }
+        if core.deleted {
+            return Err(Refused::Exiting);
+        }
+        if core.channels.len() >= self.shared.limits.max_channels {
+            return Err(Refused::TooMany("channels"));
+        }
+
+        let (start, queue) = self.queue_from(name, first);
+        let channel = self.make_channel(name.clone(), queue);
+        core.channels.insert(name.clone(), Arc::clone(&channel));
+        channel.follow_policies(&self.shared.policies());
+        self.change(&mut core, Some(name), Op::ChannelCreated { first: start, follows: channel.follows() });
+        self.advance(&core);
+
+        // No consumer finds the channel before the lock is released.
+        channel.finish_ranges(removed);
+        if let Some(finished) = core.finished_elsewhere.remove(name) {
+            channel.finish_ranges(&finished);
+        }
+        channel.start();
+        drop(core);
+
+        self.note_change(name);
+        self.begin_in_the_past(&channel, start);
+        Ok(channel)
+    }
+
+    /// A new channel's queue, and its first number: `first`, but none that channels do not see yet.
+    fn queue_from(&self, name: &ChannelName, first: u64) -> (u64, Queue) {
+        let storage = self.storage(name);
+        let mut tail = self.tail.lock();
+        let first = if self.key.is_replica() { first } else { tail.first_obtainable(first) };
+        if first >= tail.mark() || !storage.follows || !storage.journalled {
+            return (tail.mark(), Queue::new(&tail, storage));
+        }
+
+        // Reclaim and the replicas may take these messages for finished.
+        tail.redeliveries += 1;
+        self.shared.has_backdated.store(true, Ordering::Relaxed);
+        let clock = &self.shared.clock;
+        let monotonic = |due| (due > clock.wall()).then(|| clock.monotonic(due));
+        (first, Queue::beginning_at(first, &tail, storage, monotonic))
+    }
+}
