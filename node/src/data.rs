@@ -24,6 +24,8 @@ const IDENTITY_MAX: usize = 4096;
 /// A data directory that only this node uses.
 pub(crate) struct DataDirectory {
     pub(crate) identity: Identity,
+    /// The generation of the process that has used the directory before.
+    pub(crate) previous_generation: Option<u64>,
     _lock: Box<dyn DirLock>,
 }
 
@@ -84,6 +86,7 @@ pub(crate) async fn open(env: &Env, path: &Path) -> Result<DataDirectory, DataEr
     })?;
     let file = path.join(IDENTITY);
     let known = env.disk.read_small(path, IDENTITY, IDENTITY_MAX).await.map_err(unusable(file.clone()))?;
+    let mut previous_generation = None;
     let identity = match known {
         Some(bytes) => {
             let before = Identity::from_bytes(&bytes);
@@ -93,7 +96,10 @@ pub(crate) async fn open(env: &Env, path: &Path) -> Result<DataDirectory, DataEr
                 .iter()
                 .any(|file| matches!(kind_of(&file.name), FileKind::Segment(_) | FileKind::Checkpoint(_)))
             {
-                true => before.restarted(env.wall_ms()),
+                true => {
+                    previous_generation = Some(before.generation);
+                    before.restarted(env.wall_ms())
+                }
                 false => {
                     tracing::warn!(
                         "{} has no journal any more, so this is a new node: message ids of the old one are not used again",
@@ -114,5 +120,5 @@ pub(crate) async fn open(env: &Env, path: &Path) -> Result<DataDirectory, DataEr
         }
     };
     env.disk.replace_small(path, IDENTITY, &identity.to_bytes()).await.map_err(unusable(file))?;
-    Ok(DataDirectory { identity, _lock: lock })
+    Ok(DataDirectory { identity, previous_generation, _lock: lock })
 }

@@ -200,7 +200,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         retired: stays_retired(&config, &env).await.map_err(unreadable)?,
     };
     let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
-        bruit_cluster::start(joining, &mesh_exiting).await?;
+        bruit_cluster::start_after(joining, data.previous_generation, &mesh_exiting).await?;
     drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };

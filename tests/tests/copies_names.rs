@@ -1,4 +1,4 @@
-//! Topics and channels are made, deleted and emptied while a node is away. Each change takes effect at its own time.
+//! Topics and channels are made, deleted and emptied while a node is away. A removal takes what is known to have come before it.
 
 use std::time::Duration;
 
@@ -80,6 +80,9 @@ fn a_replica_that_returns_does_not_bring_a_deleted_channel_back_into_a_failover(
     mesh[2].start_again();
     mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[2].gossip_address()), "");
     finish_all(&mut other, ["fetched".to_owned()].into());
+    // No copy of this one was in reach, so it may have come after the deletion.
+    consumer.ready(1);
+    assert_eq!(texts(&consumer.finish_messages(1)), ["fetched"]);
     wait::until("the copies are gone", || [1, 2].iter().all(|node| kept(&mesh[*node], &id) == 0));
     expect_only_news(&mesh[1], &mut consumer);
 }
@@ -132,64 +135,48 @@ fn an_owner_does_not_fetch_what_it_has_deleted_from_a_replica_that_was_away() {
     assert_eq!((mesh[0].topic_stats("t"), kept(&mesh[1], &id)), (None, 0));
 }
 
-/// Join two meshes, and check that `t/c` is left with one message.
-fn join_and_expect_only(mine: &Node, other: &Node, body: &str) {
-    mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
-    mine.wait_for("t", "c", "depth", 1);
-    assert_eq!(texts(&mine.consumer("t", "c", 5).finish_messages(1)), [body]);
-}
-
 #[test]
-fn a_deletion_in_another_mesh_takes_only_what_came_before_it() {
-    let (mine, other) = (Node::start(), Node::start());
-    make_channel(&mine, "c");
-    mine.client().publish("t", "before");
-    make_channel(&other, "c");
-    other.http().post_ok("/topic/delete?topic=t", "");
-    make_channel(&other, "c");
-    // Deletions are timed to the millisecond.
-    wait::pause(Duration::from_millis(5));
-    mine.client().publish("t", "after");
-    join_and_expect_only(&mine, &other, "after");
-}
+fn a_deletion_in_another_mesh_takes_nothing_from_a_queue_that_is_in_use_again() {
+    for deletion in ["/topic/delete?topic=t", "/channel/delete?topic=t&channel=c"] {
+        let (mine, other) = (Node::start(), Node::start());
+        make_channel(&mine, "c");
+        mine.client().publish("t", "before");
+        make_channel(&other, "c");
+        other.http().post_ok(deletion, "");
+        make_channel(&other, "c");
+        mine.client().publish("t", "after");
 
-#[test]
-fn a_channel_that_was_deleted_after_its_topic_loses_what_came_in_between() {
-    let (mine, other) = (Node::start(), Node::start());
-    make_channel(&mine, "c");
-    for (target, body) in
-        [("/topic/delete?topic=t", "between"), ("/channel/delete?topic=t&channel=c", "after")]
-    {
-        make_channel(&other, "c");
-        // Deletions are timed to the millisecond.
-        wait::pause(Duration::from_millis(5));
-        other.http().post_ok(target, "");
-        make_channel(&other, "c");
-        wait::pause(Duration::from_millis(5));
-        mine.client().publish("t", body);
+        mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
+        wait::until("the node follows", || mine.log().contains("was deleted in the mesh"));
+        assert_eq!(texts(&mine.consumer("t", "c", 5).finish_messages(2)), ["before", "after"]);
+
+        // The mesh still counts the channel as this node's, and can delete it.
+        other.http().post_ok("/channel/delete?topic=t&channel=c", "");
+        wait::until("it is gone", || mine.channel_stats("t", "c").is_none());
     }
-    join_and_expect_only(&mine, &other, "after");
 }
 
 #[test]
 fn a_late_deletion_spares_the_dead_letters_that_have_died_since() {
-    let (mine, other) = (Options::new().arg("--policy=t/c: max-attempts=1").start(), Node::start());
-    let mut consumer = mine.consumer("t", "c", 2);
-    mine.client().publish_all("t", &["dies before", "dies after"]);
-    let (first, second) = (consumer.message(), consumer.message());
-    consumer.requeue(&first.id, 0);
-    mine.wait_for("t", "c.dead", "depth", 1);
+    let mut mesh = Mesh::start_with(2, &Options::new().arg("--copies=1").arg("--policy=t/c: max-attempts=1"));
+    let kill = |node: &Node, body, depth| {
+        node.client().publish("t", body);
+        let mut consumer = node.consumer("t", "c", 1);
+        let message = consumer.message();
+        consumer.requeue(&message.id, 0);
+        node.wait_for("t", "c.dead", "depth", depth);
+    };
+    kill(&mesh[0], "dies before", 1);
+    mesh[1].wait_for_channel_name("t", "c.dead");
+    mesh[0].terminate();
+    mesh[1].http().post_ok("/channel/delete?topic=t&channel=c.dead", "");
 
-    make_channel(&other, "c.dead");
-    other.http().post_ok("/channel/delete?topic=t&channel=c.dead", "");
-    // Deaths are timed to 16 ms.
-    wait::pause(Duration::from_millis(20));
-    consumer.requeue(&second.id, 0);
-    mine.wait_for("t", "c.dead", "depth", 2);
-
-    mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
-    mine.wait_for("t", "c.dead", "depth", 1);
-    assert_eq!(texts(&mine.consumer("t", "c.dead", 5).finish_messages(1)), ["dies after"]);
+    mesh[1].signal("STOP");
+    mesh[0].start_again();
+    kill(&mesh[0], "dies after", 2);
+    mesh[1].signal("CONT");
+    mesh[0].wait_for("t", "c.dead", "depth", 1);
+    assert_eq!(texts(&mesh[0].consumer("t", "c.dead", 5).finish_messages(1)), ["dies after"]);
 }
 
 #[test]
@@ -373,26 +360,4 @@ fn a_first_channel_that_was_made_during_a_failover_keeps_the_backlog() {
     bring_back(&mut mesh);
     mesh[0].wait_for("t", "worker", "depth", 50);
     finish_all(&mut mesh[0].consumer("t", "worker", 5), bodies.into_iter().collect());
-}
-
-#[test]
-fn a_channel_that_was_made_again_elsewhere_keeps_what_came_since() {
-    let (mine, other) = (Node::start(), Node::start());
-    make_channel(&mine, "c");
-    mine.client().publish("t", "before");
-    make_channel(&other, "c");
-    // Deletions are timed to the millisecond.
-    wait::pause(Duration::from_millis(5));
-    other.http().post_ok("/channel/delete?topic=t&channel=c", "");
-    make_channel(&other, "c");
-    wait::pause(Duration::from_millis(5));
-    mine.client().publish("t", "after");
-
-    join_and_expect_only(&mine, &other, "after");
-
-    // The mesh still counts the channel as this node's, and can delete it.
-    other.http().post_ok("/channel/delete?topic=t&channel=c", "");
-    wait::until("it is gone", || {
-        mine.topic_stats("t").is_some_and(|t| t["channels"] == serde_json::json!([]))
-    });
 }

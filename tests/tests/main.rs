@@ -5,6 +5,7 @@ mod auth_optional;
 mod auth_tokens;
 mod backoff;
 mod backup;
+mod barrier;
 mod classic_lookupd;
 mod classic_names;
 mod cli;

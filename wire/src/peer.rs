@@ -59,6 +59,8 @@ pub enum Purpose {
     /// Tell a node something ahead of gossip. The caller sends a piece of the catalogue's news, and gets an empty blob once
     /// the node has acted on it.
     News = 9,
+    /// Have a node follow a change before its user gets an answer: see `node/cluster/src/barrier`.
+    Barrier = 10,
 }
 
 /// The caller's first message.
@@ -141,6 +143,7 @@ impl Purpose {
             Self::Copy,
             Self::Trunk,
             Self::News,
+            Self::Barrier,
         ];
         all.into_iter().find(|purpose| *purpose as u8 == code)
     }

@@ -8,6 +8,7 @@
 
 mod authorize;
 mod commands;
+mod establish;
 mod upgrade;
 
 use std::{
@@ -21,7 +22,7 @@ use std::{
 
 use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_cluster::MeshHandle;
-use bruit_env::{BoxFut, Conn, exit::Exit};
+use bruit_env::{Conn, exit::Exit};
 use bruit_layers::Layered;
 use bruit_relay::{Relays, Subscription};
 use bruit_wire::{
@@ -36,6 +37,7 @@ use tokio::{
 
 use self::{
     authorize::Authorization,
+    establish::Establishing,
     upgrade::{FirstDelivery, Upgrade},
 };
 use super::{
@@ -110,8 +112,7 @@ struct Connection {
     topic: Option<Arc<Topic>>,
     published: u64,
     subscription: Option<Subscription>,
-    /// What the answer to SUB waits for while other nodes have yet to follow the channel.
-    establishing: Option<BoxFut<'static, ()>>,
+    establishing: Establishing,
     first_delivery: FirstDelivery,
     sampler: u64,
     /// Nothing more is read, and the connection ends once everything owed is written.
@@ -159,7 +160,7 @@ pub(super) async fn run(
         topic: None,
         published: 0,
         subscription: None,
-        establishing: None,
+        establishing: Establishing::Not,
         first_delivery: FirstDelivery::Now,
         sampler: seed.max(1),
         ending: false,
@@ -195,7 +196,8 @@ impl Connection {
                 progressed |= read;
                 reads += usize::from(read);
             }
-            progressed |= self.settle(cx);
+            progressed |= self.poll_establishing(cx);
+            progressed |= self.settle();
             progressed |= !self.ending && self.deliver(cx);
             let Ok(wrote) = self.write(cx) else { return Poll::Ready(Err(())) };
             progressed |= wrote;
@@ -354,11 +356,8 @@ impl Connection {
         self.outbox.reply(frame.into());
     }
 
-    /// Answer publishes that are now durable, and SUB once its channel is established too.
-    fn settle(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.establishing.take_if(|barrier| barrier.as_mut().poll(cx).is_ready()).is_some() {
-            self.outbox.hold_sub(false);
-        }
+    /// Answer publishes that are now durable.
+    fn settle(&mut self) -> bool {
         let commits = self.broker.commits();
         match self.outbox.settle(commits.settled(), |ticket| commits.outcome(ticket)) {
             Ok(progressed) => progressed,

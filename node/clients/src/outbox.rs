@@ -51,8 +51,6 @@ enum Subscribed {
     /// There is none, or it is still owed.
     #[default]
     Not,
-    /// It is owed, and waits for more than its commit.
-    Held,
     /// On its way to the socket.
     Leaving,
     /// Written and flushed.
@@ -83,11 +81,6 @@ impl Outbox {
             }
             _ => self.owed.push_back(Owed::Acknowledgement { ticket, count, command }),
         }
-    }
-
-    /// Keep back the answer to SUB and all behind it, or let them go.
-    pub(super) const fn hold_sub(&mut self, is_held: bool) {
-        self.subscribed = if is_held { Subscribed::Held } else { Subscribed::Not };
     }
 
     /// Send a frame after the answers owed before it.
@@ -150,7 +143,6 @@ impl Outbox {
         while let Some(front) = self.owed.front() {
             match front {
                 Owed::Acknowledgement { ticket, .. } if !settled.covers(*ticket) => break,
-                Owed::Acknowledgement { command: "SUB", .. } if self.subscribed == Subscribed::Held => break,
                 Owed::Acknowledgement { ticket, count, command } => {
                     outcome(*ticket).map_err(|why| refused(command, &why))?;
                     if *command == "SUB" {

@@ -4,12 +4,7 @@
 //! A question travels as an HTTP request line over QUIC, which every version with this mechanism understands. Plain HTTP would
 //! not do: the other node may require TLS or a token, or listen on an address that this one cannot reach.
 
-use std::{
-    collections::BTreeMap,
-    fmt, io,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_wire::{human::age, peer::Purpose};
@@ -158,7 +153,7 @@ impl MeshHandle {
 
     /// Whether this node was told to leave the mesh. Others may still answer it.
     pub fn has_left(&self) -> bool {
-        self.core.left.load(Ordering::Relaxed)
+        self.core.has_left()
     }
 
     /// Answer the questions of other nodes by `answerer` from now on.

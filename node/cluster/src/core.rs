@@ -11,10 +11,11 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::Broker;
+use bruit_broker::{Broker, Topic};
 use bruit_config::{Config, MeshConfig};
 use bruit_env::{BoxFut, Env, Rising};
-use bruit_gossip::{Input, Keyring, Mesh, NodeId, Now, Peer, SealError, Sealer, Seniority, View};
+use bruit_gossip::{Input, Keyring, Mesh, Name, NodeId, Now, Peer, SealError, Sealer, Verb, View};
+use bruit_wire::TopicKey;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
@@ -22,7 +23,13 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{quic::Pool, report::MeshReport};
+use super::{
+    agenda::Agenda,
+    joining::{Joining, PreviousLife, Stage},
+    lateness::Lateness,
+    quic::Pool,
+    report::MeshReport,
+};
 
 /// Log the senders of refused packets at most this often.
 const NAMED_EVERY: Duration = Duration::from_secs(60);
@@ -34,6 +41,15 @@ pub(crate) type Answer = (u16, Bytes);
 
 /// Answers a peer's request: its method, its path with the query, and its body.
 pub(crate) type Answerer = Arc<dyn Fn(String, String, Bytes) -> BoxFut<'static, Answer> + Send + Sync>;
+
+type RemovalObserver = Box<dyn Fn(&Name, Verb) + Send + Sync>;
+
+/// When the node has started, and what it knew then.
+pub(super) struct Start {
+    pub(super) at: Instant,
+    pub(super) joining: Joining,
+    pub(super) previous_life: PreviousLife,
+}
 
 pub(super) struct Core {
     pub(super) env: Env,
@@ -62,21 +78,14 @@ pub(super) struct Core {
     pub(super) answerer: OnceLock<Answerer>,
     /// Peers that were late with an answer, and have given none since.
     pub(super) silent: Mutex<BTreeSet<NodeId>>,
-    /// Whether the node has left the mesh. It then joins no other node until told to.
-    pub(super) left: AtomicBool,
-    /// Whether the mesh's names have arrived since the start: the view shows them, and the broker has their channels.
-    pub(super) has_names: AtomicBool,
-    /// Whether the node has found, since it started, that there is nobody to join.
-    pub(super) has_nobody: AtomicBool,
-    /// Whether some seed has been silent at every attempt since the start.
-    pub(super) misses_seed: AtomicBool,
-    pub(super) seniority: Mutex<Seniority>,
-    /// Whether news may be held up: a member has lately come back or not answered, or this node has stood still.
-    pub(super) is_catching_up: AtomicBool,
-    /// Whether the mesh consists of new nodes that wait for a seed.
-    pub(super) is_waiting: AtomicBool,
-    /// Whether it does, or did a moment ago.
-    pub(super) is_provisional: AtomicBool,
+    pub(super) joining: Mutex<Joining>,
+    pub(super) previous_life: PreviousLife,
+    pub(super) agenda: Mutex<Agenda>,
+    pub(super) removal_observer: OnceLock<RemovalObserver>,
+    /// How many views had been shown when the broker last got the policies.
+    pub(super) policies_followed: Rising,
+    /// How many tasks carry out late news that needs the disk.
+    catching_up: AtomicU64,
     /// Counters of the gossip socket. A report adds the other figures.
     pub(super) traffic: Mutex<MeshReport>,
     start: Instant,
@@ -144,7 +153,7 @@ impl Core {
         me: Peer,
         pool: Option<Arc<Pool>>,
         state: Machine,
-        start: Instant,
+        Start { at: start, joining, previous_life }: Start,
     ) -> Self {
         let view = watch::Sender::new(Arc::new(View::empty(me.id)));
         Self {
@@ -166,14 +175,12 @@ impl Core {
             news_followed: Rising::default(),
             answerer: OnceLock::new(),
             silent: Mutex::default(),
-            left: AtomicBool::new(false),
-            has_names: AtomicBool::new(false),
-            has_nobody: AtomicBool::new(false),
-            misses_seed: AtomicBool::new(true),
-            seniority: Mutex::default(),
-            is_catching_up: AtomicBool::new(false),
-            is_waiting: AtomicBool::new(false),
-            is_provisional: AtomicBool::new(false),
+            joining: Mutex::new(joining),
+            previous_life,
+            agenda: Mutex::default(),
+            removal_observer: OnceLock::new(),
+            policies_followed: Rising::default(),
+            catching_up: AtomicU64::new(0),
             traffic: Mutex::default(),
             start,
         }
@@ -206,8 +213,65 @@ impl Core {
 
     /// Whether the node has got its mesh's names since it started, or has nobody to ask for them.
     pub(super) fn has_settled(&self) -> bool {
-        let stays_out = self.pool.is_none() || self.left.load(Relaxed);
-        self.has_names.load(Relaxed) || self.has_nobody.load(Relaxed) || stays_out
+        self.joining.lock().has_settled()
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.joining.lock().has_left()
+    }
+
+    /// Whether the mesh's names have arrived since the start.
+    pub(super) fn has_joined(&self) -> bool {
+        self.joining.lock().stage() == Stage::Joined
+    }
+
+    /// Ask [`Lateness`] about this moment.
+    pub(super) fn lateness<T>(&self, ask: impl FnOnce(&mut Lateness, Now) -> T) -> T {
+        let now = self.now();
+        ask(&mut self.joining.lock().lateness, now)
+    }
+
+    /// Whether a name was made and not deleted since. The view may not show that yet.
+    pub(super) fn exists(&self, name: &Name) -> bool {
+        self.state.lock().mesh.made_ms(name).is_some()
+    }
+
+    pub(super) fn owner_of(&self, key: &TopicKey) -> NodeId {
+        key.owner().map_or(self.id(), NodeId::new)
+    }
+
+    /// Whether this node is the one to count a topic's messages, of all that may serve them.
+    pub(super) fn answers_for(&self, topic: &Topic) -> bool {
+        let Some(owner) = topic.key().owner().map(NodeId::new) else { return true };
+        let view = self.view();
+        let first = view.failover_nodes(owner).chain(view.orphaned_replicas(owner)).next();
+        // An owner that is back answers for itself, even before its stream has ended the failover.
+        view.member(owner).is_none_or(|owner| !owner.is_live())
+            && first.is_none_or(|it| it.peer.id == view.me())
+    }
+
+    /// Have those who wait for a view look again.
+    pub(super) fn wake_readers(&self) {
+        self.views_shown.raise(self.views_shown.now() + 1);
+    }
+
+    /// Carry out late news in a task of its own. The node has not joined before that ends.
+    pub(super) fn catch_up_in_background<F>(self: &Arc<Self>, work: impl FnOnce(Arc<Self>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.catching_up.fetch_add(1, Relaxed);
+        let work = work(Arc::clone(self));
+        let core = Arc::clone(self);
+        self.env.background.spawn(Box::pin(async move {
+            work.await;
+            core.catching_up.fetch_sub(1, Relaxed);
+            core.woken.notify_one();
+        }));
+    }
+
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.catching_up.load(Relaxed) == 0
     }
 
     pub(super) fn pool(&self) -> std::io::Result<&Pool> {

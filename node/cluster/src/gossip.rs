@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{core::Core, exchange, local::Local, socket::Datagrams};
+use super::{contact, core::Core, exchange, joining::Stage, local::Local, socket::Datagrams};
 
 /// Minimum time between two views. Readers see closer changes together.
 const VIEW_EVERY: Duration = Duration::from_millis(10);
@@ -49,7 +49,10 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
             () = sleep_until(wake) => Woken::Time,
         };
         if wake.elapsed() > PAUSED {
-            local.lateness.suspect(core.now());
+            let now = core.now();
+            let mut joining = core.joining.lock();
+            joining.lateness.suspect(now);
+            joining.note_trouble(now.elapsed.saturating_sub(wake.elapsed()), now);
         }
         let leaving = matches!(woken, Woken::Exit);
         match woken {
@@ -73,11 +76,11 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
         act(&core, socket.as_ref(), &mut local, &mut sealed);
         core.news_followed.raise(news_heard);
         // Deliveries wait for this after a start, and must not find what was deleted meanwhile.
-        let has_names = core.has_names.load(Relaxed) || (has_heard && !local.is_removing());
+        let has_names = core.has_joined() || (has_heard && core.has_caught_up());
         if has_names {
-            local.got_names(&core, now);
+            contact::got_names(&core, now);
         }
-        local.await_channels(&core);
+        local.contact.review(&core);
         if leaving {
             break;
         }
@@ -88,7 +91,7 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
             shown = Shown { at, waits: false };
             core.shown_changes.raise(told);
             // Only now: a new topic takes its channels from the view.
-            if core.has_names.swap(has_names, Relaxed) != has_names {
+            if has_names && core.joining.lock().reach(Stage::Joined) {
                 core.saves.ask();
             }
         }
@@ -121,9 +124,23 @@ impl Core {
         let mut state = self.state.lock();
         let Some(view) = state.mesh.view(now) else { return false };
         self.view.send_replace(view);
-        self.views_shown.raise(self.views_shown.now() + 1);
+        self.wake_readers();
         self.saves.ask();
         true
+    }
+
+    /// Wait until the catalogue and the broker have followed what the other one has now.
+    pub(super) async fn follow_news(&self) {
+        self.show();
+        let number = self.news_heard.fetch_add(1, Relaxed) + 1;
+        self.woken.notify_one();
+        self.news_followed.reaches(number).await;
+    }
+
+    /// Wait until the broker follows the policies that the catalogue has now.
+    pub(super) async fn follow_policies(&self) {
+        self.show();
+        self.policies_followed.reaches(self.views_shown.now()).await;
     }
 }
 
@@ -166,7 +183,7 @@ pub(super) fn act(core: &Arc<Core>, socket: Option<&Datagrams>, local: &mut Loca
         let mut state = core.state.lock();
         let Some(output) = state.mesh.poll_output() else {
             drop(state);
-            return local.create_channels(core);
+            return local.follow(core);
         };
         match output {
             Output::Send { to, datagram } => {
@@ -185,7 +202,7 @@ pub(super) fn act(core: &Arc<Core>, socket: Option<&Datagrams>, local: &mut Loca
                     Output::Check { peer } => check(core, peer),
                     Output::Broker(command) => local.obey(core, command),
                     Output::Event(event) => {
-                        local.hear(core, &event);
+                        contact::hear(core, &event);
                         tell(core, event);
                     }
                     Output::Send { .. } => {}
@@ -218,7 +235,7 @@ fn check(core: &Arc<Core>, peer: Peer) {
 
 /// Whether the peer's host refuses connections to its port for clients. `None` if that would prove nothing, because the
 /// peer does not serve clients at its gossip address.
-async fn is_refused(core: &Core, peer: Peer) -> Option<bool> {
+pub(super) async fn is_refused(core: &Core, peer: Peer) -> Option<bool> {
     let about = core.view().member(peer.id)?.about.clone().filter(|about| about.tcp_at_gossip)?;
     let answer =
         timeout(CHECK, core.env.net.connect(SocketAddr::new(peer.gossip.ip(), about.tcp_port))).await;

@@ -1,7 +1,7 @@
-//! Tells news that comes late from news that comes in time. Pure.
+//! Whether news may be held up, and whether this node is new to its mesh. Pure.
 //!
-//! The times of names are those of other nodes' clocks. While nodes are in touch, they matter less than the order in which
-//! things arrive. After a start or a partition it is the other way round.
+//! That decides which finished messages are kept for channels that the node has yet to hear of. The [`older`](crate::older)
+//! releases' commands have only times, and it also tells whether one of those comes late.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,12 +10,12 @@ use bruit_gossip::{NodeId, Now, Seniority};
 /// For how long after a node has come its news may be old.
 const CATCHING_UP: Duration = Duration::from_secs(15);
 /// How long a node may have been out of reach before it was marked down, ms.
-const UNNOTICED_MS: u64 = 30_000;
+pub(super) const UNNOTICED_MS: u64 = 30_000;
 /// For how long a new node keeps its messages for channels that it does not know, ms. After that its seeds are probably
 /// wrong, and it has to behave like any node on its own.
 const NEW_FOR_MS: u64 = 60 * 60 * 1000;
 /// How long a member may have been cut off before it was restarted, ms.
-const CUT_OFF_MS: u64 = 60 * 60 * 1000;
+pub(super) const CUT_OFF_MS: u64 = 60 * 60 * 1000;
 /// For how long a member that is down may be beyond a partition, and create channels there, ms. After that it is probably dead.
 const PARTED_MS: u64 = 15 * 60 * 1000;
 /// News that is younger than this has come in time, unless a member has come since, ms.

@@ -1,26 +1,32 @@
 //! This node's part of the mesh: sockets, tasks and files around the pure state machine of `bruit-gossip`.
 //!
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
-//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and [`deletions`] tell
-//! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, minding [`lateness`]; [`names`] passes on what
-//! users do to topics and channels; [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
+//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and the [`barrier`] tell
+//! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, which has to [`follow`] what it has missed;
+//! [`joining`] says how far the node has got; [`older`] adapts to earlier releases;
+//! [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
 
 mod address;
+mod agenda;
 pub mod ask;
+mod barrier;
 mod bulk;
+mod contact;
 mod core;
-mod deletions;
 mod discovery;
 mod exchange;
+mod follow;
 mod gossip;
+mod joining;
 pub mod keys;
 mod lateness;
 mod local;
 mod names;
+mod older;
 mod original;
 pub mod policies;
 mod quic;
@@ -54,12 +60,13 @@ use tokio::{
 };
 
 pub use self::address::{choose_address, serves_own_host_only};
+pub use self::barrier::commands::{Creation, Removed};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
 pub use self::keys::KeysError;
 pub use self::seeds::GOSSIP_PORT;
 use self::{
     bulk::ServeStream,
-    core::{Core, Dropped, Machine},
+    core::{Core, Dropped, Machine, Start},
     keys::Challenges,
     lateness::Lateness,
     local::Local,
@@ -189,6 +196,18 @@ struct Bound {
 /// # Errors
 /// An address, a key or a file cannot be used.
 pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, MeshError> {
+    start_after(opening, None, exit).await
+}
+
+/// Like [`start`], for a node that knows the generation in which it has last used its data directory.
+///
+/// # Errors
+/// The same.
+pub async fn start_after(
+    opening: Opening<'_>,
+    previous_generation: Option<u64>,
+    exit: &Exiting,
+) -> Result<Started, MeshError> {
     let Opening { config, env, identity, broker, .. } = opening;
     let began = Instant::now();
     let (dir, me) = (&config.data_path, identity.id);
@@ -253,7 +272,9 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
         keyring,
         dropped: Dropped::default(),
     };
-    let core = Core::new(env, config, broker, peer, pool, state, began);
+    let joining = remembered.joining(&config.mesh, core::now(env, began));
+    let start = Start { at: began, joining, previous_life: remembered.previous_life(previous_generation) };
+    let core = Core::new(env, config, broker, peer, pool, state, start);
     let handle = MeshHandle {
         core: Arc::new(core),
         seeds: Arc::new(Seeds::new(&config.mesh.join, remembered.awaited.clone())),
@@ -277,19 +298,11 @@ fn spawn(
     exit: &Exiting,
 ) -> [oneshot::Receiver<()>; 3] {
     let MeshHandle { core, seeds, .. } = handle;
-    let has_mesh =
-        core.config.has_seeds() || !(remembered.members.is_empty() && remembered.awaited.is_empty());
-    let mut lateness = match remembered.new_since {
-        _ if !has_mesh => Lateness::default(),
-        Some(since) if remembered.members.is_empty() => Lateness::of_new_node(since),
-        Some(since) => Lateness::of_waiting_node(since),
-        None => Lateness::of_member(core.now()),
-    };
     if core.broker.journal_stats().damaged_records > 0 {
-        lateness.found_damage(core.now());
+        core.lateness(Lateness::found_damage);
     }
-    let mut local = Local::new(lateness);
-    local.await_channels(core);
+    let mut local = Local::default();
+    local.contact.review(core);
     local.recovered(core);
     // A crash may have come between a topic and the channels with which it begins: they are created before anybody
     // publishes.
@@ -326,7 +339,8 @@ async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Exchange => exchange::follow(core, from, stream).await,
         Purpose::Keys => keys::serve(core, from, stream).await,
         Purpose::Hide => tombstone::serve(core, stream).await,
-        Purpose::News => deletions::serve(core, from, stream).await,
+        Purpose::Barrier => barrier::participant::serve(core, from, stream).await,
+        Purpose::News => older::deletions::serve(core, from, stream).await,
         Purpose::Ask => ask::serve(core, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh, from, stream).await,
@@ -566,7 +580,7 @@ impl MeshHandle {
         if for_good {
             self.forget(self.core.id());
         }
-        self.core.left.store(true, Relaxed);
+        self.core.joining.lock().leave();
         self.core.input(Input::Leave);
         self.core.show();
     }

@@ -1,9 +1,6 @@
 //! Policies of the mesh: sets them, and has the broker follow them.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bruit_broker::{Broker, Policies, Policy, glob_for, named_topic};
 use bruit_config::Config;
@@ -16,7 +13,7 @@ use super::MeshHandle;
 /// view that shows them.
 pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<View> {
     let view = mesh.view();
-    let is_provisional = mesh.core.is_provisional.load(Relaxed);
+    let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
     broker.set_policies(Policies::new(of(&view, configured)).keeping_all(is_provisional));
     view
 }
@@ -52,7 +49,7 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
     loop {
         // Read the count before the view, so that no newer view is missed.
         let shown = mesh.views_shown();
-        let is_provisional = mesh.core.is_provisional.load(Relaxed);
+        let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
         let view = mesh.view();
         if broker.policies().keeps_all() != is_provisional {
             followed = apply(&mesh, &broker, &configured);
@@ -63,6 +60,7 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
                 None => apply(&mesh, &broker, &configured),
             };
         }
+        mesh.core.policies_followed.raise(shown);
         mesh.view_after(shown).await;
     }
 }

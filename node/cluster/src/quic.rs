@@ -5,7 +5,7 @@
 //! (`bruit_wire::peer`). Length-prefixed blobs follow, except on links.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{
         self,
         ErrorKind::{ConnectionAborted, Other, PermissionDenied, TimedOut, Unsupported},
@@ -60,6 +60,8 @@ pub(crate) struct Pool {
     ids: Arc<Mutex<StdRng>>,
     /// Connections by peer. A peer has two when both sides dialled at once, and streams may be on either.
     connections: Mutex<BTreeMap<SocketAddr, Vec<Connection>>>,
+    /// Peers that have restarted since the last connection was made.
+    doubted: Mutex<BTreeSet<SocketAddr>>,
     /// Dialled connections on their way to the task that serves streams.
     dialled: mpsc::Sender<Dialled>,
     to_serve: Mutex<Option<mpsc::Receiver<Dialled>>>,
@@ -125,6 +127,7 @@ impl Pool {
             tcp: Mutex::new(tcp),
             ids,
             connections: Mutex::default(),
+            doubted: Mutex::default(),
             dialled,
             to_serve: Mutex::new(Some(to_serve)),
             trust: AtomicU64::new(0),
@@ -165,8 +168,14 @@ impl Pool {
         }
     }
 
+    /// Dial anew for the next stream to a peer that has restarted. A connection to its last process would only time out.
+    pub(super) fn doubt(&self, peer: &Peer) {
+        self.doubted.lock().insert(peer.mesh());
+    }
+
     /// Close the connections to a node that is gone.
     pub(super) fn close(&self, peer: &Peer) {
+        self.doubted.lock().remove(&peer.mesh());
         for connection in self.connections.lock().remove(&peer.mesh()).into_iter().flatten() {
             connection.close(VarInt::from_u32(0), b"gone");
         }
@@ -203,10 +212,22 @@ impl Pool {
     /// # Errors
     /// The peer cannot be reached, refuses, or takes longer than a few seconds.
     pub(crate) async fn open(&self, peer: &Peer, purpose: Purpose) -> io::Result<PeerStream> {
-        let known = self.connections.lock().get(&peer.mesh()).cloned().unwrap_or_default();
+        self.open_with(peer, purpose, None).await
+    }
+
+    /// The same, and send a `first` blob along, which saves a round trip. The peer may get it twice.
+    pub(crate) async fn open_with(
+        &self,
+        peer: &Peer,
+        purpose: Purpose,
+        first: Option<&[u8]>,
+    ) -> io::Result<PeerStream> {
+        let is_trusted = !self.doubted.lock().contains(&peer.mesh());
+        let known =
+            self.connections.lock().get(&peer.mesh()).filter(|_| is_trusted).cloned().unwrap_or_default();
         // Take the newest connection: an older one may lead to an earlier generation of the peer.
         if let Some(connection) = known.into_iter().rfind(|connection| connection.close_reason().is_none()) {
-            match self.open_on(&connection, purpose).await {
+            match self.open_on(&connection, purpose, first).await {
                 Err(error) if matches!(error.kind(), TimedOut | ConnectionAborted) => {
                     // The connection may lead to an earlier generation of the peer, which will never answer.
                     self.forget(&connection);
@@ -215,7 +236,7 @@ impl Pool {
             }
         }
         let connection = self.dial(peer).await?;
-        self.open_on(&connection, purpose).await
+        self.open_on(&connection, purpose, first).await
     }
 
     /// Ping the peer on a connection.
@@ -223,7 +244,7 @@ impl Pool {
     /// # Errors
     /// The peer does not answer within a few seconds.
     pub(super) async fn ping(&self, connection: &Connection) -> io::Result<()> {
-        self.open_on(connection, Purpose::Ping).await.map(drop)
+        self.open_on(connection, Purpose::Ping, None).await.map(drop)
     }
 
     async fn dial(&self, peer: &Peer) -> io::Result<Connection> {
@@ -248,11 +269,21 @@ impl Pool {
         Ok(connection)
     }
 
-    async fn open_on(&self, connection: &Connection, purpose: Purpose) -> io::Result<PeerStream> {
+    async fn open_on(
+        &self,
+        connection: &Connection,
+        purpose: Purpose,
+        first: Option<&[u8]>,
+    ) -> io::Result<PeerStream> {
         let hello = Hello { purpose, node: self.me.bits(), cluster: self.cluster.clone() };
+        let mut opening = hello.to_bytes();
+        if let Some(blob) = first {
+            opening.extend(u32::try_from(blob.len()).map_err(io::Error::other)?.to_le_bytes());
+            opening.extend(blob);
+        }
         let greet = async {
             let (mut send, mut recv) = connection.open_bi().await.map_err(lost)?;
-            send.write_all(&hello.to_bytes()).await.map_err(lost)?;
+            send.write_all(&opening).await.map_err(lost)?;
             let mut answer = [0];
             recv.read_exact(&mut answer).await.map_err(lost)?;
             match Answer::of(answer[0]) {
@@ -350,6 +381,7 @@ impl Pool {
     }
 
     fn keep(&self, connection: &Connection) {
+        self.doubted.lock().remove(&connection.remote_address());
         let mut connections = self.connections.lock();
         connections.retain(|_, known| {
             known.retain(|connection| connection.close_reason().is_none());

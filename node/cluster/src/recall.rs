@@ -23,7 +23,7 @@ pub(super) const REFRESH: Duration = Duration::from_secs(3600);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) peer: Peer,
-    state: MemberState,
+    pub(super) state: MemberState,
     /// When it went. If it is live: when it was last seen, rounded down.
     time_ms: u64,
 }

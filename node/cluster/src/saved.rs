@@ -8,8 +8,9 @@ use std::{
     time::Duration,
 };
 
+use bruit_config::MeshConfig;
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Identity, MemberState, Seniority, saved_notes};
+use bruit_gossip::{Identity, MemberState, Now, Seniority, saved_notes};
 use bruit_wire::Endpoint;
 use tokio::{
     select,
@@ -18,6 +19,8 @@ use tokio::{
 
 use super::{
     core::{Core, SAVE_TIMEOUT},
+    joining::{Joining, LastContact, PreviousLife, Stage},
+    lateness::Lateness,
     recall::{self, Known},
     seeds::{Remembered, Seeds},
 };
@@ -156,7 +159,7 @@ async fn save_generation(core: &Core, saved: &mut u64) {
 
 /// Have gossip mark those of the `known` members down of which it has heard nothing.
 fn miss(core: &Core, known: &[Known]) {
-    if known.is_empty() || core.pool.is_none() || core.left.load(Relaxed) {
+    if known.is_empty() || core.pool.is_none() || core.has_left() {
         return;
     }
     known.iter().filter_map(|member| member.absence(core.now())).for_each(|input| core.input(input));
@@ -176,9 +179,9 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
         awaited: seeds.awaited(),
         own: None,
         known: known.take(REMEMBERED).collect(),
-        new_since: saved
-            .new_since
-            .filter(|_| !core.has_names.load(Relaxed) || *core.seniority.lock() != Seniority::Established),
+        new_since: saved.new_since.filter(|_| {
+            !core.has_joined() || core.joining.lock().seniority(core.now()) != Seniority::Established
+        }),
     };
     if peers.members.is_empty() {
         // The remembered addresses may still be right.
@@ -197,6 +200,27 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
 }
 
 impl Peers {
+    /// How a node begins that has found this in its data directory.
+    pub(super) fn joining(&self, config: &MeshConfig, now: Now) -> Joining {
+        let has_mesh = config.has_seeds() || !(self.members.is_empty() && self.awaited.is_empty());
+        let lateness = match self.new_since {
+            _ if !has_mesh => Lateness::default(),
+            Some(since) if self.members.is_empty() => Lateness::of_new_node(since),
+            Some(since) => Lateness::of_waiting_node(since),
+            None => Lateness::of_member(now),
+        };
+        let contact =
+            self.new_since.map_or(LastContact::BeforeStart, |since_ms| LastContact::Never { since_ms });
+        let stage = if config.gossip_address.is_some() { Stage::Seeking } else { Stage::Alone };
+        Joining::new(stage, lateness, has_mesh.then_some(contact))
+    }
+
+    /// The process that has saved this, which had that `generation`.
+    pub(super) fn previous_life(&self, generation: Option<u64>) -> PreviousLife {
+        let down = self.known.iter().filter(|member| member.state == MemberState::Down);
+        PreviousLife { generation, out_of_reach: down.map(|member| member.peer.id).collect() }
+    }
+
     /// Note that a node which knows no member looks for its mesh from now on. That has to be on disk before the first `OK`.
     pub(super) async fn begin_to_look(&mut self, env: &Env, dir: &Path) {
         if !self.members.is_empty() || self.new_since.is_some() {

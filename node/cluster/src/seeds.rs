@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{MeshHandle, core::Core, discovery};
+use super::{MeshHandle, core::Core, discovery, joining::Stage};
 
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
@@ -118,7 +118,7 @@ impl Seeds {
         let addresses = resolve(&core.env, &peer).await;
         let addresses = addresses.map_err(|error| JoinError::Unresolved { peer: peer.clone(), error })?;
         self.keep(peer)?;
-        core.left.store(false, Relaxed);
+        core.joining.lock().rejoin();
         for address in &addresses {
             core.input(Input::Join { address: *address });
         }
@@ -142,7 +142,7 @@ impl MeshHandle {
 
     /// Return to the mesh after leaving it.
     pub fn rejoin(&self) {
-        self.core.left.store(false, Relaxed);
+        self.core.joining.lock().rejoin();
         for member in self.core.view().members() {
             self.core.input(Input::Join { address: member.peer.gossip });
         }
@@ -164,7 +164,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, mut remembered: Reme
             alone = join_missing(&core, &seeds, &mut remembered, &mut named, first) => alone,
         };
         first = false;
-        let is_urgent = alone || *core.seniority.lock() == Seniority::MissesSeed;
+        let is_urgent = alone || core.joining.lock().seniority(core.now()) == Seniority::MissesSeed;
         let delay = jittered(&core, if is_urgent { RETRY_ALONE } else { RETRY_JOINED });
         select! {
             biased;
@@ -195,7 +195,7 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
         }
         let delay = match source {
             SeedSource::File(_) => RETRY_ALONE,
-            _ if is_alone(&core) && !core.left.load(Relaxed) => LIST_ALONE,
+            _ if is_alone(&core) && !core.has_left() => LIST_ALONE,
             _ => RETRY_JOINED,
         };
         sleep(jittered(&core, delay)).await;
@@ -210,7 +210,7 @@ async fn join_missing(
     named: &mut Option<Instant>,
     first: bool,
 ) -> bool {
-    if core.left.load(Relaxed) {
+    if core.has_left() {
         return false;
     }
     let mut silent = Vec::new();
@@ -222,7 +222,7 @@ async fn join_missing(
         let mut attempt = Attempt::Silent;
         let resolved = resolve(&core.env, &name).await;
         // A join would bring back a node that has left meanwhile.
-        if core.left.load(Relaxed) {
+        if core.has_left() {
             return false;
         }
         match resolved {
@@ -251,11 +251,11 @@ async fn join_missing(
         core.input(Input::Join { address });
     }
     let alone = is_alone(core);
-    if !misses_seed && core.misses_seed.swap(false, Relaxed) {
+    if !misses_seed && core.joining.lock().hear_seeds() {
         core.woken.notify_one();
     }
     let hopes = has_missing || !silent.is_empty() || !remembered.is_empty();
-    if alone && !hopes && !core.has_nobody.swap(true, Relaxed) {
+    if alone && !hopes && core.joining.lock().reach(Stage::Alone) {
         core.woken.notify_one();
     }
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);

@@ -137,8 +137,8 @@ pub struct Pulls {
     barrier: OnceLock<Barrier>,
 }
 
-/// Returns what a pull has to wait for once its channel exists on this node, if anything.
-pub type Barrier = Box<dyn Fn(&Queue) -> Option<BoxFut<'static, ()>> + Send + Sync>;
+/// Returns what a pull has to wait for before it subscribes, if anything.
+pub type Barrier = Box<dyn Fn(&Queue) -> Option<BoxFut<'static, Result<(), Refused>>> + Send + Sync>;
 
 type Consumers = BTreeMap<(Queue, Via), Arc<PullConsumer>>;
 
@@ -189,11 +189,10 @@ impl Pulls {
         pull: Pull,
     ) -> Result<Vec<Leased>, PullError> {
         debug_assert!(pull.messages > 0 && pull.bytes > 0, "it would wait in vain");
-        let (request, created) = self.request((queue.clone(), via), pull)?;
-        // Also if another pull has made the channel: that one may still be waiting, or have been cancelled.
         if let Some(barrier) = self.barrier.get().and_then(|barrier| barrier(queue)) {
-            barrier.await;
+            barrier.await?;
         }
+        let (request, created) = self.request((queue.clone(), via), pull)?;
         if let Some(created) = created {
             // An answer, even an empty one, means that the channel survives a restart.
             self.issuer.broker.settled(created).await?;

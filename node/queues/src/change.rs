@@ -1,32 +1,28 @@
 //! Pausing, resuming, emptying and deleting topics and channels, on every node that has them.
 //!
-//! The node that gets the request forwards it to the others and reports what was done where, once that is durable. Absent nodes
-//! catch up through an order in gossip.
+//! A removal goes through the mesh's barrier, unless a member is [`older`]. A pause is forwarded to the others, and absent nodes
+//! catch up through an order in gossip. The report says what was done where, once that is durable.
 //!
 //! **A delete applies to the whole mesh**: a user who deletes a topic wants it gone, not gone from one
 //! host until gossip brings its channels back. There is one exception. If nsqadmin has hidden a producer of the
 //! topic (its tombstone) and then deletes the topic there, the delete applies to that node only.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+mod older;
+
+use std::sync::Arc;
 
 use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
 use bruit_cluster::{
-    MeshHandle,
-    ask::{Answers, At, INTERACTIVE, Missing, NORMAL, Question, Who},
+    MeshHandle, Removed,
+    ask::{Answers, At, Missing, NORMAL, Question, Who},
 };
-use bruit_gossip::{Name, NodeId, Order, View};
-use bruit_monitor::{
-    figures::Sources,
-    watch::{neighbours::QueueReport, rows::ChannelRow},
-};
+use bruit_gossip::{Name, Order, Verb, View};
+use bruit_monitor::figures::Sources;
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::{audit::Author, error::Error, queues::Queues};
-
-/// The least time for which a node waits for a peer's answer. It gives up as soon as the peer is marked down.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// What to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,10 +145,11 @@ impl Queues {
     /// # Errors
     /// The channel is unknown, or this node cannot store the change.
     pub async fn delete_name(&self, name: &Name, author: &Author) -> Result<(), Error> {
-        if !remove(&self.node, name, false).await? && name.channel.is_some() {
-            return Err(Error::NoChannel);
+        match apply_everywhere(self, name, Action::Delete, &Asker::client(author.clone())).await {
+            Err(Error::NoTopic) if name.channel.is_some() => return Err(Error::NoChannel),
+            Ok(_) | Err(Error::NoTopic) => {}
+            Err(error) => return Err(error),
         }
-        self.node.mesh.spread_deletion(name).await;
         self.audit.record_name(author, "delete", name, None);
         Ok(())
     }
@@ -165,15 +162,10 @@ async fn apply_everywhere(
     asker: &Asker,
 ) -> Result<Report, Error> {
     let node = &queues.node;
-    let counted = match action {
-        Action::Delete if !asker.is_local => count(node, name).await,
-        _ => BTreeMap::new(),
-    };
-    let peer_query = query_for_peers(name, asker, node.env.wall_ms());
 
     // Decide how far the request reaches, and whether it may.
     let view = node.mesh.current_view().await;
-    if is_given_up(node, asker, name) {
+    if older::is_given_up(node, asker, name) {
         return Err(Error::TooLate);
     }
     let origin = Origin::of(queues, asker, name, action);
@@ -182,17 +174,21 @@ async fn apply_everywhere(
         return Err(Error::TooManyPauses);
     }
 
-    let (mut report, was_done_here) = carry_out(queues, asker, &peer_query, name, action, reach).await?;
-    report.fill_in(&counted);
-    if was_done_here && action.drops_messages() {
-        let messages = report.done[0].value.messages;
-        tracing::info!(
-            "{} {}: {messages} messages dropped, asked by {}",
-            action.past(),
-            shown(name),
-            asker.shown()
-        );
-    }
+    let is_by_barrier = reach == Reach::AllNodes && !node.mesh.has_older_members();
+    let report = match action {
+        Action::Empty if is_by_barrier => remove(&node.mesh, name, Verb::Empty, asker).await?,
+        Action::Delete if is_by_barrier => remove(&node.mesh, name, Verb::Delete, asker).await?,
+        Action::Delete if reach != Reach::ThisNode => older::delete(node, name, asker, reach).await?,
+        _ => {
+            let mut report = if reach == Reach::AllNodes {
+                forward(node, name, action, asker).await
+            } else {
+                Report::default()
+            };
+            report.add_own(node, name, action, asker, here(queues, name, action).await?);
+            report
+        }
+    };
 
     // The first node that such a client asked has deleted it everywhere.
     if report.done.is_empty() && action == Action::Delete && origin == Origin::RepeatingClient {
@@ -213,36 +209,29 @@ fn query_for_peers(name: &Name, asker: &Asker, asked_ms: u64) -> String {
     query
 }
 
-/// Make the change wherever it reaches. Return what each node has done, and whether this one is among them; it comes first.
-async fn carry_out(
-    queues: &Queues,
-    asker: &Asker,
-    peer_query: &str,
-    name: &Name,
-    action: Action,
-    reach: Reach,
-) -> Result<(Report, bool), Error> {
-    let node = &queues.node;
-    // The others come first. Gossip of a deletion here could otherwise reach them before the request does.
-    let mut report = match reach {
-        Reach::AllNodes => others(node, peer_query, name, action).await,
-        Reach::ThisNode | Reach::ThisNodeAndCatalogue => Report::default(),
+/// Empty or delete a queue at the positions that the nodes have now.
+async fn remove(mesh: &MeshHandle, name: &Name, verb: Verb, asker: &Asker) -> Result<Report, Error> {
+    let Removed { mut done, missing } = match mesh.remove(name, verb, &asker.shown()).await? {
+        Some(removed) => removed,
+        None if verb == Verb::Delete && was_deleted(&mesh.view(), name) => Removed::default(),
+        None => return Ok(Report::default()),
     };
-
-    let dropped_here = if action == Action::Delete && reach != Reach::ThisNode {
-        let dropped = delete_everywhere(node, name, !report.done.is_empty()).await?;
-        // A peer that asks does this itself, once for all.
-        if !asker.is_peer() {
-            node.mesh.spread_deletion(name).await;
-        }
-        dropped
-    } else {
-        here(queues, name, action).await?
-    };
-    if let Some(messages) = dropped_here {
-        report.done.insert(0, At { at: node.mesh.name(), value: Affected { messages } });
+    // This node has deleted the name, even if it had no such queue.
+    if verb == Verb::Delete && done.first().is_none_or(|first| first.at.node != mesh.node_id()) {
+        done.insert(0, At { at: mesh.name(), value: 0 });
     }
-    Ok((report, dropped_here.is_some()))
+    let done = done.into_iter().map(|At { at, value }| At { at, value: Affected { messages: value } });
+    Ok(Report { done: done.collect(), missing })
+}
+
+/// Whether a deletion is a repeated one, as by a client that goes from node to node.
+fn was_deleted(view: &View, name: &Name) -> bool {
+    let topic = name.topic.as_str();
+    match &name.channel {
+        None => view.was_deleted(topic),
+        // No channel of a deleted topic can be deleted, as in nsqd.
+        Some(channel) => !view.was_deleted(topic) && view.channel_was_deleted(topic, channel.as_str()),
+    }
 }
 
 /// The answer if no node has the queue.
@@ -253,39 +242,6 @@ fn answer_without_queue(view: &View, name: &Name, reach: Reach) -> Result<Report
     }
     let is_only_channel_absent = name.channel.is_some() && view.knows(name.topic.as_str());
     Err(if is_only_channel_absent { Error::NoChannel } else { Error::NoTopic })
-}
-
-/// How many messages of a queue each node has before it is deleted. Gossip from the first node that deletes it may reach the
-/// others before the request does, and they would find nothing to count.
-async fn count(node: &Sources, name: &Name) -> BTreeMap<NodeId, u64> {
-    let topic = name.topic.to_string();
-    let query = &format!("topic={}", escaped(&topic));
-    let question = Question { method: "GET", path: "/mesh/queues", query, timeout: INTERACTIVE };
-    let who = Who::Queue(&topic, name.channel.as_ref().map(ChannelName::as_str));
-    let others = node.mesh.ask::<QueueReport>(who, question).await.nodes;
-    let mine = At { at: node.mesh.name(), value: node.watch.queues(Some(&topic)).await };
-
-    let sum = |report: &QueueReport| {
-        let outside = report.topics.iter().filter(|_| name.channel.is_none()).map(|topic| topic.depth);
-        let channels = report.topics.iter().flat_map(|topic| &topic.channels);
-        let concerned =
-            channels.filter(|row| name.channel.as_ref().is_none_or(|one| one.as_str() == row.channel));
-        outside.chain(concerned.map(ChannelRow::unfinished)).sum()
-    };
-    others.iter().chain([&mine]).map(|report| (report.at.node, sum(&report.value))).collect()
-}
-
-/// Whether a peer's request was held up for so long that its client may have had an answer. It would now take what was created or
-/// published since. An old time alone is no proof, since the peer's clock may be wrong.
-fn is_given_up(node: &Sources, asker: &Asker, name: &Name) -> bool {
-    let Some(asked_ms) = asker.asked_ms.filter(|_| asker.is_peer()) else {
-        return false;
-    };
-    let mesh = &node.mesh;
-    let age = Duration::from_millis(node.env.wall_ms().saturating_sub(asked_ms));
-    let is_carried_out =
-        || mesh.recent_removals(age).iter().any(|it| it.name == *name && it.until_ms >= asked_ms);
-    age > PATIENCE_MIN && (mesh.is_catching_up() || is_carried_out())
 }
 
 /// Apply the action on this node. Return how many messages were dropped; `None` if the node does not have the name.
@@ -345,53 +301,6 @@ fn unfinished(channel: &bruit_broker::Channel) -> u64 {
     stats.depth + stats.in_flight_count + stats.deferred_count
 }
 
-/// Delete a name in the mesh, which another node has just had if `was_elsewhere`. Return how many messages went here;
-/// `None` if nobody ever heard of the name.
-async fn delete_everywhere(node: &Sources, name: &Name, was_elsewhere: bool) -> Result<Option<u64>, Error> {
-    let mut topics = node.broker.topics_named(name.topic.as_str());
-    topics.retain(|topic| node.replication.answers_for(topic));
-    let waiting = topics.iter().filter(|_| name.channel.is_none()).map(|topic| topic.stats().depth);
-    let channels = topics.iter().flat_map(|topic| topic.channels());
-    let concerned = channels.filter(|channel| name.channel.as_ref().is_none_or(|one| one == channel.name()));
-    let dropped = waiting.sum::<u64>() + concerned.map(|channel| unfinished(&channel)).sum::<u64>();
-    Ok(remove(node, name, was_elsewhere).await?.then_some(dropped))
-}
-
-/// Delete a topic or channel in the whole mesh. `was_elsewhere` says that another node has just deleted its part. Return
-/// whether the name was known, or had been deleted before.
-///
-/// # Errors
-/// The deletion could not be made durable on this node.
-async fn remove(node: &Sources, name: &Name, was_elsewhere: bool) -> Result<bool, Error> {
-    let view = node.mesh.current_view().await;
-    let broker = &node.broker;
-    let is_local = is_tombstoned_here(node, &view, &name.topic);
-    // Delete by number: a queue that is created in the meantime is another one, and stays.
-    let held = broker.topic(name.topic.as_str()).and_then(|topic| match &name.channel {
-        None => Some((topic.number(), topic)),
-        Some(channel) => Some((topic.channel(channel.as_str())?.number(), topic)),
-    });
-    if held.is_none() && (is_local || !(was_elsewhere || view.knows_name(name))) {
-        // A client that deletes on every node also reaches nodes that gossip has already told of the delete.
-        let topic = name.topic.as_str();
-        return Ok(match &name.channel {
-            None => view.was_deleted(topic),
-            // No channel of a deleted topic can be deleted, as in nsqd.
-            Some(channel) => !view.was_deleted(topic) && view.channel_was_deleted(topic, channel.as_str()),
-        });
-    }
-    if !is_local && !name.is_ephemeral() {
-        node.mesh.delete(name.clone()).await;
-    }
-    let ticket = held.and_then(|(number, topic)| match &name.channel {
-        None => broker.delete_topic(name.topic.as_str(), number),
-        Some(channel) => broker.delete_channel(&topic, channel.as_str(), number),
-    });
-    // If the mesh was faster, wait for its deletion.
-    broker.settled(ticket.unwrap_or_else(|| broker.barrier())).await?;
-    Ok(true)
-}
-
 /// Whether deleting the topic, or a channel of it, applies to this node only. A repeated delete applies to no more
 /// nodes than the first.
 fn is_tombstoned_here(node: &Sources, view: &View, topic: &TopicName) -> bool {
@@ -401,11 +310,10 @@ fn is_tombstoned_here(node: &Sources, view: &View, topic: &TopicName) -> bool {
 }
 
 /// Apply the change on the other nodes that have the queue.
-async fn others(node: &Sources, query: &str, name: &Name, action: Action) -> Report {
+async fn forward(node: &Sources, name: &Name, action: Action, asker: &Asker) -> Report {
     let Sources { mesh, env, .. } = node;
-    // A node that has always been alone must not empty what later members bring. One that still looks for its peers has some.
-    let has_mesh = mesh.view().members().len() > 1 || !mesh.has_settled();
-    let order = action.order(env.wall_ms()).filter(|_| action != Action::Empty || has_mesh);
+    let query = &query_for_peers(name, asker, env.wall_ms());
+    let order = action.order(env.wall_ms());
 
     let who = Who::Queue(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
     let path = &format!("/{}/{}", if name.channel.is_some() { "channel" } else { "topic" }, action.verb());
@@ -481,10 +389,17 @@ impl Report {
         Self { done: vec![At { at: mesh.name(), value: Affected { messages } }], missing: Vec::new() }
     }
 
-    /// Use what was [counted](count) beforehand for the nodes that found nothing left to delete.
-    fn fill_in(&mut self, counted: &BTreeMap<NodeId, u64>) {
-        for part in self.done.iter_mut().filter(|part| part.value.messages == 0) {
-            part.value.messages = counted.get(&part.at.node).copied().unwrap_or(0);
+    /// Put in front how many messages this node has `dropped`, if it has the queue.
+    fn add_own(&mut self, node: &Sources, name: &Name, action: Action, asker: &Asker, dropped: Option<u64>) {
+        let Some(messages) = dropped else { return };
+        if action.drops_messages() {
+            tracing::info!(
+                "{} {}: {messages} messages dropped, asked by {}",
+                action.past(),
+                shown(name),
+                asker.shown()
+            );
         }
+        self.done.insert(0, At { at: node.mesh.name(), value: Affected { messages } });
     }
 }

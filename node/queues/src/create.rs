@@ -1,33 +1,29 @@
 //! Creating topics and channels. Each operation returns the live nodes that do not follow yet.
 
 use bruit_broker::Refused;
-use bruit_cluster::{MeshHandle, ask::Missing};
+use bruit_cluster::{Creation, MeshHandle, ask::Missing};
 use bruit_env::BoxFut;
 use bruit_gossip::Name;
+use bruit_monitor::figures::Sources;
 use bruit_pull::Pulls;
 
 use crate::{audit::Author, error::Error, queues::Queues};
 
-/// Wait until the live nodes follow a name that this node has, and return those that do not.
-///
-/// The mesh has no barrier yet, so this waits for nobody, and gossip carries the name.
-pub async fn establish(_mesh: &MeshHandle, _name: &Name) -> Vec<Missing> {
-    Vec::new()
-}
-
-/// Whether [`establish`] has nothing to wait for.
-const fn is_established(_mesh: &MeshHandle, _name: &Name) -> bool {
-    true
-}
-
-/// What a consumer that has subscribed waits for before it is answered. `None`, without an allocation, if the channel is
-/// established. No answer to a consumer has room for the nodes that do not follow.
-pub fn establishing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, ()>> {
-    if is_established(mesh, &name) {
+/// What a consumer waits for before it subscribes. `None`, without an allocation, if the channel exists. No answer to a consumer
+/// has room for the nodes that do not follow.
+pub fn establishing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Result<(), Refused>>> {
+    if mesh.is_established(&name) {
         return None;
     }
     let mesh = mesh.clone();
-    Some(Box::pin(async move { drop(establish(&mesh, &name).await) }))
+    Some(Box::pin(async move {
+        mesh.establish(&name, Creation::Subscription).await?;
+        if !mesh.is_established(&name) {
+            // It was deleted while the barrier waited for a slow node.
+            mesh.establish(&name, Creation::Subscription).await?;
+        }
+        Ok(())
+    }))
 }
 
 /// Have every pull wait until its channel is established. That includes those of push, so call this before it starts.
@@ -45,46 +41,28 @@ impl Queues {
     /// # Errors
     /// The channel's topic is unknown, or this node cannot store the change.
     pub async fn create(&self, name: &Name, author: &Author) -> Result<Vec<Missing>, Error> {
-        let mesh = &self.node.mesh;
-        if self.create_here(name)? {
-            self.commit().await?;
-            mesh.confirm(name.clone()).await;
-        } else if mesh.view().knows(name.topic.as_str()) {
-            mesh.create(name.clone()).await;
-        } else {
+        let Sources { broker, mesh, .. } = &self.node;
+        let topic = name.topic.as_str();
+        if name.channel.is_some() && broker.topic(topic).is_none() && !mesh.view().knows(topic) {
             return Err(Error::NoTopic);
         }
+        let missing = mesh.establish(name, Creation::Queue).await?;
         self.audit.record_name(author, "create", name, None);
-        Ok(establish(mesh, name).await)
-    }
-
-    /// Return whether the broker has the name now. It has not if it lacks the topic of a channel.
-    fn create_here(&self, name: &Name) -> Result<bool, Refused> {
-        let broker = &self.node.broker;
-        let Some(channel) = &name.channel else { return broker.topic_or_create(&name.topic).map(|_| true) };
-        let Some(topic) = broker.topic(name.topic.as_str()) else { return Ok(false) };
-        topic.channel_or_create(channel).map(|_| true)
+        Ok(missing)
     }
 
     /// Make a name known, and that of its topic, as nsqlookupd does. No node need hold it.
     pub async fn create_name(&self, name: &Name, author: &Author) -> Vec<Missing> {
-        let mesh = &self.node.mesh;
-        if name.channel.is_some() {
-            mesh.create(Name::topic(name.topic.clone())).await;
-        }
-        mesh.create(name.clone()).await;
+        let missing = self.confirm(name).await;
         self.audit.record_name(author, "create", name, None);
-        establish(mesh, name).await
+        missing
     }
 
-    /// A client has asked to create a name that this node knows, with its topic. That wins over an earlier deletion which has
-    /// not arrived yet. It is not audited, since some clients do it at every start.
+    /// A client has asked to create a name that this node may know. That wins over a deletion which has not arrived yet. It is
+    /// not audited, since some clients do it at every start.
     pub async fn confirm(&self, name: &Name) -> Vec<Missing> {
-        let mesh = &self.node.mesh;
-        if name.channel.is_some() {
-            mesh.confirm(Name::topic(name.topic.clone())).await;
-        }
-        mesh.confirm(name.clone()).await;
-        establish(mesh, name).await
+        let lasting = if name.is_ephemeral() { Name::topic(name.topic.clone()) } else { name.clone() };
+        // A disk that fails is reported elsewhere, and the other nodes have the name.
+        self.node.mesh.establish(&lasting, Creation::NameOnly).await.unwrap_or_default()
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Other nodes are asked with the request lines of the HTTP API, since every release answers those.
 //!
-//! **Invariant:** a request that may have made a channel passes [`establish`] before it is answered.
+//! **Invariant:** a request that makes a channel passes the mesh's barrier first.
 
 mod audit;
 mod change;
@@ -25,7 +25,7 @@ pub use self::{
     audit::{AuditLog, Author, VALUE_MAX},
     change::{Action, Affected, Asker, Report},
     count::{Absent, Counts, Sums, Survey},
-    create::{establish, establish_pulled, establishing},
+    create::{establish_pulled, establishing},
     error::Error,
     exists::Existence,
     policies::PolicyChange,

@@ -60,7 +60,7 @@ impl Queues {
         tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
         let is_saved = mesh.set_policy(pattern.to_owned(), key.to_owned(), value, by).await;
         self.record_policy(pattern, key, typed, author);
-        Ok(PolicyChange { is_saved, missing: Vec::new() })
+        Ok(PolicyChange { is_saved, missing: mesh.spread_policies(&[(pattern, key)]).await })
     }
 
     fn record_policy(&self, pattern: &str, key: &str, typed: Option<&str>, author: &Author) {
@@ -86,6 +86,7 @@ impl Queues {
         let by = String::from_iter(fitting.map(|(_, c)| c));
 
         let is_saved = self.node.mesh.set_policies(policies.to_vec(), &by).await;
-        Ok(PolicyChange { is_saved, missing: Vec::new() })
+        let changed = Vec::from_iter(policies.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
+        Ok(PolicyChange { is_saved, missing: self.node.mesh.spread_policies(&changed).await })
     }
 }

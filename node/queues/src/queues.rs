@@ -2,6 +2,7 @@
 
 use bruit_broker::Refused;
 use bruit_env::LogThrottle;
+use bruit_gossip::Verb;
 use bruit_monitor::figures::Sources;
 use tokio::sync::Semaphore;
 
@@ -19,11 +20,16 @@ pub struct Queues {
 
 impl Queues {
     pub fn new(node: Sources) -> Self {
+        let recent_changes = RecentChanges::default();
+        let noted = recent_changes.clone();
+        node.mesh.observe_removals(move |name, verb| {
+            noted.note(name, if verb == Verb::Delete { "deleted" } else { "emptied" })
+        });
         Self {
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
             pull_places: Semaphore::new((node.config.limits.max_http_connections as usize * 3 / 4).max(1)),
             refusals: LogThrottle::default(),
-            recent_changes: RecentChanges::default(),
+            recent_changes,
             node,
         }
     }

@@ -5,10 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Missed, Policies};
+use bruit_broker::Policies;
 use bruit_control::{Left, Time};
-use bruit_gossip::{Name, NodeId, Removal, View};
-use bruit_wire::{ChannelName, TopicKey};
+use bruit_gossip::{NodeId, View};
+use bruit_wire::TopicKey;
 use tokio::time::{Instant, sleep};
 
 use super::Replication;
@@ -16,11 +16,6 @@ use super::Replication;
 /// How long a returning owner waits for answers to what consumers have. Its publishers wait too, for less than a second.
 const LAST_ANSWERS: Duration = Duration::from_millis(600);
 const STEP: Duration = Duration::from_millis(10);
-/// How long before its stream has ended an owner may have stopped carrying out removals. A host that has lost power is
-/// noticed after several seconds.
-const UNNOTICED: Duration = Duration::from_secs(10);
-/// How often to look for removals while an owner is away and nobody serves it.
-const REMOVALS_LOOK: Duration = Duration::from_millis(200);
 
 impl Replication {
     /// Ask an absent owner's host whether the process is dead.
@@ -47,18 +42,6 @@ impl Replication {
         left
     }
 
-    /// Carry out removals in an absent owner's copies as they come. If this node restarted before the takeover, it would no
-    /// longer know that the owner has missed them.
-    pub(super) async fn follow_removals(self: Arc<Self>, owner: NodeId, silent_since: Time) {
-        // The last stream may have staged messages, or the removal itself.
-        drop(self.broker.settled(self.broker.barrier()).await);
-        let mut applied = Vec::new();
-        loop {
-            self.apply_removals(owner, silent_since, &mut applied).await;
-            sleep(REMOVALS_LOOK).await;
-        }
-    }
-
     /// Carry out the deletions and orders to empty that an owner has missed, and then serve what is left.
     pub(super) async fn take_over(self: Arc<Self>, owner: NodeId, silent_since: Time) {
         // The last stream may have staged a release. Topics that are served must not lose their copies.
@@ -77,69 +60,13 @@ impl Replication {
         self.woken.notify_one();
     }
 
-    /// Carry out the removals since an owner fell silent, in its copies, unless they are `applied` already. Return a view that
-    /// knows no others.
-    async fn apply_removals(
-        &self,
-        owner: NodeId,
-        silent_since: Time,
-        applied: &mut Vec<Removal>,
-    ) -> Arc<View> {
-        // More may come meanwhile, and only topics that are served get them from the mesh.
-        loop {
-            let view = self.mesh.current_view().await;
-            let heard = self.mesh.recent_removals(self.clock.now().saturating_sub(silent_since) + UNNOTICED);
-            let news = self.broker.replicas_of(owner.bits()).filter_map(|key| {
-                let removals = self.removals_of(&key, &heard, &view).into_iter();
-                let removals: Vec<Removal> = removals.filter(|removal| !applied.contains(removal)).collect();
-                (!removals.is_empty()).then_some((key, removals))
-            });
-            let news: Vec<(TopicKey, Vec<Removal>)> = news.collect();
-            if news.is_empty() {
-                return view;
-            }
-
-            for (key, removals) in news {
-                let missed: Vec<Missed> = removals.iter().map(missed).collect();
-                let lasting = view.lasting_channels(key.name().as_str());
-                self.broker.remove_from_replica(&key, &missed, &lasting).await;
-                applied.extend(removals);
-            }
-        }
-    }
-
-    /// The removals that concern the copies of a topic: those `heard` lately, and the deletions of names that are still gone.
-    ///
-    /// An earlier removal of a name that is in use again was carried out by the owner. Repeating it by the clock could take
-    /// later messages.
-    fn removals_of(&self, key: &TopicKey, heard: &[Removal], view: &View) -> Vec<Removal> {
-        let topic = key.name();
-        let mut removals: Vec<Removal> =
-            heard.iter().filter(|removal| removal.name.topic == *topic).cloned().collect();
-
-        let channels = self.broker.replica_state(key).map(|state| state.channels).unwrap_or_default();
-        let channels =
-            channels.iter().filter(|channel| view.channel_was_deleted(topic.as_str(), &channel.name));
-        let channels = channels
-            .filter_map(|channel| Some(Name::channel(topic.clone(), ChannelName::new(&channel.name).ok()?)));
-        let gone =
-            view.was_deleted(topic.as_str()).then(|| Name::topic(topic.clone())).into_iter().chain(channels);
-        removals.extend(gone.map(|name| Removal {
-            until_ms: self.mesh.deleted_ms(&name),
-            name,
-            is_deletion: true,
-        }));
-        removals
-    }
-
     /// Serve those topics of an owner that are not served yet. Return how many they are.
     fn serve(&self, owner: NodeId, view: &View) -> usize {
-        let topics = self.broker.take_over(
+        let topics = self.broker.take_over_prepared(
             owner.bits(),
-            |topic, channel| {
-                channel.map_or(view.was_deleted(topic), |one| view.channel_was_deleted(topic, one))
-            },
+            |topic, channel| self.is_gone_by_time(view, topic, channel),
             |topic| view.lasting_channels(topic),
+            |copy| self.mesh.catch_up_copy(copy),
         );
         if topics > 0 {
             self.broker
@@ -181,14 +108,6 @@ impl Replication {
             self.serve(owner, &view);
             self.woken.notify_one();
         }
-    }
-}
-
-fn missed(removal: &Removal) -> Missed {
-    Missed {
-        channel: removal.name.channel.clone(),
-        until_ms: removal.until_ms,
-        is_deletion: removal.is_deletion,
     }
 }
 

@@ -149,12 +149,28 @@ impl Replication {
 
     /// Find the messages of a topic that this node has lost, and recreate the topic and channels that they belong in.
     async fn lost(&self, name: &TopicName, theirs: &mut Description) -> RangeSet {
+        // A replica that was away still has what was deleted with the topic.
+        let deleted = self.mesh.removed(&Name::topic(name.clone()));
+        theirs.present = theirs.present.difference(&deleted);
+        let deleted_below =
+            deleted.iter().last().map_or(0, |(_, end)| end).max(self.broker.deleted_below(name));
+
         let view = self.mesh.view();
         let topic = self.broker.topic(name.as_str()).or_else(|| {
-            let has_later = theirs.present.within(self.broker.deleted_below(name), u64::MAX).next().is_some();
-            let is_deleted = view.was_deleted(name.as_str()) || self.broker.has_deleted_earlier_lives(name);
-            let is_lost = has_later && !is_deleted;
-            is_lost.then(|| self.broker.topic_lost(name)).flatten()
+            let has_later = match view.was_deleted(name.as_str()) {
+                true => {
+                    theirs.has_backlog_from(deleted_below)
+                        && !self.is_gone_by_time(&view, name.as_str(), None)
+                }
+                false => theirs.present.within(deleted_below, u64::MAX).next().is_some(),
+            };
+            if !has_later || self.broker.has_deleted_earlier_lives(name) {
+                return None;
+            }
+            if view.was_deleted(name.as_str()) {
+                self.mesh.keep_topic(name);
+            }
+            self.broker.topic_lost(name)
         });
         let Some(topic) = topic else { return RangeSet::default() };
         let lost = self.broker.missing_from_topic(&topic, theirs).await;
@@ -165,6 +181,12 @@ impl Replication {
                 .filter(|channel| !view.channel_was_deleted(name.as_str(), channel.as_str()));
             for channel in known.chain(&view.lasting_channels(name.as_str())) {
                 topic.restore_channel(channel);
+            }
+            for channel in topic.channels().iter().map(|channel| channel.name()) {
+                theirs.note_removed(
+                    channel.clone(),
+                    self.mesh.removed(&Name::channel(name.clone(), channel.clone())),
+                );
             }
             tracing::info!(
                 "another node may have messages of {name} that this one has lost: asking for them"
@@ -192,7 +214,8 @@ impl Replication {
                 self.broker.topic(key.as_str()).zip(greeting.topics.get(&key))
             {
                 let deleted_ms = |channel: Option<&ChannelName>| {
-                    self.mesh.deleted_ms(&Name { topic: topic.name().clone(), channel: channel.cloned() })
+                    self.mesh
+                        .deleted_until_ms(&Name { topic: topic.name().clone(), channel: channel.cloned() })
                 };
                 tickets.insert(self.broker.restore(&topic, &chunk, theirs, deleted_ms));
             }

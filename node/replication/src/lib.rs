@@ -15,6 +15,7 @@ mod failover;
 mod frames;
 mod handover;
 mod handshake;
+mod older;
 mod receive;
 mod report;
 mod saved;

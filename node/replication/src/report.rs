@@ -157,15 +157,7 @@ impl Replication {
     /// Whether this node reports on a topic and carries out replays in it. For a moment several nodes may serve the same
     /// absent owner. Only the preferred one answers for it, so that each message counts once.
     pub fn answers_for(&self, topic: &Topic) -> bool {
-        let Some(owner) = topic.key().owner().map(NodeId::new) else { return true };
-        let view = self.mesh.view();
-        // An owner that is back answers for itself, even before its stream has ended the failover.
-        view.member(owner).is_none_or(|owner| !owner.is_live())
-            && view
-                .failover_nodes(owner)
-                .chain(view.orphaned_replicas(owner))
-                .next()
-                .is_none_or(|first| first.peer.id == view.me())
+        self.mesh.answers_for(topic)
     }
 
     /// Say in the log when messages come to be at risk, and when they no longer are.

@@ -1,6 +1,6 @@
 //! Asking other nodes how they see a queue.
 //!
-//! Gossip takes a moment, and a client's next request may go to any node. So a change is answered once the others have heard of it.
+//! A node that was left out of the mesh's barrier may not know a queue that others do. Those of 0.2.0 always are.
 
 use std::time::Duration;
 
@@ -54,8 +54,11 @@ pub(crate) async fn is_seen_elsewhere(api: &Api, name: &QueueName) -> bool {
     replies.values().any(|reply| matches!(reply, Reply::Answered(Ok(true))))
 }
 
-/// Wait until all nodes that answer see whether a queue `exists`, and follow its `policies`.
+/// Beside older nodes: wait until all that answer see whether a queue `exists`, and follow its `policies`.
 pub(crate) async fn announce(api: &Api, name: &QueueName, exists: bool, policies: Vec<Policy>) {
+    if !api.node().mesh.has_older_members() {
+        return;
+    }
     let policies = policies.into_iter().map(|it| [it.pattern, it.key, it.value]).collect();
     let question = Sees { name: name.to_string(), exists, policies, waits: true };
     // One that is late catches up by gossip.

@@ -99,21 +99,19 @@ pub(crate) async fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     match &args.action {
         Action::Set { pattern, policies, careful, node } => {
             let http = node.http();
-            let mut missing = Vec::new();
             for policy in policies {
                 let (key, value) =
                     policy.split_once('=').ok_or_else(|| anyhow!("{policy:?}: write POLICY=VALUE"))?;
-                missing.extend(change(&http, (pattern, key, Some(value)), *careful).await?);
+                change(&http, (pattern, key, Some(value)), *careful).await?;
             }
-            Ok(exit_code(missing))
+            Ok(ExitCode::SUCCESS)
         }
         Action::Unset { pattern, policies, careful, node } => {
             let http = node.http();
-            let mut missing = Vec::new();
             for key in policies {
-                missing.extend(change(&http, (pattern, key, None), *careful).await?);
+                change(&http, (pattern, key, None), *careful).await?;
             }
-            Ok(exit_code(missing))
+            Ok(ExitCode::SUCCESS)
         }
         Action::Ls(show) => list(show, "/policies").await,
         Action::Explain { queue, show } => list(show, &format!("/policies?{}", queue.query())).await,
@@ -165,11 +163,10 @@ fn accept(key: &str, found: &Losses, careful: Confirmation) -> anyhow::Result<()
     consent::obtain(&consequence, careful.yes || !asks)
 }
 
-/// Return the nodes that do not follow yet.
-async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyhow::Result<Vec<Missing>> {
+async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyhow::Result<()> {
     let understood = confirm(http, change, "", careful).await?;
     if careful.dry_run {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let (pattern, key, value) = change;
     let answer = http.post(&format!("{}&format=json", target(pattern, key, value)), b"").await?;
@@ -200,7 +197,7 @@ async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyho
              max_attempts or max_tries is higher"
         );
     }
-    Ok(missing)
+    Ok(())
 }
 
 /// What happens to which queues.

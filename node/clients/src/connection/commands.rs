@@ -3,7 +3,6 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bruit_broker::{NotYours, Refused, RequeueError, Topic};
-use bruit_gossip::Name;
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
@@ -40,7 +39,9 @@ impl Connection {
                 break;
             }
             match self.decoder.decode(&bytes[at..], &self.session.rules) {
-                Ok(Decoded::Command { command, .. }) if !self.may(&command) => {
+                Ok(Decoded::Command { command, .. })
+                    if !self.may(&command) || self.waits_for_channel(&command) =>
+                {
                     self.blocked = !self.ending;
                     break;
                 }
@@ -240,9 +241,7 @@ impl Connection {
         self.session.subscribed();
         self.client.state.store(self.session.state(), Ordering::Relaxed);
 
-        // If the channel is new, `OK` means that it survives a restart, and that the live nodes follow it.
-        self.establishing = bruit_queues::establishing(&self.mesh, Name::channel(topic_name, channel_name));
-        self.outbox.hold_sub(self.establishing.is_some());
+        // If the channel is new, `OK` means that it survives a restart.
         if let Some(created) = created {
             self.broker.commits().wake_after(created, &self.client.signal);
         }

@@ -13,7 +13,7 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
 };
-use bruit_queues::{Report, establish};
+use bruit_queues::Report;
 use bruit_wire::{ChannelName, MessageId, TopicName};
 use http::StatusCode;
 use jiff::tz::TimeZone;
@@ -187,6 +187,14 @@ async fn change(call: Call, verb: Verb) -> Answer {
 }
 
 async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
+    if wanted.create && !wanted.dry && !wanted.call.is_from_peer() {
+        let name = Name { topic: wanted.topic.clone(), channel: wanted.channel.clone() };
+        let view = wanted.call.state.mesh.current_view().await;
+        if view.knows(name.topic.as_str()) && !view.was_made(&name) && !name.is_ephemeral() {
+            // A node that is late is not named: that would say that it has not redelivered.
+            wanted.call.state.mesh.establish(&name, bruit_cluster::Creation::Queue).await?;
+        }
+    }
     let (mut mine, mut gone): (Option<Picked>, _) = (None, None);
     for queue in wanted.local_queues(verb)? {
         if verb == Verb::Redeliver && wanted.out_of.is_none() {
@@ -207,11 +215,6 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
         ..Outcome::default()
     });
     let Answers { nodes, missing } = wanted.ask(mine).await?;
-    if wanted.create && !wanted.dry && !wanted.call.is_from_peer() {
-        // A node that is late is not named: that would say that it has not redelivered.
-        let name = Name { topic: wanted.topic.clone(), channel: wanted.channel.clone() };
-        establish(&wanted.call.state.mesh, &name).await;
-    }
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
     let deferred = nodes.iter().map(|node| node.value.deferred).sum();
     let gone = nodes.iter().filter_map(|node| node.value.gone.clone()).max();

@@ -3,12 +3,7 @@
 //! The user's next request may go to any node. One that has not heard of the deletion would give a new message to the
 //! deleted channel, and drop both a moment later.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Input, NEWS_MAX, Name, NodeId};
 use bruit_wire::peer::Purpose;
@@ -17,7 +12,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{core::Core, quic::PeerStream};
+use crate::{core::Core, quic::PeerStream};
 
 /// How long to wait for the other nodes before leaving it to gossip. nsqadmin waits for 5 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,15 +55,10 @@ pub(super) async fn tell(core: &Arc<Core>, name: &Name) {
 ///
 /// # Errors
 /// The stream broke.
-pub(super) async fn serve(core: &Core, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
+pub(crate) async fn serve(core: &Core, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let news = stream.recv(NEWS_MAX).await?;
     core.input(Input::News { sender, news: &news });
-    core.show();
-
-    let number = core.news_heard.fetch_add(1, Relaxed) + 1;
-    core.woken.notify_one();
-    core.news_followed.reaches(number).await;
-
+    core.follow_news().await;
     stream.send(b"").await?;
     stream.finish().await;
     Ok(())

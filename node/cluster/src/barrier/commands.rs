@@ -1,0 +1,274 @@
+//! Creations, removals and policies at the node that was asked.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bruit_broker::Refused;
+use bruit_gossip::{BoundaryId, Member, Name, Verb};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    entries::Attendance,
+    messages::{Decision, Request},
+    participant::Preparation,
+    round::{Outcome, PREPARED_BY, Round},
+};
+use crate::{
+    MeshHandle,
+    ask::{At, Missing},
+    core::Core,
+};
+
+/// For how long after its start a node is probably about to reach its mesh, and how long a command waits for that.
+const STARTING: Duration = Duration::from_secs(3);
+const JOINED_BY: Duration = Duration::from_millis(750);
+const STEP: Duration = Duration::from_millis(10);
+
+/// Why a name is wanted, which decides what this node makes of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creation {
+    /// A consumer is about to subscribe. This node gets the topic. Nothing is done if the name exists.
+    Subscription,
+    /// A user creates it. This node gets a topic, but a channel only if it has that channel's topic.
+    Queue,
+    /// A user makes it known, as at nsqlookupd.
+    NameOnly,
+}
+
+/// What a removal has done.
+#[derive(Debug, Default)]
+pub struct Removed {
+    /// How many messages went on each node that had the queue. This node comes first.
+    pub done: Vec<At<u64>>,
+    /// The nodes that may have the queue, and have not followed.
+    pub missing: Vec<Missing>,
+}
+
+impl MeshHandle {
+    /// Whether a consumer may subscribe without [`establish`](Self::establish).
+    pub fn is_established(&self, name: &Name) -> bool {
+        name.is_ephemeral() || self.core.view.borrow().was_made(name)
+    }
+
+    /// Create a name in the whole mesh. A channel gets all that is published at any node after this returns.
+    /// Return the nodes that do not follow yet.
+    ///
+    /// # Errors
+    /// This node has too many topics or channels, or cannot store the change.
+    pub async fn establish(&self, name: &Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
+        if name.is_ephemeral() {
+            // Those come and go with their consumers, node by node.
+            return self.hold(name, creation).map(|_| Vec::new());
+        }
+        self.detached(self.clone().create_in_turn(name.clone(), creation)).await
+    }
+
+    /// Empty or delete a queue in the whole mesh. That takes nothing that enters it after this returns. `None` if no node
+    /// knows the name.
+    ///
+    /// # Errors
+    /// This node cannot store the change.
+    pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removed>, Refused> {
+        debug_assert!(verb.removes());
+        self.detached(self.clone().remove_everywhere(name.clone(), verb, asked_by.to_owned())).await
+    }
+
+    /// Have `observe` told of each removal that this node carries out for another one. Only the first call has an effect.
+    pub fn observe_removals(&self, observe: impl Fn(&Name, Verb) + Send + Sync + 'static) {
+        drop(self.core.removal_observer.set(Box::new(observe)));
+    }
+
+    /// Wait until the live nodes follow policies that were set or unset here, each given by its pattern and key. Return the
+    /// nodes that do not.
+    pub async fn spread_policies(&self, policies: &[(&str, &str)]) -> Vec<Missing> {
+        if policies.is_empty() {
+            return Vec::new();
+        }
+        let news = self.core.state.lock().mesh.excerpt_of_policies(policies.iter().copied());
+        let round = Round::open(&self.core, &Request::Policies(news), Instant::now(), |_| false);
+        // The node may be stopping.
+        let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
+        round.close().await.missing
+    }
+
+    /// Run a command to its end even if its client hangs up, and on the thread that follows the catalogue.
+    async fn detached<T: Send + 'static>(
+        &self,
+        command: impl Future<Output = Result<T, Refused>> + Send + 'static,
+    ) -> Result<T, Refused> {
+        let (done, outcome) = oneshot::channel();
+        self.core.env.background.spawn(Box::pin(async move { drop(done.send(command.await)) }));
+        outcome.await.unwrap_or(Err(Refused::Exiting))
+    }
+
+    async fn create_in_turn(self, name: Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
+        // Many consumers of a new channel come at once. They share the first one's round.
+        let turn = (creation == Creation::Subscription).then(|| self.core.agenda.lock().turn(&name));
+        let _turn = match &turn {
+            Some(turn) => Some(turn.lock().await),
+            None => None,
+        };
+        let exists = || self.made_ms(&name).is_some();
+        if turn.is_some() && exists() {
+            return Ok(Vec::new());
+        }
+
+        let mut command = Command::prepare(&self.core, &name, Verb::Create).await;
+        if exists() && command.is_known_everywhere {
+            self.hold(&name, creation)?;
+            drop(command);
+            return self.core.broker.settled(self.core.broker.barrier()).await.map(|()| Vec::new());
+        }
+        let verb = if exists() || name.channel.is_none() { Verb::Confirm } else { Verb::Create };
+        let is_held = self.hold(&name, creation)?;
+        let id = command.decide(verb, "");
+        if verb == Verb::Create {
+            command.own.begin();
+        }
+        if !command.has_entries || self.has_older_members() {
+            // For nodes that are just joining, and older ones.
+            self.core.with_mesh(|mesh, now| mesh.broadcast(now, &name));
+        }
+        Ok(command.close(id, !is_held).await?.missing)
+    }
+
+    /// Give the broker what it should have of a new name. Return whether it has the name now.
+    fn hold(&self, name: &Name, creation: Creation) -> Result<bool, Refused> {
+        let broker = &self.core.broker;
+        let topic = match (creation, &name.channel) {
+            (Creation::Subscription, _) | (Creation::Queue, None) => {
+                Some(broker.topic_or_create(&name.topic)?)
+            }
+            (Creation::Queue, Some(_)) => broker.topic(name.topic.as_str()),
+            (Creation::NameOnly, _) => None,
+        };
+        if let Some((topic, channel)) = topic.as_ref().zip(name.channel.as_ref()) {
+            topic.channel_or_create(channel)?;
+        }
+        Ok(topic.is_some())
+    }
+
+    async fn remove_everywhere(
+        self,
+        name: Name,
+        verb: Verb,
+        asked_by: String,
+    ) -> Result<Option<Removed>, Refused> {
+        let mut command = Command::prepare(&self.core, &name, verb).await;
+        let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
+        let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
+        if holders.is_empty() && self.made_ms(&name).is_none() && !self.view().knows_name(&name) {
+            return Ok(None);
+        }
+
+        let id = command.decide(verb, &asked_by);
+        let own = At { at: self.name(), value: command.own.cut(id, &asked_by) };
+        if verb == Verb::Delete {
+            command.own.delete();
+        }
+
+        let absent = command.attendance.absent.clone();
+        let Outcome { followed, mut missing } =
+            command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
+        for node in missing.iter_mut().filter(|it| absent.get(&it.at.node) == Some(&None)) {
+            node.why.push_str(", keeps what has no copy in reach");
+        }
+        let others = followed.into_iter().map(|(at, followed)| At { at, value: followed.messages });
+        let done = [own].into_iter().chain(others).filter(|it| holders.contains(&it.at.node)).collect();
+        Ok(Some(Removed { done, missing }))
+    }
+}
+
+/// A creation or removal between its two round trips.
+struct Command {
+    core: Arc<Core>,
+    name: Name,
+    round: Round,
+    own: Preparation,
+    attendance: Attendance,
+    /// Whether every member has answered, and knows the same of the name as this node.
+    is_known_everywhere: bool,
+    has_entries: bool,
+}
+
+impl Command {
+    /// Collect the positions of all nodes, and what they know of the name.
+    async fn prepare(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
+        let began = Instant::now();
+        while !core.has_settled() && core.now().elapsed < STARTING && began.elapsed() < JOINED_BY {
+            sleep(STEP).await;
+        }
+
+        let view = core.view();
+        // Without its facts, nobody knows what a member had.
+        let may_have_topic = |it: &Member| it.about.is_none() || view.missed(it.peer.id, name.topic.as_str());
+        let mut round =
+            Round::open(core, &Request::Prepare { name: name.clone(), verb }, began, may_have_topic);
+        let mut prepared = round.prepared().await;
+        if verb.removes() {
+            core.follow_news().await;
+        }
+
+        // Nothing waits from here to the decision, so this node's positions are the latest that it can have.
+        for (node, theirs) in &prepared {
+            core.with_mesh(|mesh, now| mesh.hear_excerpt(now, *node, &theirs.known));
+        }
+        let own = Preparation::new(core, name, verb);
+        let report = own.report();
+        let all_agree = prepared.values().all(|theirs| theirs.known == report.known);
+        prepared.insert(core.id(), report);
+
+        let is_whole_mesh =
+            core.has_settled() && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
+        let attendance = Attendance { prepared, absent: round.absent(), is_whole_mesh };
+        let is_known_everywhere = is_whole_mesh && all_agree;
+        Self {
+            core: Arc::clone(core),
+            name: name.clone(),
+            round,
+            own,
+            attendance,
+            is_known_everywhere,
+            has_entries: false,
+        }
+    }
+
+    /// Write the command into the catalogue, and send it to the others.
+    fn decide(&mut self, verb: Verb, asked_by: &str) -> BoundaryId {
+        let entries = self.attendance.entries(&self.name, verb);
+        self.has_entries = !entries.is_empty();
+        let (id, news) = self.core.with_mesh(|mesh, now| {
+            let id = mesh.decide(now, &self.name, verb);
+            (id, mesh.record(now, &self.name, id, &entries))
+        });
+        // A topic that is made from now on takes its channels from this view.
+        self.core.show();
+        self.round.decide(&Decision { id: Some(id), news, asked_by: asked_by.to_owned() });
+        id
+    }
+
+    /// Wait for the others and for the disk. The catalogue is saved if it `has_more` to say than the journal.
+    async fn close(self, id: BoundaryId, mut has_more: bool) -> Result<Outcome, Refused> {
+        let Self { core, name, round, own, mut attendance, has_entries, .. } = self;
+        drop(own);
+        let ticket = core.broker.barrier();
+        let (stored, outcome) = tokio::join!(biased; core.broker.settled(ticket), round.close());
+
+        // A node may have failed between the two round trips.
+        let failed = outcome.missing.iter().map(|it| it.at.node).chain(stored.is_err().then(|| core.id()));
+        let failed = Vec::from_iter(failed.filter(|node| attendance.prepared.contains_key(node)));
+        if !failed.is_empty() {
+            attendance.absent.extend(failed.into_iter().map(|node| (node, None)));
+            core.with_mesh(|mesh, now| mesh.record(now, &name, id, &attendance.entries(&name, id.verb)));
+            has_more = true;
+        }
+
+        stored?;
+        if (has_more || has_entries) && !core.saves.settled_at_first_try().await {
+            tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
+        }
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,60 @@
+//! What nodes send each other in a barrier, in postcard. Later versions may append fields.
+
+use std::io;
+
+use bruit_gossip::{BoundaryId, Excerpt, LEG_MAX, Name, NodeId, Verb};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::quic::PeerStream;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Answered by [`Prepared`]. A [`Decision`] follows.
+    Prepare { name: Name, verb: Verb },
+    /// Answered by [`Followed`].
+    Policies(Excerpt),
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Prepared {
+    /// Whether the node has the topic or channel.
+    pub(super) is_held: bool,
+    /// What it knows of the name. The decision has to come after all of that.
+    pub(super) known: Excerpt,
+    pub(super) logs: Vec<Log>,
+}
+
+/// The [position](bruit_broker::Position) of a node's own topic, or of a copy.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Log {
+    pub(super) owner: NodeId,
+    /// Whether the node delivers from it, and so will carry the command out there.
+    pub(super) is_served: bool,
+    pub(super) mark: u64,
+    pub(super) end: u64,
+    pub(super) used: Vec<(u64, u64)>,
+    pub(super) dead_letters: (u64, u64),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Decision {
+    /// The command, if the node's positions have arrived in time. Otherwise it gets only the news.
+    pub(super) id: Option<BoundaryId>,
+    pub(super) news: Excerpt,
+    /// Who has asked, for the log.
+    pub(super) asked_by: String,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Followed {
+    /// How many messages a removal has dropped.
+    pub(super) messages: u64,
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(message).expect("writing to memory cannot fail")
+}
+
+pub(super) async fn receive<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result<T> {
+    postcard::from_bytes(&stream.recv(LEG_MAX).await?).map_err(io::Error::other)
+}

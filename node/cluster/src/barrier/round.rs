@@ -1,0 +1,229 @@
+//! One barrier at the node that was asked: a conversation with each member, and the deadlines.
+
+use std::{collections::BTreeMap, future::pending, io, sync::Arc, time::Duration};
+
+use bruit_gossip::{Capability, Member, MemberState, NodeId};
+use bruit_wire::peer::Purpose;
+use bytes::Bytes;
+use tokio::{
+    select,
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, timeout_at},
+};
+
+use super::messages::{Decision, Followed, Prepared, Request, encode, receive};
+use crate::{
+    ask::{Missing, NodeName},
+    core::Core,
+    gossip::is_refused,
+};
+
+/// When the user gets an answer at the latest. nsqadmin waits for 5 s.
+const ANSWERED_BY: Duration = Duration::from_secs(2);
+/// When positions have to be here, so that there is time to act on them.
+pub(super) const PREPARED_BY: Duration = Duration::from_millis(1500);
+/// How long to wait for a node that is known not to answer. It must not slow down every command.
+const BRIEFLY: Duration = Duration::from_millis(250);
+/// How long after three round trips to ask the host of a node that has not answered whether its process is gone.
+const PROBE_AFTER: Duration = Duration::from_millis(100);
+
+/// How far a member has got.
+#[derive(Debug)]
+enum Progress {
+    Asked,
+    Prepared(Prepared),
+    /// Its positions came in time, and it has been sent the decision.
+    Told,
+    Followed(Followed),
+    /// Its host says that no process listens there.
+    Ended,
+    Failed(String),
+}
+
+struct Participant {
+    member: Member,
+    progress: Progress,
+    /// Whether it is away, suspected, or has missed its last deadline.
+    is_doubtful: bool,
+    decision: Option<oneshot::Sender<Bytes>>,
+}
+
+pub(super) struct Round {
+    core: Arc<Core>,
+    began: Instant,
+    participants: BTreeMap<NodeId, Participant>,
+    reports: mpsc::UnboundedReceiver<(NodeId, Progress)>,
+}
+
+/// How a round has ended.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) followed: Vec<(NodeName, Followed)>,
+    pub(super) missing: Vec<Missing>,
+}
+
+impl Round {
+    /// Send a request to all live nodes, and look for the processes of those that are away and `concerned`. The deadlines count
+    /// from when the user's request `began`.
+    pub(super) fn open(
+        core: &Arc<Core>,
+        request: &Request,
+        began: Instant,
+        concerned: impl Fn(&Member) -> bool,
+    ) -> Self {
+        let view = core.view();
+        let (reporter, reports) = mpsc::unbounded_channel();
+        let has_decision = matches!(request, Request::Prepare { .. });
+        let request = Bytes::from(encode(request));
+
+        let mut participants = BTreeMap::new();
+        for member in
+            view.members().iter().filter(|it| it.peer.id != core.id() && (it.is_live() || concerned(it)))
+        {
+            let id = member.peer.id;
+            if member.about.is_some() && !view.can(id, Capability::Positions) {
+                continue;
+            }
+            let (decision, decided) = has_decision.then(oneshot::channel).unzip();
+            let conversation =
+                Conversation { core: Arc::clone(core), member: member.clone(), reporter: reporter.clone() };
+            core.env.background.spawn(Box::pin(conversation.run(request.clone(), decided)));
+
+            let is_doubtful = member.state != MemberState::Alive || core.silent.lock().contains(&id);
+            participants.insert(
+                id,
+                Participant { member: member.clone(), progress: Progress::Asked, is_doubtful, decision },
+            );
+        }
+        Self { core: Arc::clone(core), began, participants, reports }
+    }
+
+    /// Wait for the positions, and return those that have come in time.
+    pub(super) async fn prepared(&mut self) -> BTreeMap<NodeId, Prepared> {
+        self.gather(PREPARED_BY).await;
+        let mut prepared = BTreeMap::new();
+        for (id, Participant { progress, .. }) in &mut self.participants {
+            if let Progress::Prepared(positions) = progress {
+                prepared.insert(*id, std::mem::take(positions));
+                *progress = Progress::Told;
+            }
+        }
+        prepared
+    }
+
+    /// The members whose positions have not come, each with its generation if that is known to have ended.
+    pub(super) fn absent(&self) -> BTreeMap<NodeId, Option<u64>> {
+        let absent = self.participants.iter().filter(|(_, it)| !matches!(it.progress, Progress::Told));
+        absent
+            .map(|(id, it)| {
+                (*id, matches!(it.progress, Progress::Ended).then_some(it.member.peer.generation))
+            })
+            .collect()
+    }
+
+    pub(super) fn decide(&mut self, decision: &Decision) {
+        let in_time = Bytes::from(encode(decision));
+        let too_late = Bytes::from(encode(&Decision { id: None, ..decision.clone() }));
+        for participant in self.participants.values_mut() {
+            let bytes = if matches!(participant.progress, Progress::Told) { &in_time } else { &too_late };
+            // The conversation may have failed.
+            let _ = participant.decision.take().map(|decision| decision.send(bytes.clone()));
+        }
+    }
+
+    /// Wait until the nodes follow.
+    pub(super) async fn close(mut self) -> Outcome {
+        self.gather(ANSWERED_BY).await;
+        let mut outcome = Outcome::default();
+        for Participant { member, progress, .. } in self.participants.into_values() {
+            let at = NodeName::of(&member);
+            match progress {
+                Progress::Followed(followed) => outcome.followed.push((at, followed)),
+                _ if !member.is_live() => {
+                    outcome.missing.push(Missing::away(&member, self.core.env.wall_ms()))
+                }
+                Progress::Failed(why) => outcome.missing.push(Missing { at, why }),
+                _ => outcome.missing.push(Missing { at, why: "is not running".to_owned() }),
+            }
+        }
+        outcome
+    }
+
+    /// Take reports until every node has made its next step. Those that have not by `limit` have failed.
+    async fn gather(&mut self, limit: Duration) {
+        let usual = self.began + limit;
+        let brief = usual.min(Instant::now() + BRIEFLY);
+        let deadline = |it: &Participant| match it.progress {
+            Progress::Asked if it.is_doubtful => Some(brief),
+            Progress::Asked | Progress::Told => Some(usual),
+            _ => None,
+        };
+        while let Some(latest) = self.participants.values().filter_map(deadline).max()
+            && let Ok(Some((id, progress))) = timeout_at(latest, self.reports.recv()).await
+        {
+            if let Some(participant) = self.participants.get_mut(&id).filter(|it| deadline(it).is_some()) {
+                participant.progress = progress;
+            }
+        }
+
+        for (id, late) in self.participants.iter_mut().filter(|(_, it)| deadline(it).is_some()) {
+            if late.member.is_live() && matches!(late.progress, Progress::Asked) {
+                self.core.silent.lock().insert(*id);
+            }
+            late.progress = Progress::Failed("did not answer in time".to_owned());
+        }
+    }
+}
+
+/// It goes on after the deadlines, since a slow node should still get the news.
+struct Conversation {
+    core: Arc<Core>,
+    member: Member,
+    reporter: mpsc::UnboundedSender<(NodeId, Progress)>,
+}
+
+impl Conversation {
+    async fn run(self, request: Bytes, decided: Option<oneshot::Receiver<Bytes>>) {
+        let ended = async {
+            sleep(PROBE_AFTER + 3 * self.member.rtt.unwrap_or_default()).await;
+            if !self.has_ended().await {
+                pending::<()>().await;
+            }
+        };
+        let outcome = select! {
+            biased;
+            outcome = self.talk(&request, decided) => outcome,
+            () = ended => return self.report(Progress::Ended),
+        };
+        self.report(match outcome {
+            Ok(followed) => Progress::Followed(followed),
+            Err(_) if self.has_ended().await => Progress::Ended,
+            Err(error) => Progress::Failed(format!("did not answer: {error}")),
+        });
+    }
+
+    async fn talk(&self, request: &[u8], decided: Option<oneshot::Receiver<Bytes>>) -> io::Result<Followed> {
+        if !self.member.is_live() {
+            return Err(io::ErrorKind::NotConnected.into());
+        }
+        let mut stream =
+            self.core.pool()?.open_with(&self.member.peer, Purpose::Barrier, Some(request)).await?;
+        self.core.silent.lock().remove(&self.member.peer.id);
+        if let Some(decided) = decided {
+            self.report(Progress::Prepared(receive(&mut stream).await?));
+            // The command has been refused here. The end of the stream tells the other node.
+            let Ok(decision) = decided.await else { return Ok(Followed::default()) };
+            stream.send(&decision).await?;
+        }
+        receive(&mut stream).await
+    }
+
+    async fn has_ended(&self) -> bool {
+        is_refused(&self.core, self.member.peer).await == Some(true)
+    }
+
+    fn report(&self, progress: Progress) {
+        // Nobody may be waiting any more.
+        let _ = self.reporter.send((self.member.peer.id, progress));
+    }
+}

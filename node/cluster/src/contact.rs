@@ -1,0 +1,99 @@
+//! Tells [`Joining`](crate::joining::Joining) whom this node is in touch with, and has the broker keep finished messages for the
+//! channels that it may not have heard of.
+
+use bruit_broker::Keep;
+use bruit_gossip::{Event, Member, MemberState, Now, Seniority};
+
+use crate::{core::Core, joining::Stage};
+
+/// How long a member that has come may take to say whether it is new, ms. Released versions never do.
+const INTRODUCED_MS: u64 = 10_000;
+/// The most of each topic that is kept for channels beyond a partition. Any node that has crashed looks like one.
+const PARTED_BYTES: u64 = 64 << 20;
+
+/// What the rest of the node was last told.
+#[derive(Default)]
+pub(crate) struct Contact {
+    seniority: Seniority,
+    is_provisional: bool,
+}
+
+/// Note when this node loses touch with others, and gets in touch again.
+pub(crate) fn hear(core: &Core, event: &Event) {
+    let down_since = match event {
+        Event::Up(peer) => {
+            let view = core.view();
+            let before = view.member(peer.id);
+            if let Some(pool) =
+                core.pool.as_ref().filter(|_| before.is_some_and(|it| it.peer.generation != peer.generation))
+            {
+                pool.doubt(peer);
+            }
+            core.silent.lock().remove(&peer.id);
+            before.filter(|was| !was.is_live()).map(|was| was.since_ms)
+        }
+        Event::Revived(_) => Some(core.env.wall_ms()),
+        Event::Suspected(_) => return core.lateness(|it, now| it.suspect(now)),
+        _ => return,
+    };
+    core.lateness(|it, now| it.met(now, down_since));
+}
+
+/// Note that this node has the names of the members that it has met.
+pub(crate) fn got_names(core: &Core, now: Now) {
+    let view = core.view();
+    let mut joining = core.joining.lock();
+    // Before that stage, the view may not show those members.
+    if joining.stage() == Stage::Joined && joining.lateness.new_since(now).is_some() {
+        let live = view.members().iter().filter(|member| member.is_live());
+        let seniority = |member: &Member| match view.storage(member.peer.id) {
+            Some(storage) => storage.seniority,
+            None if now.wall_ms < member.since_ms + INTRODUCED_MS => Seniority::New,
+            None => Seniority::Established,
+        };
+        let members = Vec::from_iter(live.map(|member| (member.peer.id, seniority(member))));
+        joining.lateness.hear_members(now, &members);
+    }
+    joining.lateness.got_names(now);
+}
+
+impl Contact {
+    /// Have the broker keep finished messages: all while this node is new to its mesh or has just found damage, and the latest
+    /// ones while news may be held up.
+    pub(crate) fn review(&mut self, core: &Core) {
+        let now = core.now();
+        let view = core.view();
+        core.broker.clock().notice_steps();
+        let mut joining = core.joining.lock();
+        if !joining.has_settled() || view.members().iter().any(|member| member.state != MemberState::Alive) {
+            joining.note_trouble(now.elapsed, now);
+        }
+
+        let has_mesh = joining.stage() == Stage::Joined || !joining.has_settled();
+        let seniority = joining.seniority(now);
+        let lateness = &mut joining.lateness;
+        let is_new = has_mesh && lateness.new_since(now).is_some();
+        let all = (is_new || lateness.is_mending(now)).then(Keep::default);
+        let latest = lateness.doubted_ms(now).map(|age| Keep { age: Some(age), bytes: None });
+        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
+        let parted = lateness.parted_ms(now, down.map(|member| member.since_ms).max());
+        let parted = parted.map(|age| Keep { age: Some(age), bytes: Some(PARTED_BYTES) });
+        let is_provisional = lateness.is_provisional(now);
+        drop(joining);
+        core.broker.await_channels([all, latest, parted].into_iter().flatten().collect());
+
+        if std::mem::replace(&mut self.seniority, seniority) != seniority {
+            core.saves.ask();
+        }
+        if std::mem::replace(&mut self.is_provisional, is_provisional) != is_provisional {
+            match is_provisional {
+                true => tracing::info!(
+                    "all members are new, and a seed has not answered: they keep finished messages for its channels, for up to an hour"
+                ),
+                false => tracing::info!("the members keep no more messages for the channels of a seed"),
+            }
+            // The policies are read anew with each view.
+            core.wake_readers();
+        }
+    }
+}

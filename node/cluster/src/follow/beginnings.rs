@@ -1,0 +1,155 @@
+//! Decides where a channel begins in one owner's log.
+//!
+//! Each side of a partition may create the same channel. It begins at the earliest of those creations, so one that is heard of
+//! late can extend a channel that exists.
+
+use std::sync::Arc;
+
+use bruit_broker::{Topic, is_dead_letter_channel};
+use bruit_gossip::{Boundary, Entry, Name, Verb};
+
+use super::cuts::removed;
+use crate::{core::Core, joining::LastContact, lateness::CUT_OFF_MS};
+
+/// What is known of a log, apart from the catalogue.
+#[derive(Clone, Copy)]
+struct Clues {
+    /// Where the backlog begins, if it waits for its first channel. Nobody can tell which of several late ones that was.
+    backlog: Option<u64>,
+    /// Where the messages since the last contact with the whole mesh begin, once that has been read from disk.
+    last_contact: Option<u64>,
+}
+
+/// Have a channel begin with the message `first`, or earlier.
+pub(crate) fn begin_at(core: &Core, log: &Arc<Topic>, name: &Name, first: u64) {
+    let Some(channel) = name.channel.as_ref().filter(|_| belongs_in(core, log, name)) else { return };
+    // The seed that new nodes wait for may have had the channel all along.
+    let first = if core.joining.lock().lateness.is_waiting(core.now()) { 0 } else { first };
+    let is_in_the_past = first < log.unseen_from();
+    if let Err(refused) = log.begin_channel(channel, first, &removed(core, name, core.owner_of(log.key()))) {
+        tracing::warn!("cannot make channel {channel} of topic {}: {refused}", name.topic);
+    }
+    if is_in_the_past {
+        // Replication has to look at once whether the replicas have these messages.
+        core.wake_readers();
+    }
+}
+
+/// Have a channel of one of the node's own topics begin at a time, or earlier.
+pub(crate) fn begin_since(core: &Arc<Core>, log: Arc<Topic>, name: Name, since_ms: u64) {
+    core.catch_up_in_background(move |core| async move {
+        let first = log.first_since(since_ms).await;
+        begin_at(&core, &log, &name, first);
+    });
+}
+
+fn belongs_in(core: &Core, log: &Topic, name: &Name) -> bool {
+    // A copy gets nothing new, so it has no use for a channel that has none of its past.
+    let has_no_past = core.broker.is_reserved(name.topic.as_str())
+        || name.channel.as_ref().is_some_and(is_dead_letter_channel);
+    !(log.is_closed() || (log.key().is_replica() && has_no_past)) && core.exists(name)
+}
+
+/// Begin those of the channels whose creation a log has missed.
+pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
+    // Another node's clock has stamped the messages of a copy, so all of them are in doubt.
+    let is_all_in_doubt = log.key().is_replica() || log.is_bare();
+    let clues = Clues {
+        backlog: log.awaits_first_channel().then(|| log.unseen_from()),
+        last_contact: is_all_in_doubt.then_some(0),
+    };
+    let undecided =
+        Vec::from_iter(names.iter().filter(|name| begin(core, log, name, clues).is_none()).cloned());
+    if undecided.is_empty() {
+        return;
+    }
+
+    let contact = core.joining.lock().last_contact(core.now());
+    let log = Arc::clone(log);
+    core.catch_up_in_background(move |core| async move {
+        let clues = Clues { last_contact: Some(first_since(&log, contact).await), ..clues };
+        for name in &undecided {
+            begin(&core, &log, name, clues);
+        }
+    });
+}
+
+/// Begin or extend one channel, if that is called for. `None` if it takes the last contact, and that is not among the clues.
+fn begin(core: &Core, log: &Arc<Topic>, name: &Name, clues: Clues) -> Option<()> {
+    let is_positioned = core.state.lock().mesh.was_made_at_positions(name);
+    let is_due = is_positioned
+        && belongs_in(core, log, name)
+        && !core.agenda.lock().awaits_decision(name, Verb::Create);
+    let Some(channel) = name.channel.as_ref().filter(|_| is_due) else { return Some(()) };
+    let begun = log.channel(channel.as_str()).filter(|channel| channel.has_beginning());
+
+    let owner = core.owner_of(log.key());
+    let mut creations = core.state.lock().mesh.boundaries(name, owner);
+    creations.retain(|it| it.id.verb == Verb::Create);
+    let is_missed = |it: &Boundary| !it.is_done && (it.missed.is_some() || it.before.is_empty());
+    let (missed, followed): (Vec<_>, Vec<_>) = creations.into_iter().partition(is_missed);
+    let followed_from = followed.iter().filter_map(noted_position).min();
+
+    let mut firsts = Vec::new();
+    for creation in &missed {
+        firsts.push(position(core, log, name, creation).or(clues.last_contact)?);
+    }
+    let began = match &begun {
+        // The journal does not say where a channel began, but the catalogue does.
+        Some(channel) => Some(channel.beginning().or(followed_from).unwrap_or(0)),
+        None if missed.is_empty() => {
+            firsts.push(followed_from.or(clues.last_contact)?);
+            None
+        }
+        None => None,
+    };
+
+    if let Some((channel, began)) = begun.zip(began) {
+        let first = firsts.iter().copied().fold(began, u64::min);
+        if first < began {
+            log.extend_channel(&channel, first..began, &removed(core, name, owner));
+            core.wake_readers();
+        }
+    } else {
+        // The latest first: a replica may have begun there, and an extension wins over its FINs.
+        let mut all = Vec::from_iter(firsts.iter().copied().chain(followed_from));
+        all.sort_unstable_by(|a, b| b.cmp(a));
+        all.into_iter()
+            .for_each(|first| begin_at(core, log, name, clues.backlog.map_or(first, |it| it.min(first))));
+    }
+
+    // Every node that gets the topic later has "missed" the creation too, and need not say so.
+    let is_worth_a_note = began.is_none() || followed_from.is_some();
+    for (creation, end) in missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.is_bare()) {
+        let position = (owner == core.id()).then_some(Entry::Before { owner, first: 0, end });
+        let entries = Vec::from_iter(position.into_iter().chain([Entry::Done { owner, by: core.id() }]));
+        core.with_mesh(|mesh, now| mesh.record(now, name, creation.id, &entries));
+    }
+    Some(())
+}
+
+fn noted_position(creation: &Boundary) -> Option<u64> {
+    creation.before.iter().map(|(_, end)| *end).min()
+}
+
+/// A position that the log is known to have reached before a creation.
+fn position(core: &Core, log: &Topic, name: &Name, creation: &Boundary) -> Option<u64> {
+    let of_copies = noted_position(creation).map(|end| log.first_after(end));
+    let had_ended = !log.key().is_replica() && core.previous_life.had_ended_at(creation);
+    of_copies.or_else(|| had_ended.then(|| log.position_at_start(name.channel.as_ref()).mark))
+}
+
+/// Where the messages since the last contact begin in one of the node's own topics. Only its own clock is involved.
+async fn first_since(log: &Topic, contact: LastContact) -> u64 {
+    match contact {
+        LastContact::Ago(age_ms) => log.first_within(age_ms).await,
+        LastContact::Never { since_ms } => {
+            log.first_since(since_ms).await.min(log.position_at_start(None).end)
+        }
+        LastContact::BeforeStart => {
+            let end = log.position_at_start(None).end;
+            let last_ms = log.published_ms(end.saturating_sub(1)).await.unwrap_or(0);
+            log.first_since(last_ms.saturating_sub(CUT_OFF_MS)).await.min(end)
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! What becomes of a deleted queue once the deletion has [taken](super::cuts) its messages. Any that are left may be later.
+//!
+//! | | nothing is left | something is left |
+//! |---|---|---|
+//! | a topic | it goes | it stays, as a publish would have made it again |
+//! | dead letters | they go | they stay, as a death would have made their channel again |
+//! | a channel | it goes | it stays if it is made again, which its consumers get a moment for |
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bruit_broker::{Channel, Topic, is_dead_letter_channel};
+use bruit_gossip::{Input, LocalChange, LocalWhat, Name, Verb};
+
+use super::cuts;
+use crate::core::Core;
+
+/// How long a channel that was deleted without this node keeps later messages. Consumers that were still using it subscribe
+/// again, and the news that it was made again elsewhere may come second.
+const SECOND_THOUGHTS: Duration = Duration::from_secs(10);
+
+/// The queues on this node that are older than the deletion of their name.
+#[derive(Default)]
+pub(crate) struct Endings(BTreeMap<Name, Ending>);
+
+struct Ending {
+    /// That of the topic or channel in the broker.
+    number: u64,
+    /// When its consumers were closed.
+    since: Option<Duration>,
+}
+
+/// How a deletion has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Arrival {
+    InTime,
+    Lately,
+    /// [`SECOND_THOUGHTS`] ago.
+    Earlier,
+}
+
+impl Endings {
+    pub(crate) fn add(&mut self, core: &Core, name: Name, number: u64) {
+        core.agenda.lock().to_follow.insert(name.clone());
+        self.0.insert(name, Ending { number, since: None });
+    }
+
+    pub(super) fn follow(&mut self, core: &Core) {
+        self.0.retain(|name, ending| !ending.follow(core, name));
+    }
+}
+
+impl Ending {
+    /// Return whether the queue is gone, or stays for good.
+    fn follow(&mut self, core: &Core, name: &Name) -> bool {
+        let Some(topic) = core.broker.topic(name.topic.as_str()) else { return true };
+        let channel = name.channel.as_ref().and_then(|name| topic.channel(name.as_str()));
+        if channel.as_ref().map_or(topic.number(), |channel| channel.number()) != self.number {
+            return true;
+        }
+
+        let is_in_time = core.agenda.lock().deleted_in_time.contains(name);
+        if !is_in_time && core.agenda.lock().awaits_decision(name, Verb::Delete) {
+            // Gossip has overtaken the barrier.
+            return false;
+        }
+        let now = core.now().elapsed;
+        let since = *self.since.get_or_insert_with(|| {
+            // A topic that is made from now on must not begin with deleted channels.
+            core.show();
+            channels_of(core, name).iter().for_each(|channel| channel.close_consumers());
+            now
+        });
+
+        let late = if now < since + SECOND_THOUGHTS { Arrival::Lately } else { Arrival::Earlier };
+        let arrival = if is_in_time { Arrival::InTime } else { late };
+        match channel {
+            None => end_topic(core, &topic, name, arrival),
+            Some(channel) => end_channel(core, &topic, &channel, name, arrival),
+        }
+    }
+}
+
+fn end_channel(core: &Core, topic: &Arc<Topic>, channel: &Channel, name: &Name, arrival: Arrival) -> bool {
+    let has_messages = channels_of(core, name).iter().any(|channel| channel.unfinished() > 0);
+    if has_messages && is_dead_letter_channel(channel.name()) {
+        make_again(core, name);
+    }
+
+    let what = format!("channel {} of topic {}", channel.name(), name.topic);
+    if core.exists(name) {
+        tracing::info!("{what} was deleted in the mesh and made again; it stays with the later messages");
+        resume(core, name);
+        // For the mesh, it is the new instance.
+        core.input(Input::Local(LocalChange {
+            name: name.clone(),
+            number: channel.number(),
+            what: LocalWhat::Created,
+        }));
+    } else if has_messages && arrival == Arrival::Lately {
+        return false;
+    } else {
+        core.broker.delete_channel(topic, channel.name().as_str(), channel.number());
+        tracing::info!("{what} was deleted in the mesh");
+    }
+    true
+}
+
+fn end_topic(core: &Core, topic: &Arc<Topic>, name: &Name, arrival: Arrival) -> bool {
+    // First this: the deletion fails if a publish comes after the look at what is left.
+    let end = topic.end();
+    let logs = core.broker.topics_named(name.topic.as_str());
+    let has_messages = logs.iter().any(|log| has_messages_from(core, log, 0));
+    if !has_messages && core.broker.delete_topic_at(topic, end, arrival != Arrival::InTime) {
+        tracing::info!("topic {} was deleted in the mesh", name.topic);
+        return true;
+    }
+
+    make_again(core, name);
+    let (lasting, ending): (Vec<_>, Vec<_>) =
+        channels_of(core, name).into_iter().partition(|channel| core.exists(&name_of(topic, channel)));
+    if arrival == Arrival::Lately && ending.iter().any(|channel| channel.unfinished() > 0) {
+        return false;
+    }
+
+    tracing::warn!(
+        "topic {} was deleted in the mesh; it stays with the messages that may have been published since",
+        name.topic
+    );
+    let lasting = Vec::from_iter(lasting.iter().map(|channel| channel.name().clone()));
+    logs.iter().for_each(|log| log.outlive_deletion(&lasting));
+    resume(core, name);
+    true
+}
+
+/// Take the deleted channels out of a copy that is about to be served. Return false if the whole topic goes.
+pub(super) fn outlives_deletions(core: &Core, copy: &Arc<Topic>) -> bool {
+    let is_gone = |name: &Name| !core.exists(name) && core.state.lock().mesh.was_deleted_at_positions(name);
+    let topic = Name::topic(copy.name().clone());
+    if is_gone(&topic) {
+        let deleted = cuts::removed(core, &topic, core.owner_of(copy.key()));
+        if !has_messages_from(core, copy, deleted.iter().last().map_or(0, |(_, end)| end)) {
+            return false;
+        }
+        make_again(core, &topic);
+    }
+
+    let deleted_ms = |name: &Name| core.state.lock().mesh.deleted_ms(name);
+    let mut lasting = Vec::new();
+    for channel in copy.channels() {
+        let name = name_of(copy, &channel);
+        if !is_gone(&name) || (is_dead_letter_channel(channel.name()) && channel.unfinished() > 0) {
+            lasting.push(channel.name().clone());
+        } else if deleted_ms(&name) > deleted_ms(&topic) {
+            core.broker.delete_channel(copy, channel.name().as_str(), channel.number());
+        }
+    }
+    // The others went with their topic, and leave their messages to its next first channel.
+    if lasting.len() < copy.channels().len() {
+        copy.outlive_deletion(&lasting);
+    }
+    true
+}
+
+/// Whether anybody may want a message of a deleted topic, from the number `first` on.
+fn has_messages_from(core: &Core, log: &Topic, first: u64) -> bool {
+    // Finished ones may be history, or be owed to a channel of the next topic.
+    let counts_finished = core.exists(&Name::topic(log.name().clone()))
+        || core.broker.policies().history(log.name().as_str()).is_some();
+    let messages = if counts_finished { log.stored(u64::MAX) } else { log.backlog() };
+    messages.within(first, u64::MAX).next().is_some()
+}
+
+pub(super) fn make_again(core: &Core, name: &Name) {
+    if !core.exists(name) {
+        core.input(Input::Create(name.clone()));
+        core.show();
+    }
+}
+
+/// A pause ends with its queue. If the new one is paused, the catalogue orders that again.
+fn resume(core: &Core, name: &Name) {
+    for log in core.broker.topics_named(name.topic.as_str()) {
+        if name.channel.is_none() && log.stats().paused {
+            log.set_paused(false);
+        }
+        for channel in log.channels_named(name.channel.as_ref()).iter().filter(|it| it.stats().paused) {
+            log.set_channel_paused(channel, false);
+        }
+    }
+}
+
+/// A channel, or all of a topic, in every log that this node serves.
+fn channels_of(core: &Core, name: &Name) -> Vec<Arc<Channel>> {
+    let logs = core.broker.topics_named(name.topic.as_str());
+    logs.iter().flat_map(|log| log.channels_named(name.channel.as_ref())).collect()
+}
+
+fn name_of(topic: &Topic, channel: &Channel) -> Name {
+    Name::channel(topic.name().clone(), channel.name().clone())
+}

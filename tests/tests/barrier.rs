@@ -1,0 +1,148 @@
+//! A creation, a removal or a policy holds on every node once it is answered, and a removal happens once.
+
+use std::collections::BTreeSet;
+
+use bruit_tests::{Mesh, Node, Options, texts, wait};
+
+use crate::{
+    cli_mesh::asked,
+    copies::{bring_back, copies, copying, fill, finish_all, wait_until_safe},
+};
+
+const EMPTY: &str = "/channel/empty?topic=t&channel=c";
+const REDRIVE: &str = "/messages/give?topic=t&channel=c&out_of=c.dead";
+
+fn depth(node: &Node, channel: &str) -> Option<u64> {
+    node.channel_stats("t", channel)?["depth"].as_u64()
+}
+
+/// Make a change, and return whether every node has followed in time. On a busy machine, one may not.
+fn change(node: &Node, target: &str) -> bool {
+    let answer = node.http().post(&format!("{target}&format=json"), "");
+    assert_eq!(answer.outcome().0, 200);
+    !answer.outcome().1.contains("why")
+}
+
+/// A mesh whose first node has 20 dead letters of `t/c`.
+fn with_dead_letters() -> (Mesh, BTreeSet<String>) {
+    let mesh = copying(2, &Options::new().arg("--policy=t/c: max-attempts=1"));
+    let bodies = fill(&mesh[0], "t", 20);
+    let mut consumer = mesh[0].consumer("t", "c", 20);
+    for _ in &bodies {
+        let message = consumer.message();
+        consumer.requeue(&message.id, 0);
+    }
+    mesh[0].wait_for("t", "c.dead", "depth", 20);
+    mesh[0].wait_for("t", "c", "depth", 0);
+    drop(consumer);
+    wait_until_safe(&mesh[0]);
+    (mesh, bodies)
+}
+
+#[test]
+fn on_ten_nodes_a_channel_gets_what_is_published_after_its_sub_or_its_emptying_was_answered() {
+    let mesh = Mesh::start(10);
+    drop(mesh[0].consumer("t", "first", 0));
+    let mut publishers = Vec::from_iter(mesh.iter().map(Node::client));
+    publishers.iter_mut().for_each(|publisher| publisher.publish("t", "earlier"));
+    for turn in 0..10 {
+        let channel = &format!("c{turn}");
+        let _consumer = mesh[turn].consumer("t", channel, 0);
+        publishers.iter_mut().for_each(|publisher| publisher.publish("t", "owed"));
+        wait::until("all have it", || mesh.iter().all(|node| depth(node, channel) >= Some(1)));
+
+        let is_followed = change(&mesh[turn], &format!("/channel/empty?topic=t&channel={channel}"));
+        publishers.iter_mut().for_each(|publisher| publisher.publish("t", "stays"));
+        let depths = Vec::from_iter(mesh.iter().map(|node| depth(node, channel)));
+        assert!(depths.iter().all(|it| *it == Some(1) || (!is_followed && *it > Some(1))), "{depths:?}");
+    }
+}
+
+#[test]
+fn a_takeover_does_not_empty_a_channel_again() {
+    let (mut mesh, bodies) = with_dead_letters();
+    change(&mesh[0], EMPTY);
+    change(&mesh[0], REDRIVE);
+    mesh[0].terminate();
+    finish_all(&mut mesh[1].consumer("t", "c", 20), bodies);
+}
+
+#[test]
+fn an_emptying_that_comes_late_spares_what_was_redriven_and_published_after_its_answer() {
+    let (mut mesh, mut bodies) = with_dead_letters();
+    mesh[0].client().publish("t", "emptied");
+    mesh[0].terminate();
+    assert!(!change(&mesh[1], EMPTY));
+
+    mesh[1].signal("STOP");
+    mesh[0].start_again();
+    change(&mesh[0], REDRIVE);
+    mesh[0].client().publish("t", "later");
+    assert_eq!(depth(&mesh[0], "c"), Some(22));
+    mesh[1].signal("CONT");
+    mesh[0].wait_for("t", "c", "depth", 21);
+
+    mesh[0].restart();
+    bodies.insert("later".to_owned());
+    finish_all(&mut mesh[0].consumer("t", "c", 30), bodies);
+}
+
+#[test]
+fn what_has_died_in_a_failover_outlives_the_emptying_of_its_channel() {
+    let mut mesh = copying(2, &Options::new().arg("--policy=t/c: max-attempts=1"));
+    fill(&mesh[0], "t", 1);
+    wait_until_safe(&mesh[0]);
+    mesh[0].kill();
+    let mut consumer = mesh[1].consumer("t", "c", 1);
+    let message = consumer.message();
+    consumer.requeue(&message.id, 0);
+    wait::until("it is dead", || mesh[1].log().contains("messages are dead letters now"));
+    drop(consumer);
+
+    change(&mesh[1], EMPTY);
+    bring_back(&mut mesh);
+    mesh[0].wait_for("t", "c.dead", "depth", 1);
+}
+
+#[test]
+fn a_channel_that_is_made_while_an_owner_is_away_begins_behind_its_copies() {
+    let mut mesh = copying(2, &Options::new());
+    fill(&mesh[0], "t", 5);
+    wait_until_safe(&mesh[0]);
+    mesh[0].kill();
+    wait::until("its replica serves it", || copies(&mesh[1])["owners"][0]["handed_out"] == true);
+    let mut consumer = mesh[1].consumer("t", "new", 10);
+    bring_back(&mut mesh);
+    mesh[0].client().publish("t", "later");
+    assert_eq!(texts(&consumer.finish_messages(1)), ["later"]);
+}
+
+#[test]
+fn a_policy_holds_on_every_node_once_it_is_answered() {
+    let mesh = Mesh::start(5);
+    for days in 1..=10 {
+        let is_followed =
+            change(&mesh[days % 5], &format!("/policies/set?pattern=t&key=keep&value={days}1d"));
+        let has_it = |node: &Node| node.http().get("/policies").outcome().1.contains(&format!("{days}1d"));
+        assert!(!is_followed || mesh.iter().all(has_it));
+    }
+}
+
+#[test]
+fn a_node_that_hangs_is_named_and_fails_no_creation() {
+    let mesh = Mesh::start_with(2, &Options::new().arg("--copies=1"));
+    fill(&mesh[1], "t", 3);
+    mesh.wait_for_producers("t", &[1]);
+    let id = mesh[1].id();
+    mesh[1].signal("STOP");
+
+    let created = asked(&mesh[0], &["channel", "create", "t/new", "-o", "json"]);
+    assert!(created.code == Some(0) && created.stdout.contains(&id), "{created:?}");
+    let emptied = mesh[0].http().post(EMPTY, "");
+    assert!(emptied.outcome().1.contains("keeps what has no copy in reach"), "{:?}", emptied.outcome());
+
+    // Nothing says that its messages came before these commands.
+    mesh[1].signal("CONT");
+    mesh[1].wait_for("t", "new", "depth", 3);
+    assert_eq!(depth(&mesh[1], "c"), Some(3));
+}
