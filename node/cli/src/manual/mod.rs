@@ -61,6 +61,7 @@ const PAGES: [Page; 35] = [
     page!("sizing", "How much CPU, memory and disk a node needs"),
     page!("settings", "Every setting with its default, and where to set it"),
     page!("operating", "Moving a node, several on one machine, certificates, bug reports"),
+    page!("changes", "What creating, emptying and deleting mean on all nodes, also absent ones"),
     page!("retiring", "Take a node out for good, without losing a message"),
     page!("backups", "Back up a running node, and restore it"),
     page!("upgrading", "From release to release, and back"),
