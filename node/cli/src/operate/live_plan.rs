@@ -22,12 +22,13 @@ const NEVER_IDLE: f64 = 0.9;
 /// A simulation bundles messages only as far as its quietest producer allows. One with this share of the load is no hindrance.
 const QUIETEST_SHARE: f64 = 1.0 / 3000.0;
 /// The settings that a plan takes over. They decide how a node behaves under faults, and none of them is a secret.
-const SETTINGS: [&str; 16] = [
+const SETTINGS: [&str; 17] = [
     "copies",
     "copies-synced",
     "durability",
     "finish-delay",
     "gossip-profile",
+    "hold-copies",
     "max-body-size",
     "max-msg-size",
     "max-msg-timeout",
@@ -76,8 +77,20 @@ pub(crate) async fn plan(
     let mut names = Names(["all", "any", "consumers", "producers", "program"].map(str::to_owned).into());
     names.0.extend(channels.values().copied().flatten().cloned());
     let mesh = http.json("/ui/data?trips=1&again=1").await?;
-    let mut plan = nodes(list(&mesh["nodes"]), &mut names)? + &hosts(list(&mesh["nodes"]));
-    plan += &format!("\n{}\n{definitions}", settings(&http.json("/mesh/settings").await?));
+    let members =
+        Vec::from_iter(list(&mesh["nodes"]).iter().map(|node| (names.claim(text(&node["host"])), node)));
+    let mut plan = nodes(&members, &mut names)? + &hosts(list(&mesh["nodes"]));
+
+    let shared = http.json("/mesh/settings").await?;
+    plan += &format!("\n{}", settings(&shared));
+    for (name, node) in &members {
+        plan += &match http.json(&format!("/mesh/settings?at={}", escaped(text(&node["id"])))).await {
+            Ok(own) => own_settings(name, &own, &shared),
+            Err(_) => format!("\n# check this: {name} did not answer, and may have other settings\n"),
+        };
+    }
+    plan += &format!("\n{definitions}");
+
     let (before, began) = (http.json("/mesh/queues").await?, Instant::now());
     let consumers = watch_consumers(http).await?;
     let mut loads = Vec::new();
@@ -106,10 +119,10 @@ pub(crate) async fn plan(
 }
 
 /// A first question to ask, and the nodes by zone.
-fn nodes(nodes: &[Value], names: &mut Names) -> Result<String> {
+fn nodes(nodes: &[(String, &Value)], names: &mut Names) -> Result<String> {
     let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in nodes {
-        zones.entry(text(&node["zone"])).or_default().push(names.claim(text(&node["host"])));
+    for (name, node) in nodes {
+        zones.entry(text(&node["zone"])).or_default().push(name.clone());
     }
     let (mut table, mut victim) = (String::new(), None);
     for (zone, members) in &zones {
@@ -151,6 +164,16 @@ fn settings(all: &Value) -> String {
         }
     }
     table
+}
+
+/// The table of the settings in which a node differs from the `shared` ones, if there are any.
+fn own_settings(node: &str, own: &Value, shared: &Value) -> String {
+    let differs = |name: &&str| !own[name].is_null() && own[name]["value"] != shared[name]["value"];
+    let line = |name: &str| {
+        format!("{} = {}\n", name.replace('-', "_"), toml::Value::from(text(&own[name]["value"])))
+    };
+    let lines = String::from_iter(SETTINGS.into_iter().filter(differs).map(line));
+    if lines.is_empty() { lines } else { format!("\n[settings.{node}]\n{lines}") }
 }
 
 /// The load of a topic, at the rate of its busiest five minutes of the last day, or at the present one if that is higher.
