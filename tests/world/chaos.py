@@ -155,6 +155,33 @@ class OverHttp(Chaos):
             self.assertGreater(billing["finished"], 0)
             self.assertNotIn("not checked", said)
 
+    def test_an_sqs_worker_is_followed(self):
+        program = [sys.executable, "-B", ROOT / "tests/world/http_worker.py", "sqs", "correct"]
+        said = self.play(orders("3s", "1s disconnect billing", "2s delay n1 by 5ms"), "--", *program)
+        billing = self.report()["channels"]["orders/billing"]
+        self.assertEqual((billing["lost"], billing["finished"]), (0, billing["published"]))
+        self.assertGreater(billing["finished"], 0)
+        self.assertNotIn("not checked", said)
+
+    def test_a_channel_that_the_program_makes_is_counted_and_what_it_removes_is_no_loss(self):
+        script = """
+import http.client, os, time
+node = http.client.HTTPConnection(os.environ["NSQD_HTTP_ADDRESS"])
+for target in [
+    "/topic/create?topic=t", "/channel/create?topic=t&channel=c", "/pub?topic=t", "/channel/delete?topic=t&channel=c",
+    "/?Action=CreateQueue&QueueName=q", "/q?Action=SendMessage&MessageBody=a", "/q?Action=PurgeQueue",
+    "/q?Action=SendMessage&MessageBody=b",
+]:
+    node.request("POST", target.replace("/q?", "/000000000000/q?"), "x" if "pub" in target else "")
+    answer = node.getresponse()
+    assert answer.status == 200, answer.read()
+    answer.read()
+    time.sleep(0.05)
+"""
+        self.play('faults = ["delay n1 by 1ms"]\nsettle = "1s"', "--", sys.executable, "-c", script)
+        counts = {name: (it["published"], it["lost"]) for name, it in self.report()["channels"].items()}
+        self.assertEqual(counts, {"t/c": (1, 0), "q/sqs": (2, 0)})
+
     def test_a_worker_that_charges_twice_is_caught(self):
         plan = orders("7s", *(f"{at}s disconnect billing" for at in range(1, 7)))
         for said in self.play_both_ways("forgets", plan, 5):

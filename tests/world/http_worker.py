@@ -1,4 +1,4 @@
-"""A worker for `bruit dev --chaos` that speaks only HTTP: `http_worker.py pull|PORT correct|forgets`."""
+"""A worker for `bruit dev --chaos` that speaks only HTTP: `http_worker.py pull|sqs|PORT correct|forgets`."""
 
 import http.client
 import http.server
@@ -39,6 +39,25 @@ def pull():
             time.sleep(0.1)
 
 
+def call(action, **fields):
+    body = json.dumps({"QueueUrl": "/000000000000/orders/billing", **fields}).encode()
+    headers = {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"}
+    request = urllib.request.Request(f"http://{os.environ['NSQD_HTTP_ADDRESS']}/", body, headers)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=3) as answer:
+        return json.load(answer)
+
+
+def receive():
+    while True:
+        try:
+            answer = call("ReceiveMessage", WaitTimeSeconds=1, MaxNumberOfMessages=5, VisibilityTimeout=3)
+            for message in answer.get("Messages", []):
+                charge(message["MessageId"], message["Body"])
+                call("DeleteMessage", ReceiptHandle=message["ReceiptHandle"])
+        except (OSError, http.client.HTTPException):
+            time.sleep(0.1)
+
+
 class Application(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
@@ -53,6 +72,8 @@ class Application(http.server.BaseHTTPRequestHandler):
 
 if WAY == "pull":
     pull()
+elif WAY == "sqs":
+    receive()
 else:
     http.server.ThreadingHTTPServer.request_queue_size = 128
     http.server.ThreadingHTTPServer(("127.0.0.1", int(WAY)), Application).serve_forever()

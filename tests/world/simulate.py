@@ -99,14 +99,32 @@ class Simulate(Case):
         self.assertAlmostEqual(channel["lost"], 900, delta=50)
         self.assertNotIn("at least", self.simulate(text, code=5))
 
-    def test_losses_are_not_counted_only_where_a_policy_drops_messages(self):
+    def test_losses_are_not_counted_only_where_a_bound_on_the_depth_drops_messages(self):
         faults = ["0s kill billing for 5s", "3s destroy all for 1s"]
-        elsewhere = self.report(plan("6s", *faults, more='policies."metrics/*".expire = "10m"'), code=5)
-        self.assertEqual((elsewhere["failed"], elsewhere["not_counted"]), (["lost"], {}))
-        said = self.simulate(plan("6s", *faults, more='policies."orders/*".expire = "10m"'), "--report=run.xml")
+        young = self.report(plan("6s", *faults, more='policies."orders/*".expire = "4d"'), code=5)
+        self.assertEqual((young["failed"], young["not_counted"]), (["lost"], {}))
+        said = self.simulate(plan("6s", *faults, more='policies."orders/*".max-depth = "999 drop"'), "--report=run.xml")
         self.assertRegex(said, r"lost +not counted\n")
-        self.assertIn("orders/billing: losses are not counted, because its policy expire drops messages", said)
+        self.assertIn("orders/billing: losses are not counted, because its policy max-depth drops messages", said)
         self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='lost']/skipped"))
+
+    def test_what_policies_drop_on_purpose_is_no_loss(self):
+        more = 'policies."orders/*" = { expire = "2s", only = "json:/number ~ *1,*2" }'
+        report = self.report(plan("6s", "0s kill billing for 5s", more=more))
+        billing = report["channels"]["orders/billing"]
+        self.assertEqual((billing["lost"], report["not_counted"]), (0, {}))
+        self.assertLess(billing["finished"], billing["published"] / 5)
+
+    def test_sqs_clients_of_a_late_fifo_queue_are_counted(self):
+        def queue(*faults):
+            text = plan("6s", "1s create orders/sqs over sqs then publish orders", *faults).replace("billing", "sqs")
+            text = text.replace('/s" }', '/s", protocol = "sqs" }').replace("ready = 2", 'protocol = "sqs"')
+            return text.replace("topics.orders", 'topics."orders"').replace("orders", "orders.fifo")
+
+        channel = self.report(queue())["channels"]["orders.fifo/sqs"]
+        self.assertEqual((channel["lost"], channel["finished"]), (0, channel["published"]))
+        self.assertGreater(channel["finished"], 50)
+        self.assertGreater(self.report(queue("2s kill sqs for 3s", "4s destroy all for 1s"), code=5)["lost"], 0)
 
     def test_an_audit_finds_on_the_disks_what_clients_do_not_see(self):
         def audited(size):
@@ -251,6 +269,18 @@ class Simulate(Case):
         other = self.node(data="other")
         self.call(BRUIT, "import", "plan.toml", "--node", other.address())
         until("it has the channel", lambda: request(other.address(), "/channels?topic=orders")[1]["channels"] == ["all"])
+
+    def test_an_export_says_which_nodes_keep_no_copies_whichever_is_asked(self):
+        server = self.node("--broadcast-address=127.0.0.1")
+        flags = ["--hold-copies=false", "--policy=orders: keep=1h", f"--join={server.gossip}"]
+        sidecar = self.node("--broadcast-address=127.0.0.1", *flags, data="sidecar")
+        server.post("/pub?topic=orders", "x")
+        for node, other in [(server, "false"), (sidecar, "true")]:
+            until("they have met", lambda node=node: len(request(node.address(), "/nodes")[1]["producers"]) == 2)
+            text = self.call(BRUIT, "export", "--plan", "--node", node.address())
+            self.assertRegex(text, rf'\[settings\.[\w-]+\]\nhold_copies = "{other}"')
+            self.assertEqual(text.count('hold_copies = "false"'), 1)
+            self.simulate(re.sub(r"faults = .*", "", text).replace('"5m"', '"65s"'))
 
     def test_a_consumer_that_works_on_many_at_once_is_not_exported_as_fully_busy(self):
         node = self.node()

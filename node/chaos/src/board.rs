@@ -128,10 +128,16 @@ impl Board {
 
     /// How long a packet between two nodes takes now.
     pub(crate) fn transit(&self, from: usize, to: usize) -> Duration {
-        let delay = self.now.lock().on_node(from, Kind::Delay).map(|fault| fault.by);
+        let delay = self.now.lock().delays_of(from).map(|fault| fault.by).find(|by| !by.is_zero());
         // A clone is in the zone of its original.
         let nodes = self.plan.nodes.len();
         self.plan.latency(from % nodes, to % nodes) + delay.unwrap_or_default()
+    }
+
+    /// Whether the next datagram from a node is lost.
+    pub(crate) fn loses_datagram(&self, from: usize) -> bool {
+        let percent = self.now.lock().delays_of(from).map(|fault| fault.losing).max().unwrap_or(0);
+        percent > 0 && u32::from_le_bytes(self.env.random()) % 100 < percent.into()
     }
 
     /// The position of a node's clone. It is beyond those of the plan, so no fault names it.
@@ -160,6 +166,10 @@ impl Conditions {
     /// The fault of this kind that a node suffers from.
     pub(crate) fn on_node(&self, node: usize, kind: Kind) -> Option<&Fault> {
         self.faults.values().find(|fault| fault.kind == kind && fault.nodes().contains(&node))
+    }
+
+    fn delays_of(&self, node: usize) -> impl Iterator<Item = &Fault> {
+        self.faults.values().filter(move |fault| fault.kind == Kind::Delay && fault.nodes().contains(&node))
     }
 
     /// Whether a node's host has stopped answering.

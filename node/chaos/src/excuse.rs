@@ -16,6 +16,24 @@ pub enum Excuse {
     // Of the count of losses.
     /// The message may have been in its channel when that was emptied or deleted.
     Removed,
+    /// It was sent before any client was told that the channel exists.
+    BeforeCreation,
+    /// Since the channel's deletion, only a node that the deletion had not reached has said that it exists.
+    SubscribedAtMissingNode,
+    /// It has been older than `expire` allowed at the time.
+    Expired,
+    /// It has been older than the former `expire`, which a running node that was out of reach still showed.
+    ExpiredOutOfReach,
+    /// It does not pass the channel's policy `only`.
+    Filtered,
+    /// It has the key of a recent message that is accounted for.
+    Deduplicated,
+    /// It was delivered, and the channel drops or moves the messages that consumers keep failing at.
+    FailedTooOften,
+    /// A request to empty or delete the channel got no answer, and may take effect at any time.
+    UnansweredRemoval,
+    /// The report says that the channel is not counted, for another reason.
+    NotCounted,
 
     // Of the audit.
     /// Only one copy of the message was asked for.

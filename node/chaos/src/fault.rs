@@ -6,6 +6,7 @@ mod parse;
 
 use std::{fmt, time::Duration};
 
+use bruit_access::http_client::escaped;
 use bruit_wire::{parse_duration, show_duration};
 
 use self::kind::KINDS;
@@ -14,6 +15,9 @@ pub use self::{
     detail::{Access, Detail, Rate},
     kind::Kind,
 };
+
+/// The channel that is the SQS queue of its topic.
+pub(crate) const SQS_CHANNEL: &str = "sqs";
 
 /// What a name in a plan stands for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +61,15 @@ pub(crate) enum Beyond {
     To(Side),
 }
 
+/// The API through which a request about a queue is made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Api {
+    Http,
+    /// A consumer subscribes.
+    Nsq,
+    Sqs,
+}
+
 /// One line of a plan's `faults`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
@@ -72,6 +85,13 @@ pub struct Fault {
     pub(crate) is_backwards: bool,
     /// The node that gets a request about a queue. `None` means any that runs.
     pub(crate) asked: Option<Side>,
+    pub(crate) over: Api,
+    /// The age at which messages are to expire.
+    pub(crate) after: Duration,
+    /// The requests that follow, each as soon as the one before has been answered.
+    pub(crate) then: Vec<Self>,
+    /// How many of a hundred datagrams from its nodes are lost.
+    pub(crate) losing: u8,
     /// Whether it waits until the mesh says that the disks of its nodes can be lost.
     pub(crate) when_safe: bool,
     /// How long it lasts.
@@ -84,6 +104,12 @@ impl Queue {
     pub(crate) fn named(name: &str) -> Self {
         let (topic, channel) = name.split_once('/').map_or((name, None), |(topic, it)| (topic, Some(it)));
         Self { topic: topic.to_owned(), channel: channel.map(str::to_owned) }
+    }
+
+    /// The parameters that name it in a request.
+    pub(crate) fn query(&self) -> String {
+        let channel = self.channel.as_ref().map(|channel| format!("&channel={}", escaped(channel)));
+        format!("topic={}{}", escaped(&self.topic), channel.unwrap_or_default())
     }
 }
 
@@ -98,7 +124,11 @@ impl Kind {
             Target::Consumers(_) | Target::Producers(_) => {
                 matches!(self, Self::Partition | Self::Disconnect | Self::Delay)
             }
-            Target::Queue(queue) => queue.channel.is_some() || !matches!(self, Self::Replay),
+            Target::Queue(queue) => match self {
+                Self::Empty | Self::Delete => true,
+                Self::Publish => queue.channel.is_none(),
+                _ => queue.channel.is_some(),
+            },
         }
     }
 }
@@ -115,10 +145,19 @@ impl Fault {
             by: Duration::ZERO,
             is_backwards: false,
             asked: None,
+            over: Api::Http,
+            after: Duration::ZERO,
+            then: Vec::new(),
+            losing: 0,
             when_safe: false,
             lasts: Duration::ZERO,
             detail: Detail::Plain,
         }
+    }
+
+    /// The fault itself, and the requests that follow it.
+    pub(crate) fn steps(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.then)
     }
 
     /// When it is over, unless it has to wait.
@@ -177,6 +216,10 @@ impl Fault {
             Kind::Replay => "is replayed",
             Kind::Empty => "is emptied",
             Kind::Delete => "is deleted",
+            Kind::Create => "is created",
+            Kind::Redrive => "is redriven",
+            Kind::Expire => "gets another age limit",
+            Kind::Publish => "gets a message at every node",
         };
         match self.name.as_str() {
             queue if self.kind.is_of_queues() => format!("{queue} {what}"),
@@ -261,11 +304,16 @@ impl Fault {
             (Kind::Clock, _) => "Timestamps jump. Do not order messages by them.",
             (Kind::Drain, _) => "Publishes are refused, and then the node goes. Use another node.",
             (Kind::Add, _) => "Look up nodes again from time to time.",
-            (Kind::Backup | Kind::Clone | Kind::Damage, _) => "Clients should notice nothing.",
+            (Kind::Backup | Kind::Clone | Kind::Damage | Kind::Publish, _) => {
+                "Clients should notice nothing."
+            }
             (Kind::Restore, _) => "Reconnect. Messages that were finished since the backup may come again.",
             (Kind::Replay, _) => "Finished messages come again. Make doing the work twice harmless.",
             (Kind::Empty, _) => "Messages in flight are gone. Ignore E_FIN_FAILED.",
             (Kind::Delete, _) => "Consumers are disconnected. Subscribing makes the channel again.",
+            (Kind::Create, _) => "The channel gets what is published from now on.",
+            (Kind::Redrive, _) => "Dead letters come again.",
+            (Kind::Expire, _) => "Messages that wait for longer are dropped.",
         }
     }
 }
@@ -283,9 +331,20 @@ impl fmt::Display for Fault {
         if let Some(asked) = &self.asked {
             write!(f, " at {}", asked.name)?;
         }
+        match self.over {
+            Api::Http => {}
+            Api::Nsq => write!(f, " over nsq")?,
+            Api::Sqs => write!(f, " over sqs")?,
+        }
+        if !self.after.is_zero() {
+            write!(f, " after {}", show_duration(self.after))?;
+        }
         if !self.by.is_zero() {
             let sign = if self.is_backwards { "-" } else { "" };
             write!(f, " by {sign}{}", show_duration(self.by))?;
+        }
+        if self.losing > 0 {
+            write!(f, " losing {}%", self.losing)?;
         }
         if !(self.lasts.is_zero() && self.kind.is_brief()) {
             write!(f, " for {}", show_duration(self.lasts))?;
@@ -293,7 +352,8 @@ impl fmt::Display for Fault {
         if self.when_safe {
             write!(f, " when safe")?;
         }
-        write!(f, "{}", self.detail)
+        write!(f, "{}", self.detail)?;
+        self.then.iter().try_for_each(|next| write!(f, " then {next}"))
     }
 }
 

@@ -183,6 +183,9 @@ impl AsyncUdpSocket for Socket {
         let to = now.udp_ports.get(&transmit.destination.port()).copied();
         let Some(to) = to.filter(|to| now.connects(self.node, *to)) else { return Ok(()) };
         drop(now);
+        if self.board.loses_datagram(self.node) {
+            return Ok(());
+        }
         let transit = self.board.transit(self.node, to);
         if transit.is_zero() {
             return self.inner.try_send(transmit);

@@ -1,7 +1,13 @@
-//! Reads HTTP as it passes a valve: publishes, pulls and their acks, and what nodes push to an application.
+//! Reads HTTP as it passes a valve: publishes, pulls and their acks, requests about queues, and what nodes push to an application.
 
 use std::sync::Arc;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bruit_policy::Policy;
+use bruit_wire::{
+    nsq::{Content, HeaderBlock},
+    parse_duration,
+};
 use http::{Method, Request, Response};
 use percent_encoding::percent_decode_str;
 
@@ -9,8 +15,14 @@ use crate::{
     board::{Board, Client},
     evidence::Unanswered,
     exchange::Exchange,
+    fault::Queue,
     leased::Leased,
-    ledger::{Id, Party, Publish, fingerprint},
+    ledger::{Id, Ledger, Party, Publish},
+    operations::{Operation, PolicyChange, Subscription, Verb},
+    sqs::{
+        Call,
+        tap::{Asked, Recorder},
+    },
     tap::Tap,
 };
 
@@ -27,9 +39,21 @@ pub(crate) struct HttpTap {
 
 /// A request whose answer matters.
 enum Awaited {
-    Publish { topic: String, publish: Publish },
-    Pull { queue: String },
-    Push { queue: String, id: Id },
+    Publish {
+        topic: String,
+        publish: Publish,
+    },
+    Pull {
+        queue: String,
+        sent: u64,
+    },
+    /// The position of an operation in the ledger.
+    Operation(usize),
+    Sqs(Asked),
+    Push {
+        queue: String,
+        id: Id,
+    },
 }
 
 impl HttpTap {
@@ -48,19 +72,33 @@ impl HttpTap {
     fn request(&mut self, request: &Request<Vec<u8>>) -> bool {
         self.awaited = None;
         let Some(topic) = parameter(request, "topic").filter(|_| request.method() == Method::POST) else {
-            return false;
+            self.set_policy(request);
+            return Call::of(request).is_some_and(|call| self.call(&call));
         };
         let queue = parameter(request, "channel").map(|channel| format!("{topic}/{channel}"));
         match (request.uri().path(), queue) {
             ("/pub" | "/publish", _) => self.publish(topic, request),
             ("/pull", Some(queue)) => {
                 self.consumes(&queue);
-                self.awaited = Some(Awaited::Pull { queue });
+                self.awaited = Some(Awaited::Pull { queue, sent: self.board.clock() });
             }
             ("/ack", Some(queue)) => {
                 self.consumes(&queue);
                 self.ack(&queue, &parameter(request, "receipt").unwrap_or_default());
                 return true;
+            }
+            ("/topic/empty", _) => self.operate(Verb::Empty, &topic),
+            ("/topic/delete", _) => self.operate(Verb::Delete, &topic),
+            ("/channel/create", Some(queue)) => self.operate(Verb::Create, &queue),
+            ("/channel/empty", Some(queue)) => self.operate(Verb::Empty, &queue),
+            ("/channel/delete", Some(queue)) => self.operate(Verb::Delete, &queue),
+            ("/messages/finish", Some(queue)) => self.operate(Verb::Skip, &queue),
+            ("/messages/give", Some(queue)) => {
+                match parameter(request, "out_of").map(|it| format!("{topic}/{it}")) {
+                    Some(source) if source == format!("{queue}.dead") => self.operate(Verb::Redrive, &queue),
+                    Some(source) => self.operate(Verb::Skip, &source),
+                    None => self.operate(Verb::Replay, &queue),
+                }
             }
             _ => {}
         }
@@ -69,29 +107,61 @@ impl HttpTap {
 
     fn publish(&mut self, topic: String, request: &Request<Vec<u8>>) {
         // Such a message is counted once it is delivered, as those of `/mpub` are.
-        if request.body().is_empty() || ["delay", "at"].iter().any(|key| parameter(request, key).is_some()) {
-            return;
-        }
+        let defer = deferral(request, self.board.env.wall_ms());
+        let Some(defer) = defer.filter(|_| !request.body().is_empty()) else { return };
         self.describe(|client| client.publishes.extend([topic.clone()]));
-        let publish = Publish {
-            party: Arc::clone(&self.party),
-            sent: self.board.clock(),
-            answered: 0,
-            defer: parameter(request, "defer").and_then(|ms| ms.parse().ok()).unwrap_or(0),
-            bodies: vec![fingerprint(request.body())],
-        };
+
+        let sent = self.board.clock();
+        let headers = stored_headers(request);
+        let content = Content { headers: headers.headers(), body: request.body() };
+        let body = self.board.ledger.lock().attempts_at(&self.board.plan, &topic).add(content, None, sent);
+        let publish =
+            Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies: vec![body] };
         self.awaited = Some(Awaited::Publish { topic, publish });
     }
 
-    /// Like a FIN, an ack counts once it is sent.
     fn ack(&self, queue: &str, receipts: &str) {
         let now = self.board.clock();
         let mut ledger = self.board.ledger.lock();
-        for receipt in receipts.split(',') {
-            if let Some(id) = ledger.receipts.remove(receipt.trim()) {
-                ledger.finished(queue, &id, &self.party, now);
-            }
+        receipts.split(',').for_each(|receipt| ledger.acked(queue, receipt.trim(), &self.party, now));
+    }
+
+    fn operate(&mut self, verb: Verb, queue: &str) {
+        let node = self.party.position(&self.board.plan);
+        let operation = Operation::new(verb, Queue::named(queue), node, self.board.clock());
+        self.awaited = Some(Awaited::Operation(self.board.ledger.lock().ask(operation)));
+    }
+
+    /// Record a request if it sets a policy.
+    fn set_policy(&self, request: &Request<Vec<u8>>) {
+        if request.uri().path() == "/policies/set"
+            && let [Some(pattern), Some(key), Some(value)] =
+                ["pattern", "key", "value"].map(|it| parameter(request, it))
+            && let Ok(policy) = (Policy { pattern, key, value }).typed()
+        {
+            let sent = self.board.clock();
+            self.board.ledger.lock().policies.push(PolicyChange::new(policy, sent));
         }
+    }
+
+    /// Follow a request of SQS's API. Return whether it finishes a message.
+    fn call(&mut self, call: &Call) -> bool {
+        let now = self.board.clock();
+        let asked = self.recorder(&mut self.board.ledger.lock(), now).request(call);
+        match &asked {
+            Some(Asked::Send { topic, .. }) => {
+                self.describe(|client| client.publishes.extend([topic.clone()]))
+            }
+            Some(Asked::Receive { queue } | Asked::Finish { queue }) => self.consumes(queue),
+            Some(Asked::Operate(_)) | None => {}
+        }
+        self.awaited = asked.map(Awaited::Sqs);
+        matches!(self.awaited, Some(Awaited::Sqs(Asked::Finish { .. })))
+    }
+
+    fn recorder<'a>(&'a self, ledger: &'a mut Ledger, now: u64) -> Recorder<'a> {
+        let plan = &self.board.plan;
+        Recorder { plan, ledger, party: &self.party, node: self.party.position(plan), now }
     }
 
     /// Follow a node's request to an application.
@@ -116,7 +186,13 @@ impl HttpTap {
             Some(Awaited::Publish { .. }) if status.is_server_error() => {
                 ledger.refuse(&self.party.node, json()["message"].as_str().unwrap_or_default(), now);
             }
-            Some(Awaited::Pull { queue }) => {
+            Some(Awaited::Operation(index)) => {
+                ledger.operations[index].answer(&self.board.plan, status, &json(), now)
+            }
+            Some(Awaited::Sqs(asked)) => self.recorder(&mut ledger, now).answer(asked, answer),
+            Some(Awaited::Pull { queue, sent }) if status.is_success() => {
+                let node = self.party.position(&self.board.plan);
+                ledger.subscribed(&queue, Subscription { node, sent, answered: now });
                 for leased in Leased::pulled(&json()).unwrap_or_default() {
                     leased.record(&mut ledger, &queue, &self.party, now);
                     ledger.receipts.insert(leased.receipt, leased.id);
@@ -170,18 +246,51 @@ impl Tap for HttpTap {
 
 impl Drop for HttpTap {
     fn drop(&mut self) {
-        let Some(Awaited::Publish { publish, .. }) = self.awaited.take() else { return };
-        let unanswered =
-            Unanswered { node: self.party.node.clone(), at: self.board.clock(), bodies: publish.bodies };
+        let bodies = match self.awaited.take() {
+            Some(Awaited::Publish { publish, .. }) => publish.bodies,
+            Some(Awaited::Sqs(Asked::Send { messages, .. })) => {
+                messages.into_iter().flat_map(|(_, publish)| publish.bodies).collect()
+            }
+            _ => return,
+        };
+        let unanswered = Unanswered { node: self.party.node.clone(), at: self.board.clock(), bodies };
         if let Some(evidence) = &mut self.board.ledger.lock().evidence {
             evidence.unanswered.push(unanswered);
         }
     }
 }
 
+/// For how long a publish is deferred, in milliseconds. `None` if that is not understood.
+fn deferral(request: &Request<Vec<u8>>, wall_ms: u64) -> Option<u64> {
+    if let Some(seconds) = parameter(request, "at") {
+        return Some((u64::from(seconds.parse::<u32>().ok()?) * 1000).saturating_sub(wall_ms));
+    }
+    if let Some(delay) = parameter(request, "delay") {
+        return parse_duration(&delay).ok().map(|delay| delay.as_millis() as u64);
+    }
+    Some(parameter(request, "defer").and_then(|ms| ms.parse().ok()).unwrap_or(0))
+}
+
+/// The headers that `/publish` stores with a message.
+fn stored_headers(request: &Request<Vec<u8>>) -> HeaderBlock {
+    let mut block = HeaderBlock::default();
+    for (name, value) in request.headers().iter().filter(|_| request.uri().path() == "/publish") {
+        let name = name.as_str();
+        let passes = name.starts_with("ce-")
+            || ["content-type", "traceparent", "tracestate", "baggage"].contains(&name);
+        // The node refuses a message with a header that cannot be added.
+        if let Some(name) = name.strip_prefix("bruit-header-").or(passes.then_some(name)) {
+            let _ = block.add(name, value.as_bytes());
+        } else if let Some(name) = name.strip_prefix("bruit-base64-") {
+            let _ = block.add(name, &BASE64.decode(value).unwrap_or_default());
+        }
+    }
+    block
+}
+
 /// The first value of a parameter in the request's query.
 fn parameter(request: &Request<Vec<u8>>, key: &str) -> Option<String> {
     let mut pairs = request.uri().query()?.split('&').filter_map(|pair| pair.split_once('='));
     let (_, value) = pairs.find(|(name, _)| *name == key)?;
-    Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+    Some(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned())
 }

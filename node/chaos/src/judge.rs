@@ -4,8 +4,6 @@ mod conduct;
 mod copies;
 mod work;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bruit_wire::human::{counted, grouped};
 
 use crate::{
@@ -55,8 +53,7 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
     report.timeline.outages.clone_from(&ledger.outages);
     let faults = ledger.faults.values().map(|(it, end)| (it.at.as_millis() as u64, *end, it.to_string()));
     report.timeline.faults = faults.collect();
-    let known = ledger.backlogs.iter().flat_map(BTreeMap::keys);
-    for queue in BTreeSet::from_iter(known.chain(ledger.channels.keys()).chain(&plan.channels)) {
+    for queue in &loss::channels(plan, ledger) {
         report.judge_channel(&run, queue);
     }
     report.judge_copies(&run);
@@ -116,7 +113,7 @@ impl Report {
             left: backlog.left * bundle,
             ..ChannelReport::default()
         };
-        let left = loss::waiting(ledger, queue);
+        let left = loss::waiting(run.plan, ledger, queue);
         if backlog.is_behind || (backlog.is_paused && backlog.left > 0) {
             self.judge_backlog(run, queue, backlog);
         }
@@ -147,7 +144,7 @@ impl Report {
 
     /// Return how many messages the channel has lost, if that can be told.
     fn judge_losses(&mut self, Run { plan, ledger, .. }: &Run<'_>, queue: &str) -> Option<u64> {
-        let loss = loss::judge(plan, ledger, queue);
+        let loss = loss::judge_and_tally(plan, ledger, queue, &mut self.checks);
         if let Loss::NotCounted(reason) = &loss {
             self.notes.push(format!("{queue}: losses are not counted, because {reason}"));
             self.not_counted.insert(queue.to_owned(), reason.to_string());

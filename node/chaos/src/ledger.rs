@@ -3,19 +3,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{DefaultHasher, Hasher},
     sync::Arc,
 };
 
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
+pub use crate::attempts::fingerprint;
 use crate::{
+    attempts::Attempts,
     conduct::Conduct,
     evidence::{Evidence, News, Refusal},
     fault::{Fault, Kind},
-    operations::Operation,
-    plan::topic_of,
+    operations::{Operation, PolicyChange, Subscription, Verb},
+    plan::{Plan, topic_of},
 };
 
 /// Most repeated messages that are listed, and the bytes of each body that are kept. The rest are only counted.
@@ -33,6 +34,10 @@ pub(crate) struct Ledger {
     pub(crate) began: Option<u64>,
     /// When its faults and producers ended.
     pub(crate) ended: Option<u64>,
+    /// When the nodes last said what they have left.
+    pub(crate) settled: u64,
+    /// All messages that were sent, by topic.
+    pub(crate) attempts: BTreeMap<String, Attempts>,
     /// The publishes that got `OK`, by topic.
     pub(crate) acknowledged: BTreeMap<String, Vec<Publish>>,
     /// Publish commands that got an error.
@@ -58,6 +63,9 @@ pub(crate) struct Ledger {
     pub(crate) outages: Vec<Outage>,
     /// The requests about topics and channels, in the order in which they were sent.
     pub(crate) operations: Vec<Operation>,
+    /// By `topic/channel`: those that may have made it.
+    pub(crate) subscriptions: BTreeMap<String, Vec<Subscription>>,
+    pub(crate) policies: Vec<PolicyChange>,
     pub(crate) conduct: Conduct,
     pub(crate) events: Vec<Event>,
     /// Times, and how many unfinished messages were on one disk only.
@@ -177,7 +185,39 @@ impl Ledger {
         self.channels.entry(queue.to_owned()).or_default()
     }
 
+    /// Record a request, and return its position.
+    pub(crate) fn ask(&mut self, operation: Operation) -> usize {
+        self.operations.push(operation);
+        self.operations.len() - 1
+    }
+
+    pub(crate) fn subscribed(&mut self, queue: &str, subscription: Subscription) {
+        let deletions = self.operations.iter().filter(|it| it.verb == Verb::Delete && it.is_about(queue));
+        let deleted = deletions.map(Operation::over).max();
+        let is_current = |it: &Subscription| deleted.is_none_or(|deleted| it.sent > deleted);
+
+        // Workers pull all the time, and only the first pull at a node says anything new.
+        let known = self.subscriptions.entry(queue.to_owned()).or_default();
+        if is_current(&subscription) && !known.iter().any(|it| it.node == subscription.node && is_current(it))
+        {
+            known.push(subscription);
+        }
+    }
+
+    /// The policies about a `topic/channel` that were set during the run.
+    pub(crate) fn policies_of(&self, queue: &str) -> impl Iterator<Item = &PolicyChange> {
+        let (topic, channel) = queue.split_once('/').unwrap_or_default();
+        self.policies.iter().filter(move |it| it.policy.is_about(topic, Some(channel)))
+    }
+
+    pub(crate) fn attempts_at(&mut self, plan: &Plan, topic: &str) -> &mut Attempts {
+        self.attempts.entry(topic.to_owned()).or_insert_with(|| Attempts::new(topic, &plan.policies))
+    }
+
     pub(crate) fn acknowledge(&mut self, topic: String, publish: Publish) {
+        if let Some(attempts) = self.attempts.get_mut(&topic) {
+            attempts.answer(&publish.bodies, publish.sent, publish.answered);
+        }
         if self.refusing.remove(&publish.party.node) {
             self.note(publish.answered, format!("{} takes publishes again", publish.party.node));
         }
@@ -233,6 +273,13 @@ impl Ledger {
         }
     }
 
+    /// Like a FIN, an ack counts once it is sent.
+    pub(crate) fn acked(&mut self, queue: &str, receipt: &str, party: &Arc<Party>, now: u64) {
+        if let Some(id) = self.receipts.remove(receipt) {
+            self.finished(queue, &id, party, now);
+        }
+    }
+
     /// Pass news on to the audit of the disks, if one is running.
     fn tell(&self, news: impl FnOnce() -> News) {
         if let Some(listener) = self.evidence.as_ref().and_then(|evidence| evidence.listener.as_ref()) {
@@ -253,6 +300,13 @@ impl Ledger {
     }
 }
 
+impl Party {
+    /// The position of its node.
+    pub(crate) fn position(&self, plan: &Plan) -> usize {
+        plan.nodes.iter().position(|(name, _)| *name == self.node).unwrap_or_default()
+    }
+}
+
 impl Delivered {
     /// When its wait ended: when work on it began, as far as that is known.
     pub(crate) fn waited_until(&self) -> u64 {
@@ -264,11 +318,4 @@ impl Delivered {
             self.steps.push(Step { at, party: Arc::clone(party), attempt });
         }
     }
-}
-
-/// A publisher learns no id, so its messages are recognised by their bodies.
-pub fn fingerprint(body: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(body);
-    hasher.finish()
 }

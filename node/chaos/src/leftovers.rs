@@ -36,6 +36,12 @@ pub(crate) async fn held(
     Some(Held { waiting, dead })
 }
 
+/// The fingerprints of the unfinished messages on one page.
+pub(crate) fn bodies(page: &Value) -> Vec<u64> {
+    let unfinished = list(&page["messages"]).iter().filter(|it| it["state"] != "done");
+    unfinished.filter_map(body).map(|body| fingerprint(&body)).collect()
+}
+
 async fn unfinished(target: &str, get: &impl AsyncFn(String) -> Option<Value>) -> Option<Vec<(Id, u64)>> {
     let (mut found, mut from_ms, mut size) = (BTreeSet::new(), None, PAGE_MAX);
     for _ in 0..PAGES_MAX {

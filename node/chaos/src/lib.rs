@@ -6,7 +6,7 @@
 //! the [`link`]s between nodes, and the
 //! [`valve`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
 //!
-//! The valve's [`tap`] or [`http_tap`] decodes the traffic, also that to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
+//! The valve's [`tap`] or [`http_tap`] decodes the traffic, also that of [`sqs`] and to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
 //! adds what the nodes report. [`loss`] decides for each message whether it is lost, given the
 //! [`leftovers`] on the nodes. [`judge`] turns all that into a [`report`], with a timeline ([`story`]) for notable messages,
 //! and [`render`] writes it out.
@@ -18,6 +18,7 @@
 //! [`program`] touch the operating system.
 
 mod application;
+mod attempts;
 mod audit;
 mod binary;
 mod board;
@@ -59,6 +60,8 @@ mod report;
 mod scene;
 mod schedule;
 mod socket;
+mod sqs;
+mod sqs_client;
 mod story;
 mod tap;
 mod valve;

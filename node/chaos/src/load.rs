@@ -16,13 +16,14 @@ use tokio::{
 use crate::{
     application,
     board::Board,
-    fault::{Fault, Kind},
+    fault::{Fault, Kind, Queue},
     link::arrival,
     message::{Message, REQUEUE_MS, TIMEOUT},
     observer::Observer,
     plan::{Consumer, Producer, Protocol},
     posting::post_all,
     pulling::pull_at,
+    sqs_client::{receive_at, send_all},
     tap::SIZE_MAX,
     valve::Valve,
 };
@@ -107,6 +108,7 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             let attempted = began.elapsed();
             let outcome = match producer.protocol {
                 Protocol::Nsq => publisher.publish(&producer.topic, &bodies, producer.defer).await,
+                Protocol::Sqs => send_all(board, producer, node, &numbers, &bodies).await,
                 _ => post_all(board, producer, node, &bodies).await,
             };
             is_connected = outcome.is_ok();
@@ -147,7 +149,7 @@ impl Publisher {
         Self { board: Arc::clone(board), name: name.to_owned(), node, connection: None }
     }
 
-    async fn publish(&mut self, topic: &str, bodies: &[Vec<u8>], defer: Duration) -> Result<()> {
+    pub(crate) async fn publish(&mut self, topic: &str, bodies: &[Vec<u8>], defer: Duration) -> Result<()> {
         let open = || Connection::open(&self.board, self.node, &self.name);
         let mut connection = self.connection.take().map_or_else(open, Ok)?;
         let commands = if defer.is_zero() {
@@ -181,6 +183,10 @@ impl Publisher {
 
 /// Run a consumer of the plan, which only spends time on its messages.
 pub(crate) async fn consume_steadily(board: Arc<Board>, mut consumer: Consumer, number: usize) {
+    // Otherwise it would make the channel itself, and not the fault that is meant to.
+    if let Some(created) = board.plan.created_at(&consumer.queue) {
+        sleep(created + consumer.reconnect).await;
+    }
     let bundle = board.plan.bundle();
     // With RDY 1 it would idle for a round trip after each bundle.
     consumer.ready = consumer.ready.div_ceil(bundle).max(consumer.ready.min(2));
@@ -212,6 +218,7 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
                 let _ = match consumer.protocol {
                     Protocol::Nsq => consume_at(board, consumer, *node, &mut work).await,
                     Protocol::Http => pull_at(board, consumer, *node, &mut work).await,
+                    Protocol::Sqs => receive_at(board, consumer, *node, &mut work).await,
                     Protocol::Push => application::serve(board, consumer, &mut work).await,
                 };
                 sleep(consumer.reconnect.max(TICK)).await;
@@ -272,6 +279,15 @@ async fn consume_at<F: Future<Output = ()>>(
             nsq::put_finish(&mut connection.out, &id);
         }
     }
+}
+
+/// Subscribe to a channel at a node, and leave without taking a message.
+pub(crate) async fn subscribe(board: &Arc<Board>, node: usize, name: &str, queue: &Queue) -> Result<()> {
+    let mut connection = Connection::open(board, node, name)?;
+    nsq::put_subscribe(&mut connection.out, &queue.topic, queue.channel.as_deref().unwrap_or_default());
+    let (_, answer) = connection.next().await?;
+    ensure!(answer == b"OK", "{}", String::from_utf8_lossy(&answer));
+    Ok(())
 }
 
 struct Connection {

@@ -3,6 +3,7 @@
 mod audit;
 mod disks;
 mod drain;
+mod expire;
 mod outage;
 mod queues;
 mod safety;
@@ -47,7 +48,7 @@ use crate::{
     plan::{Consumer, Plan},
     program::Program,
     report::Report,
-    story,
+    sqs_client, story,
     valve::Valve,
 };
 
@@ -115,7 +116,8 @@ impl Nemesis {
     /// # Errors
     /// That does not happen within a minute.
     pub async fn prepare(&self) -> Result<()> {
-        Observer::new(&self.board).prepare().await
+        Observer::new(&self.board).prepare().await?;
+        sqs_client::prepare(&self.board).await
     }
 
     /// Wait for the first client, which may be an application that only listens.

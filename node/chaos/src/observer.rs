@@ -61,7 +61,7 @@ impl Observer {
             self.until(node, "/nodes", |nodes| self.is_whole(nodes))
                 .await
                 .context("the nodes do not find each other")?;
-            for target in &plan.setup {
+            for target in plan.first_requests() {
                 self.ask(Method::POST, node, target).await?;
             }
         }
@@ -188,6 +188,8 @@ impl Observer {
             self.board.ledger.lock().backlogs = Some(backlogs.clone());
             if is_done || cut_short.is_told() || began.elapsed() >= self.board.plan.settle {
                 self.list_backlogs(node, &backlogs).await;
+                let now = self.board.clock();
+                self.board.ledger.lock().settled = now;
                 // The messages of a node that was just destroyed are in no queue until its replica takes over.
                 if began.elapsed() >= FAILOVER_TIMEOUT || !self.misses_messages() {
                     return Ok(());
@@ -208,20 +210,27 @@ impl Observer {
             if !is_open {
                 continue;
             }
-            let get = async |target: String| match self.exchange(Method::GET, node, &target).await.ok()? {
-                answer if answer.status() == 404 => Some(Value::Null),
-                answer if answer.status() == 200 => serde_json::from_slice(answer.body()).ok(),
-                _ => None,
-            };
+            let get = async |target: String| self.page(node, &target).await;
             let held = leftovers::held(queue, backlog.is_held_back, get).await;
             self.board.ledger.lock().held.extend(held.map(|held| (queue.clone(), held)));
+        }
+    }
+
+    /// Fetch a page of `/messages`. It is `Null` if there is no such queue.
+    async fn page(&self, node: SocketAddr, target: &str) -> Option<Value> {
+        match self.exchange(Method::GET, node, target).await.ok()? {
+            answer if answer.status() == 404 => Some(Value::Null),
+            answer if answer.status() == 200 => serde_json::from_slice(answer.body()).ok(),
+            _ => None,
         }
     }
 
     fn misses_messages(&self) -> bool {
         let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
         ledger.is_partial
-            || plan.channels.iter().any(|queue| loss::judge(plan, &ledger, queue).count() > Some(0))
+            || loss::channels(plan, &ledger)
+                .iter()
+                .any(|queue| loss::judge(plan, &ledger, queue).count() > Some(0))
     }
 
     fn is_whole(&self, nodes: &Value) -> bool {
@@ -245,7 +254,12 @@ impl Observer {
         timeout(JOIN_TIMEOUT, poll).await.ok().context("gave up after a minute")?
     }
 
-    async fn exchange(&self, method: Method, node: SocketAddr, target: &str) -> Result<Response<Bytes>> {
+    pub(crate) async fn exchange(
+        &self,
+        method: Method,
+        node: SocketAddr,
+        target: &str,
+    ) -> Result<Response<Bytes>> {
         let request = Request::builder().method(method).uri(target).body(Bytes::new())?;
         Ok(self.http.ask(&HttpServer::plain(node.into()), request, BOUNDS).await?)
     }

@@ -1,5 +1,13 @@
 //! What an operator has asked the mesh to do with its topics and channels. Pure.
 
+use bruit_policy::Policy;
+use http::StatusCode;
+use serde_json::Value;
+
+use crate::{fault::Queue, json::text, plan::Plan};
+
+/// What stories call the client that makes the requests of a plan's faults.
+pub(crate) const OPERATOR: &str = "the operator";
 /// How long a node may take to answer. It waits for the others.
 pub(crate) const ANSWER_TIMEOUT_MS: u64 = 30_000;
 
@@ -12,11 +20,48 @@ pub(crate) struct Operation {
     pub(crate) channel: Option<String>,
     /// The position of the node that was asked.
     pub(crate) node: usize,
-    /// The position of the fault that made the request.
-    pub(crate) fault: usize,
     pub(crate) sent: u64,
     /// `None` if no success was seen. The request may have taken effect all the same.
     pub(crate) answered: Option<u64>,
+    /// When the node said that the request is wrong, for instance because there is no such queue.
+    pub(crate) refused: Option<u64>,
+    /// The positions of the nodes that had not followed by the answer. If that has no such list, all others.
+    pub(crate) missing: Vec<usize>,
+    /// What the operator has seen before a redrive.
+    pub(crate) dead_letters: Option<Listing>,
+}
+
+/// The messages that a channel was seen to have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Listing {
+    pub(crate) asked: u64,
+    pub(crate) bodies: Vec<u64>,
+}
+
+/// A SUB or a pull that has succeeded. Either makes a channel that does not exist.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Subscription {
+    pub(crate) node: usize,
+    pub(crate) sent: u64,
+    pub(crate) answered: u64,
+}
+
+/// A request to set a policy.
+#[derive(Debug, Clone)]
+pub(crate) struct PolicyChange {
+    pub(crate) policy: Policy,
+    pub(crate) sent: u64,
+    /// `None` if no success was seen, or if the user's program has asked, which may also unset it again. Such a policy may
+    /// be in force at any later time, and replaces none.
+    pub(crate) answered: Option<u64>,
+    /// When the last of the processes that were out of reach at the answer had shown the policy too, or had ended.
+    pub(crate) shown: Option<u64>,
+}
+
+impl PolicyChange {
+    pub(crate) const fn new(policy: Policy, sent: u64) -> Self {
+        Self { policy, sent, answered: None, shown: None }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,9 +70,50 @@ pub(crate) enum Verb {
     Delete,
     Empty,
     Replay,
+    Redrive,
+    /// Some messages are taken out of the channel, and it is not known which.
+    Skip,
+}
+
+impl Verb {
+    pub(crate) const fn removes(self) -> bool {
+        matches!(self, Self::Delete | Self::Empty | Self::Skip)
+    }
 }
 
 impl Operation {
+    pub(crate) fn new(verb: Verb, Queue { topic, channel }: Queue, node: usize, sent: u64) -> Self {
+        Self {
+            verb,
+            topic,
+            channel,
+            node,
+            sent,
+            answered: None,
+            refused: None,
+            missing: Vec::new(),
+            dead_letters: None,
+        }
+    }
+
+    /// Record what the node has `said`.
+    pub(crate) fn answer(&mut self, plan: &Plan, status: StatusCode, said: &Value, now: u64) {
+        self.answered = status.is_success().then_some(now);
+        self.refused = status.is_client_error().then_some(now);
+
+        // A node that started during a partition knows the others by their ids only, so an empty name may be any.
+        let is_missing = |node: &usize| match said["missing"].as_array() {
+            Some(named) => named.iter().any(|it| ["", &plan.nodes[*node].0].contains(&text(&it["host"]))),
+            None => *node != self.node,
+        };
+        self.missing = (0..plan.nodes.len()).filter(is_missing).collect();
+    }
+
+    /// When its client was told how it went. Without that it may take effect at any time, and this is `u64::MAX`.
+    pub(crate) fn over(&self) -> u64 {
+        self.answered.or(self.refused).unwrap_or(u64::MAX)
+    }
+
     /// When it was answered, or given up.
     pub(crate) fn ended(&self) -> u64 {
         self.answered.unwrap_or(self.sent + ANSWER_TIMEOUT_MS)

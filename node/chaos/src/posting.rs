@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use bruit_access::http_client::escaped;
 use bruit_env::Conn;
-use http::StatusCode;
+use http::Response;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
@@ -34,19 +34,22 @@ pub(crate) async fn post_all(
         if producer.bodies.is_empty() && board.plan.binaries().next().is_none() {
             board.ledger.lock().with_header.insert(fingerprint(body));
         }
+        let due_s = (board.env.wall_ms() + producer.defer.as_millis() as u64).div_ceil(1000);
+        let schedule = if producer.defer.is_zero() { String::new() } else { format!("&at={due_s}") };
         let head = format!(
-            "POST /publish?topic={} HTTP/1.1\r\nHost: localhost\r\nBruit-Header-{CHECK_HEADER}: {}\r\nContent-Length: {}\r\n\r\n",
+            "POST /publish?topic={}{schedule} HTTP/1.1\r\nHost: localhost\r\nBruit-Header-{CHECK_HEADER}: {}\r\nContent-Length: {}\r\n\r\n",
             escaped(&producer.topic),
             check_value(body),
             body.len()
         );
-        let status = timeout(TIMEOUT, ask(&mut conn, &[head.as_bytes(), body].concat())).await??;
+        let status = timeout(TIMEOUT, ask(&mut conn, &[head.as_bytes(), body].concat())).await??.status();
         ensure!(status.is_success(), "the node answers {status}");
     }
     Ok(())
 }
 
-async fn ask(conn: &mut Conn, request: &[u8]) -> Result<StatusCode> {
+/// Send a request, and wait for its answer.
+pub(crate) async fn ask(conn: &mut Conn, request: &[u8]) -> Result<Response<Vec<u8>>> {
     let mut exchange = Exchange::default();
     exchange.asked(request);
     conn.writer.write_all(request).await?;
@@ -54,7 +57,7 @@ async fn ask(conn: &mut Conn, request: &[u8]) -> Result<StatusCode> {
         let mut bytes = Vec::with_capacity(1024);
         ensure!(conn.reader.read_buf(&mut bytes).await? > 0, "the node has hung up");
         if let Some(answer) = exchange.answered(&bytes) {
-            return Ok(answer.status());
+            return Ok(answer);
         }
     }
 }

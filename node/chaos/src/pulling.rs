@@ -13,6 +13,7 @@ use crate::{
     ledger::Party,
     message::{Message, REQUEUE_MS, TIMEOUT},
     observer::Observer,
+    operations::Subscription,
     plan::Consumer,
 };
 
@@ -37,9 +38,11 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
     board.ledger.lock().channel(&consumer.queue);
 
     loop {
+        let sent = board.clock();
         let pulled = post("/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX))).await?;
         let messages = Leased::pulled(&pulled).context("/pull answers something else")?;
         let now = board.clock();
+        board.ledger.lock().subscribed(&consumer.queue, Subscription { node, sent, answered: now });
         messages.iter().for_each(|it| it.record(&mut board.ledger.lock(), &consumer.queue, &party, now));
 
         let (mut done, mut failed) = (Vec::new(), Vec::new());

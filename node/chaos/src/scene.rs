@@ -55,7 +55,13 @@ impl Scene {
         Publish { party, sent: self.now, answered: self.now, defer: self.defer, bodies }
     }
 
+    /// Send a message, and get no answer.
+    pub(crate) fn send(&mut self, body: &str) {
+        self.ledger.attempts_at(&self.plan, "orders").add(body.as_bytes().into(), None, self.now);
+    }
+
     pub(crate) fn publish(&mut self, body: &str) {
+        self.send(body);
         self.ledger.acknowledge("orders".to_owned(), self.attempt(body));
     }
 
@@ -73,16 +79,8 @@ impl Scene {
 
     /// Have the first node carry out a request about a topic or a `topic/channel`.
     pub(crate) fn operate(&mut self, verb: Verb, queue: &str) {
-        let (Queue { topic, channel }, sent) = (Queue::named(queue), self.now);
-        self.ledger.operations.push(Operation {
-            verb,
-            topic,
-            channel,
-            node: 0,
-            fault: 0,
-            sent,
-            answered: Some(sent),
-        });
+        let asked = Operation::new(verb, Queue::named(queue), 0, self.now);
+        self.ledger.ask(Operation { answered: Some(self.now), ..asked });
     }
 
     pub(crate) fn finish(&mut self, queue: &str, body: &str) {

@@ -7,6 +7,7 @@ use crate::{
     loss::{self, Loss},
     plan::Plan,
     report::clock,
+    sqs::short_id,
 };
 
 /// The characters of a body that a story quotes.
@@ -21,7 +22,7 @@ pub(crate) fn tell(plan: &Plan, ledger: &Ledger, subject: &str) -> Option<String
             .flat_map(|(queue, messages)| messages.iter().map(move |(id, it)| (queue, id, it)))
     };
     match subject {
-        "lost" => plan.channels.iter().find_map(|queue| {
+        "lost" => loss::channels(plan, ledger).iter().find_map(|queue| {
             let title = format!("A message that never reached {queue}");
             let Loss::Counted(lost) = loss::judge(plan, ledger, queue) else { return None };
             Some(write(&title, vec![published(lost.first()?)], ledger, u64::MAX))
@@ -38,7 +39,7 @@ pub(crate) fn tell(plan: &Plan, ledger: &Ledger, subject: &str) -> Option<String
             }
         },
         id => {
-            let id: &Id = id.as_bytes().try_into().ok()?;
+            let id: &Id = short_id(id).as_bytes().try_into().ok()?;
             ledger
                 .channels
                 .keys()

@@ -9,7 +9,8 @@ use bruit_wire::nsq::{
 use crate::{
     board::{Board, Client},
     evidence::Unanswered,
-    ledger::{Party, Publish, fingerprint},
+    ledger::{Party, Publish},
+    operations::Subscription,
 };
 
 /// Longest command or frame that is followed. The node enforces its own limits.
@@ -41,10 +42,19 @@ pub(crate) struct NsqTap {
     /// Incomplete input in each direction.
     from_client: Vec<u8>,
     from_node: Vec<u8>,
-    /// The commands that await a response. Publishes come with their topics.
-    awaited: VecDeque<Option<(String, Publish)>>,
+    /// The commands that await a response.
+    awaited: VecDeque<Awaited>,
+    /// Whether the client has asked for only a sample of the messages. Its channel drops the others.
+    samples: bool,
     /// The subscribed `topic/channel`.
     queue: String,
+}
+
+/// A command that awaits its response.
+enum Awaited {
+    Publish { topic: String, publish: Publish },
+    Subscribe { sent: u64 },
+    Other,
 }
 
 impl NsqTap {
@@ -70,33 +80,32 @@ impl NsqTap {
             from_client,
             from_node,
             awaited,
+            samples: false,
             queue,
         }
     }
 
     fn command(&mut self, command: Command<'_>) {
         match command {
-            Command::Publish { topic, body } => self.publish(topic, 0, vec![fingerprint(body)]),
-            Command::DeferredPublish { topic, body, delay_ms } => {
-                self.publish(topic, delay_ms, vec![fingerprint(body)])
-            }
-            Command::MultiPublish { topic, messages } => {
-                self.publish(topic, 0, messages.iter().map(fingerprint).collect())
-            }
+            Command::Publish { topic, body } => self.publish(topic, 0, [body]),
+            Command::DeferredPublish { topic, body, delay_ms } => self.publish(topic, delay_ms, [body]),
+            Command::MultiPublish { topic, messages } => self.publish(topic, 0, messages.iter()),
             Command::Subscribe { topic, channel } => {
                 (self.rules.phase, self.queue) = (Phase::Subscribed, format!("{topic}/{channel}"));
                 self.describe(|client| client.consumes = Some(self.queue.clone()));
                 self.board.ledger.lock().channel(&self.queue);
-                self.awaited.push_back(None);
+                self.awaited.push_back(Awaited::Subscribe { sent: self.board.clock() });
             }
             Command::Identify { body } => {
                 self.describe(|client| client.manner.heartbeat = heartbeat(body));
-                self.awaited.push_back(None);
+                let asked: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+                self.samples = asked["sample_rate"].as_u64() > Some(0);
+                self.awaited.push_back(Awaited::Other);
             }
-            Command::Auth { .. } => self.awaited.push_back(None),
+            Command::Auth { .. } => self.awaited.push_back(Awaited::Other),
             Command::Close => {
                 self.describe(|client| client.manner.is_ready = false);
-                self.awaited.push_back(None);
+                self.awaited.push_back(Awaited::Other);
             }
             Command::Ready { count } => self.describe(|client| client.manner.is_ready = count > 0),
             Command::Finish { id } => {
@@ -107,11 +116,14 @@ impl NsqTap {
         }
     }
 
-    fn publish(&mut self, topic: &str, defer: u64, bodies: Vec<u64>) {
+    fn publish<'a>(&mut self, topic: &str, defer: u64, bodies: impl IntoIterator<Item = &'a [u8]>) {
         self.describe(|client| client.publishes.extend([topic.to_owned()]));
-        let publish =
-            Publish { party: Arc::clone(&self.party), sent: self.board.clock(), answered: 0, defer, bodies };
-        self.awaited.push_back(Some((topic.to_owned(), publish)));
+        let sent = self.board.clock();
+        let mut ledger = self.board.ledger.lock();
+        let attempts = ledger.attempts_at(&self.board.plan, topic);
+        let bodies = bodies.into_iter().map(|body| attempts.add(body.into(), None, sent)).collect();
+        let publish = Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies };
+        self.awaited.push_back(Awaited::Publish { topic: topic.to_owned(), publish });
     }
 
     fn describe(&self, change: impl FnOnce(&mut Client)) {
@@ -127,11 +139,16 @@ impl NsqTap {
                 }
             }
             FrameType::Response if frame.body == b"_heartbeat_" => {}
-            FrameType::Response => {
-                if let Some(Some((topic, publish))) = self.awaited.pop_front() {
+            FrameType::Response => match self.awaited.pop_front() {
+                Some(Awaited::Publish { topic, publish }) => {
                     ledger.acknowledge(topic, Publish { answered: now, ..publish });
                 }
-            }
+                Some(Awaited::Subscribe { sent }) if !self.samples => {
+                    let node = self.party.position(&self.board.plan);
+                    ledger.subscribed(&self.queue, Subscription { node, sent, answered: now });
+                }
+                _ => {}
+            },
             FrameType::Error => {
                 let error = String::from_utf8_lossy(frame.body);
                 if error.contains("PUB") {
@@ -197,7 +214,10 @@ impl Drop for NsqTap {
     fn drop(&mut self) {
         let at = self.board.clock();
         if let Some(evidence) = &mut self.board.ledger.lock().evidence {
-            let publishes = self.awaited.drain(..).flatten().map(|(_, publish)| publish.bodies);
+            let publishes = self.awaited.drain(..).filter_map(|awaited| match awaited {
+                Awaited::Publish { publish, .. } => Some(publish.bodies),
+                Awaited::Subscribe { .. } | Awaited::Other => None,
+            });
             let node = &self.party.node;
             evidence.unanswered.extend(publishes.map(|bodies| Unanswered { node: node.clone(), at, bodies }));
         }

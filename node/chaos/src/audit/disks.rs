@@ -21,10 +21,11 @@ use super::{
     schedule::{Schedule, before},
 };
 use crate::{
+    attempts::Attempt,
     evidence::News,
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
-    loss::{self, removed_until},
+    loss::{self, Terms},
     operations::{Operation, Verb},
     plan::topic_of,
 };
@@ -172,25 +173,30 @@ impl DiskAudit {
     fn follow(&mut self, schedule: &Schedule<'_>, topic: &str, index: usize, found: &mut Violations) {
         let Schedule { plan, ledger, .. } = schedule;
         let publish = &ledger.acknowledged[topic][index];
-        let mut audited = Vec::new();
-        for queue in plan.channels.iter().filter(|queue| topic_of(queue) == topic) {
-            let excuse = first_excuse! {
-                loss::obstacle(plan, queue).is_some() || loss::drops_failures(plan, queue) => NotFollowed,
-                // A publish that a removal may have taken must not use up the FIN of its retry.
-                removed_until(ledger, queue).is_some_and(|until| publish.sent <= until) => Removed,
-            };
-            found.judge(Check::Stored, 1);
-            match excuse {
-                Some(excuse) => found.excuse(Check::Stored, excuse),
-                None => audited.push(queue),
-            }
-        }
+        let channels = plan.channels.iter().filter(|queue| topic_of(queue) == topic);
+        let channels = Vec::from_iter(channels.map(|queue| {
+            let is_followed =
+                loss::obstacle(plan, ledger, queue).is_none() && !loss::drops_failures(plan, ledger, queue);
+            (queue, is_followed, Terms::of(plan, ledger, queue, publish.answered))
+        }));
 
         let wanted = schedule.wanted_copies(topic);
         for &body in &publish.bodies {
             let mut early = self.early.remove(&body).unwrap_or_default();
             let mut queues = BTreeMap::new();
-            for queue in &audited {
+            let attempt = Attempt { body, sent: publish.sent };
+            for (queue, is_followed, terms) in &channels {
+                // A publish that a removal may have taken must not use up the FIN of its retry.
+                let excuse = terms.excuse(attempt, publish.sent + publish.defer).or(first_excuse! {
+                    !is_followed => NotFollowed,
+                    terms.may_repeat(attempt, |_| true) => Deduplicated,
+                });
+                found.judge(Check::Stored, 1);
+                if let Some(excuse) = excuse {
+                    found.excuse(Check::Stored, excuse);
+                    continue;
+                }
+
                 // Each FIN settles one `OK`.
                 match early.get_mut(*queue) {
                     Some(fins) if *fins > 0 => *fins -= 1,
@@ -232,7 +238,7 @@ impl DiskAudit {
         now: u64,
         found: &mut Violations,
     ) {
-        self.close(schedule, found);
+        self.close(schedule, now, found);
         self.idle_owners.look(schedule, disks, now, found);
         OF_EACH_MESSAGE.into_iter().for_each(|check| found.judge(check, self.open.len()));
 
@@ -288,16 +294,14 @@ impl DiskAudit {
     }
 
     /// Forget the messages that are finished everywhere, or were removed on purpose.
-    fn close(&mut self, Schedule { plan, ledger, .. }: &Schedule<'_>, found: &mut Violations) {
-        let removed: BTreeMap<&String, Option<u64>> =
-            plan.channels.iter().map(|queue| (queue, removed_until(ledger, queue))).collect();
-        self.open.retain(|_, Open { queues, sent, .. }| {
+    fn close(&mut self, Schedule { plan, ledger, .. }: &Schedule<'_>, now: u64, found: &mut Violations) {
+        let terms = BTreeMap::from_iter(
+            plan.channels.iter().map(|queue| (queue, Terms::of(plan, ledger, queue, now))),
+        );
+        self.open.retain(|&body, Open { queues, sent, due, .. }| {
             queues.retain(|queue, _| {
-                let is_removed = removed[queue].is_some_and(|until| *sent <= until);
-                if is_removed {
-                    found.excuse(Check::Stored, Excuse::Removed);
-                }
-                !is_removed
+                let excuse = terms[queue].excuse(Attempt { body, sent: *sent }, *due);
+                excuse.inspect(|excuse| found.excuse(Check::Stored, *excuse)).is_none()
             });
             !queues.is_empty()
         });
@@ -344,6 +348,7 @@ fn check_acknowledgement(
         return;
     }
 
+    let attempt = Attempt { body, sent: publish.sent };
     let deletes_it = |it: &Operation| {
         let is_meanwhile = it.sent <= publish.answered && it.ended() >= publish.sent;
         it.verb == Verb::Delete && it.topic == topic && it.channel.is_none() && is_meanwhile
@@ -351,6 +356,7 @@ fn check_acknowledgement(
     let excuse = first_excuse! {
         plan.config_of(owner).copies.others_synced() == 0 || schedule.wanted_copies(topic) < 2 => OneCopy,
         schedule.ledger.operations.iter().any(deletes_it) => TopicDeleted,
+        schedule.ledger.attempts.get(topic).is_some_and(|all| all.may_repeat(attempt, |_| true)) => Deduplicated,
         schedule.candidates(owner, &(publish.sent..=publish.answered)).next().is_none() => NoCandidate,
     };
     violations.accuse(Check::CalmCopies, publish.answered, excuse, || {

@@ -24,9 +24,13 @@ pub enum Kind {
     Replay,
     Empty,
     Delete,
+    Create,
+    Redrive,
+    Expire,
+    Publish,
 }
 
-pub(super) const KINDS: [(&str, Kind); 22] = [
+pub(super) const KINDS: [(&str, Kind); 26] = [
     ("restart", Kind::Restart),
     ("kill", Kind::Kill),
     ("power-off", Kind::PowerOff),
@@ -49,6 +53,10 @@ pub(super) const KINDS: [(&str, Kind); 22] = [
     ("replay", Kind::Replay),
     ("empty", Kind::Empty),
     ("delete", Kind::Delete),
+    ("create", Kind::Create),
+    ("redrive", Kind::Redrive),
+    ("expire", Kind::Expire),
+    ("publish", Kind::Publish),
 ];
 
 impl Kind {
@@ -71,7 +79,16 @@ impl Kind {
 
     /// Whether the fault is a request about a topic or a channel.
     pub(crate) const fn is_of_queues(self) -> bool {
-        matches!(self, Self::Replay | Self::Empty | Self::Delete)
+        matches!(
+            self,
+            Self::Replay
+                | Self::Empty
+                | Self::Delete
+                | Self::Create
+                | Self::Redrive
+                | Self::Expire
+                | Self::Publish
+        )
     }
 
     /// Whether the fault is over at once, unless it says otherwise.
@@ -80,10 +97,11 @@ impl Kind {
     }
 
     pub(super) const fn takes_for(self) -> bool {
-        !matches!(
-            self,
-            Self::Disconnect | Self::Damage | Self::Add | Self::Backup | Self::Replay | Self::Empty
-        )
+        match self {
+            Self::Delete => true,
+            Self::Disconnect | Self::Damage | Self::Add | Self::Backup => false,
+            _ => !self.is_of_queues(),
+        }
     }
 
     pub(super) const fn takes_by(self) -> bool {

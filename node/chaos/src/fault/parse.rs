@@ -7,10 +7,10 @@ use std::{
 
 use bruit_wire::show_duration;
 
-use super::{Beyond, Detail, Fault, KINDS, Kind, Queue, Rate, Side, Target, time, unknown};
+use super::{Api, Beyond, Detail, Fault, KINDS, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, time, unknown};
 
 /// The words with which a clause begins.
-const CLAUSES: [&str; 7] = ["for", "by", "from", "to", "at", "when", "with"];
+const CLAUSES: [&str; 10] = ["for", "by", "from", "to", "at", "when", "with", "over", "after", "losing"];
 
 /// What the faults of a plan can refer to.
 pub(crate) struct Scope<'a> {
@@ -40,6 +40,20 @@ impl Fault {
     pub(crate) fn parse(text: &str, scope: &Scope<'_>) -> Result<Self, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (at, words) = beginning(&words)?;
+        let (first, mut rest) = split_at_then(words);
+        let mut fault = Self::single(at, first, scope)?;
+        while !rest.is_empty() {
+            let next;
+            (next, rest) = split_at_then(rest);
+            fault.then.push(Self::single(at, next, scope)?);
+        }
+        if !fault.then.is_empty() && !fault.steps().all(|step| step.kind.is_of_queues()) {
+            return Err("only requests about topics and channels can be joined by \"then\"".to_owned());
+        }
+        Ok(fault)
+    }
+
+    fn single(at: Duration, words: &[&str], scope: &Scope<'_>) -> Result<Self, String> {
         let [verb, name, clauses @ ..] = words else {
             return Err("write when, what and whom, such as \"10s kill n1 for 5s\"".to_owned());
         };
@@ -65,7 +79,10 @@ impl Fault {
         }
         fault.lasts = fault.lasts.min(left);
 
-        let is_weather = matches!(fault.detail, Detail::Datagrams { .. });
+        if kind == Kind::Expire && fault.after.as_millis() == 0 {
+            return Err(format!("say at what age, such as \"{verb} {name} after 1h\""));
+        }
+        let is_weather = fault.losing > 0 || matches!(fault.detail, Detail::Datagrams { .. });
         if kind.takes_by() && fault.by.is_zero() && !is_weather {
             let example = if kind == Kind::Clock { "-9s" } else { "80ms" };
             return Err(format!("say by how much, such as \"{verb} {name} by {example}\""));
@@ -90,7 +107,20 @@ impl Fault {
                 }
                 self.beyond = if word == "to" { Beyond::To(side) } else { Beyond::From(side) };
             }
-            ("at", node) if self.kind.is_of_queues() => {
+            ("after", age) if self.kind == Kind::Expire => self.after = time(age)?,
+            ("losing", share) if self.kind == Kind::Delay && is_of_nodes => {
+                let percent = share.strip_suffix('%').and_then(|percent| percent.parse().ok());
+                let percent = percent.filter(|percent| (1..=100).contains(percent));
+                self.losing = percent.ok_or("write a whole percentage, such as \"losing 5%\"")?;
+            }
+            ("over", "nsq") if self.kind == Kind::Create => self.over = Api::Nsq,
+            ("over", "sqs") if matches!(self.kind, Kind::Create | Kind::Empty | Kind::Delete) => {
+                if Queue::named(&self.name).channel.as_deref() != Some(SQS_CHANNEL) {
+                    return Err(format!("an SQS queue is a channel that is called {SQS_CHANNEL}"));
+                }
+                self.over = Api::Sqs;
+            }
+            ("at", node) if self.kind.is_of_queues() && self.kind != Kind::Publish => {
                 let asked = scope.side(node).ok().filter(|side| side.nodes.len() == 1);
                 self.asked = Some(asked.ok_or_else(|| format!("{node} is not one of the plan's nodes"))?);
             }
@@ -157,6 +187,12 @@ fn beginning<'a>(words: &'a [&'a str]) -> Result<(Duration, &'a [&'a str]), Stri
     }
 }
 
+/// The words of the first fault, and those behind its `then`. A node may have that name, but no verb follows a node.
+fn split_at_then<'a>(words: &'a [&'a str]) -> (&'a [&'a str], &'a [&'a str]) {
+    let joins = |pair: &[&str]| pair[0] == "then" && KINDS.iter().any(|(verb, _)| *verb == pair[1]);
+    words.windows(2).position(joins).map_or((words, &[]), |at| (&words[..at], &words[at + 1..]))
+}
+
 /// Split words into clauses: the first word of each, and the rest. A node may be called `to`, so the second word never
 /// begins another clause.
 fn split<'a>(mut words: &[&'a str]) -> Vec<(&'a str, String)> {
@@ -168,4 +204,44 @@ fn split<'a>(mut words: &[&'a str]) -> Vec<(&'a str, String)> {
         clauses.push((*word, value.join(" ")));
     }
     clauses
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::plan::{Mode, Plan};
+
+    fn read(line: &str) -> Result<Plan, String> {
+        let text = format!("faults = {line:?}\ntopics.t.channels = ['c', 'sqs']");
+        Plan::parse(&text, "plan".as_ref(), Mode::Test).map_err(|error| error.0.concat())
+    }
+
+    #[test]
+    fn requests_in_a_row_and_their_clauses_are_shown_as_they_were_written() {
+        for line in [
+            "1s empty t/c at n1 then redrive t/c at n2 then publish t",
+            "1s delete t/sqs at n1 over sqs for 2s then create t/sqs over nsq",
+            "1s expire t/c at n3 after 1h",
+            "1s delay all losing 5% for 3s",
+        ] {
+            assert_eq!(read(line).unwrap().faults[0].line(), line);
+        }
+        for (line, problem) in [
+            ("kill n1 then empty t", "can be joined"),
+            ("expire t/c", "at what age"),
+            ("empty t/c over sqs", "an SQS queue is"),
+            ("empty t/c over nsq", "does not take"),
+            ("create t", "does not apply"),
+            ("delay all losing 101%", "percentage"),
+        ] {
+            assert!(read(line).unwrap_err().contains(problem), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_channel_is_late_if_it_is_created_before_it_is_deleted() {
+        let late = read("5s create t/c then delete t/c").unwrap();
+        assert!(!late.begins_with("t/c") && late.begins_with("t/sqs"));
+        assert_eq!(late.first_requests().len() + 1, late.setup.len());
+        assert!(read("5s delete t/c then create t/c").unwrap().begins_with("t/c"));
+    }
 }

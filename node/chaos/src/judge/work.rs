@@ -11,6 +11,7 @@ use crate::{
     conduct::OUTSIDER,
     ledger::{Delivered, Messages},
     report::Report,
+    sqs::short_id,
 };
 
 /// The word after an id which says that doing this work again does no harm.
@@ -38,7 +39,7 @@ impl Report {
             let mut words = line.split_whitespace();
             let Some(queue) = words.next() else { continue };
             let (id, is_idempotent) = (words.next().unwrap_or_default(), words.next() == Some(IDEMPOTENT));
-            logged.entry(queue).or_default().push(Line { id, is_idempotent });
+            logged.entry(queue).or_default().push(Line { id: short_id(id), is_idempotent });
         }
 
         let none = Messages::new();

@@ -1,25 +1,35 @@
-//! `replay`, `empty` and `delete`: the requests that the commands of these names make.
+//! The faults that are requests about topics and channels, alone or several in a row.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bruit_access::http_client::escaped;
+use bruit_policy::DEAD_SUFFIX;
+use futures_util::future::join_all;
 use http::Method;
 use rand::seq::IndexedRandom;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Nemesis,
     strike::{Skipped, Strike},
 };
 use crate::{
-    fault::{Fault, Kind, Queue},
+    binary,
+    fault::{Api, Fault, Kind, Queue},
     json::{list, text},
-    operations::{ANSWER_TIMEOUT_MS, Operation, Verb},
+    leftovers,
+    load::{self, Publisher},
+    observer::Observer,
+    operations::{ANSWER_TIMEOUT_MS, Listing, OPERATOR, Operation, Verb},
     plan::topic_of,
+    sqs_client,
 };
 
+const PATIENCE: Duration = Duration::from_millis(ANSWER_TIMEOUT_MS);
+/// The pause after an answer. It is the least by which the ledger can tell that the next request came later.
+const TICK: Duration = Duration::from_millis(1);
 /// The pause before a queue that could not be made again is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long after the end of the plan that goes on.
@@ -45,105 +55,169 @@ impl Nemesis {
         well.choose(&mut self.dice(fault)).or(unwell.first()).copied()
     }
 
-    pub(super) async fn operate(&self, strike: &Strike<'_>, queue: &Queue) {
-        let Strike { stage, fault, .. } = strike;
-        let Ok(node) = self.node_to_ask(fault) else { return };
-        let verb = match fault.kind {
-            Kind::Replay => Verb::Replay,
-            Kind::Empty => Verb::Empty,
-            _ => Verb::Delete,
-        };
+    pub(super) async fn operate(&self, strike: &Strike<'_>) {
+        let Strike { stage, fault, position } = strike;
+        // Dead letters are listed first, so that nothing comes between one answer and the next request.
+        let listings = join_all(fault.steps().map(|step| self.list_dead_letters(step))).await;
 
-        match self.request(verb, queue, node, strike).await {
-            Ok(answer) => {
-                let missing = Vec::from_iter(list(&answer["missing"]).iter().map(|node| text(&node["host"])));
-                if !missing.is_empty() {
-                    self.mention(stage, format_args!("{fault} has not reached {}", missing.join(", ")));
+        for (place, (step, dead_letters)) in fault.steps().zip(listings).enumerate() {
+            let alone = Fault { then: Vec::new(), ..step.clone() };
+            let node = match self.node_to_ask(step) {
+                Ok(node) => node,
+                Err(why) => {
+                    self.mention(stage, format_args!("{alone} is skipped: {why}"));
+                    continue;
+                }
+            };
+            let queue = Queue::named(&step.name);
+            let outcome = match step.kind {
+                Kind::Publish => {
+                    Ok(self.publish_everywhere(&queue.topic, &format!("{position}.{place}")).await)
+                }
+                Kind::Expire => self.set_expire(step, node).await,
+                Kind::Create => self.create(&queue, step.over, node).await,
+                Kind::Redrive => self.request(Verb::Redrive, &queue, node, dead_letters).await,
+                Kind::Replay => self.request(Verb::Replay, &queue, node, None).await,
+                Kind::Empty => self.request_over(step.over, Verb::Empty, &queue, node).await,
+                _ => self.request_over(step.over, Verb::Delete, &queue, node).await,
+            };
+            match outcome {
+                Ok(missing) if missing.is_empty() => {}
+                Ok(missing) => {
+                    self.mention(stage, format_args!("{alone} has not reached {}", missing.join(", ")))
+                }
+                Err(error) => {
+                    self.mention(stage, format_args!("{alone} fails at {}: {error}", self.name_of(node)))
                 }
             }
-            Err(error) => {
-                self.mention(stage, format_args!("{fault} fails at {}: {error}", self.name_of(node)))
-            }
+            sleep(TICK).await;
         }
 
         // A request that has failed may have taken effect all the same.
-        if verb == Verb::Delete {
-            stage.within_plan(sleep(fault.lasts)).await;
-            self.make_again(strike, queue).await;
+        for step in fault.steps() {
+            if step.kind == Kind::Delete {
+                stage.within_plan(sleep(step.lasts)).await;
+                self.make_again(strike, step).await;
+            }
         }
     }
 
     /// Create a queue as the plan has it: a topic with its channels, and paused if it was.
-    async fn make_again(&self, strike: &Strike<'_>, deleted: &Queue) {
-        let Strike { stage, fault, .. } = strike;
-        let channels = self.board.plan.channels.iter();
-        let channels = channels.filter(|queue| deleted.channel.is_none() && topic_of(queue) == deleted.topic);
-        for queue in [deleted.clone()].into_iter().chain(channels.map(|queue| Queue::named(queue))) {
-            while let Err(error) = self.create(strike, &queue).await {
+    async fn make_again(&self, Strike { stage, .. }: &Strike<'_>, deletion: &Fault) {
+        let plan = &self.board.plan;
+        let is_due = |queue: &str| plan.created_at(queue).is_none_or(|at| at <= stage.began.elapsed());
+        let channels = plan.channels.iter().filter(|queue| topic_of(queue) == deletion.name && is_due(queue));
+        for queue in [&deletion.name].into_iter().chain(channels).map(|queue| Queue::named(queue)) {
+            let attempt = async || {
+                let node = self.node_to_ask(deletion).ok().or_else(|| self.any_running(deletion));
+                self.create(&queue, deletion.over, node.context("no node is running")?).await
+            };
+            while let Err(error) = attempt().await {
                 if Instant::now() > stage.end + OVERTIME {
-                    self.notes.lock().push(format!("{} could not be made again: {error}", fault.name));
+                    self.notes.lock().push(format!("{} could not be made again: {error}", deletion.name));
                     return;
                 }
                 sleep(RETRY).await;
             }
         }
-        self.mention(stage, format_args!("{} is made again", fault.name));
+        self.mention(stage, format_args!("{} is made again", deletion.name));
     }
 
-    async fn create(&self, strike: &Strike<'_>, queue: &Queue) -> Result<()> {
-        let fault = &strike.fault;
-        let node = self.node_to_ask(fault).ok().or_else(|| self.any_running(fault));
-        let node = node.context("no node is running")?;
-        self.request(Verb::Create, queue, node, strike).await?;
+    async fn create(&self, queue: &Queue, api: Api, node: usize) -> Result<Unreached> {
+        let unreached = self.request_over(api, Verb::Create, queue, node).await?;
         let pause = target_of("pause", queue);
         if self.board.plan.setup.contains(&pause) {
             self.post_at(node, &pause).await?;
         }
-        Ok(())
+        Ok(unreached)
+    }
+
+    /// The other APIs are used through the valves, which keep the record.
+    async fn request_over(&self, api: Api, verb: Verb, queue: &Queue, node: usize) -> Result<Unreached> {
+        match api {
+            Api::Http => return self.request(verb, queue, node, None).await,
+            Api::Nsq => load::subscribe(&self.board, node, OPERATOR, queue).await?,
+            Api::Sqs => sqs_client::operate(&self.board, node, verb, &queue.topic).await?,
+        }
+        Ok(Unreached::new())
     }
 
     /// Send a request, and keep the ledger's record of it.
-    async fn request(&self, verb: Verb, queue: &Queue, node: usize, strike: &Strike<'_>) -> Result<Value> {
+    async fn request(
+        &self,
+        verb: Verb,
+        queue: &Queue,
+        node: usize,
+        dead_letters: Option<Listing>,
+    ) -> Result<Unreached> {
+        let channel = escaped(queue.channel.as_deref().unwrap_or_default());
         let target = match verb {
             Verb::Create => target_of("create", queue),
             Verb::Delete => target_of("delete", queue),
             Verb::Empty => target_of("empty", queue),
-            Verb::Replay => format!("/messages/give?{}", query(queue)),
-        };
-        let (Queue { topic, channel }, sent) = (queue.clone(), self.board.clock());
-        let index = {
-            let operations = &mut self.board.ledger.lock().operations;
-            operations.push(Operation {
-                verb,
-                topic,
-                channel,
-                node,
-                fault: strike.position,
-                sent,
-                answered: None,
-            });
-            operations.len() - 1
-        };
-
-        let answer = self.post_at(node, &format!("{target}&format=json")).await?;
-        let now = self.board.clock();
-        self.board.ledger.lock().operations[index].answered = Some(now);
-        Ok(answer)
-    }
-
-    async fn post_at(&self, node: usize, target: &str) -> Result<Value> {
+            Verb::Skip => format!("/messages/finish?{}", queue.query()),
+            Verb::Replay => format!("/messages/give?{}", queue.query()),
+            Verb::Redrive => format!("/messages/give?{}&out_of={channel}{DEAD_SUFFIX}", queue.query()),
+        } + "&format=json";
         let process = self.process_of(node).context("it is not running")?;
-        self.ask(Method::POST, process, target, Duration::from_millis(ANSWER_TIMEOUT_MS)).await
+        let operation =
+            Operation { dead_letters, ..Operation::new(verb, queue.clone(), node, self.board.clock()) };
+        let index = self.board.ledger.lock().ask(operation);
+
+        let observer = Observer::new(&self.board);
+        let answer = timeout(PATIENCE, observer.exchange(Method::POST, process.http, &target)).await;
+        let answer = answer.ok().context("there is no answer")??;
+        let mut said = serde_json::from_slice(answer.body()).unwrap_or_default();
+        binary::rename_hosts(&self.board, &mut said);
+
+        let now = self.board.clock();
+        self.board.ledger.lock().operations[index].answer(&self.board.plan, answer.status(), &said, now);
+        ensure!(
+            answer.status().is_success(),
+            "a node refuses {target}: {}",
+            String::from_utf8_lossy(answer.body())
+        );
+        Ok(unreached(&said))
     }
+
+    /// The first dead letters that a redrive is going to find. `None` for any other fault.
+    async fn list_dead_letters(&self, step: &Fault) -> Option<Listing> {
+        let node = self.node_to_ask(step).ok().filter(|_| step.kind == Kind::Redrive)?;
+        let target = format!("/messages?{}{DEAD_SUFFIX}&n=1000", Queue::named(&step.name).query());
+        let asked = self.board.clock();
+        let page = self.ask(Method::GET, self.process_of(node)?, &target, PATIENCE).await.ok()?;
+        Some(Listing { asked, bodies: leftovers::bodies(&page) })
+    }
+
+    /// Publish one message at each running node, all at once. The `label` makes their bodies unique.
+    async fn publish_everywhere(&self, topic: &str, label: &str) -> Unreached {
+        let publish_at = |node: usize| async move {
+            let name = self.name_of(node);
+            let bodies =
+                [format!(r#"{{"producer":"{OPERATOR}","fault":"{label}","node":"{name}"}}"#).into_bytes()];
+            let outcome =
+                Publisher::new(&self.board, OPERATOR, node).publish(topic, &bodies, Duration::ZERO).await;
+            outcome.err().map(|_| name.to_owned())
+        };
+        let running = Vec::from_iter(self.board.now.lock().running.keys().copied());
+        join_all(running.into_iter().map(publish_at)).await.into_iter().flatten().collect()
+    }
+
+    pub(super) async fn post_at(&self, node: usize, target: &str) -> Result<Value> {
+        let process = self.process_of(node).context("it is not running")?;
+        self.ask(Method::POST, process, target, PATIENCE).await
+    }
+}
+
+/// The names of the nodes that a request has not reached.
+pub(super) type Unreached = Vec<String>;
+
+pub(super) fn unreached(answer: &Value) -> Unreached {
+    list(&answer["missing"]).iter().map(|node| text(&node["host"]).to_owned()).collect()
 }
 
 /// The request of NSQ's HTTP API for an `action`.
 fn target_of(action: &str, queue: &Queue) -> String {
     let noun = if queue.channel.is_some() { "channel" } else { "topic" };
-    format!("/{noun}/{action}?{}", query(queue))
-}
-
-fn query(Queue { topic, channel }: &Queue) -> String {
-    let channel = channel.as_ref().map(|channel| format!("&channel={}", escaped(channel)));
-    format!("topic={}{}", escaped(topic), channel.unwrap_or_default())
+    format!("/{noun}/{action}?{}", queue.query())
 }

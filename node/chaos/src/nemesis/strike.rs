@@ -200,7 +200,7 @@ impl Nemesis {
             return program.start();
         }
         match (fault.kind, &fault.target) {
-            (_, Target::Queue(queue)) => self.operate(strike, queue).await,
+            (_, Target::Queue(_)) => self.operate(strike).await,
             (Kind::Restart, Target::Nodes(_)) => self.restart_in_turn(strike, held).await?,
             (Kind::Drain, _) => self.drain(strike).await?,
             (Kind::Add, _) => self.join(strike).await?,

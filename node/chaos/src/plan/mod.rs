@@ -15,8 +15,9 @@ use bruit_policy::{Policies, Policy};
 use bruit_wire::show_duration;
 
 pub(crate) use self::nodes::Binary;
+pub(crate) use crate::fault::SQS_CHANNEL;
 use crate::{
-    fault::{Fault, Kind},
+    fault::{Fault, Kind, Queue},
     figure::Figure,
 };
 
@@ -52,7 +53,7 @@ pub struct Plan {
     pub(crate) is_audited: bool,
     /// The topics that exist from the start.
     pub(crate) topics: Vec<String>,
-    /// The channels that exist from the start, as `topic/channel`.
+    /// Its channels, as `topic/channel`. They exist from the start, unless a fault is to create them.
     pub channels: Vec<String>,
     /// The requests that create its policies, topics and channels.
     pub(crate) setup: Vec<String>,
@@ -94,6 +95,7 @@ pub(crate) enum Protocol {
     Http,
     /// The node posts messages to the client.
     Push,
+    Sqs,
 }
 
 #[derive(Debug, Clone)]
@@ -147,7 +149,32 @@ impl Plan {
     pub fn destroys_data(&self) -> bool {
         let harms =
             |kind: Kind| kind.harms_disk() || matches!(kind, Kind::Clone | Kind::Empty | Kind::Delete);
-        self.faults.iter().any(|fault| harms(fault.kind))
+        self.faults.iter().flat_map(Fault::steps).any(|fault| harms(fault.kind))
+    }
+
+    /// When a fault creates a `topic/channel` that does not exist until then. One that is deleted first is only made again.
+    pub(crate) fn created_at(&self, queue: &str) -> Option<Duration> {
+        let steps = self.faults.iter().flat_map(|fault| fault.steps().map(|step| (fault.at, step)));
+        let about =
+            steps.filter(|(_, it)| it.name == queue && matches!(it.kind, Kind::Create | Kind::Delete));
+        about.min_by_key(|(at, _)| *at).filter(|(_, first)| first.kind == Kind::Create).map(|(at, _)| at)
+    }
+
+    /// Whether a `topic/channel` exists from the start.
+    pub(crate) fn begins_with(&self, queue: &str) -> bool {
+        self.channels.iter().any(|it| it == queue) && self.created_at(queue).is_none()
+    }
+
+    /// The requests that create what exists from the start.
+    pub(crate) fn first_requests(&self) -> Vec<&String> {
+        let late = self.channels.iter().filter(|queue| !self.begins_with(queue));
+        let late = Vec::from_iter(late.map(|queue| format!("?{}", Queue::named(queue).query())));
+        self.setup.iter().filter(|target| !late.iter().any(|query| target.ends_with(query))).collect()
+    }
+
+    /// Whether one of its producers sends to a topic through SQS's API.
+    pub(crate) fn sends_over_sqs(&self, topic: &str) -> bool {
+        self.producers.iter().any(|it| it.topic == topic && it.protocol == Protocol::Sqs)
     }
 
     /// Whether the plan brings consumers of its own.
@@ -229,6 +256,11 @@ impl Plan {
             .copied()
             .collect()
     }
+}
+
+/// Whether the SQS queue of a topic is a FIFO queue.
+pub(crate) fn is_fifo(topic: &str) -> bool {
+    topic.ends_with(".fifo")
 }
 
 /// The topic of a `topic/channel`.

@@ -14,7 +14,7 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use super::{Consumer, KEYS, Mode, Plan, Producer, Protocol, rate, settings};
+use super::{Consumer, KEYS, Mode, Plan, Producer, Protocol, SQS_CHANNEL, is_fifo, rate, settings};
 use crate::{
     fault::{Target, time, unknown},
     figure::Figure,
@@ -25,6 +25,7 @@ const PLAN_MAX: u64 = 1 << 20;
 const BODIES_MAX: u64 = 1 << 30;
 const REAL_NODES_MAX: usize = 32;
 const SIMULATED_NODES_MAX: usize = 100;
+const SQS_DELAY_MAX: Duration = Duration::from_secs(900);
 const FAULTS_MAX: usize = 1000;
 /// A simulation keeps all its consumers, and a record of each delivery, in memory.
 const SIMULATED_CONSUMERS_MAX: u64 = 10_000;
@@ -337,11 +338,17 @@ impl<'a> Reader<'a> {
         };
         let defer = self.field(&table, "defer", delay).unwrap_or_default();
         let beside = self.field(&table, "at", nodes);
+        let has_queue = self.plan.channels.contains(&format!("{topic}/{SQS_CHANNEL}"));
+        let sqs_longest = if is_fifo(&topic) { Duration::ZERO } else { SQS_DELAY_MAX };
         let protocol = |text: &str| match text {
             "nsq" => Ok(Protocol::Nsq),
-            "http" if defer.is_zero() => Ok(Protocol::Http),
-            "http" => Err("only a producer with \"nsq\" can defer".to_owned()),
-            _ => Err("write \"nsq\" or \"http\"".to_owned()),
+            "http" => Ok(Protocol::Http),
+            "sqs" if !has_queue => Err(format!("{topic} needs the channel {SQS_CHANNEL} under [topics]")),
+            "sqs" if defer > sqs_longest || defer.subsec_nanos() > 0 => {
+                Err("SQS defers by whole seconds up to 15m, and not in a FIFO queue".to_owned())
+            }
+            "sqs" => Ok(Protocol::Sqs),
+            _ => Err("write \"nsq\", \"http\" or \"sqs\"".to_owned()),
         };
         let protocol = self.field(&table, "protocol", protocol).unwrap_or(Protocol::Nsq);
         self.plan.producers.push(Producer {
@@ -376,7 +383,8 @@ impl<'a> Reader<'a> {
             "nsq" => Ok(Protocol::Nsq),
             "http" => Ok(Protocol::Http),
             "push" => Ok(Protocol::Push),
-            _ => Err("write \"nsq\", \"http\" to pull, or \"push\"".to_owned()),
+            "sqs" => Ok(Protocol::Sqs),
+            _ => Err("write \"nsq\", \"http\" to pull, \"push\" or \"sqs\"".to_owned()),
         };
         let consumer = Consumer {
             protocol: self.field(&table, "protocol", protocol).unwrap_or(usual.protocol),

@@ -1,0 +1,185 @@
+//! Which messages one channel is owed, from what clients were told. Pure.
+//!
+//! ```text
+//!            create            empty              delete        create
+//!            sent──answered    sent──answered     sent──answered   sent──answered
+//! published ─────────────────────────────────────────────────────────────────────┼──────►
+//!                                  excused                                       │ owed
+//! ```
+//!
+//! Only the last removal matters, since it may take all that came before. All times are those of the one clock that the
+//! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault.
+
+use std::collections::BTreeSet;
+
+use bruit_policy::{DEAD_SUFFIX, Policy, span};
+
+use crate::{
+    attempts::{Attempt, Attempts},
+    excuse::{Excuse, first_excuse},
+    ledger::Ledger,
+    operations::{Operation, PolicyChange, Verb},
+    plan::{Plan, topic_of},
+};
+
+/// The time of what has not happened.
+const NEVER: u64 = u64::MAX;
+
+/// What has been promised of one channel so far.
+pub(crate) struct Terms<'a> {
+    /// When its last removal was answered, if it had one.
+    removed: Option<u64>,
+    /// When a client was first told that it exists, since its last deletion. `None` if it always has.
+    created: Option<u64>,
+    /// The same, but counting subscriptions at nodes that the deletion has not reached.
+    subscribed: Option<u64>,
+    /// The bodies of the dead letters that were redriven after the last removal.
+    redriven: BTreeSet<u64>,
+    /// What was due by this time has been too old for a policy `expire`, while that was in force.
+    expired: Option<u64>,
+    /// The same, while a node that was out of reach still showed the policy.
+    expired_out_of_reach: Option<u64>,
+    /// The patterns of its policy `only`, and of that of its dead letters.
+    filters: Vec<String>,
+    attempts: Option<&'a Attempts>,
+}
+
+impl<'a> Terms<'a> {
+    pub(crate) fn of(plan: &Plan, ledger: &'a Ledger, queue: &str, now: u64) -> Self {
+        let dead_letters = format!("{queue}{DEAD_SUFFIX}");
+        let both = [queue, &dead_letters];
+        let operations = ledger.operations.iter().filter(|it| both.iter().any(|queue| it.is_about(queue)));
+        let operations = Vec::from_iter(operations);
+
+        let removed = operations.iter().filter(|it| it.verb.removes()).map(|it| it.over()).max();
+        let policies = both.iter().flat_map(|queue| plan.policies_of(queue));
+        let expired = |end: End| both.iter().filter_map(|queue| expired(plan, ledger, queue, now, end)).max();
+        Self {
+            removed,
+            created: created(plan, ledger, queue, Subscribers::Informed),
+            subscribed: created(plan, ledger, queue, Subscribers::All),
+            redriven: removed.map(|removed| redriven(&operations, queue, removed)).unwrap_or_default(),
+            expired: expired(|next| next.answered),
+            expired_out_of_reach: expired(|next| next.shown),
+            filters: policies.filter(|it| it.key == "only").map(|it| it.pattern).collect(),
+            attempts: ledger.attempts.get(topic_of(queue)),
+        }
+    }
+
+    /// Whether a removal got no answer, and so may take effect at any time.
+    pub(super) fn is_removal_open(&self) -> bool {
+        self.removed == Some(NEVER)
+    }
+
+    /// Whether clients have neither made nor removed the channel, and the plan does not begin with it.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.created == Some(NEVER) && self.removed.is_none()
+    }
+
+    pub(super) fn redriven(&self) -> BTreeSet<u64> {
+        self.redriven.clone()
+    }
+
+    /// Why the channel need not have a message that is `due` at some time. Repeats are [judged apart](Self::may_repeat).
+    pub(crate) fn excuse(&self, attempt: Attempt, due: u64) -> Option<Excuse> {
+        let is_before = |bound: Option<u64>| bound.is_some_and(|bound| attempt.sent <= bound);
+        if is_before(self.removed) {
+            Some(Excuse::Removed)
+        } else if is_before(self.subscribed) {
+            Some(Excuse::BeforeCreation)
+        } else if is_before(self.created) {
+            Some(Excuse::SubscribedAtMissingNode)
+        } else {
+            self.excuse_by_policy(attempt, due)
+        }
+    }
+
+    pub(super) fn excuse_by_policy(&self, attempt: Attempt, due: u64) -> Option<Excuse> {
+        let rejects = |pattern: &String| self.attempts.is_some_and(|all| all.is_rejected(attempt, pattern));
+        first_excuse! {
+            self.filters.iter().any(rejects) => Filtered,
+            Some(due) <= self.expired => Expired,
+            Some(due) <= self.expired_out_of_reach => ExpiredOutOfReach,
+        }
+    }
+
+    /// Whether a message may have been dropped as the repeat of one whose body `is_found`, or that is excused itself.
+    /// So of the messages with one key, the channel is owed at least one.
+    pub(crate) fn may_repeat(&self, attempt: Attempt, is_found: impl Fn(u64) -> bool) -> bool {
+        let is_accounted_for =
+            |other: Attempt| is_found(other.body) || self.excuse(other, other.sent).is_some();
+        self.attempts.is_some_and(|all| all.may_repeat(attempt, is_accounted_for))
+    }
+}
+
+/// Whose subscriptions make a deleted channel again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Subscribers {
+    All,
+    /// Not those at a node that the deletion's answer calls missing. There, they may have joined the old channel.
+    Informed,
+}
+
+/// When the first creation was answered that was sent after all deletions were.
+fn created(plan: &Plan, ledger: &Ledger, queue: &str, subscribers: Subscribers) -> Option<u64> {
+    let of = |verb| ledger.operations.iter().filter(move |it| it.verb == verb && it.is_about(queue));
+    let deletion = of(Verb::Delete).max_by_key(|it| it.over());
+    if deletion.is_none() && plan.begins_with(queue) {
+        return None;
+    }
+
+    let creations = of(Verb::Create).filter(|it| it.channel.is_some());
+    let creations = creations.filter(|it| deletion.is_none_or(|deletion| it.sent >= deletion.over()));
+    let subscriptions = ledger.subscriptions.get(queue).into_iter().flatten().filter(|it| {
+        deletion.is_none_or(|deletion| {
+            it.sent > deletion.over()
+                && (subscribers == Subscribers::All || !deletion.missing.contains(&it.node))
+        })
+    });
+    let answers = creations.filter_map(|it| it.answered).chain(subscriptions.map(|it| it.answered));
+    Some(answers.min().unwrap_or(NEVER))
+}
+
+/// The bodies that were redriven after the last removal.
+///
+/// A redrive's answer only counts messages, so the operator has listed the dead letters before. That list holds unless
+/// something took them in between: a deletion, a purge, or another redrive that put them in the removal's way.
+fn redriven(operations: &[&Operation], queue: &str, removed: u64) -> BTreeSet<u64> {
+    let takes_dead_letters = |it: &Operation| match it.verb {
+        Verb::Redrive => it.sent <= removed,
+        Verb::Delete => true,
+        Verb::Empty | Verb::Skip => !it.is_about(queue),
+        Verb::Create | Verb::Replay => false,
+    };
+    let taken = operations.iter().filter(|it| takes_dead_letters(it)).map(|it| it.over()).max();
+
+    let redrives = operations.iter().filter(|it| it.sent > removed && it.answered.is_some());
+    let lists = redrives.filter_map(|it| it.dead_letters.as_ref());
+    let lists = lists.filter(|list| taken.is_none_or(|taken| list.asked > taken));
+    lists.flat_map(|list| &list.bodies).copied().collect()
+}
+
+/// When a policy ends, given the one that replaces it.
+type End = fn(&PolicyChange) -> Option<u64>;
+
+/// The latest due time that has been too old by `now`.
+fn expired(plan: &Plan, ledger: &Ledger, queue: &str, now: u64, end: End) -> Option<u64> {
+    let changes = Vec::from_iter(ledger.policies_of(queue).filter(|it| it.policy.key == "expire"));
+    let first = plan.policies_of(queue).into_iter().find(|it| it.key == "expire");
+    let first = first.map(|policy| PolicyChange { answered: Some(0), ..PolicyChange::new(policy, 0) });
+
+    let too_old = |change: &PolicyChange| {
+        let replaces = |later: &&&PolicyChange| {
+            later.policy.pattern == queue && change.answered.is_some_and(|answered| later.sent > answered)
+        };
+        let until = changes.iter().filter(replaces).filter_map(|later| end(later)).min();
+        until.unwrap_or(now).checked_sub(dropping_age(&change.policy, queue)?)
+    };
+    first.iter().chain(changes.iter().copied()).filter_map(too_old).max()
+}
+
+/// The age at which a policy `expire` drops messages. Dead letters cannot die again.
+fn dropping_age(policy: &Policy, queue: &str) -> Option<u64> {
+    let drops = !policy.makes_dead_letters() || queue.ends_with(DEAD_SUFFIX);
+    span(policy.value.split(' ').next()?).filter(|_| drops)
+}

@@ -1,0 +1,253 @@
+//! Each rule of the count, from both sides.
+
+use super::*;
+use crate::{
+    ledger::{Backlog, fingerprint},
+    operations::{Listing, Operation, PolicyChange, Subscription},
+    scene::Scene,
+};
+
+const BILLING: &str = "orders/billing";
+
+fn lost(scene: &Scene, queue: &str) -> Result<u64, Reason> {
+    match judge(&scene.plan, &scene.ledger, queue) {
+        Loss::NotCounted(reason) => Err(reason),
+        loss => Ok(loss.count().unwrap()),
+    }
+}
+
+fn settle(scene: &mut Scene, left: u64, dead: u64) {
+    scene.ledger.settled = scene.now;
+    let backlog = Backlog { left, dead, ..Backlog::default() };
+    scene.ledger.backlogs = Some([(BILLING.to_owned(), backlog)].into());
+}
+
+#[test]
+fn dead_letters_and_messages_in_flight_do_not_cancel_out_other_messages() {
+    let mut scene = Scene::new("");
+    ["lost", "dead", "in flight"].into_iter().for_each(|body| scene.publish(body));
+    let [dead, in_flight] = ["dead", "in flight"].map(|body| scene.deliver(BILLING, body));
+    settle(&mut scene, 1, 1);
+    scene.ledger.held.insert(BILLING.to_owned(), Held { waiting: vec![in_flight], dead: vec![dead] });
+    assert_eq!(lost(&scene, BILLING), Ok(1));
+}
+
+#[test]
+fn a_delivery_without_a_finish_is_not_enough_unless_a_policy_drops_failures() {
+    for (plan, expected) in [("", 1), ("policies.'*/billing'.max-attempts = '3 drop'", 0)] {
+        let mut scene = Scene::new(plan);
+        scene.publish("a");
+        scene.deliver(BILLING, "a");
+        settle(&mut scene, 0, 0);
+        assert_eq!(lost(&scene, BILLING), Ok(expected));
+        scene.finish(BILLING, "a");
+        assert_eq!(lost(&scene, BILLING), Ok(0));
+    }
+}
+
+#[test]
+fn a_message_that_is_finished_and_still_stored_stands_for_one_publish() {
+    let mut scene = Scene::new("");
+    ["same", "same"].into_iter().for_each(|body| scene.publish(body));
+    let stored = scene.deliver(BILLING, "same");
+    scene.finish(BILLING, "same");
+    settle(&mut scene, 1, 0);
+    scene.ledger.held.insert(BILLING.to_owned(), Held { waiting: vec![stored], dead: Vec::new() });
+    assert_eq!(lost(&scene, BILLING), Ok(1));
+}
+
+#[test]
+fn a_bound_on_the_depth_stops_the_count_only_where_it_drops_messages() {
+    let mut scene =
+        Scene::new("[policies]\n'*/*'.max-depth = '9 drop'\n'orders/billing'.max-depth = '9 dead'");
+    scene.publish("a");
+    assert_eq!(lost(&scene, BILLING), Err(Reason::NotSettled));
+    settle(&mut scene, 0, 0);
+    assert_eq!(lost(&scene, BILLING), Ok(1));
+    assert_eq!(lost(&scene, "orders/mail"), Err(Reason::Policy("max-depth".to_owned())));
+}
+
+/// When the messages were sent that a channel has lost, if the nodes have nothing left.
+fn lost_times(scene: &mut Scene, queue: &str) -> Vec<u64> {
+    settle(scene, 0, 0);
+    let Loss::Counted(lost) = judge(&scene.plan, &scene.ledger, queue) else {
+        panic!("{queue} is not counted")
+    };
+    lost.iter().map(|it| it.sent).collect()
+}
+
+/// Publish a message at each of these times, with the time as its body.
+fn publish_at(scene: &mut Scene, times: &[u64]) {
+    for time in times {
+        scene.now = *time;
+        scene.publish(&time.to_string());
+    }
+}
+
+/// Make a request that is answered 10 ms after it was `sent`.
+fn ask<'a>(scene: &'a mut Scene, verb: Verb, queue: &str, sent: u64) -> &'a mut Operation {
+    scene.now = sent + 10;
+    scene.operate(verb, queue);
+    let operation = scene.ledger.operations.last_mut().unwrap();
+    operation.sent = sent;
+    operation
+}
+
+#[test]
+fn an_emptying_excuses_nothing_after_its_answer_whatever_the_clocks_and_the_network_do() {
+    let mut scene = Scene::new("faults = ['0s clock n2 by 1h', '0s partition n2']");
+    ask(&mut scene, Verb::Empty, BILLING, 100).missing = vec![1];
+    publish_at(&mut scene, &[99, 110, 111]);
+    assert_eq!(lost_times(&mut scene, BILLING), [111]);
+    assert_eq!(lost_times(&mut scene, "orders/mail"), [99, 110, 111]);
+
+    let mut counted = Tally::default();
+    judge_and_tally(&scene.plan, &scene.ledger, BILLING, &mut counted);
+    let mut expected = Tally::default();
+    expected.judge(CHECK, 3);
+    expected.excuse(CHECK, Excuse::Removed, 2);
+    assert_eq!(counted, expected);
+}
+
+#[test]
+fn a_removal_without_an_answer_stops_the_count_and_a_refused_one_does_not() {
+    let mut scene = Scene::new("");
+    ask(&mut scene, Verb::Empty, BILLING, 100).answered = None;
+    publish_at(&mut scene, &[200]);
+    settle(&mut scene, 0, 0);
+    assert_eq!(lost(&scene, BILLING), Err(Reason::Removal));
+    scene.ledger.operations[0].refused = Some(110);
+    assert_eq!(lost(&scene, BILLING), Ok(1));
+}
+
+#[test]
+fn a_deletion_lasts_until_the_answer_to_a_later_creation_even_beyond_a_partition() {
+    for deleted in [BILLING, "orders"] {
+        let mut scene = Scene::new("faults = '0s partition n2'");
+        ask(&mut scene, Verb::Delete, deleted, 100).missing = vec![1];
+        ask(&mut scene, Verb::Create, BILLING, 105);
+        ask(&mut scene, Verb::Create, "orders", 120);
+        publish_at(&mut scene, &[150, 210, 211]);
+        assert!(lost_times(&mut scene, BILLING).is_empty());
+        ask(&mut scene, Verb::Create, BILLING, 200).node = 1;
+        assert_eq!(lost_times(&mut scene, BILLING), [211]);
+    }
+}
+
+#[test]
+fn a_subscription_makes_a_channel_again_unless_the_deletion_has_missed_its_node() {
+    let mut scene = Scene::new("");
+    scene.ledger.subscribed(BILLING, Subscription { node: 2, sent: 0, answered: 1 });
+    ask(&mut scene, Verb::Delete, BILLING, 100).missing = vec![1];
+    for (node, sent) in [(2, 105), (1, 200), (2, 300)] {
+        scene.ledger.subscribed(BILLING, Subscription { node, sent, answered: sent + 10 });
+    }
+    publish_at(&mut scene, &[150, 250, 310, 311]);
+    assert_eq!(lost_times(&mut scene, BILLING), [311]);
+}
+
+#[test]
+fn a_channel_that_is_made_during_the_run_is_owed_what_follows_the_answer() {
+    let mut scene = Scene::new("faults = '100ms create orders/mail'");
+    ask(&mut scene, Verb::Create, "orders/mail", 100);
+    ask(&mut scene, Verb::Create, "orders/created", 100);
+    scene.ledger.subscribed("orders/subscribed", Subscription { node: 0, sent: 100, answered: 110 });
+    publish_at(&mut scene, &[110, 111]);
+    for queue in ["orders/mail", "orders/created", "orders/subscribed"] {
+        assert_eq!(lost_times(&mut scene, queue), [111]);
+    }
+    assert!(channels(&scene.plan, &scene.ledger).contains("orders/created"));
+    assert_eq!(lost(&scene, "orders/other"), Err(Reason::NotInPlan));
+}
+
+#[test]
+fn dead_letters_are_owed_if_they_were_redriven_after_the_last_removal() {
+    let lost_with = |verb, queue, sent| {
+        let mut scene = Scene::new("");
+        publish_at(&mut scene, &[1, 2]);
+        ask(&mut scene, Verb::Empty, BILLING, 100);
+        let listing = Listing { asked: 50, bodies: vec![fingerprint(b"2")] };
+        ask(&mut scene, Verb::Redrive, BILLING, 111).dead_letters = Some(listing);
+        ask(&mut scene, verb, queue, sent);
+        lost_times(&mut scene, BILLING)
+    };
+    assert_eq!(lost_with(Verb::Empty, BILLING, 60), [2]);
+    assert_eq!(lost_with(Verb::Redrive, BILLING, 20), [2]);
+    assert!(lost_with(Verb::Empty, BILLING, 105).is_empty());
+    assert!(lost_with(Verb::Redrive, BILLING, 60).is_empty());
+    assert!(lost_with(Verb::Delete, "orders", 60).is_empty());
+    assert!(lost_with(Verb::Empty, "orders/billing.dead", 60).is_empty());
+}
+
+#[test]
+fn expire_excuses_by_the_true_age_since_a_message_was_due() {
+    let mut scene = Scene::new(
+        "faults = '0s clock n1 by 2h'\n[policies]\n'*/*'.expire = '1s'\n'*/mail'.expire = '1s dead'",
+    );
+    publish_at(&mut scene, &[100, 101]);
+    scene.defer = 100;
+    publish_at(&mut scene, &[50]);
+    scene.now = 1100;
+    assert_eq!(lost_times(&mut scene, BILLING), [101, 50]);
+    assert_eq!(lost_times(&mut scene, "orders/mail"), [100, 101, 50]);
+}
+
+#[test]
+fn an_age_limit_holds_until_clients_are_told_of_the_next_one() {
+    let lost_with = |first: &str, next: &str, answered, shown| {
+        let mut scene = Scene::new(&format!("policies.'*/*'.expire = '{first}'"));
+        publish_at(&mut scene, &[100, 101]);
+        let policy = Policy { pattern: BILLING.into(), key: "expire".into(), value: next.into() };
+        scene.ledger.policies.push(PolicyChange { policy, sent: 1000, answered, shown });
+        scene.now = 60_000;
+        lost_times(&mut scene, BILLING)
+    };
+    assert_eq!(lost_with("1s", "14d", Some(1100), Some(1100)), [101]);
+    assert!(lost_with("1s", "14d", Some(1100), Some(1101)).is_empty());
+    assert!(lost_with("1s", "14d", None, None).is_empty());
+    assert!(lost_with("14d", "1s", None, None).is_empty());
+}
+
+#[test]
+fn a_filter_excuses_only_what_does_not_pass_it_and_only_in_its_channel() {
+    let mut scene = Scene::new("policies.'*/billing'.only = 'body = 2'");
+    publish_at(&mut scene, &[1, 2]);
+    assert_eq!(lost_times(&mut scene, BILLING), [2]);
+    assert_eq!(lost_times(&mut scene, "orders/mail"), [1, 2]);
+}
+
+#[test]
+fn a_repeat_is_excused_only_within_the_window_and_if_the_first_is_accounted_for() {
+    let mut scene = Scene::new("policies.orders.dedupe = '1s by upto:|'");
+    for (now, body) in [(0, "a|first"), (5, "b|other"), (1000, "a|repeat"), (1001, "a|late")] {
+        scene.now = now;
+        scene.publish(body);
+    }
+    assert_eq!(lost_times(&mut scene, BILLING), [0, 5, 1000, 1001]);
+    scene.deliver(BILLING, "a|first");
+    scene.finish(BILLING, "a|first");
+    assert_eq!(lost_times(&mut scene, BILLING), [5, 1001]);
+}
+
+#[test]
+fn a_retry_is_owed_unless_a_removal_may_have_taken_the_attempt_that_it_repeats() {
+    let mut scene = Scene::new("policies.orders.dedupe = '1s by body'");
+    scene.send("200");
+    ask(&mut scene, Verb::Empty, BILLING, 100);
+    publish_at(&mut scene, &[200]);
+    assert!(lost_times(&mut scene, BILLING).is_empty());
+    assert_eq!(lost_times(&mut scene, "orders/mail"), [200]);
+}
+
+#[test]
+fn a_backlog_that_was_not_listed_gives_a_lower_bound_or_no_count() {
+    let mut scene = Scene::new("");
+    ["a", "b", "c"].into_iter().for_each(|body| scene.publish(body));
+    settle(&mut scene, 1, 0);
+    assert!(matches!(judge(&scene.plan, &scene.ledger, BILLING), Loss::AtLeast(2)));
+    settle(&mut scene, 2, 1);
+    assert_eq!(lost(&scene, BILLING), Err(Reason::NotListed));
+    settle(&mut scene, 0, 0);
+    scene.ledger.is_partial = true;
+    assert_eq!(lost(&scene, BILLING), Err(Reason::NoAnswer));
+}

@@ -1,0 +1,145 @@
+//! The producers, consumers and operators of a plan that speak SQS's API. They use the valves, whose taps record it all.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use bruit_env::Conn;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::{
+    board::Board,
+    json::list,
+    message::{Message, TIMEOUT},
+    operations::{ANSWER_TIMEOUT_MS, OPERATOR, Verb},
+    plan::{Consumer, Producer, SQS_CHANNEL, is_fifo},
+    posting::ask,
+    sqs::tap::Received,
+    valve::Valve,
+};
+
+/// Most messages in one receive.
+const BATCH_MAX: u64 = 10;
+/// How many groups a producer's messages form in a FIFO queue.
+const GROUPS: usize = 4;
+/// A send to a FIFO queue waits for up to ten seconds while its home changes.
+const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A connection to one node, for one queue.
+struct Client {
+    conn: Conn,
+    url: String,
+    patience: Duration,
+}
+
+impl Client {
+    fn new(conn: Conn, queue: &str, patience: Duration) -> Self {
+        Self { conn, url: format!("http://localhost/000000000000/{queue}"), patience }
+    }
+
+    async fn call(&mut self, action: &str, mut parameters: Value) -> Result<Value> {
+        parameters["QueueUrl"] = self.url.as_str().into();
+        let body = parameters.to_string();
+        let request = format!(
+            "POST / HTTP/1.1\r\nHost: localhost\r\nX-Amz-Target: AmazonSQS.{action}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let answer = timeout(self.patience, ask(&mut self.conn, request.as_bytes())).await??;
+        ensure!(answer.status().is_success(), "{action}: {}", String::from_utf8_lossy(answer.body()));
+        Ok(serde_json::from_slice(answer.body()).unwrap_or_default())
+    }
+
+    async fn create(&mut self, topic: &str) -> Result<Value> {
+        let attributes = if is_fifo(topic) { json!({ "FifoQueue": "true" }) } else { json!({}) };
+        self.call("CreateQueue", json!({ "QueueName": topic, "Attributes": attributes })).await
+    }
+}
+
+/// Give the plan's FIFO queues their homes. That goes past the valves, since the first client there starts the clock.
+pub(crate) async fn prepare(board: &Board) -> Result<()> {
+    let topics = board.plan.channels.iter().filter(|queue| board.plan.begins_with(queue));
+    let topics = topics.filter_map(|queue| queue.split_once('/'));
+    for (topic, _) in topics.filter(|(topic, channel)| is_fifo(topic) && *channel == SQS_CHANNEL) {
+        if board.plan.sends_over_sqs(topic) {
+            let node = board.now.lock().running.values().next().context("no node is running")?.http;
+            Client::new(board.env.net.connect(node).await?, topic, SEND_TIMEOUT).create(topic).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Create, purge or delete the queue of a topic.
+pub(crate) async fn operate(board: &Arc<Board>, node: usize, verb: Verb, topic: &str) -> Result<()> {
+    let conn = Valve::connect_http(board, node, OPERATOR)?;
+    let mut client = Client::new(conn, topic, Duration::from_millis(ANSWER_TIMEOUT_MS));
+    match verb {
+        Verb::Create => client.create(topic).await?,
+        Verb::Delete => client.call("DeleteQueue", json!({})).await?,
+        _ => client.call("PurgeQueue", json!({})).await?,
+    };
+    Ok(())
+}
+
+/// Send the messages with these `numbers` at a node, one after the other.
+pub(crate) async fn send_all(
+    board: &Arc<Board>,
+    producer: &Producer,
+    node: usize,
+    numbers: &[usize],
+    bodies: &[Vec<u8>],
+) -> Result<()> {
+    let mut client =
+        Client::new(Valve::connect_http(board, node, &producer.name)?, &producer.topic, SEND_TIMEOUT);
+    for (number, body) in numbers.iter().zip(bodies) {
+        let mut message = json!({ "MessageBody": String::from_utf8_lossy(body) });
+        if is_fifo(&producer.topic) {
+            message["MessageGroupId"] = format!("{}-{}", producer.name, number % GROUPS).into();
+            message["MessageDeduplicationId"] = format!("{}-{number}", producer.name).into();
+        } else if !producer.defer.is_zero() {
+            message["DelaySeconds"] = producer.defer.as_secs().into();
+        }
+        client.call("SendMessage", message).await?;
+    }
+    Ok(())
+}
+
+/// Receive at a node until that fails, do the `work` of one message at a time, and answer for each batch.
+pub(crate) async fn receive_at<F: Future<Output = ()>>(
+    board: &Arc<Board>,
+    consumer: &Consumer,
+    node: usize,
+    work: &mut impl FnMut(Message) -> F,
+) -> Result<()> {
+    let mut client = Client::new(Valve::connect_http(board, node, &consumer.name)?, &consumer.queue, TIMEOUT);
+    let receive = json!({
+        "MaxNumberOfMessages": consumer.ready.min(BATCH_MAX),
+        "WaitTimeSeconds": 3,
+        "VisibilityTimeout": board.plan.config.limits.msg_timeout.as_secs().max(1),
+        "AttributeNames": ["ApproximateReceiveCount", "SentTimestamp"],
+    });
+    loop {
+        let answer = client.call("ReceiveMessage", receive.clone()).await?;
+        let mut done = Vec::new();
+        let mut failed = Vec::new();
+        for (place, received) in list(&answer["Messages"]).iter().filter_map(Received::of).enumerate() {
+            let message = Message::of(&received.view());
+            let mut entry = json!({ "Id": place.to_string(), "ReceiptHandle": received.receipt });
+            if message.fails(consumer) {
+                entry["VisibilityTimeout"] = 0.into();
+                failed.push(entry);
+            } else {
+                done.push(entry);
+            }
+
+            let now = board.clock();
+            board.ledger.lock().begun(&consumer.queue, &message.id, now);
+            work(message).await;
+        }
+
+        for (action, entries) in [("DeleteMessageBatch", done), ("ChangeMessageVisibilityBatch", failed)] {
+            if !entries.is_empty() {
+                client.call(action, json!({ "Entries": entries })).await?;
+            }
+        }
+    }
+}
