@@ -7,6 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_machine::dice::Dice;
 
+/// How much a plan may cost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Size {
+    Full,
+    /// Faults are brief and close together, and none waits until it is safe.
+    Short,
+}
+
 /// The names that faults can be aimed at.
 #[derive(Debug, Default)]
 pub(crate) struct Targets {
@@ -15,12 +23,16 @@ pub(crate) struct Targets {
     pub(crate) zones: Vec<String>,
     /// As `topic/channel`.
     pub(crate) channels: Vec<String>,
+    /// Those of them that are made during the run, that have `max-attempts`, and that have `expire`.
+    pub(crate) late: Vec<String>,
+    pub(crate) with_dead_letters: Vec<String>,
+    pub(crate) expiring: Vec<String>,
 }
 
 type Draw = fn(&mut Schedule<'_>);
 
 /// What an operator does on an ordinary day.
-const ORDERLY: [Draw; 7] = [
+const ORDERLY: [Draw; 8] = [
     |it| it.stop("restart"),
     |it| it.drain(),
     |it| it.drain(),
@@ -28,17 +40,15 @@ const ORDERLY: [Draw; 7] = [
     |it| it.operate("replay"),
     |it| it.operate("empty"),
     |it| it.operate("delete"),
+    |it| it.operate("redrive"),
 ];
 
 /// What goes wrong.
-const DISORDERLY: [Draw; 15] = [
+const DISORDERLY: [Draw; 12] = [
     |it| it.stop("kill"),
     |it| it.stop("power-off"),
-    |it| it.destroy(),
-    |it| it.destroy(),
-    |it| it.restore(),
-    |it| it.damage(),
-    |it| it.clone_node(),
+    |it| it.lose_datagrams(),
+    |it| it.return_cut_off(),
     |it| it.partition(),
     |it| it.partition(),
     |it| it.suffer("stall"),
@@ -48,6 +58,10 @@ const DISORDERLY: [Draw; 15] = [
     |it| it.clock(),
     |it| it.disturb_consumers(),
 ];
+
+/// What waits until the mesh has been safe for a while.
+const DESTRUCTIVE: [Draw; 5] =
+    [|it| it.destroy(), |it| it.destroy(), |it| it.restore(), |it| it.damage(), |it| it.clone_node()];
 
 /// What a mesh survives while one of its nodes runs an older release.
 const MIXED: [Draw; 6] = [
@@ -63,6 +77,8 @@ const MIXED: [Draw; 6] = [
 struct Schedule<'a> {
     targets: &'a Targets,
     dice: Dice,
+    size: Size,
+    is_mixed: bool,
     now: u64,
     /// The factor by which faults and pauses are longer than usual.
     slowness: u64,
@@ -72,6 +88,8 @@ struct Schedule<'a> {
     /// Until when each node is down. Two faults cannot stop it at once.
     down_until: BTreeMap<String, u64>,
     backed_up: BTreeSet<String>,
+    /// When each fault of the main draw begins.
+    moments: Vec<u64>,
 }
 
 impl Targets {
@@ -81,12 +99,19 @@ impl Targets {
 }
 
 /// The lines of a plan that is `length` milliseconds long.
-pub(crate) fn draw(targets: &Targets, length: u64, is_mixed: bool, mut dice: Dice) -> Vec<String> {
+pub(crate) fn draw(
+    targets: &Targets,
+    length: u64,
+    size: Size,
+    is_mixed: bool,
+    mut dice: Dice,
+) -> Vec<String> {
     let is_calm = dice.chance(200);
     let mut kinds: Vec<Draw> = if is_mixed { MIXED.to_vec() } else { Vec::new() };
     while kinds.len() < 2 {
         kinds.extend(ORDERLY.into_iter().filter(|_| dice.chance(if is_calm { 500 } else { 300 })));
         kinds.extend(DISORDERLY.into_iter().filter(|_| !is_calm && dice.chance(250)));
+        kinds.extend(DESTRUCTIVE.into_iter().filter(|_| size == Size::Full && !is_calm && dice.chance(250)));
     }
     // Without a backlog, a message is in danger for milliseconds only.
     if dice.chance(700) {
@@ -94,15 +119,35 @@ pub(crate) fn draw(targets: &Targets, length: u64, is_mixed: bool, mut dice: Dic
     }
 
     // Some checks wait for a minute in which only one thing is wrong. At the usual pace, that hardly ever comes.
-    let slowness = if dice.fork(1).chance(200) { 4 } else { 1 };
+    let slowness = if length > 100_000 && dice.fork(1).chance(300) { 4 } else { 1 };
 
-    let (lines, down_until, backed_up) = Default::default();
+    let (lines, down_until, backed_up, moments) = Default::default();
     let latest = targets.servers[0].clone();
-    let mut schedule = Schedule { targets, dice, now: 1000, slowness, lines, latest, down_until, backed_up };
+    let mut schedule = Schedule {
+        targets,
+        dice,
+        size,
+        is_mixed,
+        moments,
+        now: 1000,
+        slowness,
+        lines,
+        latest,
+        down_until,
+        backed_up,
+    };
     schedule.add_late_nodes(length);
     while schedule.now < length {
+        schedule.moments.push(schedule.now);
         kinds[schedule.dice.index(kinds.len())](&mut schedule);
         schedule.now += schedule.pause() * slowness;
+    }
+    if !is_mixed {
+        schedule.add_requests(length);
+        schedule.add_backlogs(length);
+    }
+    if !is_mixed && !is_calm {
+        schedule.add_standing_faults();
     }
     schedule.lines
 }
@@ -119,6 +164,7 @@ impl Schedule<'_> {
     /// Faults come in bursts, with time between those for the mesh to show that it mends itself.
     fn pause(&mut self) -> u64 {
         match self.dice.below(20) {
+            _ if self.size == Size::Short => self.dice.between(1, 6000),
             0..7 => self.dice.between(1, 2000),
             7..15 => self.dice.between(2000, 10_000),
             15..19 => self.dice.between(10_000, 30_000),
@@ -131,6 +177,7 @@ impl Schedule<'_> {
         let usual = match self.dice.below(10) {
             0..3 => self.dice.between(10, 2000),
             3..6 => self.dice.between(2000, 12_000),
+            _ if self.size == Size::Short => self.dice.between(5000, 15_000),
             6..9 => self.dice.between(12_000, 45_000),
             _ => self.dice.between(45_000, 150_000),
         };
@@ -152,6 +199,75 @@ impl Schedule<'_> {
                 self.down_until.insert(node, at);
             }
         }
+    }
+
+    /// Go to a time shortly before or after some fault begins.
+    fn go_near_a_fault(&mut self, length: u64) {
+        let moment = self.moments[self.dice.index(self.moments.len())];
+        self.now = (moment + self.dice.below(4000)).saturating_sub(1500).clamp(500, length - 500);
+    }
+
+    /// Requests that come once for a channel. A removal excuses all that came before it, so more of them would show less.
+    fn add_requests(&mut self, length: u64) {
+        let targets = self.targets;
+        for channel in &targets.channels {
+            self.go_near_a_fault(length);
+            if targets.late.contains(channel) {
+                self.requests("create", channel);
+            } else if self.dice.chance(if self.size == Size::Short { 600 } else { 300 }) {
+                let verb = ["empty", "delete"][self.dice.index(2)];
+                self.requests(verb, channel);
+            }
+            if targets.expiring.contains(channel) && self.dice.chance(800) {
+                self.go_near_a_fault(length);
+                let age = ["1h", "1h", "2m", "5s"][self.dice.index(4)];
+                self.line(format!("expire {channel} after {age}"));
+            }
+        }
+    }
+
+    /// Some consumers stop for good, so whatever happens to their channel meets messages.
+    fn add_backlogs(&mut self, length: u64) {
+        for channel in &self.targets.channels {
+            if self.dice.chance(if length <= 60_000 { 600 } else { 100 }) {
+                // Dead letters need some time with consumers.
+                let share = if self.targets.with_dead_letters.contains(channel) { 2 } else { 8 };
+                self.now = self.dice.below(length / share);
+                self.line(format!("kill {channel} for {length}ms"));
+            }
+        }
+    }
+
+    /// What is wrong throughout a run.
+    fn add_standing_faults(&mut self) {
+        self.now = 0;
+        if self.dice.chance(300) {
+            for node in self.targets.nodes() {
+                let by = ["40ms", "500ms", "-500ms", "30s", "-9s"][self.dice.index(5)];
+                if self.dice.chance(400) {
+                    self.line(format!("clock {node} by {by}"));
+                }
+            }
+        }
+        if self.dice.chance(150) {
+            let percent = [1, 5, 15][self.dice.index(3)];
+            self.line(format!("delay all losing {percent}%"));
+        }
+    }
+
+    fn lose_datagrams(&mut self) {
+        let whom = if self.dice.chance(500) { "all".to_owned() } else { self.node() };
+        let percent = [5, 20, 50][self.dice.index(3)];
+        let lasts = self.duration();
+        self.line(format!("delay {whom} losing {percent}% for {lasts}ms"));
+    }
+
+    /// A host comes back before its network does.
+    fn return_cut_off(&mut self) {
+        let verb = ["restart", "power-off"][self.dice.index(2)];
+        self.stop(verb);
+        let lasts = self.down_until[&self.latest] - self.now + self.dice.between(1000, 5000);
+        self.line(format!("partition {} for {lasts}ms", self.latest));
     }
 
     fn stop(&mut self, verb: &str) {
@@ -227,9 +343,9 @@ impl Schedule<'_> {
         self.line(format!("{verb} {node} by {by}ms for {lasts}ms"));
     }
 
-    /// By seconds only: a deferred message is due by the clock, and the run does not wait an hour for it.
+    /// By minutes at most: a deferred message is due by the clock, and the run does not wait an hour for it.
     fn clock(&mut self) {
-        let by = ["40ms", "-700ms", "3s", "-9s", "20s"][self.dice.index(5)];
+        let by = ["40ms", "-700ms", "3s", "-9s", "20s", "130s"][self.dice.index(6)];
         let (node, lasts) = (self.node(), self.duration());
         self.line(format!("clock {node} by {by} for {lasts}ms"));
     }
@@ -251,14 +367,45 @@ impl Schedule<'_> {
 
     fn operate(&mut self, verb: &str) {
         let channel = self.one_of(&self.targets.channels);
+        self.requests(verb, &channel);
+    }
+
+    /// One request about a channel, and often others that follow its answer at once, as in a script.
+    fn requests(&mut self, first: &str, channel: &str) {
+        let mut requests = vec![self.request(first, channel)];
+        let mut verb = first;
+        while !self.is_mixed
+            && requests.len() < 4
+            && self.dice.chance(if verb == "publish" { 150 } else { 750 })
+        {
+            let has_dead_letters = self.targets.with_dead_letters.iter().any(|it| it == channel);
+            verb = match verb {
+                "delete" => "create",
+                "publish" => ["empty", "delete"][self.dice.index(2)],
+                "empty" if has_dead_letters && self.dice.chance(800) => "redrive",
+                _ => "publish",
+            };
+            requests.push(self.request(verb, channel));
+        }
+        self.line(requests.join(" then "));
+    }
+
+    fn request(&mut self, verb: &str, channel: &str) -> String {
         let topic = channel.split('/').next().unwrap_or_default();
+        let node = self.node();
+        let over = match verb {
+            "create" | "empty" | "delete" if channel.ends_with("/sqs") => " over sqs",
+            "create" if self.dice.chance(500) => " over nsq",
+            _ => "",
+        };
+        let lasts = self.dice.between(0, 5000);
         match verb {
-            "delete" => {
-                let queue = if self.dice.chance(500) { topic } else { &channel };
-                let lasts = self.dice.between(0, 5000);
-                self.line(format!("delete {queue} for {lasts}ms"));
-            }
-            _ => self.line(format!("{verb} {channel}")),
+            "publish" => format!("publish {topic}"),
+            "delete" if self.dice.chance(200) => format!("delete {topic} for {lasts}ms"),
+            "delete" => format!("delete {channel}{over} for {lasts}ms"),
+            // Without a name, a node is asked that can answer.
+            "empty" => format!("empty {channel}{over}"),
+            _ => format!("{verb} {channel} at {node}{over}"),
         }
     }
 }

@@ -22,7 +22,7 @@ use anyhow::{Result, ensure};
 use bruit_sweep::Seeds;
 use clap::Parser;
 
-use self::mesh::Hosts;
+use self::mesh::{Hosts, Size};
 
 /// Run wide plans in the simulation. Exits with 1 if a check fails, or if a sweep never reaches one of the rare paths.
 #[derive(Debug, Parser)]
@@ -30,6 +30,9 @@ use self::mesh::Hosts;
 struct Cli {
     #[command(flatten)]
     seeds: Seeds,
+    /// Draw plans of half a minute, which are dense in requests about queues. A seed's short plan is not a part of its long one.
+    #[arg(long, conflicts_with = "file")]
+    short: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -62,18 +65,19 @@ fn main() -> ExitCode {
 /// Return whether all is well.
 fn run(cli: &Cli) -> Result<bool> {
     let seed = cli.seeds.first();
+    let size = if cli.short { Size::Short } else { Size::Full };
     if let Some(hosts) = cli.print {
         ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
         let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
-        write!(io::stdout(), "{}", mesh::draw(seed.unwrap_or(1), hosts, older.as_deref()))?;
+        write!(io::stdout(), "{}", mesh::draw(seed.unwrap_or(1), size, hosts, older.as_deref()))?;
         return Ok(true);
     }
     if let Some(count) = cli.seeds.count() {
-        return sweep::run(&cli.seeds, count);
+        return sweep::run(&cli.seeds, count, size);
     }
     let plan = match &cli.file {
         Some(path) => bruit_chaos::Plan::load(path, bruit_chaos::Mode::Simulation)?,
-        None => mesh::plan(seed.unwrap_or(1))?,
+        None => mesh::plan(seed.unwrap_or(1), size)?,
     };
     let seed = seed.or(plan.seed).unwrap_or(1);
     single::run(&plan, seed, cli.seeds.is_traced(), cli.check.as_deref(), cli.out.as_deref())

@@ -7,6 +7,7 @@ use bruit_chaos::{Mode, Plan};
 use bruit_machine::dice::Dice;
 use clap::ValueEnum;
 
+pub(crate) use crate::faults::Size;
 use crate::faults::{self, Targets};
 
 /// What a plan is drawn for.
@@ -20,10 +21,14 @@ pub(crate) enum Hosts {
 /// The node that runs an older release, in plans that have one.
 const OLDER: &str = "n1";
 
+/// Among this many nodes, gossip takes several rounds, so a client can be quicker.
+const LARGE: usize = 10;
+
 /// The text of a plan while it is being drawn. Each line is a dotted key, so their order does not matter.
 struct Draft {
     dice: Dice,
     hosts: Hosts,
+    size: Size,
     /// Whether one node runs an older release. The plan then leaves out what released versions are known to get wrong.
     is_mixed: bool,
     lines: Vec<String>,
@@ -31,31 +36,33 @@ struct Draft {
 }
 
 /// The plan of a seed, for the simulation.
-pub(crate) fn plan(seed: u64) -> Result<Plan> {
+pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
     let name = format!("wide-{seed}.toml");
-    Ok(Plan::parse(&draw(seed, Hosts::Simulated, None), name.as_ref(), Mode::Simulation)?)
+    Ok(Plan::parse(&draw(seed, size, Hosts::Simulated, None), name.as_ref(), Mode::Simulation)?)
 }
 
 /// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
-pub(crate) fn draw(seed: u64, hosts: Hosts, older: Option<&Path>) -> String {
+pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
     let (dice, is_mixed) = (Dice::new(seed), older.is_some());
     let mut draft =
-        Draft { dice: dice.fork(1), hosts, is_mixed, lines: Vec::new(), targets: Targets::default() };
+        Draft { dice: dice.fork(1), hosts, size, is_mixed, lines: Vec::new(), targets: Targets::default() };
     if let Some(binary) = older {
         draft.set(&format!("hosts.{OLDER}.binary"), binary);
     }
-    // Short runs are cheap, and long ones outlast the nodes' slowest timers.
-    let length_s = if hosts == Hosts::Real { 150 } else { draft.one_of([150, 150, 150, 300, 300, 900]) };
     draft.nodes();
+    let length_s = draft.length_s();
     draft.settings();
-    for topic in ["orders", "clicks"].into_iter().take(draft.one_of([1, 1, 2])) {
-        draft.topic(topic);
+    let first = if !is_mixed && draft.dice.chance(150) { "orders.fifo" } else { "orders" };
+    draft.topic(first);
+    if size == Size::Full && !draft.is_large() && draft.dice.chance(250) {
+        draft.topic("clicks");
     }
     if !is_mixed {
         draft.over_http();
+        draft.over_sqs();
     }
 
-    let faults = faults::draw(&draft.targets, length_s * 1000, is_mixed, dice.fork(2));
+    let faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));
     let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = draft.lines.join("\n");
     let audit = !is_mixed;
@@ -78,11 +85,36 @@ impl Draft {
         self.set(key, value);
     }
 
+    /// How long the faults go on. A run costs about its length times its nodes, and only a long one outlasts their slowest timers.
+    fn length_s(&mut self) -> u64 {
+        match (self.size, self.is_large()) {
+            (Size::Short, true) => 10,
+            (Size::Short, false) => 30,
+            _ if self.hosts == Hosts::Real => 150,
+            (Size::Full, true) => 40,
+            _ if self.dice.chance(30) => 600,
+            (Size::Full, false) => self.one_of([60, 60, 60, 100, 150, 200]),
+        }
+    }
+
+    fn is_large(&self) -> bool {
+        self.targets.nodes().len() == LARGE
+    }
+
     /// Servers keep copies. Sidecars keep none, and have a producer beside them.
     fn nodes(&mut self) {
-        let servers = (1..=self.one_of([2, 3, 3, 3, 4, 4, 5])).map(|number| format!("n{number}"));
-        let sidecars = (1..=self.one_of([0, 0, 0, 1, 2, 3])).map(|number| format!("s{number}"));
-        (self.targets.servers, self.targets.sidecars) = (servers.collect(), sidecars.collect());
+        let is_short = self.size == Size::Short;
+        let sidecars = if is_short { self.one_of([0, 0, 1]) } else { self.one_of([0, 0, 0, 1, 2, 3]) };
+        let servers = if self.hosts == Hosts::Simulated && self.dice.chance(if is_short { 200 } else { 120 })
+        {
+            LARGE - sidecars
+        } else if is_short {
+            self.one_of([2, 3, 3, 4])
+        } else {
+            self.one_of([2, 3, 3, 3, 4, 4, 5])
+        };
+        self.targets.servers = (1..=servers).map(|number| format!("n{number}")).collect();
+        self.targets.sidecars = (1..=sidecars).map(|number| format!("s{number}")).collect();
 
         let zones = &["a", "b", "c"][..self.one_of([1, 1, 2, 2, 3])];
         let all = self.targets.nodes();
@@ -121,25 +153,38 @@ impl Draft {
     }
 
     fn topic(&mut self, topic: &str) {
-        let mut channels = ["billing", "mail", "audit"][..self.one_of([1, 2, 2, 3])].to_vec();
+        let mut channels = ["billing", "mail", "audit"][..self.one_of([1, 1, 2, 3])].to_vec();
         let has_filter = self.dice.chance(200);
         if has_filter {
             channels.push("filtered");
             self.set(&format!("policies.'{topic}/filtered'.only"), format!("json:/producer = {topic}-web"));
         }
-        self.set(&format!("topics.{topic}.channels"), &channels);
-        if self.dice.chance(300) {
-            self.choose(&format!("policies.{topic}.keep"), ["1m", "1h"]);
+        if !self.is_mixed {
+            for channel in &["late", "later"][..self.one_of([0, 1, 1, 2])] {
+                channels.push(channel);
+                self.targets.late.push(format!("{topic}/{channel}"));
+            }
+            if topic.ends_with(".fifo") || self.dice.chance(350) {
+                channels.push("sqs");
+            }
+            if !topic.ends_with(".fifo") && self.dice.chance(100) {
+                self.set(&format!("policies.'{topic}'.dedupe"), "20s by json:/number");
+            }
+        }
+        self.set(&format!("topics.'{topic}'.channels"), &channels);
+        // A FIFO queue would set it by itself, and the audit has to know.
+        if topic.ends_with(".fifo") || self.dice.chance(300) {
+            self.choose(&format!("policies.'{topic}'.keep"), ["1m", "1h"]);
         }
         for channel in channels {
             self.channel(&format!("{topic}/{channel}"));
         }
 
-        self.producer(topic, "web", ["1/s", "3/s", "8/s"]);
+        self.producer(topic, "web", ["1/s", "2/s", "5/s"]);
         // Released versions can lose deferred messages of a channel that has dead letters.
         if self.dice.chance(500) && !self.is_mixed {
             let key = self.producer(topic, "later", ["20/m", "1/s"]);
-            self.choose(&format!("{key}.defer"), ["2s", "20s", "90s"]);
+            self.defer(&key);
         }
         for node in self.targets.nodes() {
             if self.targets.sidecars.contains(&node) || self.dice.chance(200) {
@@ -151,7 +196,7 @@ impl Draft {
 
     /// Return the producer's key.
     fn producer<const N: usize>(&mut self, topic: &str, name: &str, rates: [&str; N]) -> String {
-        let key = format!("producers.{topic}-{name}");
+        let key = format!("producers.'{topic}-{name}'");
         self.set(&format!("{key}.topic"), topic);
         self.choose(&format!("{key}.rate"), rates);
         self.choose(&format!("{key}.size"), ["60", "60", "400", "2000"]);
@@ -159,40 +204,74 @@ impl Draft {
     }
 
     fn channel(&mut self, queue: &str) {
-        let key = format!("consumers.{}", queue.replace('/', "-"));
+        let key = consumer_of(queue);
         self.set(&format!("{key}.channel"), queue);
         self.choose(&format!("{key}.count"), ["1", "1", "2", "3"]);
         self.choose(&format!("{key}.takes"), ["1ms", "5ms"]);
         self.choose(&format!("{key}.ready"), ["1", "25", "200"]);
         let has_dead_letters = self.dice.chance(350);
         if has_dead_letters {
-            self.set(&format!("policies.'{queue}'.max-attempts"), 2);
+            let attempts = self.one_of([1, 2]);
+            self.set(&format!("policies.'{queue}'.max-attempts"), attempts);
+            self.targets.with_dead_letters.push(queue.to_owned());
         }
         if has_dead_letters || self.dice.chance(200) {
             self.choose(&format!("{key}.fails"), ["10%", "25%"]);
         }
-        if self.dice.chance(200) {
+        if !self.is_mixed && self.dice.chance(300) {
+            self.choose(&format!("policies.'{queue}'.expire"), ["8s", "8s", "15s", "2m"]);
+            self.targets.expiring.push(queue.to_owned());
+        }
+        if !queue.ends_with(".fifo/sqs") && self.dice.chance(200) {
             self.set(&format!("policies.'{queue}'.order"), "by json:/producer");
         }
         self.targets.channels.push(queue.to_owned());
     }
 
-    /// What no release has yet: publishes with headers, pull, push and backoff.
+    /// What the first release lacks: publishes with headers and schedules, pull, push and backoff.
     fn over_http(&mut self) {
         for queue in self.targets.channels.clone() {
             // Each topic has this channel.
             if let Some(topic) = queue.strip_suffix("/billing").filter(|_| self.dice.chance(500)) {
                 let key = self.producer(topic, "http", ["1/s", "3/s"]);
                 self.set(&format!("{key}.protocol"), "http");
+                if self.dice.chance(400) {
+                    self.defer(&key);
+                }
             }
-            if self.dice.chance(450) {
-                self.choose(&format!("consumers.{}.protocol", queue.replace('/', "-")), ["http", "push"]);
+            // Nodes that push to a channel make it when they start.
+            if !queue.ends_with("/sqs") && !self.targets.late.contains(&queue) && self.dice.chance(450) {
+                self.choose(&format!("{}.protocol", consumer_of(&queue)), ["http", "push"]);
             }
             if self.dice.chance(200) {
                 self.choose(&format!("policies.'{queue}'.backoff"), ["10ms 100ms", "100ms 1s"]);
             }
         }
     }
+
+    fn over_sqs(&mut self) {
+        for queue in self.targets.channels.clone() {
+            let Some(topic) = queue.strip_suffix("/sqs") else { continue };
+            self.set(&format!("{}.protocol", consumer_of(&queue)), "sqs");
+            let key = self.producer(topic, "sender", ["1/s", "2/s"]);
+            self.set(&format!("{key}.protocol"), "sqs");
+            if !topic.ends_with(".fifo") && self.dice.chance(200) {
+                self.defer(&key);
+            }
+        }
+    }
+
+    /// The run goes on until the last of these messages is due.
+    fn defer(&mut self, producer: &str) {
+        let is_brief = self.size == Size::Short || self.is_large();
+        let times = if is_brief { ["1s", "2s", "2s", "4s"] } else { ["2s", "2s", "20s", "60s"] };
+        self.choose(&format!("{producer}.defer"), times);
+    }
+}
+
+/// The key of a channel's consumers.
+fn consumer_of(queue: &str) -> String {
+    format!("consumers.'{}-worker'", queue.replace('/', "-"))
 }
 
 #[cfg(test)]
@@ -201,10 +280,10 @@ mod tests {
 
     #[test]
     fn every_seed_draws_a_valid_plan_in_which_no_message_stands_for_several() {
-        for seed in 0..300 {
-            assert_eq!(plan(seed).unwrap().disk_scale(), 1, "seed {seed}");
+        for (seed, size) in (0..300).zip([Size::Full, Size::Short].into_iter().cycle()) {
+            assert_eq!(plan(seed, size).unwrap().disk_scale(), 1, "seed {seed}");
             let real = Mode::Real { nodes: 3, has_program: false };
-            Plan::parse(&draw(seed, Hosts::Real, None), "plan".as_ref(), real).unwrap();
+            Plan::parse(&draw(seed, size, Hosts::Real, None), "plan".as_ref(), real).unwrap();
         }
     }
 
@@ -212,18 +291,26 @@ mod tests {
     fn a_plan_with_an_older_release_is_valid_and_takes_no_disk() {
         let binary = std::env::current_exe().unwrap();
         for seed in 0..100 {
-            let text = draw(seed, Hosts::Real, Some(&binary));
+            let text = draw(seed, Size::Full, Hosts::Real, Some(&binary));
             Plan::parse(&text, "plan".as_ref(), Mode::Real { nodes: 3, has_program: false }).unwrap();
             assert!(text.contains("hosts.n1.binary") && !text.contains("when safe"), "{text}");
         }
     }
 
     #[test]
+    fn forty_short_plans_have_every_kind_of_request_and_client() {
+        let all = String::from_iter((1..=40).map(|seed| draw(seed, Size::Short, Hosts::Simulated, None)));
+        let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe";
+        words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
+    }
+
+    #[test]
     fn features_meet_on_one_topic() {
         let features =
-            ["orders-later.defer", "max-attempts", "orders.keep", "'.order", "hold_copies", "\"accept\""];
-        let has_all =
-            |seed| features.iter().all(|feature| draw(seed, Hosts::Simulated, None).contains(feature));
+            ["orders-later'.defer", "max-attempts", "orders'.keep", "'.order", "hold_copies", "\"accept\""];
+        let has_all = |seed| {
+            features.iter().all(|feature| draw(seed, Size::Full, Hosts::Simulated, None).contains(feature))
+        };
         assert!((0..300).any(has_all));
     }
 }

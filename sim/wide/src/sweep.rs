@@ -10,7 +10,7 @@ use bruit_chaos::Tally;
 use bruit_sweep::Seeds;
 
 use crate::{
-    mesh,
+    mesh::{self, Size},
     paths::{self, Paths},
 };
 
@@ -32,6 +32,8 @@ struct Run {
 
 #[derive(Default)]
 struct Totals {
+    /// Short plans take no disk, so they cannot reach all paths.
+    is_short: bool,
     runs: u64,
     failed: u64,
     acknowledged: u64,
@@ -41,8 +43,9 @@ struct Totals {
 }
 
 /// Return whether every run has passed, and every path was reached.
-pub(crate) fn run(seeds: &Seeds, count: u64) -> Result<bool> {
-    let mut totals = Totals::default();
+pub(crate) fn run(seeds: &Seeds, count: u64, size: Size) -> Result<bool> {
+    let mut totals = Totals { is_short: size == Size::Short, ..Totals::default() };
+    let simulate = |seed| simulate(seed, size);
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
             writeln!(io::stdout(), "seed {}: {}", run.seed, finding.replace('\n', " "))?;
@@ -54,8 +57,8 @@ pub(crate) fn run(seeds: &Seeds, count: u64) -> Result<bool> {
     Ok(totals.is_good())
 }
 
-fn simulate(seed: u64) -> Run {
-    match mesh::plan(seed).and_then(|plan| paths::simulate(&plan, seed, false)) {
+fn simulate(seed: u64, size: Size) -> Run {
+    match mesh::plan(seed, size).and_then(|plan| paths::simulate(&plan, seed, false)) {
         Ok((report, paths)) => {
             let findings = report.failed.into_iter().zip(report.findings).collect();
             Run { seed, findings, paths, acknowledged: report.published, checks: report.checks }
@@ -80,7 +83,8 @@ impl Totals {
 
     /// The paths that this many seeds should have reached, and did not.
     fn missed(&self) -> Vec<&'static str> {
-        let expected = if self.runs >= SEEDS_FOR_ALL_PATHS { paths::all() } else { Paths::new() };
+        let expected =
+            if self.runs >= SEEDS_FOR_ALL_PATHS && !self.is_short { paths::all() } else { Paths::new() };
         expected.into_iter().filter(|path| !self.runs_by_path.contains_key(path)).collect()
     }
 
@@ -100,7 +104,8 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run -p bruit-wide -- --seed SEED --check CHECK --out FOLDER\n";
+            text +=
+                "shrink one: cargo run -p bruit-wide -- [--short] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
