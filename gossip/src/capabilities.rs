@@ -17,6 +17,8 @@ pub enum Capability {
     Dismissals = 3,
     /// It decides removals and beginnings once, as positions, and answers the barrier.
     Positions = 4,
+    /// It tells its time, and whether it has the mesh's policies, on a stream for that purpose.
+    Clock = 5,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -33,7 +35,7 @@ impl Capabilities {
         .with(Capability::Lanes)
         .with(Capability::Dismissals);
     /// What every release can do that announces its capabilities.
-    const OF_0_3: Self = Self::OF_0_2.with(Capability::Positions);
+    const OF_0_3: Self = Self::OF_0_2.with(Capability::Positions).with(Capability::Clock);
     /// What this node announces. New capabilities are added here, and not above.
     pub const OWN: Self = Self::OF_0_3;
 

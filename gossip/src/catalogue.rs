@@ -41,6 +41,7 @@ mod exchange;
 mod failovers;
 mod hidden;
 mod instances;
+mod lags;
 mod news;
 mod notes;
 mod orders;
@@ -58,6 +59,7 @@ pub(crate) use failovers::FailoverNodes;
 pub use failovers::{FAILOVER_OWNERS_MAX, rank};
 pub(crate) use hidden::Hide;
 use instances::Instance;
+pub use lags::Lag;
 use news::Outbox;
 pub use news::{Heard, NEWS_MAX, NewsKey};
 use notes::Notes;
@@ -121,6 +123,7 @@ pub struct Catalogue {
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
     /// By node: a generation, and what the node has said about its disk in that one.
     storages: BTreeMap<NodeId, (u64, Storage, crate::Capabilities)>,
+    lags: BTreeMap<NodeId, Lag>,
     /// Each with when it was heard of, oldest first.
     removals: VecDeque<(Duration, Removal)>,
     outbox: Outbox,
@@ -156,6 +159,7 @@ impl Catalogue {
             policies: Arc::default(),
             failovers: BTreeMap::new(),
             storages: BTreeMap::new(),
+            lags: BTreeMap::new(),
             removals: VecDeque::new(),
             outbox: Outbox::default(),
             commands: VecDeque::new(),

@@ -46,7 +46,7 @@ mod view;
 
 pub use capabilities::{Capabilities, Capability};
 pub use catalogue::{
-    Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Merged,
+    Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Lag, Merged,
     NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy, Removal, Seniority, Storage, Verb, rank,
     saved_notes,
 };

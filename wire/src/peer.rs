@@ -61,6 +61,9 @@ pub enum Purpose {
     News = 9,
     /// Have a node follow a change before its user gets an answer: see `node/cluster/src/barrier`.
     Barrier = 10,
+    /// Compare clocks. The caller gets a blob: the node's time in milliseconds since 1970 (u64 LE), and 1 if the node is sure
+    /// to have the mesh's policies, or else 0. More may follow.
+    Clock = 11,
 }
 
 /// The caller's first message.
@@ -144,6 +147,7 @@ impl Purpose {
             Self::Trunk,
             Self::News,
             Self::Barrier,
+            Self::Clock,
         ];
         all.into_iter().find(|purpose| *purpose as u8 == code)
     }
@@ -212,11 +216,13 @@ mod tests {
             Purpose::Copy,
             Purpose::Trunk,
             Purpose::News,
+            Purpose::Barrier,
+            Purpose::Clock,
         ];
         for (code, purpose) in (1..).zip(purposes) {
             assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));
         }
-        assert!((10..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
+        assert!((12..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
     }
 
     #[test]

@@ -20,6 +20,7 @@
 //! 4   a node that will not come back: see `departures`
 //! 5   of whose messages a node has copies: see `failovers`
 //! 6   a node that has handed over its messages before it went: see `departures`
+//! 7   a clock that was behind: see `lags`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -240,6 +241,7 @@ impl Catalogue {
         self.note_policy(&note);
         self.note_failover(&note);
         self.note_storage(&note);
+        self.note_lag(&note);
         Some(())
     }
 

@@ -168,6 +168,20 @@ impl Mesh {
         }
     }
 
+    /// Return the nodes whose clocks were behind.
+    #[must_use]
+    pub const fn lags(&self) -> &std::collections::BTreeMap<NodeId, crate::Lag> {
+        self.catalogue.lags()
+    }
+
+    /// Say that a node's clock was behind, or take that back, and tell the others.
+    pub fn set_lag(&mut self, now: Now, node: NodeId, lag: Option<crate::Lag>) {
+        if let Some((key, note)) = self.catalogue.write_lag(now, node, lag) {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+        }
+        self.spur(now);
+    }
+
     /// Say that this node has handed over its messages, and have it forgotten once it has left.
     pub(super) fn retire(&mut self, now: Now) {
         if let Some((key, note)) = self.catalogue.note_retired(now, &self.me) {

@@ -33,6 +33,7 @@ use crate::{
         window::{NotYours, Slot},
     },
     shared::Shared,
+    standing::Ruling,
     timer::Timed,
 };
 
@@ -172,7 +173,11 @@ impl Channel {
 
     /// Lock the state for a change, and mark the topic's figures as stale.
     fn change(&self) -> MutexGuard<'_, ChannelCore> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        if state.queue.max_attempts.drop {
+            state.queue.spares_failed =
+                self.ruling_on_dropping(&state.queue) != Ruling::Act && self.has_dead_letters();
+        }
         self.moved();
         state
     }
@@ -235,11 +240,10 @@ impl Channel {
         if waiters.yield_to_others(client, || queue.has_more(&self.tail.lock())) {
             return 0;
         }
-        if self.shared.holds_back.load(Ordering::Relaxed) {
+        if self.shared.holds_back.load(Ordering::Relaxed) || !self.prepare_delivery(queue) {
             waiters.wait(client, WaitState::Waiting);
             return 0;
         }
-        self.note_time(&mut state.queue);
         let (Taken { messages, stop, prefetch }, more) = {
             let tail = self.tail.lock();
             let taken = state.queue.take(now, &tail, want, out);

@@ -65,6 +65,8 @@ impl Clock {
         let ends = steps.iter().skip(1).map(|(since, _)| *since).chain([i64::MAX]);
         let later = steps.iter().zip(ends).filter(|(_, end)| *end > published);
         let lowest = later.map(|((since, ahead), _)| published.max(*since).saturating_add(*ahead)).min();
+        // A clock that was set back may have been wrong since the start. Earlier starts and other nodes have stamped rightly then.
+        let lowest = lowest.map(|stamp| stamp.min(published.saturating_add(ahead)));
         lowest.and_then(|stamp| u64::try_from(stamp).ok()).unwrap_or_default()
     }
 
@@ -134,7 +136,7 @@ mod tests {
         assert_eq!((clock.stamp_before(HOUR), clock.stamp_before(2 * HOUR)), (111 * HOUR, 100 * HOUR));
         // The stamps begin at 102 h again.
         *ahead.lock() -= Duration::from_millis(10 * HOUR);
-        assert_eq!((clock.stamp_before(HOUR), clock.stamp_before(2 * HOUR)), (102 * HOUR, 100 * HOUR));
+        assert_eq!((clock.stamp_before(HOUR), clock.stamp_before(2 * HOUR)), (101 * HOUR, 100 * HOUR));
         pass(2).await;
         assert_eq!(clock.stamp_before(HOUR), 103 * HOUR);
     }

@@ -26,6 +26,7 @@ mod registry;
 mod removals;
 mod replication;
 mod shared;
+mod standing;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -74,6 +75,7 @@ pub use self::{
         description::{ChannelDescription, Description},
         inventory::Inventory,
     },
+    standing::{SlowStamps, Standing},
     tasks::bounds::{Loss, Sifted},
     topic::{
         Topic, TopicStats,

@@ -114,6 +114,8 @@ impl Broker {
             policies: Mutex::default(),
             reserves_events: false.into(),
             have_policies: Notify::new(),
+            standing: Mutex::default(),
+            last_ruling: Mutex::default(),
             secret,
             holds_back: AtomicBool::new(false),
             has_holders: AtomicBool::new(false),

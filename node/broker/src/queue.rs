@@ -96,6 +96,8 @@ pub(crate) struct Queue {
     pub(super) paused: bool,
     turns: Turns,
     pub(super) max_attempts: MaxAttempts,
+    /// Whether a message that `max_attempts` would drop becomes a dead letter for now.
+    pub(super) spares_failed: bool,
     pub(super) backoff: Option<Backoff>,
     pub(super) bounds: Bounds,
     /// Messages with a lower stamp are too old to be delivered: ms since the epoch, or 0 if none is.

@@ -23,6 +23,7 @@ use crate::{
     full::Full,
     log::commits::Commits,
     meter::Meters,
+    standing::{Ruling, Standing},
     timer::Timer,
 };
 
@@ -51,6 +52,10 @@ pub(crate) struct Shared {
     pub(super) policies: Mutex<Arc<Policies>>,
     /// Told once the policies are known.
     pub(super) have_policies: Notify,
+    /// Whether they may destroy messages. No other lock is taken while this one is held.
+    pub(super) standing: Mutex<Standing>,
+    /// What that meant when it was last set.
+    pub(super) last_ruling: Mutex<Ruling>,
     /// What the keys of messages are hashed with.
     pub(super) secret: [u8; 16],
     /// Whether deliveries wait until other nodes have told what consumers finished while this one was away.
@@ -72,6 +77,17 @@ impl Shared {
     /// The policies that hold now.
     pub(super) fn policies(&self) -> Arc<Policies> {
         Arc::clone(&self.policies.lock())
+    }
+
+    /// The lowest stamp that a topic's messages of the last `age` ms can have.
+    pub(super) fn stamp_before(&self, topic: &TopicKey, age: u64) -> u64 {
+        let time_ms = self.clock.stamp_before(age);
+        self.standing.lock().lowest_stamp(topic.owner(), time_ms)
+    }
+
+    /// The limits of `keep` that may delete history now.
+    pub(super) fn enforceable(&self, keep: Keep) -> Keep {
+        self.standing.lock().on_history(self.clock.now(), keep)
     }
 
     /// Have this node and the others that have a topic tell each other again what they have of it.

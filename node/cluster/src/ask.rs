@@ -253,7 +253,7 @@ fn decode<T: DeserializeOwned>((status, body): Answer) -> Result<Option<T>, Stri
     }
 }
 
-async fn ask_one(core: &Core, peer: &Peer, question: &[u8]) -> io::Result<Answer> {
+pub(super) async fn ask_one(core: &Core, peer: &Peer, question: &[u8]) -> io::Result<Answer> {
     let pool = core.pool.as_ref().ok_or_else(|| io::Error::other("this node is in no mesh"))?;
     let answer = pool.request(peer, Purpose::Ask, question, ANSWER_MAX + 2).await?;
     let status = answer.first_chunk().ok_or(io::ErrorKind::InvalidData)?;

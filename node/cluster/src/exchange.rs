@@ -24,7 +24,7 @@ pub(super) fn begin(core: &Arc<Core>, peer: Peer) {
 }
 
 /// Run an exchange that this node begins. Return the bytes sent in both directions.
-async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
+pub(super) async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
     let mut stream = core.pool()?.open(peer, Purpose::Exchange).await?;
     let first = core.with_mesh(|mesh, now| mesh.exchange_open(now, peer));
     stream.send(&first).await?;

@@ -36,6 +36,7 @@ mod report;
 mod saved;
 mod seeds;
 mod socket;
+mod standing;
 mod tls;
 mod tombstone;
 mod trunk;
@@ -286,6 +287,7 @@ pub async fn start_after(
         handle.leave(false);
     }
     let socket = bound.map(|bound| Datagrams::new(bound.gossip));
+    standing::start(&handle, &remembered, exit);
     let ended = spawn(&handle, socket, remembered, exit);
     Ok(Started { handle, ready, broadcast_addresses, ended })
 }
@@ -342,6 +344,7 @@ async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Barrier => barrier::participant::serve(core, from, stream).await,
         Purpose::News => older::deletions::serve(core, from, stream).await,
         Purpose::Ask => ask::serve(core, stream).await,
+        Purpose::Clock => standing::serve(core, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh, from, stream).await,
         Purpose::Relay | Purpose::Copy => {

@@ -12,6 +12,7 @@ use crate::{
     dead_letters::Cause,
     log::tail::Tail,
     queue::{Queue, filter::Rules},
+    standing::Ruling,
 };
 
 /// What is too old in a channel.
@@ -56,11 +57,51 @@ impl Channel {
         if self.has_dead_letters() { bounds } else { bounds.without_dead_letters() }
     }
 
-    /// Before a delivery: note which messages are too old now.
-    pub(super) fn note_time(&self, queue: &mut Queue) {
-        if let Some((age, _)) = queue.bounds.expire {
-            queue.lowest_stamp = self.shared.clock.stamp_before(age);
+    /// Whether a policy may drop messages now. An ephemeral channel promises nothing, and has no copies to spoil.
+    pub(super) fn ruling_on_dropping(&self, queue: &Queue) -> Ruling {
+        match queue.storage.journalled {
+            true => self.shared.standing.lock().on_dropping(self.shared.clock.now()),
+            false => Ruling::Act,
         }
+    }
+
+    fn ruling_on_expiry(&self, queue: &Queue) -> Ruling {
+        match queue.bounds.expire.filter(|_| queue.storage.journalled) {
+            Some((_, then)) => self.shared.standing.lock().on_expiry(self.shared.clock.now(), then),
+            None => Ruling::Act,
+        }
+    }
+
+    /// Whether messages beyond `max-depth` may be taken out now.
+    fn may_cut(&self, queue: &Queue) -> bool {
+        !matches!(queue.bounds.max_depth, Some((_, Then::Drop)))
+            || self.ruling_on_dropping(queue) == Ruling::Act
+    }
+
+    /// Go on with what has waited for the node's standing to change.
+    pub(crate) fn follow_standing(&self) {
+        let mut state = self.state.lock();
+        if state.queue.has_filter() {
+            if self.ruling_on_dropping(&state.queue) == Ruling::Act {
+                state.queue.reconsider_gated();
+                self.moved();
+            }
+            state.waiters.wake_all();
+        }
+        if state.over_bounds {
+            self.shared.over_bounds.note(&self.topic, &self.name);
+        }
+    }
+
+    /// Before a delivery: note which messages are too old now, and what becomes of unwanted ones. Return whether to go on.
+    pub(super) fn prepare_delivery(&self, queue: &mut Queue) -> bool {
+        if let Some((age, _)) = queue.bounds.expire {
+            queue.lowest_stamp = match self.ruling_on_expiry(queue) {
+                Ruling::Act | Ruling::Wait => self.shared.stamp_before(&self.topic, age),
+                Ruling::Spare => 0,
+            };
+        }
+        !queue.has_filter() || queue.prepare_filter(self.ruling_on_dropping(queue))
     }
 
     /// Refuse publishes while too many messages wait, if the policy says so; or else have the oldest taken out.
@@ -79,7 +120,7 @@ impl Channel {
             return self.set_full(state, is_full);
         }
         self.set_full(state, false);
-        if waiting > most {
+        if waiting > most && self.may_cut(&state.queue) {
             self.note_excess(state);
         }
     }
@@ -98,21 +139,27 @@ impl Channel {
         }
     }
 
-    /// How old messages may be, in ms.
+    /// How old messages may be, in ms. `None` also while none may expire.
     pub(crate) fn age_limit(&self) -> Option<u64> {
-        self.state.lock().queue.bounds.expire.map(|(age, _)| age)
+        let queue = &self.state.lock().queue;
+        queue.bounds.expire.filter(|_| self.ruling_on_expiry(queue) == Ruling::Act).map(|(age, _)| age)
     }
 
     /// Take out messages that are too old or too many, or some of them. Return whether there may be more.
     pub(crate) fn enforce_bounds(self: &Arc<Self>, age: Age) -> bool {
         let mut state = self.change();
+        let ruling = self.ruling_on_expiry(&state.queue);
+        if ruling == Ruling::Wait {
+            // Consumers that have met an old message stay asleep. The next look at all channels comes back to them.
+            return false;
+        }
         let found = state.too_old.take().map_or(0..0, |found| found..found + 1);
         let over_bounds = std::mem::take(&mut state.over_bounds);
         let ChannelCore { queue, .. } = &mut *state;
-        queue.lowest_stamp = age.lowest_stamp;
+        queue.lowest_stamp = if ruling == Ruling::Act { age.lowest_stamp } else { 0 };
         let tail = self.tail.lock();
         let expired = expire(queue, age.first..age.end, &tail) + expire(queue, found, &tail);
-        let dropped = cut(queue, &tail);
+        let dropped = if self.may_cut(queue) { cut(queue, &tail) } else { 0 };
         drop(tail);
         self.dispatch_pending(&mut state);
         self.watch_depth(&mut state);

@@ -166,7 +166,7 @@ impl Queue {
     fn retry_or_fail(&mut self, sequence: u64, attempts: u16, cause: Cause, tail: &Tail) {
         if !self.max_attempts.is_reached(attempts) {
             self.make_available(sequence, attempts, tail);
-        } else if self.max_attempts.drop {
+        } else if self.max_attempts.drop && !self.spares_failed {
             self.complete(sequence);
             self.dropped_count += 1;
         } else {

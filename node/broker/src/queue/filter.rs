@@ -19,10 +19,12 @@ use super::{
     turns::{FRONT, Reader},
     window::Slot,
 };
-use crate::log::tail::Tail;
+use crate::{log::tail::Tail, standing::Ruling};
 
 /// Bytes of messages to look at in vain before others have their turn.
 const TURN: usize = 256 * 1024;
+/// About how many unwanted messages a channel sets aside while `only` may be out of date. Each takes memory.
+const ASIDE_MAX: usize = 50_000;
 
 /// What a channel looks for in messages.
 #[derive(Debug)]
@@ -33,8 +35,11 @@ pub(crate) struct Rules {
     key_order: Option<KeyOrder>,
     /// Holds messages back while older ones are unfinished at other nodes. Only an ordered channel has one.
     gate: Option<Gate>,
-    /// Those of them that the cursor had passed. They wait in [`Queue::deferred`] without a due time.
+    /// Those of them that the cursor had passed, and unwanted ones that are set aside. They wait in
+    /// [`Queue::deferred`] without a due time.
     gated: Vec<u64>,
+    /// Whether unwanted messages are set aside instead of finished.
+    sets_aside: bool,
     /// Whether messages may have lost their headers: they come from copies, which a node of an earlier release may have made.
     may_lack_headers: bool,
     /// Bytes that it may still look at in this turn.
@@ -61,7 +66,15 @@ impl Rules {
         let is_needed = only.is_some() || order.is_some();
         let gate = order.as_ref().and_then(|_| policies.gate(topic, channel));
         let key_order = order.map(KeyOrder::new);
-        is_needed.then(|| Self { only, key_order, gate, gated: Vec::new(), may_lack_headers, room: 0 })
+        is_needed.then(|| Self {
+            only,
+            key_order,
+            gate,
+            gated: Vec::new(),
+            sets_aside: false,
+            may_lack_headers,
+            room: 0,
+        })
     }
 
     /// Decide about a message. One that the channel `has_passed` cannot stay where it is.
@@ -71,6 +84,10 @@ impl Rules {
         let is_unknown =
             |only: &Only| only.needs_headers() && self.may_lack_headers && !nsq::has_headers(frame);
         if self.only.as_ref().is_some_and(|only| !only.fits(content) && !is_unknown(only)) {
+            if self.sets_aside {
+                self.gated.push(sequence);
+                return Fate::Wait;
+            }
             return Fate::Finish;
         }
         if self.gate.is_some_and(|gate| gate.holds_back(content.headers)) {
@@ -119,9 +136,29 @@ impl Queue {
         }
     }
 
-    /// Look again at the messages that a gate has held back.
-    fn reconsider_gated(&mut self) {
-        let Some(rules) = self.rules.as_mut().filter(|rules| rules.gate.is_some()) else { return };
+    /// Whether the channel wants only some messages.
+    pub(crate) fn has_filter(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.only.is_some())
+    }
+
+    /// Decide what the next take does with unwanted messages. Return false if it has to wait.
+    ///
+    /// Once there is no room to set more aside, they are finished after all. Otherwise the survivor of two nodes would stop
+    /// delivering, or hand consumers what is meant for others.
+    pub(crate) fn prepare_filter(&mut self, ruling: Ruling) -> bool {
+        let Some(rules) = &mut self.rules else { return true };
+        // They count as deferred, and must leave room for REQ.
+        let has_room = rules.gated.len() < ASIDE_MAX.min(self.storage.deferred_max / 2);
+        rules.sets_aside = ruling != Ruling::Act && has_room;
+        ruling != Ruling::Wait || has_room
+    }
+
+    /// Look again at the messages that a gate has held back, or that were set aside.
+    pub(crate) fn reconsider_gated(&mut self) {
+        let Some(rules) = self.rules.as_mut().filter(|rules| rules.gate.is_some() || !rules.gated.is_empty())
+        else {
+            return;
+        };
         rules.key_order.iter_mut().for_each(|key_order| key_order.set_stuck(false));
         for sequence in std::mem::take(&mut rules.gated) {
             if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {

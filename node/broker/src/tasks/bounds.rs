@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::{
     channel::{Channel, bounds::Age},
     registry::Broker,
+    standing::Standing,
     topic::Topic,
 };
 
@@ -112,6 +113,26 @@ pub struct Sifted {
 }
 
 impl Broker {
+    /// How far this node relies on its policies and its clock.
+    pub fn standing(&self) -> Standing {
+        self.shared().standing.lock().clone()
+    }
+
+    /// Say how far it can. The policies of which it is sure have to be set before.
+    pub fn set_standing(&self, standing: Standing) {
+        let shared = self.shared();
+        let now = shared.clock.now();
+        let ruling = standing.on_dropping(now);
+        let before = std::mem::replace(&mut *shared.standing.lock(), standing);
+        let last_ruling = std::mem::replace(&mut *shared.last_ruling.lock(), ruling);
+
+        // Time alone changes the ruling too, so channels may have gone by either.
+        if ruling != last_ruling || ruling != before.on_dropping(shared.clock.now()) {
+            let topics = self.topics().chain(self.failover_topics());
+            topics.flat_map(|topic| topic.channels()).for_each(|channel| channel.follow_standing());
+        }
+    }
+
     /// What the policy would have made of the last messages of those `topics` that it matches. `None` if it lets all through.
     pub async fn sift(topics: &[Arc<Topic>], policy: &Policy) -> Option<Sifted> {
         let only = policy.only()?;
@@ -187,8 +208,8 @@ impl Topic {
 
     /// Find what was published more than `age` ms ago, if the channel may have such messages.
     async fn too_old(&self, age: u64, channel: &Channel) -> Age {
-        let clock = &self.shared().clock;
-        let (lowest_stamp, now) = (clock.stamp_before(age), clock.wall());
+        let lowest_stamp = self.shared().stamp_before(self.key(), age);
+        let now = self.shared().clock.wall();
         let met = channel.met_too_old();
         let Some(first) = met.or_else(|| channel.next_in_line()) else {
             return Age { lowest_stamp, ..Age::default() };

@@ -69,7 +69,8 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let awaited =
         if topic.key().is_replica() { Vec::new() } else { broker.shared().kept_for_channels.lock().clone() };
     let mut from = None;
-    for keep in awaited.into_iter().chain(broker.shared().policies().keep(topic.name().as_str())) {
+    let policy = broker.policies().keep(topic.name().as_str()).map(|keep| broker.shared().enforceable(keep));
+    for keep in awaited.into_iter().chain(policy) {
         from = Some(topic.kept_from(keep).await.min(from.unwrap_or(u64::MAX)));
     }
     retention.kept = from.map(|from| (from, broker.history_from.load(Ordering::Relaxed)));
@@ -85,6 +86,7 @@ async fn replica_retention(broker: &Broker, key: &TopicKey) -> Retention {
     if let Some(keep) = broker.policies().history(key.name().as_str())
         && let Some(topic) = broker.replica_reader(key)
     {
+        let keep = broker.shared().enforceable(keep);
         // Sizes are estimates, and differ between nodes. The replica must not drop what the owner still has.
         let keep = Keep { bytes: keep.bytes.map(|bytes| bytes.saturating_add(bytes / 10)), ..keep };
         retention.kept =

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Consumer, Fixture, dead::follow};
-use crate::{Cause, Limits, Refused, Selector, Topic};
+use crate::{Cause, Limits, Refused, Selector, Standing, Topic};
 
 const HOUR: u64 = 3_600_000;
 
@@ -215,4 +215,57 @@ async fn a_long_backlog_leaves_in_steps() {
     wait_for_depth(&topic, "c.dead", 250_000).await;
     wait_for_depth(&topic, "c", 0).await;
     assert_eq!(consumer.channel.stats().dead_count, 250_000);
+}
+
+fn be_unsure(node: &Fixture) {
+    node.broker
+        .set_standing(Standing { unsure_from: Some(node.broker.clock().now()), ..Standing::default() });
+}
+
+#[tokio::test]
+async fn an_unsure_node_sets_unwanted_messages_aside_until_it_knows_the_filter() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let consumer = node.consumer(&topic, "c");
+    be_unsure(&node);
+    follow(&node, &[("t/c", "only", "body = c")]);
+    node.publish(&topic, &["a", "b", "c"]).await;
+    assert_eq!(consumer.consume(1).await, ["c"]);
+    node.broker.settled(node.broker.barrier()).await.unwrap();
+    assert!(node.killed().await.topic("t").channel("c").unwrap().unfinished() >= 2);
+
+    follow(&node, &[("t/c", "only", "body = b,c")]);
+    assert_eq!(consumer.consume(1).await, ["b"]);
+    assert_eq!(consumer.channel.unfinished(), 1);
+
+    node.broker.set_standing(Standing::default());
+    while consumer.channel.unfinished() > 0 {
+        assert_eq!(consumer.take(1), []);
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn an_unsure_node_makes_a_dead_letter_of_what_it_would_drop_after_the_last_attempt() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let consumer = node.consumer(&topic, "c");
+    be_unsure(&node);
+    follow(&node, &[("t/c", "max-attempts", "1 drop")]);
+    node.publish(&topic, &["a"]).await;
+    consumer.channel.requeue(&consumer.client, consumer.hold(1).await[0].0, 0).unwrap();
+    assert_eq!(consumer.channel.stats().dropped_count, 0);
+    wait_for_depth(&topic, "c.dead", 1).await;
+}
+
+#[tokio::test]
+async fn an_unsure_node_keeps_its_history() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    follow(&node, &[("t", "keep", "1h")]);
+    publish_old(&node, &topic, 2 * HOUR, &["old"]).await;
+    let kept_from = async || crate::tasks::reclaim::retention_of(&node.broker, &topic).await.kept.unwrap().0;
+    assert_eq!(kept_from().await, topic.end());
+    be_unsure(&node);
+    assert_eq!(kept_from().await, 0);
 }

@@ -207,7 +207,7 @@ impl Topic {
     /// The lowest number that is kept although everybody is done with it.
     pub(crate) async fn kept_from(&self, keep: Keep) -> u64 {
         let young = match keep.age {
-            Some(age) => self.sequence_at(self.shared().clock.stamp_before(age)).await,
+            Some(age) => self.sequence_at(self.shared().stamp_before(self.key(), age)).await,
             None => 0,
         };
         young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.last_bytes(bytes))))

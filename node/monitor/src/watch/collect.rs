@@ -123,7 +123,16 @@ impl Watch {
     pub(super) fn host(&self) -> HostFigures {
         let (journal, rates) = (self.broker.journal_stats(), Arc::clone(&self.rates.lock()));
         let (ailment, is_stalled) = (self.broker.health().err(), self.broker.commits().stalled().is_some());
+        let standing = self.broker.standing();
+        let has_policy = |keys: &[&str]| {
+            bruit_cluster::policies::of(&self.mesh.view(), &self.config.policies)
+                .any(|policy| keys.contains(&&*policy.key))
+        };
+        let unsure_ms = standing.unsure_for(self.broker.clock().now());
         HostFigures {
+            unsure_ms: unsure_ms
+                .filter(|_| has_policy(&["expire", "keep", "max-depth", "max-attempts", "only"])),
+            held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(&["expire", "keep"])),
             uptime_s: self.started.elapsed().as_secs(),
             journal_bytes: journal.bytes,
             free_bytes: rates.free_bytes,

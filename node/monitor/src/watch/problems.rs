@@ -162,6 +162,8 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         AT_RISK => format!("{node} no longer has messages at risk"),
         "one_zone" => format!("{node} no longer has messages in one zone only"),
         "headers_at_risk" => format!("{node} no longer has a replica that drops headers"),
+        "policies_held" => format!("{node} is sure of its policies again"),
+        "expiry_held" => format!("{node} no longer holds expiry for its clock"),
         "push_paused" => format!("{node} no longer waits for its application"),
         "unserved" => format!("{node} no longer has messages that wait for a node to serve them"),
         "stopped" => format!("{node} is no longer awaited"),

@@ -147,6 +147,10 @@ pub struct HostFigures {
     pub(crate) disk_fault: Option<String>,
     /// Whether it has nodes to join, and has reached none since it started.
     pub(crate) is_seeking: bool,
+    /// For how long its policies have dropped nothing because it is unsure of them, ms.
+    pub(crate) unsure_ms: Option<u64>,
+    /// By how much its clock is ahead of its peers', ms, if nothing expires for that reason.
+    pub(crate) held_by_clock_ms: Option<i64>,
     /// Whether it stores messages with headers.
     pub(crate) has_headers: bool,
     /// The channels that it pushes, and that wait for their application.

@@ -47,6 +47,11 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         let says = "reaches none of the nodes that it is to join. Its log names them.".to_owned();
         outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(node.figures.uptime_s * 1000)));
     }
+    for node in mesh.answering().filter(|node| node.figures.unsure_ms.is_some()) {
+        let says = "holds expiry and other policies that drop messages: it is out of touch with half of the mesh or more, where \
+                    they may have changed. If nodes are gone for good, run `bruit members --forget NODE`.";
+        outcome.lapse(node.finding(Severity::Warn, "policies_held", says.to_owned(), node.figures.unsure_ms));
+    }
 }
 
 /// The replica that serves an absent node, and how many messages it has. If there are several, the one with most.
@@ -91,6 +96,14 @@ pub(super) fn clocks(mesh: &Snapshot, outcome: &mut Outcome) {
                 span(apart)
             );
             outcome.findings.push(node.finding(Severity::Warn, "clock", says, None));
+        }
+        if let Some(ahead) = node.figures.held_by_clock_ms {
+            let way = if ahead > 0 { "ahead of" } else { "behind" };
+            let says = format!(
+                "holds expiry: its clock is {} {way} its peers'. Synchronise the clocks.",
+                span(ahead.unsigned_abs())
+            );
+            outcome.findings.push(node.finding(Severity::Warn, "expiry_held", says, None));
         }
     }
 }

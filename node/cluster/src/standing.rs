@@ -1,0 +1,281 @@
+//! Finds out whether this node has the mesh's policies and the mesh's time, and tells the broker its [`Standing`].
+//!
+//! Every few seconds the node asks two peers for the time. While some peer answers and most of the mesh is live, gossip
+//! brings every change of a policy, and the node stays sure. After a start, a freeze or a partition it may have missed one.
+//! It then exchanges catalogues with a peer that is sure, or with all that it has asked if none is.
+
+mod clocks;
+
+use std::{io, sync::Arc, time::Duration};
+
+use bruit_broker::Standing;
+use bruit_env::exit::Exiting;
+use bruit_gossip::{Capability, LEG_MAX, MemberState, NodeId, Peer, REMEMBERED, View};
+use bruit_wire::peer::Purpose;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout_at},
+};
+
+use self::clocks::Reading;
+use super::{MeshHandle, ask, core::Core, exchange, quic::PeerStream, recall, saved::Peers};
+
+/// Pause between two rounds of questions, and for a node that has just become unsure.
+const INTERVAL: Duration = Duration::from_secs(2);
+const HURRIED: Duration = Duration::from_millis(100);
+/// For how long a node is sure after the beginning of a round that was answered, ms.
+const SURE_FOR: u64 = 10_000;
+/// Peers that are asked in each round, and at most if those leave a doubt.
+const ASKED: usize = 2;
+const ASKED_MAX: usize = 6;
+/// Longest answer, in bytes.
+const ANSWER_MAX: usize = 1024;
+/// Gossip refuses changes from two days ahead. A node whose clock is behind by this much may so lack policies, ms.
+const DEAF_BEHIND: i64 = 86_400_000;
+
+/// What a peer has answered.
+struct Answer {
+    peer: Peer,
+    /// `None` if its release does not tell the time.
+    reading: Option<Reading>,
+    is_sure: bool,
+}
+
+/// Who is around this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Company {
+    /// Nobody is there, and nobody is missed.
+    Alone,
+    /// Half of the mesh or more is out of reach, and users may be changing policies there.
+    CutOff,
+    Majority,
+}
+
+struct Inquiry {
+    mesh: MeshHandle,
+    /// The members from before the start. Gossip shows those that stay away only after a while.
+    recalled: Vec<NodeId>,
+    /// See [`Standing::unsure_from`].
+    unsure_from: Option<u64>,
+    /// The peers' clocks in the last round that anybody answered.
+    readings: Vec<Reading>,
+}
+
+/// Keep the broker told until `exit`. A node that knows of others begins unsure.
+pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
+    let core = &mesh.core;
+    let knows_others = core.config.has_seeds() || !saved.members.is_empty() || !saved.awaited.is_empty();
+    let mut inquiry = Inquiry {
+        mesh: mesh.clone(),
+        recalled: saved.members.values().flatten().copied().collect(),
+        unsure_from: knows_others.then(|| core.broker.clock().now()),
+        readings: Vec::new(),
+    };
+    if core.pool.is_none() {
+        return;
+    }
+    inquiry.tell_broker();
+    core.env.spawn_until(exit, async move {
+        loop {
+            let is_hurried = inquiry.unsure_for().is_some_and(|lasted| lasted < SURE_FOR);
+            sleep(if is_hurried { HURRIED } else { INTERVAL }).await;
+            inquiry.round().await;
+            inquiry.tell_broker();
+        }
+    });
+}
+
+impl Inquiry {
+    fn now(&self) -> u64 {
+        self.mesh.core.broker.clock().now()
+    }
+
+    fn unsure_for(&self) -> Option<u64> {
+        self.now().checked_sub(self.unsure_from?)
+    }
+
+    fn be_unsure_by(&mut self, time: u64) {
+        self.unsure_from = Some(self.unsure_from.map_or(time, |from| from.min(time)));
+    }
+
+    async fn round(&mut self) {
+        let began = self.now();
+        let answers = self.ask_peers().await;
+        if answers.is_empty() {
+            // A clock does not become right because its witnesses are away. Those that are gone for good have no say.
+            let view = self.mesh.view();
+            self.readings.retain(|it| view.member(it.node).is_some() && !self.mesh.was_written_off(it.node));
+        } else {
+            self.readings = answers.iter().filter_map(|answer| answer.reading).collect();
+        }
+
+        let ahead = clocks::disagreement(&self.readings, self.mesh.core.now());
+        match self.company() {
+            Company::Alone => self.unsure_from = None,
+            Company::CutOff => self.be_unsure_by(self.now()),
+            Company::Majority if ahead.is_some_and(|ahead| ahead < -DEAF_BEHIND) => {
+                self.be_unsure_by(self.now())
+            }
+            Company::Majority if answers.is_empty() => self.be_unsure_by(began + SURE_FOR),
+            Company::Majority => {
+                if self.unsure_for().is_none() || self.catch_up(&answers).await {
+                    self.unsure_from = Some(began + SURE_FOR);
+                }
+            }
+        }
+        self.revise_lags();
+    }
+
+    fn company(&self) -> Company {
+        if self.mesh.has_left() {
+            return Company::Alone;
+        }
+        let view = self.mesh.view();
+        let uptime = self.mesh.core.now().elapsed;
+        let live = 1 + peers(&view).len();
+
+        // Sidecars come and go without a word. Those of one day would outnumber any mesh.
+        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
+        let down = down
+            .map(|member| member.peer.id)
+            .filter(|id| view.storage(*id).is_none_or(|disk| disk.holds_copies));
+        let is_early = uptime < recall::PATIENCE + INTERVAL;
+        let unheard_of = self.recalled.iter().copied().filter(|id| is_early && view.member(*id).is_none());
+        let missing = down.chain(unheard_of).filter(|id| !self.mesh.was_written_off(*id)).count();
+
+        match live {
+            _ if missing >= live => Company::CutOff,
+            // A seed that never answers is waited for as long as a member that is down.
+            1 if self.mesh.has_settled() || uptime > REMEMBERED => Company::Alone,
+            1 => Company::CutOff,
+            _ => Company::Majority,
+        }
+    }
+
+    async fn ask_peers(&self) -> Vec<Answer> {
+        let core = &self.mesh.core;
+        let peers = if self.mesh.has_left() { Vec::new() } else { peers(&core.view()) };
+        let mut answers = ask_all(core, peers.iter().take(ASKED)).await;
+
+        let agree =
+            answers.iter().filter_map(|answer| answer.reading).all(|reading| reading.agrees(core.now()));
+        let is_anybody_sure = self.unsure_for().is_none() || answers.iter().any(|answer| answer.is_sure);
+        if answers.len() < ASKED || !agree || !is_anybody_sure {
+            answers.extend(ask_all(core, peers.iter().take(ASKED_MAX).skip(ASKED)).await);
+        }
+        answers
+    }
+
+    /// Fetch the policies that this node may have missed, and have the broker follow them. Return whether that has worked.
+    async fn catch_up(&self, answers: &[Answer]) -> bool {
+        let core = &self.mesh.core;
+        let sure = answers.iter().find(|answer| answer.is_sure);
+        for Answer { peer, .. } in sure.map_or(answers, std::slice::from_ref) {
+            // An exchange leaves out the notes beyond a quarter of a leg. The next round brings more.
+            if !exchange::lead(core, peer).await.is_ok_and(|bytes| bytes < LEG_MAX as u64 / 5) {
+                return false;
+            }
+        }
+        core.show();
+        core.policies_followed.reaches(self.mesh.views_shown()).await;
+        // The exchange may have brought news of members that are down.
+        self.company() == Company::Majority
+    }
+
+    /// Tell the mesh if this node's clock is behind, and drop what it need no longer remember of any clock.
+    fn revise_lags(&self) {
+        if self.readings.is_empty() {
+            return;
+        }
+        let core = &self.mesh.core;
+        let now = core.now();
+        let ahead = clocks::disagreement(&self.readings, now);
+        let lags = core.state.lock().mesh.lags().clone();
+
+        let known = lags.get(&core.id()).copied();
+        let own =
+            Some((core.id(), clocks::own_lag(known, ahead, now.wall_ms))).filter(|(_, lag)| *lag != known);
+        let old = lags.iter().filter(|(_, lag)| ahead.is_none() && clocks::is_forgotten(**lag, now.wall_ms));
+        for (node, lag) in old.map(|(node, _)| (*node, None)).chain(own) {
+            core.with_mesh(|mesh, now| mesh.set_lag(now, node, lag));
+            core.saves.ask();
+        }
+    }
+
+    fn tell_broker(&self) {
+        let core = &self.mesh.core;
+        let now = core.now();
+        let lags = core.state.lock().mesh.lags().clone();
+        let slow_stamps = lags.into_iter().filter_map(|(node, lag)| {
+            let owner = (node != core.id()).then_some(node.bits());
+            Some((owner, clocks::slow_stamps(lag, now.wall_ms)?))
+        });
+        core.broker.set_standing(Standing {
+            unsure_from: self.unsure_from,
+            clock_ahead: clocks::disagreement(&self.readings, now),
+            slow_stamps: slow_stamps.collect(),
+        });
+    }
+}
+
+/// The other live members in the order in which they are asked: by id from this node on, and suspects last. So each node is
+/// asked by few, over connections that stay.
+fn peers(view: &View) -> Vec<Peer> {
+    let mut live = Vec::from_iter(view.members().iter().filter(|it| it.is_live() && it.peer.id != view.me()));
+    live.sort_by_key(|member| (member.state, member.peer.id < view.me()));
+    live.into_iter().map(|member| member.peer).collect()
+}
+
+async fn ask_all(core: &Arc<Core>, peers: impl Iterator<Item = &Peer>) -> Vec<Answer> {
+    let (done, mut outcomes) = mpsc::unbounded_channel();
+    for &peer in peers {
+        let asker = Arc::clone(core);
+        let done = done.clone();
+        // This goes on after the deadline, so that a connection to an earlier life of the peer is given up.
+        core.env.background.spawn(Box::pin(async move { drop(done.send(ask_one(&asker, peer).await)) }));
+    }
+    drop(done);
+
+    let deadline = Instant::now() + ask::NORMAL;
+    let mut answers = Vec::new();
+    while let Ok(Some(outcome)) = timeout_at(deadline, outcomes.recv()).await {
+        answers.extend(outcome.ok());
+    }
+    answers
+}
+
+async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {
+    let asked = core.now();
+    let (wall_ms, is_sure) = if core.view().lacks(peer.id, Capability::Clock) {
+        (time_of_older(core, &peer).await?, false)
+    } else {
+        let answer = core.pool()?.open(&peer, Purpose::Clock).await?.recv(ANSWER_MAX).await?;
+        let Some((time, [is_sure, ..])) = answer.split_first_chunk() else {
+            return Err(io::ErrorKind::InvalidData.into());
+        };
+        (Some(u64::from_le_bytes(*time)), *is_sure == 1)
+    };
+    let reading = wall_ms.map(|wall_ms| Reading { node: peer.id, wall_ms, asked, answered: core.now() });
+    Ok(Answer { peer, reading, is_sure })
+}
+
+/// Earlier releases tell the time with their backlog, except for the first, which takes no questions.
+async fn time_of_older(core: &Core, peer: &Peer) -> io::Result<Option<u64>> {
+    match ask::ask_one(core, peer, b"GET /mesh/queues?nodes=here&waiting=1").await {
+        Ok((200, body)) => Ok(serde_json::from_slice::<serde_json::Value>(&body)?["now_ms"].as_u64()),
+        Ok((status, _)) => Err(io::Error::other(format!("answered {status}"))),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Tell a peer the time.
+///
+/// # Errors
+/// The stream broke.
+pub(super) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()> {
+    let is_sure = core.broker.standing().unsure_for(core.broker.clock().now()).is_none();
+    stream.send(&[&core.env.wall_ms().to_le_bytes()[..], &[is_sure.into()]].concat()).await?;
+    stream.finish().await;
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! No node destroys messages by an outdated policy or a wrong clock. Each test is a story with fixed times.
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use bruit_simulate::{Mesh, Net, simulate};
+use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::{Instant, sleep_until},
+};
+
+/// A user of the channel `t/c`.
+struct User {
+    net: Net,
+    began: Instant,
+}
+
+impl User {
+    async fn at(&self, second: u64) -> &Self {
+        sleep_until(self.began + Duration::from_secs(second)).await;
+        self
+    }
+
+    async fn ask(&self, node: &str, request: &str, body: &str) -> Value {
+        let request =
+            format!("{request} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let mut conn = self.net.connect_http(node).await.unwrap();
+        conn.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        conn.read_to_string(&mut answer).await.unwrap();
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        assert!(head.contains(" 200 "), "{request}: {answer}");
+        serde_json::from_str(body).unwrap_or_default()
+    }
+
+    async fn set(&self, node: &str, key: &str, value: &str) {
+        self.ask(node, &format!("POST /policies/set?pattern=t/c&key={key}&value={value}"), "").await;
+    }
+
+    /// Publish three messages at n1.
+    async fn publish(&self) {
+        self.ask("n1", "POST /mpub?topic=t", "a\nb\nc").await;
+    }
+
+    /// How many messages wait, in the part of the mesh that `node` reaches.
+    async fn waiting(&self, node: &str) -> usize {
+        self.ask(node, "GET /messages?topic=t&channel=c&state=waiting", "").await["messages"]
+            .as_array()
+            .unwrap()
+            .len()
+    }
+
+    async fn pull(&self, node: &str) -> Vec<Value> {
+        self.ask(node, "POST /pull?topic=t&channel=c&n=9&wait=2s", "").await["messages"]
+            .as_array()
+            .unwrap()
+            .clone()
+    }
+
+    async fn is_told(&self, node: &str, finding: &str) -> bool {
+        self.ask(node, "GET /ui/data", "").await.to_string().contains(finding)
+    }
+}
+
+/// Run a story of at most 90 seconds.
+fn story(name: &str, nodes: usize, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
+    let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
+    let nodes = &["n1", "n2", "n3"][..nodes];
+    // A run has to publish something that its report can follow.
+    let load = "topics.other = {}\nproducers.other = { topic = 'other', rate = '1/s' }";
+    std::fs::write(&path, format!("length = '90s'\nfaults = {faults:?}\nnodes.all = {nodes:?}\n{load}"))
+        .unwrap();
+
+    simulate(path, 1, move |mesh: Mesh| async move {
+        let has_ended = Rc::new(Cell::new(false));
+        let end = Rc::clone(&has_ended);
+        mesh.host("user", move |net| {
+            let end = Rc::clone(&end);
+            async move {
+                let user = User { net, began: Instant::now() };
+                user.ask("n1", "POST /topic/create?topic=t", "").await;
+                user.ask("n1", "POST /channel/create?topic=t&channel=c", "").await;
+                tell(&user).await;
+                end.set(true);
+            }
+        });
+        mesh.settled().await;
+        assert!(has_ended.get());
+    });
+}
+
+#[test]
+fn a_node_that_starts_out_of_reach_waits_for_the_policies() {
+    story("start", 3, &["5s restart n1 for 20s", "20s partition n1 from n2,n3 for 20s"], async |user| {
+        user.set("n1", "expire", "15s").await;
+        user.publish().await;
+        user.at(10).await.set("n2", "expire", "70s").await;
+        assert_eq!(user.at(60).await.waiting("n2").await, 3);
+        assert_eq!(user.at(80).await.waiting("n2").await, 0);
+    });
+}
+
+#[test]
+fn a_restart_delivers_nothing_that_has_expired_meanwhile() {
+    story("restart", 3, &["5s kill all for 20s"], async |user| {
+        user.set("n1", "expire", "15s").await;
+        user.publish().await;
+        user.at(24).await;
+        while user.net.connect_http("n1").await.is_err() {}
+        for _ in 0..8 {
+            assert!(user.pull("n1").await.is_empty());
+        }
+        assert_eq!(user.waiting("n1").await, 0);
+    });
+}
+
+#[test]
+fn a_node_beyond_a_partition_drops_nothing_and_says_so() {
+    story("partition", 3, &["5s partition n1 from n2,n3 for 40s"], async |user| {
+        user.set("n1", "expire", "25s").await;
+        user.set("n1", "max-depth", "3+drop").await;
+        user.publish().await;
+        user.at(8).await.set("n2", "expire", "1d").await;
+        user.set("n2", "max-depth", "5+drop").await;
+        user.at(30).await.publish().await;
+        assert_eq!(user.at(40).await.waiting("n1").await, 6);
+        assert!(user.is_told("n1", "policies_held").await && !user.is_told("n2", "policies_held").await);
+        assert_eq!(user.at(85).await.waiting("n2").await, 5);
+    });
+}
+
+#[test]
+fn the_survivor_of_two_delivers_and_expires_again_once_the_other_is_forgotten() {
+    story("survivor", 2, &["5s kill n2 for 80s"], async |user| {
+        let other = user.ask("n2", "GET /mesh/queues", "").await["node"].as_str().unwrap().to_owned();
+        user.set("n1", "expire", "5s").await;
+        user.set("n1", "lease", "5s").await;
+        user.at(20).await.publish().await;
+        assert_eq!(user.at(30).await.pull("n1").await.len(), 3);
+        user.publish().await;
+        user.ask("n1", &format!("POST /mesh/forget?node={other}"), "").await;
+        assert_eq!(user.at(45).await.waiting("n1").await, 0);
+    });
+}
+
+#[test]
+fn a_clock_that_is_ahead_expires_nothing() {
+    for nodes in [2, 3] {
+        story("ahead", nodes, &["5s clock n1 by 2h for 25s", "6s restart n1"], async |user| {
+            user.set("n1", "expire", "60s").await;
+            user.publish().await;
+            assert!(user.at(20).await.is_told("n2", "expiry_held").await);
+            assert_eq!(user.at(50).await.waiting("n2").await, 3);
+            assert_eq!(user.at(70).await.waiting("n2").await, 0);
+        });
+    }
+}
+
+#[test]
+fn what_a_slow_clock_has_stamped_is_not_old_at_a_replica_nor_after_a_restart() {
+    story("behind", 3, &["2s clock n1 by -2h for 20s", "15s kill n1 for 30s"], async |user| {
+        user.set("n1", "expire", "1h").await;
+        user.at(8).await.publish().await;
+        assert_eq!(user.at(40).await.waiting("n2").await, 3);
+        assert_eq!(user.at(70).await.waiting("n1").await, 3);
+    });
+}
