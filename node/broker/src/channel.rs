@@ -505,7 +505,7 @@ impl Channel {
     }
 
     fn now(&self) -> Moment {
-        Moment { node: self.shared.clock.now(), wall: self.shared.clock.wall() }
+        Moment { node: self.shared.clock.now(), wall: self.shared.clock.mesh_wall() }
     }
 
     fn dispatch_pending(self: &Arc<Self>, state: &mut ChannelCore) {

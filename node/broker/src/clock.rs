@@ -1,7 +1,10 @@
 //! The node's clocks: monotonic milliseconds since the start, and the wall clock.
 
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -23,6 +26,8 @@ pub struct Clock {
     wall: Arc<dyn WallClock>,
     /// Since which node time the wall clock is how far ahead of it. It was set at each of these times but the first.
     steps: Arc<Mutex<Vec<(i64, i64)>>>,
+    /// The peers' time at node time 0, while the wall clock is ahead of theirs. Otherwise `u64::MAX`.
+    peers_start: Arc<AtomicU64>,
 }
 
 impl Clock {
@@ -30,7 +35,7 @@ impl Clock {
     pub(crate) fn start(wall: Arc<dyn WallClock>) -> Self {
         let ahead = millis(wall.now().duration_since(UNIX_EPOCH).unwrap_or_default()) as i64;
         let steps = Arc::new(Mutex::new(vec![(i64::MIN, ahead)]));
-        Self { start: Instant::now(), wall, steps }
+        Self { start: Instant::now(), wall, steps, peers_start: Arc::new(u64::MAX.into()) }
     }
 
     /// Milliseconds since the start, monotonic.
@@ -46,6 +51,20 @@ impl Clock {
     /// Milliseconds since the epoch, by the wall clock.
     pub fn wall(&self) -> u64 {
         millis(self.since_epoch())
+    }
+
+    /// Say by how many ms the wall clock is ahead of most others in the mesh, if it is.
+    pub fn set_lead(&self, lead: Option<u64>) {
+        let start = lead.map(|lead| self.wall().saturating_sub(lead).saturating_sub(self.now()));
+        self.peers_start.store(start.unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// The wall clock without its lead. Retries and redeliveries are stored by this time, since another clock may read them.
+    pub(crate) fn mesh_wall(&self) -> u64 {
+        match self.peers_start.load(Relaxed) {
+            u64::MAX => self.wall(),
+            start => self.wall().min(start.saturating_add(self.now())),
+        }
     }
 
     /// The lowest stamp that messages of the last `age` ms can have, in ms since the epoch. So what has a lower one is older,

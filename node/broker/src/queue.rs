@@ -42,6 +42,7 @@ pub(crate) mod ranges;
 mod recovery;
 mod redeliveries;
 mod requeued;
+pub(crate) mod schedule;
 mod snapshot;
 mod source;
 pub(crate) mod storage;

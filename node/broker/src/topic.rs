@@ -25,7 +25,7 @@ use crate::{
         stage::{Stage, Staged},
         tail::{Committed, Tail},
     },
-    queue::{Queue, storage::Storage},
+    queue::{Queue, schedule::Schedule, storage::Storage},
     shared::Shared,
 };
 
@@ -162,8 +162,14 @@ impl Topic {
             if is_own && held.any(|held| topic.tail.lock().is_redelivery(held)) { state.control } else { 0 };
         for channel in &state.channels {
             let Ok(name) = ChannelName::new(&channel.name) else { continue };
-            let wall = shared.clock.wall();
-            let monotonic = |due| (due > wall).then(|| shared.clock.monotonic(due));
+            let is_dead_letters = !topic.storage(&name).follows;
+            let schedule = Schedule::of(
+                channel.held.iter().copied(),
+                is_dead_letters,
+                &topic.tail.lock(),
+                shared.clock.wall(),
+            );
+            let monotonic = |due| schedule.due(due).map(|due| shared.clock.monotonic(due));
             let queue = Queue::recovered(channel, &topic.tail.lock(), topic.storage(&name), monotonic);
             // A deferred publish has a due time too.
             let reentries =

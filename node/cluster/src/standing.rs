@@ -210,6 +210,7 @@ impl Inquiry {
             let owner = (node != core.id()).then_some(node.bits());
             Some((owner, clocks::slow_stamps(lag, now.wall_ms)?))
         });
+        core.broker.clock().set_lead(clocks::lead(&self.readings, now));
         core.broker.set_standing(Standing {
             unsure_from: self.unsure_from,
             clock_ahead: clocks::disagreement(&self.readings, now),

@@ -165,3 +165,28 @@ fn what_a_slow_clock_has_stamped_is_not_old_at_a_replica_nor_after_a_restart() {
         assert_eq!(user.at(70).await.waiting("n1").await, 3);
     });
 }
+
+#[test]
+fn what_a_fast_clock_has_queued_for_now_comes_now() {
+    story("queued", 2, &["2s clock n1 by 1h for 20s", "15s kill n1 for 30s"], async |user| {
+        user.publish().await;
+        user.at(8).await.ask("n1", "POST /messages/finish?topic=t&channel=c", "").await;
+        user.ask("n1", "POST /messages/give?topic=t&channel=c&from=first", "").await;
+        assert_eq!(user.at(40).await.waiting("n2").await, 3);
+        assert_eq!(user.at(70).await.waiting("n1").await, 3);
+    });
+}
+
+#[test]
+fn a_retry_that_a_fast_clock_has_put_off_comes_in_time() {
+    story("retry", 3, &["2s clock n1 by 1h", "15s kill n1 for 50s"], async |user| {
+        user.publish().await;
+        for message in user.at(8).await.pull("n1").await {
+            let receipt = message["receipt"].as_str().unwrap();
+            user.ask("n1", &format!("POST /nack?topic=t&channel=c&delay=40s&receipt={receipt}"), "").await;
+        }
+        assert_eq!(user.at(45).await.waiting("n2").await, 0);
+        assert_eq!(user.at(52).await.waiting("n2").await, 3);
+        user.at(80).await.ask("n2", "POST /messages/finish?topic=t&channel=c", "").await;
+    });
+}

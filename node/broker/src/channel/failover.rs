@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use bruit_journal::ranges::{RangeMap, RangeSet};
+use bruit_journal::{
+    checkpoint::HeldRange,
+    ranges::{RangeMap, RangeSet},
+};
 
 use super::Channel;
-use crate::queued_at::QueuedAt;
+use crate::{queue::schedule::Schedule, queued_at::QueuedAt};
 
 impl Channel {
     /// The unfinished messages that were replayed or redriven while their owner was away.
@@ -28,6 +31,15 @@ impl Channel {
         let mut tail = self.tail.lock();
         let finished: RangeSet =
             state.queue.redeliverable(&theirs.iter().collect(), &tail).into_iter().collect();
+        // Any of them may have been delivered since, and put off for as long as it says.
+        let held = |((first, end), due): ((u64, u64), u64)| HeldRange {
+            first,
+            count: end - first,
+            due,
+            attempts: 1,
+        };
+        let schedule =
+            Schedule::of(theirs.iter().zip(theirs.values()).map(held), !self.follows, &tail, clock.wall());
         let (mut is_new, mut parts) = (false, Vec::new());
         for ((first, end), due) in theirs.iter().zip(theirs.values()) {
             // A replica that is behind still lists messages that were redelivered and finished here.
@@ -35,7 +47,7 @@ impl Channel {
                 state.resumed.parts(first, end).into_iter().filter(|part| part.2 != Some(due))
             {
                 is_new = true;
-                let at = (due > clock.wall()).then(|| clock.monotonic(due));
+                let at = schedule.due(due).map(|due| clock.monotonic(due));
                 let due = QueuedAt { in_failover: self.topic.is_replica(), ..QueuedAt::decode(due) }.encode();
                 parts.extend(finished.within(first, end).map(|(first, end)| (first, end, due, at)));
             }

@@ -114,7 +114,7 @@ impl Channel {
         self.enqueue(
             ranges,
             rate,
-            QueuedAt::before(self.shared.clock.wall(), None, self.topic.is_replica()),
+            QueuedAt::before(self.shared.clock.mesh_wall(), None, self.topic.is_replica()),
             dry,
         )
     }

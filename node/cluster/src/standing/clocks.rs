@@ -42,6 +42,13 @@ pub(super) fn disagreement(readings: &[Reading], now: Now) -> Option<i64> {
     against.get(against.len() / 2).copied().filter(|_| is_outvoted)
 }
 
+/// By how much this node's clock is ahead of more than half of all clocks, if it disagrees with those. One peer is never enough.
+pub(super) fn lead(readings: &[Reading], now: Now) -> Option<u64> {
+    let mut aheads = Vec::from_iter(readings.iter().map(|reading| reading.ahead(now)).chain([0]));
+    aheads.sort_unstable();
+    u64::try_from(*aheads.get(readings.len() / 2)?).ok().filter(|lead| *lead > TOLERANCE)
+}
+
 /// What the mesh should know of this node's clock from now on, given what it knows and the [`disagreement`].
 pub(super) fn own_lag(known: Option<Lag>, ahead: Option<i64>, wall_ms: u64) -> Option<Lag> {
     let behind_ms = match ahead {
@@ -97,6 +104,13 @@ mod tests {
         assert_eq!([&[][..], &[2_000], &[0, HOUR], &[0, 0, HOUR, HOUR]].map(judged), [None; 4]);
         assert_eq!([&[HOUR][..], &[HOUR, HOUR], &[0, HOUR, HOUR]].map(judged), [Some(HOUR); 3]);
         assert_eq!(judged(&[-2_001]), Some(-2_001));
+    }
+
+    #[test]
+    fn no_single_peer_makes_a_node_store_earlier_times() {
+        let judged = |aheads| lead(&readings(aheads), NOW);
+        assert_eq!([&[][..], &[HOUR], &[0, HOUR], &[-HOUR, -HOUR], &[0, HOUR, HOUR]].map(judged), [None; 5]);
+        assert_eq!(judged(&[HOUR, 9 * HOUR]), Some(HOUR as u64));
     }
 
     #[test]
