@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 35] = [
+const PAGES: [Page; 36] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("installing", "Packages, tarball, container image, and from source"),
     page!("mesh", "Nodes that find each other: start, addresses and ports"),
