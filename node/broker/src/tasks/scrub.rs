@@ -19,7 +19,7 @@ use crate::{log::tail::unread, registry::Broker, topic::Topic};
 const RATE: f64 = 8e6;
 /// Bytes per second while a drain waits for the pass. A new replica would be sent the backlog as fast.
 const AWAITED_RATE: f64 = 50e6;
-/// Bytes per second over the passes of one [`Part`] and the rests between them.
+/// Bytes per second over the passes of one [`Part`] and the rests between them. A large backlog is read faster.
 const MEAN_RATE: f64 = 256e3;
 /// The least that a read counts for, bytes. Small ones cost as much.
 const READ_MIN: u32 = 8 * 1024;
@@ -32,6 +32,10 @@ const FIRST_REST: Duration = Duration::from_secs(2);
 /// Shortest and longest rest between two passes.
 const REST_MIN: Duration = Duration::from_secs(10);
 const REST_MAX: Duration = Duration::from_secs(86_400);
+/// The rest between two passes over the backlog is no longer than this, or than so many times the pass. Until its damage is
+/// found, an unfinished message is on one disk, and nothing says so.
+const BACKLOG_REST: Duration = Duration::from_secs(30);
+const BACKLOG_RESTS_PER_PASS: f64 = 3.0;
 
 /// What a pass reads. Each part has its own pace, so that days of history do not keep the backlog from being read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,13 +44,25 @@ pub(crate) enum Part {
     History,
 }
 
+impl Part {
+    /// How long to rest after a pass that counts for so many bytes.
+    fn rest_after(self, bytes: u64) -> Duration {
+        let rest = Duration::from_secs_f64(bytes as f64 / MEAN_RATE).clamp(REST_MIN, REST_MAX);
+        let pass = Duration::from_secs_f64(bytes as f64 / RATE);
+        match self {
+            Self::Backlog => rest.min(pass.mul_f64(BACKLOG_RESTS_PER_PASS).max(BACKLOG_REST)),
+            Self::History => rest,
+        }
+    }
+}
+
 /// Read everything that has another copy, again and again, until the node exits.
 pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
-    let passes = async |part| {
+    let passes = async |part: Part| {
         sleep(FIRST_REST).await;
         loop {
             let bytes = pass(&broker, part).await;
-            sleep(Duration::from_secs_f64(bytes as f64 / MEAN_RATE).clamp(REST_MIN, REST_MAX)).await;
+            sleep(part.rest_after(bytes)).await;
         }
     };
     tokio::select! {
