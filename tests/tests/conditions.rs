@@ -22,7 +22,7 @@ fn impatient() -> Options {
 }
 
 /// Wait until `bruit doctor` ends with `code` and says `text`.
-fn doctor_says(node: &Node, code: i32, text: &str) -> Ended {
+pub(crate) fn doctor_says(node: &Node, code: i32, text: &str) -> Ended {
     let mut last = None;
     wait::until(&format!("doctor exits with {code} and says {text:?}"), || {
         let ended = last.insert(asked(node, &["doctor", "-o", "table"]));
@@ -51,7 +51,7 @@ fn replace(mesh: &mut Mesh, place: usize, seed: usize) {
 }
 
 /// Pause a node at a moment at which its `neighbour` knows enough of its backlog to say `text`.
-fn stop_once_known(node: &Node, neighbour: &Node, text: &str) {
+pub(crate) fn stop_once_known(node: &Node, neighbour: &Node, text: &str) {
     let id = node.id();
     wait::until(text, || {
         wait::pause(Duration::from_secs(3));

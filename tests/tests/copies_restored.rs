@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, path::PathBuf};
 use bruit_tests::{Mesh, Node, Options, command::bruit, wait};
 use tempfile::TempDir;
 
-use crate::copies::{bring_back, copies, copying, destroy, fill, finish_all, wait_until_safe};
+use crate::{
+    conditions::{doctor_says, stop_once_known},
+    copies::{bring_back, copies, copying, destroy, fill, finish_all, wait_until_safe},
+};
 
 struct Backup(TempDir);
 
@@ -55,6 +58,25 @@ fn a_node_that_is_restored_while_its_replica_is_down_reuses_no_number_however_of
     bring_back_replica(&mut mesh);
     mesh[0].wait_for("t", "c", "depth", 110);
     finish_all(&mut mesh[0].consumer("t", "c", 20), bodies);
+}
+
+#[test]
+fn doctor_misses_what_a_backup_lacks_until_a_replica_has_brought_it_back() {
+    let mut mesh = copying(2, &Options::new());
+    let witness = Options::new().arg("--hold-copies=false").arg("--warn-after=0s").join(&mesh[0]).start();
+    wait::until("it knows both", || witness.alive().len() == 3);
+    let backup = Backup::of(&mesh[0]);
+    fill(&mesh[0], "t", 50);
+    wait_until_safe(&mesh[0]);
+    mesh[1].terminate();
+    stop_once_known(&mesh[0], &witness, "last had 50 unread messages");
+
+    backup.restore(&mut mesh[0]);
+    mesh[0].start_again_with(format!("--join={}", witness.gossip_address()));
+    doctor_says(&witness, 5, "has come back without its newest messages of t");
+    bring_back_replica(&mut mesh);
+    let ended = crate::events::wait_for(&witness, "finding_ended");
+    assert!(ended["text"].as_str().unwrap().ends_with("have turned up"), "{ended}");
 }
 
 #[test]

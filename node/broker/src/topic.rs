@@ -84,7 +84,7 @@ struct Core {
     restored: Vec<ChannelName>,
     /// See [`Topic::renewals`].
     renewals: u64,
-    /// The first number of this start.
+    /// The first number of this start, or since it has skipped those of a life which the disk has lost.
     first: u64,
     /// From the fan-out mark to behind the last message, as the journal had them at the start.
     hidden_at_start: Range<u64>,

@@ -94,6 +94,21 @@ impl Broker {
         missing
     }
 
+    /// The numbers of the newest messages that one of this node's topics stores, as first and end.
+    pub fn newest_numbers(&self, topic: &str) -> Option<(u64, u64)> {
+        self.topic(topic)?.with_tail(|tail| tail.runs().last().map(|run| (run.span.first, run.span.end())))
+    }
+
+    /// The numbers for which this node cannot account, if an earlier life has given them to messages of a topic.
+    pub fn unknown_of_earlier_lives(&self, topic: &str) -> RangeSet {
+        let name = TopicName::new(topic).ok().filter(|name| !self.has_deleted_earlier_lives(name));
+        let Some(name) = name else { return RangeSet::default() };
+        let all = || RangeSet::from_iter([(0, u64::MAX)]);
+        let mut unknown = self.topic(topic).map_or_else(all, |topic| topic.unknown_of_earlier_lives());
+        unknown.remove(0, self.deleted_below(&name).max(self.deleted_before_start()));
+        unknown
+    }
+
     /// The messages of a replica to fetch from another replica.
     pub async fn missing_from_replica(&self, key: &TopicKey, theirs: &Description) -> RangeSet {
         let mut useful = self.worth_having(key);

@@ -123,7 +123,7 @@ impl Topic {
         };
         if staged_to > before {
             let mut core = self.core.lock();
-            let first = core.first;
+            let first = std::mem::replace(&mut core.first, staged_to);
             core.reissued.insert(first, before);
             self.tail.lock().lost.insert(before, staged_to);
         }
@@ -134,6 +134,15 @@ impl Topic {
         self.tail.lock().skip_to(staged_to);
         self.advance(&core);
         Ok(())
+    }
+
+    /// The numbers that are neither present nor finished, and those that this life gives to new messages. Damage is left out:
+    /// it is reported by itself.
+    pub(crate) fn unknown_of_earlier_lives(&self) -> RangeSet {
+        let core = self.core.lock();
+        let mut unknown = self.with_tail(|tail| tail.lost.difference(&tail.damaged));
+        unknown.extend(core.reissued.iter().chain([(core.first, u64::MAX)]));
+        unknown
     }
 
     /// Stop looking for unknown messages that every channel has `finished` at a replica, which knows the topic's changes up

@@ -17,6 +17,8 @@ use crate::events::event::{Event, Level};
 pub(super) const LOST: &str = "lost";
 pub(super) const MISSING: &str = "missing";
 pub(super) const DAMAGED: &str = "damaged";
+/// The event about a node that is back without some of its messages. Its being back does not end that incident.
+pub(super) const ROLLED_BACK: &str = "messages_rolled_back";
 /// `bruit restore` leaves this file in a data directory, for the next start to record.
 pub const RESTORED: &str = "restored";
 /// Most incidents that are remembered, open or not. The oldest give way, dismissed ones first.
@@ -104,6 +106,13 @@ impl Watch {
         })
     }
 
+    /// End the losses whose messages `have_turned_up`.
+    pub(super) fn end_losses(&self, have_turned_up: impl Fn(&Event) -> bool) {
+        self.end_incidents(|event| {
+            have_turned_up(event).then(|| format!("the messages of {} have turned up", parts(event).0))
+        });
+    }
+
     /// End the incidents for which `ending` has a sentence, and count them.
     fn end_incidents(&self, ending: impl Fn(&Event) -> Option<String>) -> u64 {
         let end = |began: &Event| {
@@ -137,11 +146,10 @@ impl Watch {
     /// Record new damage and repairs, and end the losses that have turned out to be none.
     pub(super) fn update_incidents(&self) {
         let (view, host) = (self.mesh.view(), self.events.name(None));
-        self.end_incidents(|event| {
-            let id = event.subject.parse().ok()?;
+        self.end_losses(|event| {
+            let Ok(id) = event.subject.parse() else { return false };
             let is_found = event.finding == MISSING && view.orphaned_replicas(id).next().is_some();
-            (view.serves_itself(id) || is_found)
-                .then(|| format!("the messages of {} have turned up", parts(event).0))
+            event.event != ROLLED_BACK && (view.serves_itself(id) || is_found)
         });
 
         let now = (self.broker.journal_stats().damaged_records, self.broker.fetched_back());

@@ -3,8 +3,8 @@
 //! `measure` samples every queue into `rates` and `charts`. `queues` turns queues into [`rows`], which `rules` diagnose.
 //! `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
-//! `neighbours` keeps the
-//! backlog of a dead node in view, `vanished` accounts for it, and `incidents` remembers what was lost. `membership` and
+//! `neighbours` keeps the backlog of a dead node in view, `vanished` and `restores` account for it,
+//! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events.
 
 pub mod charts;
@@ -22,6 +22,7 @@ mod problems;
 pub mod queues;
 mod rates;
 pub mod report;
+mod restores;
 pub mod rows;
 mod rules;
 pub mod snapshot;
@@ -54,6 +55,7 @@ use self::{
     neighbours::{Neighbour, QueueReport},
     problems::Problems,
     rates::Rates,
+    restores::Restores,
     vanished::Vanished,
 };
 use crate::events::log::EventLog;
@@ -65,6 +67,8 @@ pub struct Watch {
     broker: Arc<Broker>,
     mesh: MeshHandle,
     started: Instant,
+    /// The same by the wall clock. It only tells this process from the node's others.
+    started_ms: u64,
     replication: Arc<Replication>,
     pushes: Arc<Pushes>,
     rates: Mutex<Arc<Rates>>,
@@ -76,6 +80,7 @@ pub struct Watch {
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
     onsets: Mutex<Onsets>,
     vanished: Mutex<Vanished>,
+    restores: Mutex<Restores>,
     incidents: Mutex<Incidents>,
     skews: LogThrottle,
 }
@@ -97,6 +102,7 @@ impl Watch {
             broker: Arc::clone(broker),
             mesh: mesh.clone(),
             started: Instant::now(),
+            started_ms: env.wall_ms(),
             replication: Arc::clone(replication),
             pushes: Arc::clone(pushes),
             rates: Mutex::default(),
@@ -107,6 +113,7 @@ impl Watch {
             neighbours: Mutex::default(),
             onsets: Mutex::default(),
             vanished: Mutex::default(),
+            restores: Mutex::default(),
             incidents: Mutex::default(),
             skews: LogThrottle::default(),
         });
@@ -122,6 +129,7 @@ impl Watch {
             () = self.follow_members() => {}
             () = self.follow_neighbours() => {}
             () = self.follow_vanished() => {}
+            () = self.follow_restores() => {}
         }
     }
 
@@ -183,6 +191,10 @@ impl Watch {
             remembered: self.last_known(only.map(String::as_str)),
             owners: if serves_others { self.active().copies.owners.clone() } else { Vec::new() },
             now_ms: self.now_ms(),
+            started_ms: self.started_ms,
+            unknown: only
+                .map(|topic| self.broker.unknown_of_earlier_lives(topic).iter().collect())
+                .unwrap_or_default(),
             ..QueueReport::default()
         }
     }

@@ -1,7 +1,7 @@
 //! When a node dies, its unread messages must stay in view. So each node remembers the backlog of the two live nodes whose ids
 //! follow its own.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bruit_cluster::ask::{At, NORMAL, Question, Who};
 use bruit_gossip::{Member, MemberState, NodeId, View};
@@ -44,6 +44,14 @@ pub struct QueueReport {
     pub guards: Option<Guards>,
     /// Whether it may be asked often.
     pub is_cheap: bool,
+    /// Differs from one process of the node to the next.
+    pub(crate) started_ms: u64,
+    /// The sequence numbers of the newest messages of each topic with a backlog, as first and end.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) newest: BTreeMap<String, (u64, u64)>,
+    /// If one topic was asked for: the numbers of earlier processes that it neither has nor knows to be finished.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unknown: Vec<(u64, u64)>,
 }
 
 /// The last known backlog of a node that is gone.
@@ -92,7 +100,11 @@ impl Watch {
         topics.truncate(REMEMBERED_MAX);
         let owners = Vec::from_iter(active.copies.owners.iter().filter(|owner| owner.messages > 0).cloned());
         let served: u64 = owners.iter().filter(|owner| owner.handed_out).map(|owner| owner.messages).sum();
+        let promised = topics.iter().map(|row| &row.topic).filter(|name| self.is_promised(name));
+        let newest = promised.filter_map(|name| Some((name.clone(), self.broker.newest_numbers(name)?)));
         QueueReport {
+            started_ms: self.started_ms,
+            newest: newest.collect(),
             is_cheap: self.broker.topic_count() <= FEW_TOPICS.0 && topics.len() <= FEW_TOPICS.1,
             topics,
             now_ms: self.now_ms(),
@@ -128,11 +140,21 @@ impl Watch {
         let mut known = self.neighbours.lock();
         // Forget former neighbours, unless they are gone and not accounted for.
         let is_gone = |id| view.member(id).map_or(sought.contains(&id), |member| !member.is_live());
-        known.retain(|id, _| ids.contains(id) || is_gone(*id));
+        known.retain(|id, former| {
+            let stays = ids.contains(id) || is_gone(*id);
+            if !stays {
+                self.check_return(*id, &former.report);
+            }
+            stays
+        });
         for At { at, value: report } in answers.nodes {
             self.compare_clocks(&at.host, at.node, report.now_ms);
             let nearest = if report.now_ms == 0 { 0 } else { report.now_ms.max(sent_ms).min(now_ms) };
             let skew_ms = report.now_ms.wrapping_sub(nearest).cast_signed();
+            if let Some(earlier) = known.get(&at.node).filter(|it| it.report.started_ms != report.started_ms)
+            {
+                self.check_return(at.node, &earlier.report);
+            }
             known.insert(at.node, Neighbour { asked: Instant::now(), report, skew_ms, is_logged: false });
         }
     }
