@@ -92,7 +92,7 @@ pub enum Excuse {
     History,
     /// The node has just refused a publish.
     Refused,
-    /// A node or the consumer stopped or started within 3 s of the FIN.
+    /// A node or the consumer stopped, or a node came back, within 3 s of the FIN.
     FinInFlight,
     /// A node is back that was away at the FIN, and one that may know of the FIN is down.
     WitnessDown,

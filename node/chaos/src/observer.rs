@@ -115,7 +115,7 @@ impl Observer {
                 }
                 reports.insert(self.board.plan.nodes[node].0.as_str(), copies);
             }
-            ledger.on_one_disk.push((now, on_one_disk(&reports)));
+            ledger.on_one_disk.push((now, on_one_disk(&reports, self.board.plan.most_copies())));
         }
     }
 
@@ -278,8 +278,10 @@ impl Observer {
 }
 
 /// Count the messages that have lost all copies but one, from what each running node says.
-fn on_one_disk(reports: &BTreeMap<&str, Value>) -> u64 {
-    let is_alone = |copies: &&Value| number(&copies["wanted"]) <= 2 || complete_replicas(copies) == 0;
+fn on_one_disk(reports: &BTreeMap<&str, Value>, most_copies: usize) -> u64 {
+    let is_alone = |copies: &&Value| {
+        number(&copies["wanted"]).max(most_copies as u64) <= 2 || complete_replicas(copies) == 0
+    };
     let known: u64 = reports.values().filter(is_alone).map(|copies| number(&copies["at_risk"])).sum();
     // A replica counts an owner's messages only once it has noticed that the owner is down.
     let mut orphans: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();

@@ -33,7 +33,8 @@ pub struct Handover {
     /// What the drain waits for, if it is not the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<&'static str>,
-    /// Whether nothing is left but events. These count only while a replica may take them, so `left` can rise from 0 again.
+    /// Whether nothing is left but events and tombstones. These count only while a replica may take them, so `left` can
+    /// rise from 0 again.
     #[serde(skip)]
     pub is_safe: bool,
 }
@@ -57,6 +58,8 @@ struct Awaited {
     backlog: u64,
     history: u64,
     events: u64,
+    /// Owners, not messages.
+    tombstones: u64,
     reason: Option<&'static str>,
 }
 
@@ -100,8 +103,13 @@ impl Replication {
         // Events count last, so that the figures are those of the user's messages.
         let is_safe = awaited.backlog + awaited.history == 0;
         let history = if is_safe { awaited.events } else { awaited.history };
+        // So do tombstones. Commands wait until nothing is left, so each stands for a message.
+        let tombstones = if is_safe && history == 0 { awaited.tombstones } else { 0 };
+        if tombstones > 0 {
+            awaited.reason = Some("another node to take its record of what is finished");
+        }
         Handover {
-            left: awaited.backlog + history,
+            left: awaited.backlog + history + tombstones,
             history,
             bytes_left,
             auditing: own.is_sending_history() || awaited.events > 0,
@@ -151,6 +159,7 @@ impl Replication {
     fn await_copies(&self, owner: NodeId, takes_copies: bool, awaited: &mut Awaited) {
         let (is_irreplaceable, awaits_read_back, served) = {
             let control = &self.state.lock().control;
+            awaited.tombstones += u64::from(control.awaits_heir(owner));
             (control.is_irreplaceable(owner), control.awaits_read_back(owner), control.safety(owner))
         };
         if awaits_read_back {

@@ -1,6 +1,9 @@
 //! What a node tells of its copies: `/stats`, `/metrics` and `/mesh/copies` show it.
 
-use std::fmt::{self, Display};
+use std::{
+    fmt::{self, Display},
+    sync::Arc,
+};
 
 use bruit_broker::Topic;
 use bruit_control::Share;
@@ -82,6 +85,7 @@ impl Replication {
             }
             lacking => unfinished_replicated().min(lacking.unwrap_or(u64::MAX)),
         };
+        at_risk = at_risk.max(self.short_of_extra_copies(view.me(), self.broker.topics()));
         // The same holds for what it has finished without a replica, until the last channel has come.
         if self.broker.awaits_channels() && !self.broker.policies().keeps_all() {
             at_risk = at_risk.max(outbox.lone_messages().min(self.broker.stored_replicated()));
@@ -94,7 +98,10 @@ impl Replication {
             }
             let messages: u64 = keys().map(|key| self.broker.replica_unfinished(&key)).sum();
             at_risk += match risk {
-                Some(lacking) => messages.min(lacking.unwrap_or(u64::MAX)),
+                Some(lacking) => {
+                    let short = self.short_of_extra_copies(node, self.broker.served_for(node.bits()));
+                    messages.min(lacking.unwrap_or(u64::MAX).max(short))
+                }
                 None if is_unclaimed => messages,
                 None => 0,
             };
@@ -111,6 +118,22 @@ impl Replication {
             holders: self.replicas(),
             owners: shown,
         }
+    }
+
+    /// How many unfinished messages in an owner's `topics` may lack a copy that a policy wants beyond `--copies`.
+    fn short_of_extra_copies(&self, owner: NodeId, topics: impl Iterator<Item = Arc<Topic>>) -> u64 {
+        let policies = self.broker.policies();
+        let usual = self.broker.commits().outbox.config().copies;
+        let lacking = |copies: usize| self.state.lock().control.short_of_extra(owner, copies - usual);
+        // Usually no topic has to be looked at.
+        if policies.most_copies() <= usual || lacking(policies.most_copies()) == Some(0) {
+            return 0;
+        }
+        let each = topics.filter(|topic| topic.is_replicated() && !topic.is_hidden()).filter_map(|topic| {
+            let copies = policies.copies(topic.name().as_str(), usual).filter(|copies| *copies > usual)?;
+            Some(topic.backlog_count().min(lacking(copies).unwrap_or(u64::MAX)))
+        });
+        each.sum()
     }
 
     /// The other nodes that keep this one's messages.

@@ -8,7 +8,7 @@ mod window;
 
 use std::{collections::VecDeque, future::pending, io, sync::Arc, time::Duration};
 
-use bruit_broker::{Cargo, Parcel, Topic};
+use bruit_broker::{Cargo, Chunk, Parcel, Topic};
 use bruit_cluster::{BulkStream, SendHalf};
 use bruit_control::{Progress, Share};
 use bruit_gossip::{NodeId, Peer};
@@ -250,12 +250,11 @@ impl Sender {
                 pieces.add(broker.describe_deleted(key.as_str(), channel.as_str(), self.stamp));
             }
         }
-        for topic in self.topics() {
-            // Reserve the numbers first, so that later changes get higher ones.
-            let changes = broker.reserve_changes();
-            if let Some(chunk) = broker.describe(&topic, changes, self.stamp) {
-                pieces.add(chunk);
-            }
+        // Reserve the numbers first, so that later changes get higher ones.
+        let states =
+            self.topics().filter_map(|topic| broker.describe(&topic, broker.reserve_changes(), self.stamp));
+        for chunk in states.chain(self.tombstones().take_while(|_| greeting.is_current)) {
+            pieces.add(chunk);
             if pieces.size > STATE_PIECE {
                 put_records(&mut stream, std::mem::take(&mut pieces).chunks, None).await?;
             }
@@ -263,12 +262,27 @@ impl Sender {
         put_records(&mut stream, pieces.chunks, None).await
     }
 
+    /// What is finished in those topics of absent owners that are not served, because nothing is left of them. The replica may
+    /// outlive this node, and have to tell one that returns with old copies.
+    fn tombstones(&self) -> impl Iterator<Item = Chunk> + '_ {
+        let broker = &self.replication.broker;
+        let keys = self.task.route.owners.iter().flat_map(|owner| broker.replicas_of(owner.bits()));
+        let empty = keys.filter(|key| {
+            self.share_of(key.owner()) == Some(Share::Full)
+                && broker.topic_here(key.as_str()).is_none()
+                && broker.replica_messages(key) == 0
+        });
+        empty.filter_map(|key| {
+            broker.describe_replica(&key)?.filtered(|it| !matches!(it, Record::Index { .. }))
+        })
+    }
+
     /// The topics that this stream replicates.
     fn topics(&self) -> impl Iterator<Item = Arc<Topic>> + '_ {
         let broker = &self.replication.broker;
         let own = self.share_of(None).into_iter().flat_map(|_| broker.topics());
         let served = self.task.route.owners.iter().flat_map(|owner| broker.served_for(owner.bits()));
-        own.filter(|topic| topic.is_replicated() && self.carries(topic.key())).chain(served)
+        own.filter(|topic| topic.is_replicated()).chain(served).filter(|topic| self.carries(topic.key()))
     }
 
     /// How much the replica gets of an owner; `None` is this node.

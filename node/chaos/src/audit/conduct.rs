@@ -23,7 +23,7 @@ const PROTECT_MS: u64 = 45_000;
 const RECOVER_MS: u64 = 90_000;
 /// How long a change takes to reach all nodes, and a node to start or stop.
 const MOMENT_MS: u64 = 3000;
-/// How long after a refusal its connection is closed.
+/// How long after a refusal or a stop a connection is closed.
 const CLOSE_MS: u64 = 1500;
 
 pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
@@ -225,13 +225,9 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
         let mut deliveries = message.steps.iter().filter(|step| step.attempt.is_some());
         let Some(again) = deliveries.find(|step| step.at > finished + MOMENT_MS) else { continue };
 
-        // The FIN may have been on its way when a process stopped.
-        let around = finished.saturating_sub(MOMENT_MS)..=finished + MOMENT_MS;
-        let was_in_flight =
-            schedule.has_turnover(&around) || schedule.any(&around, |fault| fault.hits_consumers_of(queue));
         let excuse = first_excuse! {
             replays.iter().any(|it| it.ended() >= message.first && it.sent <= again.at) => Replayed,
-            was_in_flight => FinInFlight,
+            may_have_lost_fin(schedule, queue, finished) => FinInFlight,
             may_not_have_heard(schedule, finished, again.at) => WitnessDown,
             !schedule.is_calm(again.at) => NotCalm,
         };
@@ -240,6 +236,20 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
             format!("{queue} delivers {id} again, which was finished at {}", clock(finished))
         });
     }
+}
+
+/// Whether a FIN may have been on its way when a process stopped, or an owner took its messages back.
+fn may_have_lost_fin(schedule: &Schedule<'_>, queue: &str, sent: u64) -> bool {
+    let around = sent.saturating_sub(CLOSE_MS)..=sent + MOMENT_MS;
+    let interrupts = |it: &Outage| {
+        // What follows a drained node is a new one.
+        let returns = it.kind != Kind::Drain && it.until_ms.is_some_and(|at| at.abs_diff(sent) <= MOMENT_MS);
+        around.contains(&it.from_ms) || returns
+    };
+    schedule.ledger.outages.iter().any(interrupts)
+        || schedule
+            .during(&around)
+            .any(|(fault, lasts)| fault.hits_consumers_of(queue) && around.contains(lasts.start()))
 }
 
 /// Whether a node that was away when a message was `finished` is back by the time it comes `again`, and no node can tell it.

@@ -196,7 +196,7 @@ impl Control {
 
     fn update_plan(&mut self, owner: NodeId) {
         let width = self.width(owner);
-        let count = width + if owner == self.facts.me && width > 0 { self.facts.extra_copies } else { 0 };
+        let count = width + if width > 0 { self.facts.extra_copies } else { 0 };
         let plan = match self.facts.nodes.get(&self.facts.me).filter(|_| count > 0) {
             Some(me) => {
                 let candidates = self.facts.keepers().filter_map(|node| self.candidate(owner, node));

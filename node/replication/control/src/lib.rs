@@ -192,6 +192,8 @@ pub struct Control {
     is_refusing: bool,
     /// Since when deliveries are held back: see [`RETURNING`].
     returning_since: Option<Time>,
+    /// Since when this node is being drained.
+    draining_since: Option<Time>,
 }
 
 impl Control {
@@ -214,6 +216,7 @@ impl Control {
             short_since: Some(Time::ZERO),
             is_refusing: true,
             returning_since: Some(Time::ZERO),
+            draining_since: None,
         }
     }
 
@@ -223,6 +226,7 @@ impl Control {
         self.facts = facts;
         self.note_arrivals();
         if was_draining != self.facts.is_draining() {
+            self.draining_since = self.facts.is_draining().then_some(self.facts.now);
             self.review_all();
         }
 

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A tombstone is the record of what was finished, without messages. It has no stream, and nobody is told of it. It wakes up
-//! if a stale replica appears, which would otherwise deliver those messages again.
+//! if a stale replica appears, which would otherwise deliver those messages again. It also wakes up in a drain, which hands
+//! it on like a backlog.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
@@ -37,6 +38,8 @@ const SURVEY: Duration = Duration::from_secs(60);
 /// How long a tombstone stays while no member is down, and while one is. That one may be a stale replica.
 const TOMBSTONE: Duration = Duration::from_secs(10 * 60);
 const TOMBSTONE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// How long a drain waits for another node to take a tombstone. Without it messages may be repeated, but none is lost.
+const HANDING_ON: Duration = Duration::from_secs(10);
 
 /// The most valuable thing that is stored here of an owner.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,13 +159,15 @@ impl Owner {
     /// Whether this node, which serves it, has to copy it to others. What an idle owner has left is not worth a stream, but
     /// a drain hands it on.
     pub(crate) fn needs_replicas(&self, id: NodeId, facts: &Facts) -> bool {
-        let is_asked_for = self.left == Left::Events || facts.nodes.contains_key(&id);
-        !self.is_idle(id, facts) || (facts.is_draining() && is_asked_for)
+        !self.is_idle(id, facts) || facts.is_draining()
     }
 
     /// Whether nobody has a use for it. Commands still ask who serves a member that is down.
     fn is_tombstone(&self, id: NodeId, facts: &Facts) -> bool {
-        self.left <= Left::Nothing && !facts.nodes.contains_key(&id) && facts.announcers(id).next().is_none()
+        self.left <= Left::Nothing
+            && !facts.nodes.contains_key(&id)
+            && facts.announcers(id).next().is_none()
+            && !facts.is_draining()
     }
 
     /// How long the record of what was finished stays, once the owner is gone.
@@ -489,6 +494,20 @@ impl Control {
         self.facts.is_draining()
             && self.is_irreplaceable(owner)
             && self.feeder(owner).is_some_and(is_unchecked)
+    }
+
+    /// Whether a drain has to wait, because no other node is known to have this one's record of what is finished of an owner.
+    pub fn awaits_heir(&self, id: NodeId) -> bool {
+        let Some((owner, began)) = self.owners.get(&id).zip(self.draining_since) else { return false };
+        let is_awaited = match (self.feeder(id), self.safety(id)) {
+            (Some(stream), _) => !stream.has_merged,
+            (None, Some(safety)) => safety.complete == 0 && safety.wanted > 0,
+            // It is about to be taken over.
+            (None, None) => owner.away_since.is_some() && self.facts.keepers().next().is_some(),
+        };
+        // A long drain may see an owner go. But owners that come and go must not hold it up for ever.
+        let since = owner.away_since.map_or(began, |away| away.clamp(began, began + LINGERING));
+        is_awaited && !self.facts.has_left && self.facts.now < since + HANDING_ON
     }
 
     /// Whether a server has to be asked now to read its backlog back. The caller does that at once.

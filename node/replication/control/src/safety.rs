@@ -75,11 +75,18 @@ impl Control {
 
     /// How many of an owner's unfinished messages are on fewer nodes than wanted. `None` if all may be.
     pub fn at_risk(&self, owner: NodeId) -> Option<u64> {
-        let mut lacking: Vec<u64> =
-            self.full_streams(owner).filter_map(|(_, it)| self.lacking(owner, it)).collect();
+        self.short_of_extra(owner, 0)
+    }
+
+    /// The same, as an upper bound, for the topics of which a policy wants so many `extra` copies.
+    pub fn short_of_extra(&self, owner: NodeId, extra: usize) -> Option<u64> {
+        let carries =
+            |it: &Stream| it.cargo[&owner] <= Share::Extra(extra) && it.standing != Standing::Released;
+        let streams = self.streams_of(owner).filter(|(_, stream)| carries(stream));
+        let mut lacking: Vec<u64> = streams.filter_map(|(_, it)| self.lacking(owner, it)).collect();
         lacking.sort_unstable();
         // Two replicas may lack different messages.
-        lacking.get(..self.wishes.others).map(|best| best.iter().sum())
+        lacking.get(..self.wishes.others + extra).map(|best| best.iter().sum())
     }
 
     /// What is safe of an owner that this node serves, which may be itself. `None` for other owners.

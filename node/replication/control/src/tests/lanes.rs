@@ -339,13 +339,13 @@ fn a_release_waits_for_the_full_replicas_and_not_for_extra_ones() {
 }
 
 #[test]
-fn extra_copies_are_made_of_this_nodes_own_messages_only_and_follow_the_policies() {
+fn extra_copies_are_made_of_absent_owners_messages_too_and_follow_the_policies() {
     let nodes @ [first, second, _] = ranked(ME);
     let mut scene = Scene::new(&nodes);
     scene.facts.extra_copies = 1;
     scene.retire_owner(&[]);
     scene.takes_over(Left::Backlog);
-    assert_eq!(scene.control.streams_of(OWNER).count(), 1);
+    assert_eq!(scene.control.streams_of(OWNER).count(), 2);
 
     scene.complete(ME, first);
     assert!(!scene.control.wants_comparison(scene.stream(ME, first).unwrap().1));

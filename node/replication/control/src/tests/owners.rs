@@ -270,10 +270,8 @@ fn copies_of_a_stranger_without_messages_are_idle_at_once() {
 }
 
 #[test]
-fn a_drain_hands_on_an_idle_owner_only_if_somebody_may_ask_for_it() {
-    for (left, is_member, wanted) in
-        [(Left::Events, false, 2), (Left::Nothing, true, 2), (Left::Nothing, false, 0)]
-    {
+fn a_drain_hands_on_an_idle_owner() {
+    for (left, is_member) in [(Left::Events, false), (Left::Nothing, true)] {
         let mut scene = Scene::new(&[]);
         if is_member {
             scene.join(OWNER, "");
@@ -284,7 +282,26 @@ fn a_drain_hands_on_an_idle_owner_only_if_somebody_may_ask_for_it() {
         scene.takes_over(left);
         assert_eq!(scene.control.wanted(OWNER), 0);
         scene.drain(ME);
-        assert_eq!(scene.control.wanted(OWNER), wanted);
+        assert_eq!(scene.control.wanted(OWNER), 2);
+    }
+}
+
+#[test]
+fn a_drain_wakes_a_tombstone_and_waits_a_while_for_another_node_to_take_it() {
+    let [heir] = ranked(OWNER);
+    for answers in [true, false] {
+        let mut scene = Scene::new(&[heir]);
+        scene.retire_owner(&[]);
+        scene.takes_over(Left::Nothing);
+        assert!(!scene.control.is_served(OWNER) && !scene.control.awaits_heir(OWNER));
+
+        scene.drain(ME);
+        assert!(scene.control.awaits_heir(OWNER) && scene.takes_over(Left::Nothing));
+        if answers {
+            scene.complete(OWNER, heir);
+        }
+        let waited = scene.time_until(|scene| !scene.control.awaits_heir(OWNER));
+        assert_eq!(waited, if answers { 0 } else { 10_000 });
     }
 }
 
