@@ -4,6 +4,8 @@ pub mod regressions;
 
 use std::time::Duration;
 
+use bruit_chaos::fault::Kind;
+
 use self::regressions::REGRESSIONS;
 use crate::{
     dice::Dice,
@@ -82,9 +84,8 @@ pub const SCENARIOS: [Scenario; 49] = [
     relay("relay-fair", "ten owners with unequal backlogs, and one consumer", fair),
 ];
 
-/// How often a sweep over all scenarios runs those of a single node, the quickest, while it runs each of the
-/// others once.
-const ROUNDS: usize = 5;
+/// How often a sweep over all scenarios runs those about copies, while it runs each of the others once.
+const ROUNDS: usize = 3;
 
 type Draw = fn(&mut Plan, &mut Dice);
 
@@ -120,10 +121,10 @@ impl Scenario {
             "relay" => of(Setting::Relay).collect(),
             "copies" => of(Setting::Copies).collect(),
             "every" => {
-                let others = of(Setting::Mesh).chain(of(Setting::Relay)).chain(of(Setting::Copies));
+                let others = of(Setting::Alone).chain(of(Setting::Mesh)).chain(of(Setting::Relay));
                 let others: Vec<Self> = others.collect();
                 let rounds = others.chunks(others.len().div_ceil(ROUNDS));
-                rounds.flat_map(|few| of(Setting::Alone).chain(few.iter().copied())).collect()
+                rounds.flat_map(|few| few.iter().copied().chain(of(Setting::Copies))).collect()
             }
             name => Self::find(name).into_iter().collect(),
         }
@@ -134,6 +135,11 @@ impl Scenario {
         let mut plan = Plan::new(self.setting, &mut dice.fork(1));
         (self.draw)(&mut plan, dice);
         plan.faults.finish();
+
+        // The default of `--when-alone` may give an `OK` on one disk, so a plan that loses a disk cannot have it.
+        let loses_disk =
+            plan.nodes.gone.is_some() || plan.faults.list.iter().any(|it| it.kind == Kind::Destroy);
+        plan.nodes.refuses_alone &= loses_disk || dice.fork(2).chance(250);
         plan
     }
 }
@@ -490,8 +496,6 @@ fn fair(plan: &mut Plan, dice: &mut Dice) {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-
-    use bruit_chaos::fault::Kind;
 
     use super::*;
 

@@ -74,7 +74,7 @@ impl End {
         sleep(Duration::from_millis(5)).await;
         self.sites[0].record(Event::Draining);
         self.sites[0].begin(Phase::Drain);
-        if self.sites[0].plan.nodes.refuses_alone {
+        if self.sites[0].plan.nodes.fails_over {
             sleep(FAILOVER_WITHIN).await;
         }
         self.drained(drained_within(waiting.into_values().max().unwrap_or(0))).await

@@ -43,6 +43,8 @@ pub struct Nodes {
     pub namesakes: bool,
     /// Whether consumers also get messages that other nodes hold.
     pub relays: bool,
+    /// Whether replicas are expected to serve absent owners.
+    pub fails_over: bool,
     /// Whether publishes are refused that only one node can keep.
     pub refuses_alone: bool,
     /// Size of a segment, bytes.
@@ -82,7 +84,7 @@ pub enum Setting {
     Mesh,
     /// Several nodes, with consumers on a few of them, which get the messages of all.
     Relay,
-    /// Like `Relay`, and nodes acknowledge only what two of them have synced.
+    /// Like `Relay`, and replicas serve the messages of nodes that are away or lost.
     Copies,
 }
 
@@ -197,6 +199,7 @@ impl Nodes {
             gone: None,
             namesakes: relays && dice.chance(200),
             relays,
+            fails_over: setting == Setting::Copies,
             refuses_alone: setting == Setting::Copies,
             segment_size: 4096 * [16, 32, 64][dice.index(3)],
             cache_bytes: [0, 16, 256, 4096][dice.index(4)] * 1024,
