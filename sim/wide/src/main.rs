@@ -7,6 +7,8 @@
 //! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
 
 mod faults;
+#[cfg(test)]
+mod kept;
 mod mesh;
 mod paths;
 mod single;
