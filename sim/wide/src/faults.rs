@@ -15,6 +15,15 @@ pub(crate) enum Size {
     Short,
 }
 
+/// The one kind of request that some plans are about. They make it for every channel, and have only two kinds of faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Focus {
+    Create,
+    Empty,
+    Delete,
+    Expire,
+}
+
 /// The names that faults can be aimed at.
 #[derive(Debug, Default)]
 pub(crate) struct Targets {
@@ -27,6 +36,7 @@ pub(crate) struct Targets {
     pub(crate) late: Vec<String>,
     pub(crate) with_dead_letters: Vec<String>,
     pub(crate) expiring: Vec<String>,
+    pub(crate) focus: Option<Focus>,
 }
 
 type Draw = fn(&mut Schedule<'_>);
@@ -63,6 +73,12 @@ const DISORDERLY: [Draw; 12] = [
 const DESTRUCTIVE: [Draw; 5] =
     [|it| it.destroy(), |it| it.destroy(), |it| it.restore(), |it| it.damage(), |it| it.clone_node()];
 
+/// What keeps a node from hearing of a request.
+const DEAFENING: [Draw; 2] = [|it| it.suffer("partition"), |it| it.return_cut_off()];
+
+/// What has a message judged by another node than the one that took it, or by another clock.
+const DISPLACING: [Draw; 3] = [|it| it.drain(), |it| it.stop("restart"), |it| it.clock()];
+
 /// What a mesh survives while one of its nodes runs an older release.
 const MIXED: [Draw; 6] = [
     |it| it.stop("restart"),
@@ -88,8 +104,8 @@ struct Schedule<'a> {
     /// Until when each node is down. Two faults cannot stop it at once.
     down_until: BTreeMap<String, u64>,
     backed_up: BTreeSet<String>,
-    /// When each fault of the main draw begins.
-    moments: Vec<u64>,
+    /// When each fault of the main draw begins, and the node that was hit last by then.
+    moments: Vec<(u64, String)>,
 }
 
 impl Targets {
@@ -108,13 +124,16 @@ pub(crate) fn draw(
 ) -> Vec<String> {
     let is_calm = dice.chance(200);
     let mut kinds: Vec<Draw> = if is_mixed { MIXED.to_vec() } else { Vec::new() };
+    if targets.focus.is_some() {
+        kinds = vec![DEAFENING[dice.index(DEAFENING.len())], DISPLACING[dice.index(DISPLACING.len())]];
+    }
     while kinds.len() < 2 {
         kinds.extend(ORDERLY.into_iter().filter(|_| dice.chance(if is_calm { 500 } else { 300 })));
         kinds.extend(DISORDERLY.into_iter().filter(|_| !is_calm && dice.chance(250)));
         kinds.extend(DESTRUCTIVE.into_iter().filter(|_| size == Size::Full && !is_calm && dice.chance(250)));
     }
     // Without a backlog, a message is in danger for milliseconds only.
-    if dice.chance(700) {
+    if targets.focus.is_none() && dice.chance(700) {
         kinds.push(|it| it.stop_consumers());
     }
 
@@ -138,8 +157,8 @@ pub(crate) fn draw(
     };
     schedule.add_late_nodes(length);
     while schedule.now < length {
-        schedule.moments.push(schedule.now);
         kinds[schedule.dice.index(kinds.len())](&mut schedule);
+        schedule.moments.push((schedule.now, schedule.latest.clone()));
         schedule.now += schedule.pause() * slowness;
     }
     if !is_mixed {
@@ -201,9 +220,13 @@ impl Schedule<'_> {
         }
     }
 
-    /// Go to a time shortly before or after some fault begins.
+    /// Go to a time shortly before or after some fault begins. With a focus, go further into it, and to its node.
     fn go_near_a_fault(&mut self, length: u64) {
-        let moment = self.moments[self.dice.index(self.moments.len())];
+        let (mut moment, node) = self.moments[self.dice.index(self.moments.len())].clone();
+        if self.targets.focus.is_some() {
+            moment += self.dice.between(1500, 5000);
+            self.latest = node;
+        }
         self.now = (moment + self.dice.below(4000)).saturating_sub(1500).clamp(500, length - 500);
     }
 
@@ -214,6 +237,12 @@ impl Schedule<'_> {
             self.go_near_a_fault(length);
             if targets.late.contains(channel) {
                 self.requests("create", channel);
+            } else if let Some(focus) = targets.focus {
+                match focus {
+                    Focus::Empty => self.requests("empty", channel),
+                    Focus::Delete => self.requests("delete", channel),
+                    Focus::Create | Focus::Expire => {}
+                }
             } else if self.dice.chance(if self.size == Size::Short { 600 } else { 300 }) {
                 let verb = ["empty", "delete"][self.dice.index(2)];
                 self.requests(verb, channel);
@@ -346,6 +375,7 @@ impl Schedule<'_> {
     /// By minutes at most: a deferred message is due by the clock, and the run does not wait an hour for it.
     fn clock(&mut self) {
         let by = ["40ms", "-700ms", "3s", "-9s", "20s", "130s"][self.dice.index(6)];
+        let by = if self.targets.focus.is_some() && self.dice.chance(400) { "130s" } else { by };
         let (node, lasts) = (self.node(), self.duration());
         self.line(format!("clock {node} by {by} for {lasts}ms"));
     }

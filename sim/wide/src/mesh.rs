@@ -8,7 +8,7 @@ use bruit_machine::dice::Dice;
 use clap::ValueEnum;
 
 pub(crate) use crate::faults::Size;
-use crate::faults::{self, Targets};
+use crate::faults::{self, Focus, Targets};
 
 /// What a plan is drawn for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -48,6 +48,11 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
         Draft { dice: dice.fork(1), hosts, size, is_mixed, lines: Vec::new(), targets: Targets::default() };
     if let Some(binary) = older {
         draft.set(&format!("hosts.{OLDER}.binary"), binary);
+    }
+    let mut focusing = dice.fork(3);
+    if !is_mixed && focusing.chance(if size == Size::Short { 400 } else { 200 }) {
+        draft.targets.focus =
+            Some([Focus::Create, Focus::Empty, Focus::Delete, Focus::Expire][focusing.index(4)]);
     }
     draft.nodes();
     let length_s = draft.length_s();
@@ -92,9 +97,15 @@ impl Draft {
             (Size::Short, false) => 30,
             _ if self.hosts == Hosts::Real => 150,
             (Size::Full, true) => 40,
+            _ if self.targets.focus.is_some() => 60,
             _ if self.dice.chance(30) => 600,
             (Size::Full, false) => self.one_of([60, 60, 60, 100, 150, 200]),
         }
+    }
+
+    /// Whether to use a feature: always if the plan's `focus` needs it, and otherwise in so many of a thousand plans.
+    fn uses(&mut self, focus: Focus, per_mille: u64) -> bool {
+        self.dice.chance(per_mille) || self.targets.focus == Some(focus)
     }
 
     fn is_large(&self) -> bool {
@@ -160,11 +171,16 @@ impl Draft {
             self.set(&format!("policies.'{topic}/filtered'.only"), format!("json:/producer = {topic}-web"));
         }
         if !self.is_mixed {
-            for channel in &["late", "later"][..self.one_of([0, 1, 1, 2])] {
+            let late = match self.targets.focus {
+                None => self.one_of([0, 1, 1, 2]),
+                Some(Focus::Create) => 3,
+                Some(_) => 0,
+            };
+            for channel in &["late", "later", "latest"][..late] {
                 channels.push(channel);
                 self.targets.late.push(format!("{topic}/{channel}"));
             }
-            if topic.ends_with(".fifo") || self.dice.chance(350) {
+            if topic.ends_with(".fifo") || self.uses(Focus::Delete, 350) {
                 channels.push("sqs");
             }
             if !topic.ends_with(".fifo") && self.dice.chance(100) {
@@ -209,7 +225,7 @@ impl Draft {
         self.choose(&format!("{key}.count"), ["1", "1", "2", "3"]);
         self.choose(&format!("{key}.takes"), ["1ms", "5ms"]);
         self.choose(&format!("{key}.ready"), ["1", "25", "200"]);
-        let has_dead_letters = self.dice.chance(350);
+        let has_dead_letters = self.uses(Focus::Empty, 350);
         if has_dead_letters {
             let attempts = self.one_of([1, 2]);
             self.set(&format!("policies.'{queue}'.max-attempts"), attempts);
@@ -218,7 +234,9 @@ impl Draft {
         if has_dead_letters || self.dice.chance(200) {
             self.choose(&format!("{key}.fails"), ["10%", "25%"]);
         }
-        if !self.is_mixed && self.dice.chance(300) {
+        // What is too old by the end of the run is excused, which would blur any other focus.
+        let usual = if self.targets.focus.is_none() { 300 } else { 0 };
+        if !self.is_mixed && self.uses(Focus::Expire, usual) {
             self.choose(&format!("policies.'{queue}'.expire"), ["8s", "8s", "15s", "2m"]);
             self.targets.expiring.push(queue.to_owned());
         }
