@@ -20,7 +20,7 @@ use crate::{
     dice::Dice,
     gate::Gate,
     history::Event,
-    plan::{Deletion, Place},
+    plan::{Deletion, Joining, Place},
 };
 
 /// Channels that are made before their topic has any message.
@@ -30,6 +30,18 @@ const FRESH: [&str; 2] = ["one", "two"];
 const DELETED: &str = "goes";
 const PAUSED: &str = "stays";
 
+/// What the answer to a deletion promises.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Deleted {
+    /// The name stays deleted.
+    ForGood,
+    /// A node that was out of reach keeps the messages that may have come later.
+    InReach,
+    /// Only a destroyed node had the name, and it may come back with that node's copies. Or the node that was asked loses its
+    /// disk before it has told the others.
+    Perhaps,
+}
+
 impl Errands {
     /// I11: make and fill a topic on two nodes, and delete it through any node.
     pub(super) async fn delete_topic(
@@ -38,20 +50,54 @@ impl Errands {
         at: Duration,
         Deletion { used_on: [first, second], through }: Deletion,
     ) -> Result<(), Finding> {
+        if self.reaches_all(through).await? {
+            self.sleep_until(at).await;
+            self.publish(topic, first).await?;
+            self.publish(topic, second).await?;
+        } else {
+            self.fill_one_topic(topic, [first, second]).await?;
+            self.sleep_until(at).await;
+        }
+        let mut deleted = self.delete(topic, None, through).await?;
+        if deleted == Deleted::InReach {
+            // What an absent node keeps makes the topic again. The manual says to repeat the command when it is back.
+            self.healed.pass().await;
+            self.await_all(through).await?;
+            sleep(Duration::from_secs(2)).await;
+            deleted = self.delete(topic, None, through).await?;
+        }
+        if deleted != Deleted::Perhaps {
+            self.truth.borrow_mut().deleted_topics.insert(topic.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Whether each answer of a node speaks for all nodes from now on. A wrong clock must not keep it from that.
+    async fn reaches_all(&self, node: usize) -> Result<bool, Finding> {
+        let is_undisturbed = self.plan.nodes.gone.is_none()
+            && self.plan.nodes.joining != Joining::Halves
+            && self.plan.faults.list.iter().all(|fault| fault.kind == Kind::Clock);
+        if is_undisturbed {
+            self.await_all(node).await?;
+        }
+        Ok(is_undisturbed)
+    }
+
+    async fn await_all(&self, node: usize) -> Result<(), Finding> {
+        self.until(node, "/nodes", |all| list(&all["producers"]).count() >= self.staying.len()).await
+    }
+
+    /// Publish on two nodes, of which a deletion may miss either.
+    async fn fill_one_topic(&self, topic: &str, [first, second]: [usize; 2]) -> Result<(), Finding> {
         self.publish(topic, first).await?;
 
-        // Publish on the second node only once it knows the topic. When two nodes make a topic independently, one
-        // may have a clock that is ahead, and then its topic counts as the later one.
+        // Publish on the second node only once it knows the topic. One that it made by itself would outlive a deletion
+        // that has not heard of it.
         let knows = self.until(second, "/topics", |known| list(&known["topics"]).any(|name| name == topic));
         if let Ok(Ok(())) = timeout(Duration::from_secs(5), knows).await {
             self.publish(topic, second).await?;
             // The node that deletes the topic has to hear of that one too, for the same reason.
             sleep(Duration::from_millis(200)).await;
-        }
-
-        self.sleep_until(at).await;
-        if self.delete(topic, None, through).await? {
-            self.truth.borrow_mut().deleted_topics.insert(topic.to_owned());
         }
         Ok(())
     }
@@ -89,7 +135,7 @@ impl Errands {
         while connecting.get() > 0 {
             sleep(Duration::from_millis(5)).await;
         }
-        if !self.delete(topic, Some(DELETED), through).await? {
+        if self.delete(topic, Some(DELETED), through).await? == Deleted::Perhaps {
             return Ok(());
         }
         self.truth.borrow_mut().deleted_channels.insert((topic.to_owned(), DELETED.to_owned()));
@@ -125,9 +171,20 @@ impl Errands {
         }
     }
 
-    /// I12: make channels on one node. Once another node knows them, messages published there belong to them.
+    /// I12: make channels on one node. Messages that are published on another one after the answer belong to them.
+    /// Amid faults that holds once that node knows them, because the answer to a SUB cannot say whom it has missed.
     pub(super) async fn make_channels(&self, topic: &str, [here, there]: [usize; 2]) -> Result<(), Finding> {
         let mut keys = BTreeSet::new();
+        if self.reaches_all(here).await? {
+            let make = async || {
+                // The first channel would get the backlog anyway, so the second one is the test.
+                self.subscribe(topic, FRESH[0], here).await?;
+                self.publish_once(topic, there).await?;
+                self.subscribe(topic, FRESH[1], here).await?;
+                self.publish_once(topic, there).await
+            };
+            keys.insert(self.keep_trying(&format!("{topic} cannot be made and used"), make).await?);
+        }
         while keys.len() < 5 {
             let process = self.nodes[there].recorder.incarnation();
             let what = format!("{} does not take {topic} with {FRESH:?}", self.host(there));
@@ -211,25 +268,25 @@ impl Errands {
 
     /// Ask `node` to delete a topic, or one of its channels, until the node confirms or no node has it any more: an
     /// answer may have been lost.
-    ///
-    /// Return whether the name has to stay deleted. It need not if only a destroyed node had it, since it may come back with that
-    /// node's copies. Nor does it if `node` loses its disk before it has told the others.
-    async fn delete(&self, topic: &str, channel: Option<&str>, node: usize) -> Result<bool, Finding> {
+    async fn delete(&self, topic: &str, channel: Option<&str>, node: usize) -> Result<Deleted, Finding> {
         let path = match channel {
-            None => format!("/topic/delete?topic={topic}"),
+            None => format!("/topic/delete?topic={topic}&format=json"),
             Some(channel) => format!("/channel/delete?topic={topic}&channel={channel}"),
         };
         let delete = async || match http("POST", self.host(node), &path).await? {
-            (200, _) => Ok(true),
-            (404, _) if self.is_gone(topic, channel).await? => Ok(false),
+            (200, answer) if String::from_utf8_lossy(&answer).contains("no copy in reach") => {
+                Ok(Deleted::InReach)
+            }
+            (200, _) => Ok(Deleted::ForGood),
+            (404, _) if self.is_gone(topic, channel).await? => Ok(Deleted::Perhaps),
             (status, body) => Err(refused(status, &body)),
         };
-        let is_confirmed = self.keep_trying(&format!("{} does not {path}", self.host(node)), delete).await?;
+        let deleted = self.keep_trying(&format!("{} does not {path}", self.host(node)), delete).await?;
         self.note(format!("{path} done by {}", self.host(node)));
 
         let time_to_spread =
             if self.plan.faults.harm_network() { Duration::MAX } else { Duration::from_secs(1) };
-        Ok(is_confirmed && !self.loses_disk_within(node, time_to_spread))
+        Ok(if self.loses_disk_within(node, time_to_spread) { Deleted::Perhaps } else { deleted })
     }
 
     /// Whether a node is to lose its disk before `time` has passed.
