@@ -368,3 +368,16 @@ fn every_section_of_the_protocols_that_is_cited_exists() {
     }
     assert!(citations > 20, "only {citations} citations found");
 }
+
+#[test]
+fn the_invariants_say_why_each_excuse_is_sound() {
+    let source = tree::text("node/chaos/src/excuse.rs");
+    let table = tree::text("sim/INVARIANTS.md");
+    let variants =
+        source.lines().skip_while(|line| *line != "pub enum Excuse {").take_while(|line| *line != "}");
+    let names = variants.filter(|line| !line.contains("//")).filter_map(|line| line.trim().strip_suffix(','));
+    let (listed, missing): (Vec<_>, Vec<_>) =
+        names.map(str::to_owned).partition(|name| table.contains(&format!("\n| `{name}` |")));
+    assert!(!listed.is_empty());
+    assert_none(&missing, "add a row to sim/INVARIANTS.md");
+}

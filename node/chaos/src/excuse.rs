@@ -76,7 +76,7 @@ pub enum Excuse {
     Stranger,
     /// A disk was destroyed, restored or cloned.
     DiskLost,
-    /// A replay has asked for the message again, after its removal or its FIN.
+    /// A replay or redrive has asked for the message again, after its removal or its FIN.
     Replayed,
     /// The channel was deleted before the publish, and not made again before the removal.
     NoChannel,

@@ -91,7 +91,7 @@ impl Comeback<'_> {
 
     /// A replay that was over before the removal began is taken by it, like any other backlog.
     fn is_replayed(&self) -> bool {
-        let mut replays = self.operations().filter(|it| it.verb == Verb::Replay);
+        let mut replays = self.operations().filter(|it| matches!(it.verb, Verb::Replay | Verb::Redrive));
         replays.any(|it| it.ended() >= self.removal.sent && it.sent <= self.message.first)
     }
 
@@ -147,7 +147,9 @@ impl Comeback<'_> {
             || (schedule.is_up(node, &lately)
                 && schedule.is_up(asked, &lately)
                 && !schedule.any(&lately, parts));
-        is_member && !schedule.harms_disk_of(node, &(self.publish.sent..=self.answered))
+        is_member
+            && !self.removal.missing.contains(&node)
+            && !schedule.harms_disk_of(node, &(self.publish.sent..=self.answered))
     }
 
     /// Whether a node that followed had the message for certain, and was there to tell the owner.
@@ -159,8 +161,13 @@ impl Comeback<'_> {
             && schedule.candidates(owner, &(publish.sent..=publish.answered)).next().is_some();
         let stays =
             |node| self.has_followed(node) && schedule.is_well(node, &(publish.sent..=self.message.first));
+        // An owner that runs and has not followed goes on delivering.
+        let has_stopped = !schedule.is_up(owner, &(self.answered..=self.answered));
         let isolates = |fault: &Fault| fault.nodes().contains(&owner) && !fault.kind.stops();
-        is_copied && self.keepers(owner).all(stays) && !schedule.any(&self.meanwhile(), isolates)
+        is_copied
+            && has_stopped
+            && self.keepers(owner).all(stays)
+            && !schedule.any(&self.meanwhile(), isolates)
     }
 
     /// Whether a replica that did not follow may have taken over from the owner.
@@ -224,6 +231,17 @@ mod tests {
         assert!(!may_deliver(emptied("'10s partition n1 for 20s'"), 90_000));
         assert!(!may_deliver(emptied("'50s kill n1 for 20s'"), 90_000));
         assert!(may_deliver(emptied("'50s kill n1 for 20s', '65s kill n3 for 1m'"), 90_000));
+    }
+
+    #[test]
+    fn an_answer_does_not_speak_for_the_nodes_that_it_names() {
+        let naming = |missing: &[usize]| {
+            let mut scene = emptied("");
+            scene.ledger.operations[0].missing = missing.to_vec();
+            may_deliver(scene, 90_000)
+        };
+        assert!(naming(&[0, 2]));
+        assert!(!naming(&[2]), "the owner has followed");
     }
 
     #[test]
