@@ -32,6 +32,7 @@ mod tasks;
 mod tests;
 mod timer;
 mod topic;
+mod unheard;
 
 pub use bruit_consumer::{
     Signal,

@@ -120,6 +120,7 @@ impl Broker {
             holds_back: AtomicBool::new(false),
             has_holders: AtomicBool::new(false),
             kept_for_channels: Mutex::default(),
+            out_of_reach: Mutex::default(),
             has_backdated: AtomicBool::new(false),
             resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),

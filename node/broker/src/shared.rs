@@ -64,6 +64,8 @@ pub(crate) struct Shared {
     pub(super) has_holders: AtomicBool,
     /// The finished messages that topics keep for channels that this node has yet to hear of.
     pub(super) kept_for_channels: Mutex<Vec<Keep>>,
+    /// The members that may create such channels, and what copies retain for them.
+    pub(super) out_of_reach: Mutex<(BTreeSet<u64>, Keep)>,
     /// Whether finished messages have become backlog again since replication last asked.
     pub(super) has_backdated: AtomicBool,
     /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other

@@ -2,20 +2,29 @@
 //! channels that it may not have heard of.
 
 use bruit_broker::Keep;
-use bruit_gossip::{Event, Member, MemberState, Now, Seniority};
+use bruit_gossip::{Event, Member, MemberState, NodeId, Now, Seniority};
 
-use crate::{core::Core, joining::Stage};
+use crate::{
+    core::Core,
+    joining::Stage,
+    lateness::{OutOfReach, PARTED_MS, UNNOTICED_MS},
+};
 
 /// How long a member that has come may take to say whether it is new, ms. Released versions never do.
 const INTRODUCED_MS: u64 = 10_000;
 /// The most of each topic that is kept for channels beyond a partition. Any node that has crashed looks like one.
 const PARTED_BYTES: u64 = 64 << 20;
+/// What is kept while a member is out of reach.
+const PARTED: Keep = Keep { age: Some(UNNOTICED_MS + PARTED_MS), bytes: Some(PARTED_BYTES) };
+/// What is kept otherwise, since it takes some seconds to notice that one is.
+const UNSUSPECTED: Keep = Keep { age: Some(15_000), bytes: Some(PARTED_BYTES) };
 
 /// What the rest of the node was last told.
 #[derive(Default)]
 pub(crate) struct Contact {
     seniority: Seniority,
     is_provisional: bool,
+    out_of_reach: OutOfReach,
 }
 
 /// Note when this node loses touch with others, and gets in touch again.
@@ -75,11 +84,23 @@ impl Contact {
         let is_new = has_mesh && lateness.new_since(now).is_some();
         let all = (is_new || lateness.is_mending(now)).then(Keep::default);
         let latest = lateness.doubted_ms(now).map(|age| Keep { age: Some(age), bytes: None });
-        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
-        let parted = lateness.parted_ms(now, down.map(|member| member.since_ms).max());
-        let parted = parted.map(|age| Keep { age: Some(age), bytes: Some(PARTED_BYTES) });
         let is_provisional = lateness.is_provisional(now);
+        let is_seeking = !joining.has_settled();
         drop(joining);
+
+        let away =
+            view.members().iter().filter(|it| it.state != MemberState::Alive && it.peer.id != core.id());
+        // A node that seeks its mesh has everybody out of reach, and stands for them.
+        let out_of_reach = self
+            .out_of_reach
+            .note(now.elapsed, away.map(|it| it.peer.id).chain(is_seeking.then(|| core.id())));
+        let parted = if out_of_reach.is_empty() {
+            (view.members().len() > 1).then_some(UNSUSPECTED)
+        } else {
+            Some(PARTED)
+        };
+        let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
+        core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
         core.broker.await_channels([all, latest, parted].into_iter().flatten().collect());
 
         if std::mem::replace(&mut self.seniority, seniority) != seniority {

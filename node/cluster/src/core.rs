@@ -14,7 +14,9 @@ use std::{
 use bruit_broker::{Broker, Topic};
 use bruit_config::{Config, MeshConfig};
 use bruit_env::{BoxFut, Env, Rising};
-use bruit_gossip::{Input, Keyring, Mesh, Name, NodeId, Now, Peer, SealError, Sealer, Verb, View};
+use bruit_gossip::{
+    BoundaryId, Entry, Input, Keyring, Mesh, Name, NodeId, Now, Peer, SealError, Sealer, Verb, View,
+};
 use bruit_wire::TopicKey;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -267,6 +269,17 @@ impl Core {
             work.await;
             core.catching_up.fetch_sub(1, Relaxed);
             core.woken.notify_one();
+        }));
+    }
+
+    /// Add entries to a command once the journal has what was done so far. Until then, others must not rely on it.
+    pub(super) fn record_when_stored(self: &Arc<Self>, name: &Name, id: BoundaryId, entries: Vec<Entry>) {
+        let core = Arc::clone(self);
+        let name = name.clone();
+        self.env.background.spawn(Box::pin(async move {
+            if core.broker.settled(core.broker.barrier()).await.is_ok() {
+                core.with_mesh(|mesh, now| mesh.record(now, &name, id, &entries));
+            }
         }));
     }
 

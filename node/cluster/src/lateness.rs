@@ -3,7 +3,10 @@
 //! That decides which finished messages are kept for channels that the node has yet to hear of. The [`older`](crate::older)
 //! releases' commands have only times, and it also tells whether one of those comes late.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bruit_gossip::{NodeId, Now, Seniority};
 
@@ -17,7 +20,7 @@ const NEW_FOR_MS: u64 = 60 * 60 * 1000;
 /// How long a member may have been cut off before it was restarted, ms.
 pub(super) const CUT_OFF_MS: u64 = 60 * 60 * 1000;
 /// For how long a member that is down may be beyond a partition, and create channels there, ms. After that it is probably dead.
-const PARTED_MS: u64 = 15 * 60 * 1000;
+pub(super) const PARTED_MS: u64 = 15 * 60 * 1000;
 /// News that is younger than this has come in time, unless a member has come since, ms.
 const PROMPT_MS: u64 = 1000;
 
@@ -34,8 +37,6 @@ pub(super) struct Lateness {
     met_ms: u64,
     /// Until when news may be held up by a member that has not answered.
     doubted_until: Duration,
-    /// Until when news may come from the other side of a partition.
-    parted_until: Duration,
     company: Company,
     /// The nodes that missed a seed when they were last heard of, and whether one of them is gone.
     missing_seeds: BTreeSet<NodeId>,
@@ -164,15 +165,6 @@ impl Lateness {
         (now.elapsed < self.doubted_until).then_some(UNNOTICED_MS)
     }
 
-    /// While the mesh may be split, or has just healed: how old a channel may be that this node has yet to hear of. Of the
-    /// members that are down, the latest has been so since `down_ms`.
-    pub(super) fn parted_ms(&mut self, now: Now, down_ms: Option<u64>) -> Option<u64> {
-        if down_ms.is_some_and(|since| now.wall_ms < since.saturating_add(PARTED_MS)) {
-            self.parted_until = now.elapsed + CATCHING_UP;
-        }
-        (now.elapsed < self.parted_until).then_some(UNNOTICED_MS + PARTED_MS)
-    }
-
     fn catch_up(&mut self, now: Now, since: u64) {
         self.catching_up =
             Some((now.elapsed + CATCHING_UP, self.missed_since(now).unwrap_or(since).min(since)));
@@ -206,6 +198,25 @@ impl Lateness {
     pub(super) fn is_late(&self, now: Now, deleted_ms: u64) -> bool {
         self.missed_since(now).is_some()
             && deleted_ms < now.wall_ms.saturating_sub(PROMPT_MS).max(self.met_ms)
+    }
+}
+
+/// The members that may be beyond a partition, each with when it was first and last seen to be away.
+#[derive(Debug, Default)]
+pub(super) struct OutOfReach(BTreeMap<NodeId, (Duration, Duration)>);
+
+impl OutOfReach {
+    /// Note who is `away`. Return those whose channels this node may have yet to hear of.
+    pub(super) fn note(&mut self, now: Duration, away: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+        for node in away {
+            self.0.entry(node).or_insert((now, now)).1 = now;
+        }
+        self.0.retain(|_, (_, last)| now < *last + CATCHING_UP);
+        let recent = self
+            .0
+            .iter()
+            .filter(|(_, (first, _))| now < *first + Duration::from_millis(PARTED_MS) + CATCHING_UP);
+        recent.map(|(node, _)| *node).collect()
     }
 }
 
@@ -243,15 +254,13 @@ mod tests {
     #[test]
     fn a_mesh_may_be_split_for_a_quarter_of_an_hour_and_until_its_news_has_come() {
         let is_parted = |down_until: u64, seconds: u64| {
-            let mut lateness = Lateness::default();
-            let down_ms = |time| (time <= down_until).then_some(at(0).wall_ms);
-            Vec::from_iter((0..=seconds).map(|time| lateness.parted_ms(at(time), down_ms(time))))
-                .pop()
-                .flatten()
-                .is_some()
+            let mut out_of_reach = OutOfReach::default();
+            let away = |time| (time <= down_until).then_some(NodeId::new(1)).into_iter();
+            Vec::from_iter((0..=seconds).map(|time| out_of_reach.note(at(time).elapsed, away(time)))).pop()
+                != Some(Vec::new())
         };
         assert_eq!([114, 115].map(|seconds| is_parted(100, seconds)), [true, false]);
-        assert_eq!([913, 914].map(|seconds| is_parted(u64::MAX, seconds)), [true, false]);
+        assert_eq!([914, 915].map(|seconds| is_parted(u64::MAX, seconds)), [true, false]);
     }
 
     /// A new node that has been among the same `members` for some `seconds`.

@@ -135,6 +135,9 @@ impl Replication {
             if !(safety.has_backlog() && topic.is_replicated()) {
                 awaited.backlog += topic.unfinished();
             }
+            if safety.is_sending_history() {
+                awaited.events += self.broker.owed_to_unheard(&topic).await.count();
+            }
             if topic.is_reserved() {
                 awaited.events += if safety.is_sending_history() { topic.history().await.count() } else { 0 };
             } else if !(safety.has_everything() && topic.is_replicated()) {
@@ -177,7 +180,9 @@ impl Replication {
             if !safety.has_backlog() {
                 awaited.backlog += unfinished;
             }
-            if self.broker.is_reserved(key.name().as_str()) {
+            // Finished messages that are kept for unheard-of channels are awaited as events are.
+            let name = key.name().as_str();
+            if self.broker.is_reserved(name) || self.broker.policies().history(name).is_none() {
                 let is_on_its_way =
                     served.is_some() && takes_copies && (safety.complete == 0 || safety.is_sending_history());
                 awaited.events += if is_on_its_way && self.broker.topic_here(key.as_str()).is_some() {

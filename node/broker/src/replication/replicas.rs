@@ -137,18 +137,15 @@ impl Broker {
 
     /// The numbers whose messages a replica has a use for: all of them if the topic retains history.
     pub(crate) fn worth_having(&self, key: &TopicKey) -> RangeSet {
-        match self.policies().history(key.name().as_str()) {
-            Some(_) => RangeSet::from_iter([(0, u64::MAX)]),
-            None => self.replicas.lock().unfinished(key, 0, u64::MAX),
+        match self.copies_finished(key) {
+            true => RangeSet::from_iter([(0, u64::MAX)]),
+            false => self.replicas.lock().unfinished(key, 0, u64::MAX),
         }
     }
 
     /// The messages of these owners in all topics that retain history here.
     pub fn history_inventory(&self, owners: impl Iterator<Item = u64>) -> Inventory {
-        let policies = self.policies();
-        let keys = owners
-            .flat_map(|owner| self.replicas_of(owner))
-            .filter(|key| policies.history(key.name().as_str()).is_some());
+        let keys = owners.flat_map(|owner| self.replicas_of(owner)).filter(|key| self.copies_finished(key));
         Inventory(keys.map(|key| (key.clone(), self.replicas.lock().present(&key))).collect())
     }
 

@@ -66,8 +66,12 @@ async fn next_pass(broker: &Arc<Broker>) {
 /// What a topic's channels need, and what its policy keeps.
 pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let mut retention = topic.retention();
-    let awaited =
-        if topic.key().is_replica() { Vec::new() } else { broker.shared().kept_for_channels.lock().clone() };
+    let awaited = match topic.key().is_replica() {
+        true => Vec::from_iter(broker.kept_for_unheard(topic.key())),
+        // Finding a time takes reads, which a backlog that nobody has touched can do without.
+        false if topic.stored(retention.mark).difference(&retention.backlog()).is_empty() => Vec::new(),
+        false => broker.shared().kept_for_channels.lock().clone(),
+    };
     let mut from = None;
     let policy = broker.policies().keep(topic.name().as_str()).map(|keep| broker.shared().enforceable(keep));
     for keep in awaited.into_iter().chain(policy) {
@@ -83,15 +87,18 @@ async fn replica_retention(broker: &Broker, key: &TopicKey) -> Retention {
         return retention_of(broker, &topic).await;
     }
     let mut retention = Retention { redeliveries: 0, mark: u64::MAX, channels: Vec::new(), kept: None };
-    if let Some(keep) = broker.policies().history(key.name().as_str())
-        && let Some(topic) = broker.replica_reader(key)
-    {
+    let history = broker.policies().history(key.name().as_str());
+    let keeps = Vec::from_iter(history.into_iter().chain(broker.kept_for_unheard(key)));
+    let Some(topic) = keeps.first().and_then(|_| broker.replica_reader(key)) else { return retention };
+
+    let mut from = u64::MAX;
+    for keep in keeps {
         let keep = broker.shared().enforceable(keep);
         // Sizes are estimates, and differ between nodes. The replica must not drop what the owner still has.
         let keep = Keep { bytes: keep.bytes.map(|bytes| bytes.saturating_add(bytes / 10)), ..keep };
-        retention.kept =
-            Some((topic.kept_from(keep).await, broker.replica_history_from.load(Ordering::Relaxed)));
+        from = from.min(topic.kept_from(keep).await);
     }
+    retention.kept = Some((from, broker.replica_history_from.load(Ordering::Relaxed)));
     retention
 }
 
@@ -135,7 +142,7 @@ async fn reclaim_replica(
     });
 
     let mut given_up = broker.history_given_up.lock();
-    if served.is_none() || broker.policies().history(key.name().as_str()).is_none() {
+    if served.is_none() || !broker.copies_finished(key) {
         given_up.remove(key);
     } else if dropped_below > 0 {
         let below = given_up.entry(key.clone()).or_default();

@@ -87,7 +87,7 @@ impl MeshHandle {
             return Vec::new();
         }
         let news = self.core.state.lock().mesh.excerpt_of_policies(policies.iter().copied());
-        let round = Round::open(&self.core, &Request::Policies(news), Instant::now(), |_| false);
+        let round = Round::open(&self.core, &Request::News(news), Instant::now(), |_| false);
         // The node may be stopping.
         let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
         round.close().await.missing
@@ -261,7 +261,10 @@ impl Command {
         let failed = Vec::from_iter(failed.filter(|node| attendance.prepared.contains_key(node)));
         if !failed.is_empty() {
             attendance.absent.extend(failed.into_iter().map(|node| (node, None)));
-            core.with_mesh(|mesh, now| mesh.record(now, &name, id, &attendance.entries(&name, id.verb)));
+            let news =
+                core.with_mesh(|mesh, now| mesh.record(now, &name, id, &attendance.entries(&name, id.verb)));
+            // Its replica may be about to take over. There is no time left to wait for that one.
+            drop(Round::open(&core, &Request::News(news), Instant::now(), |_| false));
             has_more = true;
         }
 

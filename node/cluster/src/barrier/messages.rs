@@ -11,8 +11,8 @@ use crate::quic::PeerStream;
 pub(super) enum Request {
     /// Answered by [`Prepared`]. A [`Decision`] follows.
     Prepare { name: Name, verb: Verb },
-    /// Answered by [`Followed`].
-    Policies(Excerpt),
+    /// A change that needs no positions, such as a policy. Answered by [`Followed`].
+    News(Excerpt),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -114,7 +114,7 @@ impl Drop for Preparation {
 pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let followed = match receive(&mut stream).await? {
         Request::Prepare { name, verb } => take_part(core, sender, &mut stream, &name, verb).await?,
-        Request::Policies(news) => {
+        Request::News(news) => {
             core.with_mesh(|mesh, now| mesh.hear_excerpt(now, sender, &news));
             timeout(STEP, core.follow_policies()).await?;
             Followed::default()

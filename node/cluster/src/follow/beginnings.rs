@@ -75,7 +75,7 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
 }
 
 /// Begin or extend one channel, if that is called for. `None` if it takes the last contact, and that is not among the clues.
-fn begin(core: &Core, log: &Arc<Topic>, name: &Name, clues: Clues) -> Option<()> {
+fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Option<()> {
     let is_positioned = core.state.lock().mesh.was_made_at_positions(name);
     let is_due = is_positioned
         && belongs_in(core, log, name)
@@ -104,6 +104,12 @@ fn begin(core: &Core, log: &Arc<Topic>, name: &Name, clues: Clues) -> Option<()>
         None => None,
     };
 
+    if !firsts.is_empty() {
+        tracing::debug!(
+            "channel {channel} of {} comes late: it began at {began:?}, and is owed from {firsts:?}",
+            log.key()
+        );
+    }
     if let Some((channel, began)) = begun.zip(began) {
         let first = firsts.iter().copied().fold(began, u64::min);
         if first < began {
@@ -123,7 +129,7 @@ fn begin(core: &Core, log: &Arc<Topic>, name: &Name, clues: Clues) -> Option<()>
     for (creation, end) in missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.is_bare()) {
         let position = (owner == core.id()).then_some(Entry::Before { owner, first: 0, end });
         let entries = Vec::from_iter(position.into_iter().chain([Entry::Done { owner, by: core.id() }]));
-        core.with_mesh(|mesh, now| mesh.record(now, name, creation.id, &entries));
+        core.record_when_stored(name, creation.id, entries);
     }
     Some(())
 }

@@ -24,7 +24,7 @@ pub(crate) fn cut(log: &Arc<Topic>, name: &Name, verb: Verb, numbers: &RangeSet,
 }
 
 /// Carry out the removals of a name that a log has missed.
-pub(super) fn catch_up(core: &Core, log: &Arc<Topic>, name: &Name) {
+pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, name: &Name) {
     let owner = core.owner_of(log.key());
     let boundaries = core.state.lock().mesh.boundaries(name, owner);
     for boundary in boundaries.iter().filter(|it| it.id.verb.removes()) {
@@ -49,8 +49,8 @@ pub(super) fn catch_up(core: &Core, log: &Arc<Topic>, name: &Name) {
         if is_open && owner == core.id() {
             let found = numbers.difference(&boundary.before.iter().copied().collect());
             let found = found.iter().map(|(first, end)| Entry::Before { owner, first, end });
-            let entries = Vec::from_iter(found.chain([Entry::Done { owner, by: owner }]));
-            core.with_mesh(|mesh, now| mesh.record(now, name, boundary.id, &entries));
+            core.with_mesh(|mesh, now| mesh.record(now, name, boundary.id, &Vec::from_iter(found)));
+            core.record_when_stored(name, boundary.id, vec![Entry::Done { owner, by: owner }]);
         }
     }
 }

@@ -133,10 +133,11 @@ impl Sender {
 
     /// The topics with a backlog or history, and how many topics there are in all.
     async fn questions(&self) -> (Vec<Question>, u32) {
-        let (policies, mut questions, mut count) = (self.replication.broker.policies(), Vec::new(), 0);
+        let mut questions = Vec::new();
+        let mut count = 0;
         for topic in self.topics() {
             let (end, has_backlog) = (topic.end(), !topic.is_hidden() && !topic.backlog().is_empty());
-            if has_backlog || policies.history(topic.name().as_str()).is_some() {
+            if has_backlog || (self.replication.broker.copies_finished(topic.key()) && !topic.is_bare()) {
                 questions.push(Question { topic, end, has_backlog });
             }
             count += 1;
@@ -208,9 +209,10 @@ impl Sender {
                 topic.backlog()
             );
             let retained = answer.history.0.get(key);
-            let history = lacking(topic.retained().await, retained);
+            let mut history = lacking(topic.retained().await, retained);
             // Events go to replicas that take them, but their absence raises no alarm and holds up no drain.
             difference.history += if topic.is_reserved() { 0 } else { history.count() };
+            history.extend(lacking(self.replication.broker.owed_to_unheard(&topic).await, retained).iter());
 
             if self.takes_messages(key) && !backlog.is_empty() {
                 difference.backlog_to_send.push(CatchUp::new(Arc::clone(&topic), backlog));
