@@ -86,6 +86,8 @@ pub enum Excuse {
     OwnerDidNotFollow,
     /// A node that keeps copies was missing or out of reach, and has been without the owner since.
     ReplicaDidNotFollow,
+    /// Faults have kept the node apart from the one that made the channel, ever since it was made.
+    CreationUnheard,
     /// A backup or a clone has run since the removal.
     DiskSetBack,
     /// The server's disk has had history or error texts of that owner within the deadline.

@@ -16,7 +16,7 @@ use std::{
 
 use bruit_policy::{DEAD_SUFFIX, Policy};
 
-pub(crate) use self::terms::Terms;
+pub(crate) use self::terms::{Terms, first_creation};
 use crate::{
     attempts::Attempt,
     excuse::{Excuse, Tally},

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Check, Violations,
-    schedule::{Period, Schedule, before},
+    schedule::{Period, REJOIN_MS, Schedule, before},
 };
 use crate::{
     excuse::{Excuse, first_excuse},
@@ -19,8 +19,6 @@ use crate::{
 
 /// How long a message takes from its owner to a consumer's socket, besides the distance between the hosts.
 const TRANSIT_MS: u64 = 50;
-/// How long two nodes may take to count each other as members again, once nothing is between them.
-const REJOIN_MS: u64 = 10_000;
 /// How long before its `OK` a publish may have been refused by another node.
 const RETRY_MS: u64 = 10_000;
 
@@ -141,15 +139,17 @@ impl Comeback<'_> {
         let parts = |fault: &Fault| match fault.kind {
             Kind::Partition => fault.separates(asked, node) || fault.separates(node, asked),
             Kind::Stall => fault.nodes().contains(&node) || fault.nodes().contains(&asked),
+            // These may or may not hold a node up for too long, and the answer tells.
+            Kind::Delay | Kind::SlowDisk | Kind::HangDisk | Kind::FailDisk | Kind::FillDisk => {
+                self.removal.missing.contains(&node)
+            }
             _ => false,
         };
         let is_member = node == asked
             || (schedule.is_up(node, &lately)
                 && schedule.is_up(asked, &lately)
                 && !schedule.any(&lately, parts));
-        is_member
-            && !self.removal.missing.contains(&node)
-            && !schedule.harms_disk_of(node, &(self.publish.sent..=self.answered))
+        is_member && !schedule.harms_disk_of(node, &(self.publish.sent..=self.answered))
     }
 
     /// Whether a node that followed had the message for certain, and was there to tell the owner.
@@ -234,14 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_does_not_speak_for_the_nodes_that_it_names() {
-        let naming = |missing: &[usize]| {
-            let mut scene = emptied("");
-            scene.ledger.operations[0].missing = missing.to_vec();
+    fn naming_an_owner_as_missing_excuses_it_only_amid_a_fault() {
+        let with = |faults, missing| {
+            let mut scene = emptied(faults);
+            scene.ledger.operations[0].missing = missing;
             may_deliver(scene, 90_000)
         };
-        assert!(naming(&[0, 2]));
-        assert!(!naming(&[2]), "the owner has followed");
+        let lossy = "'50s delay n1 losing 50% for 20s'";
+        assert_eq!([with(lossy, vec![0]), with(lossy, vec![]), with("", vec![0])], [true, false, false]);
     }
 
     #[test]

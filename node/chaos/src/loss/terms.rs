@@ -56,8 +56,8 @@ impl<'a> Terms<'a> {
         let expired = |end: End| both.iter().filter_map(|queue| expired(plan, ledger, queue, now, end)).max();
         Self {
             removed,
-            created: created(plan, ledger, queue, Subscribers::Informed),
-            subscribed: created(plan, ledger, queue, Subscribers::All),
+            created: created(plan, ledger, queue, Subscribers::Informed).map(|(at, _)| at),
+            subscribed: created(plan, ledger, queue, Subscribers::All).map(|(at, _)| at),
             redriven: removed.map(|removed| redriven(&operations, queue, removed)).unwrap_or_default(),
             expired: expired(|next| next.answered),
             expired_out_of_reach: expired(|next| next.shown),
@@ -120,8 +120,13 @@ enum Subscribers {
     Informed,
 }
 
-/// When the first creation was answered that was sent after all deletions were.
-fn created(plan: &Plan, ledger: &Ledger, queue: &str, subscribers: Subscribers) -> Option<u64> {
+/// When and at which node a client was first told that a channel exists, since its last deletion.
+pub(crate) fn first_creation(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<(u64, usize)> {
+    created(plan, ledger, queue, Subscribers::Informed).filter(|(at, _)| *at != NEVER)
+}
+
+/// When and where the first creation was answered that was sent after all deletions were.
+fn created(plan: &Plan, ledger: &Ledger, queue: &str, subscribers: Subscribers) -> Option<(u64, usize)> {
     let of = |verb| ledger.operations.iter().filter(move |it| it.verb == verb && it.is_about(queue));
     let deletion = of(Verb::Delete).max_by_key(|it| it.over());
     if deletion.is_none() && plan.begins_with(queue) {
@@ -136,8 +141,10 @@ fn created(plan: &Plan, ledger: &Ledger, queue: &str, subscribers: Subscribers) 
                 && (subscribers == Subscribers::All || !deletion.missing.contains(&it.node))
         })
     });
-    let answers = creations.filter_map(|it| it.answered).chain(subscriptions.map(|it| it.answered));
-    Some(answers.min().unwrap_or(NEVER))
+    let answers = creations
+        .filter_map(|it| Some((it.answered?, it.node)))
+        .chain(subscriptions.map(|it| (it.answered, it.node)));
+    Some(answers.min().unwrap_or((NEVER, 0)))
 }
 
 /// The bodies that were redriven after the last removal.

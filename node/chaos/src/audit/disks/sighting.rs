@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 
 use bruit_wire::human::span;
 
-use super::{Copy, DAMAGE_FOUND_MS, Disks, NOTICE_MS, Open, REPAIR_MS, Standing};
+use super::{Copy, DAMAGE_FOUND_MS, Disks, INTERVAL_MS, NOTICE_MS, Open, REPAIR_MS, Standing};
 use crate::{
-    audit::{Check, Schedule, schedule::before},
+    audit::{
+        Check, Schedule,
+        schedule::{REJOIN_MS, before},
+    },
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
+    loss::first_creation,
     report::clock,
 };
 
@@ -117,7 +121,10 @@ impl Sighting<'_> {
             return None;
         }
         let can_tell = |node: &usize| self.schedule.is_up(*node, &(self.now..=self.now));
-        let excuse = first_excuse! { !self.holders.iter().all(can_tell) => NodeUnwell };
+        let excuse = first_excuse! {
+            !self.holders.iter().all(can_tell) => NodeUnwell,
+            self.message.queues.keys().all(|queue| self.holders.iter().all(|node| self.cannot_have_heard(*node, queue))) => CreationUnheard,
+        };
         let is_damaged =
             |node: &usize| self.disks.copy(*node, &self.message.topic, self.body) == Copy::Damaged;
         Some(match self.nodes().find(is_damaged).map(|node| self.schedule.name(node)) {
@@ -127,6 +134,22 @@ impl Sighting<'_> {
             }
             None => (Check::Copies, Suspicion::new(excuse, || format!("is only on {}", self.holder_names()))),
         })
+    }
+
+    /// Whether faults have kept a node apart from the one that made a channel, ever since a client was first told of that.
+    fn cannot_have_heard(&self, node: usize, queue: &str) -> bool {
+        let schedule = self.schedule;
+        let Some((made, maker)) = first_creation(schedule.plan, schedule.ledger, queue) else { return false };
+        let parts = |fault: &Fault| match fault.kind {
+            Kind::Partition => fault.separates(maker, node) || fault.separates(node, maker),
+            Kind::Stall | Kind::Delay => fault.nodes().contains(&node) || fault.nodes().contains(&maker),
+            _ => false,
+        };
+        let were_apart = |at| {
+            let period = before(at, REJOIN_MS);
+            schedule.any(&period, parts) || !schedule.is_up(node, &period) || !schedule.is_up(maker, &period)
+        };
+        node != maker && (made..self.now).step_by(INTERVAL_MS as usize).chain([self.now]).all(were_apart)
     }
 
     /// A node whose disk says this of the message.
@@ -143,7 +166,14 @@ impl Sighting<'_> {
             return Some(Suspicion::new(excuse, text));
         }
         let node = self.who_says(queue, Standing::Finished)?;
-        let excuse = first_excuse! { self.who_says(queue, Standing::PartlyDead).is_some() => OtherAttempt };
+        let mut saying =
+            self.standings(queue).filter(|(_, it)| *it == Standing::Finished).map(|(node, _)| node);
+        let owner = self.schedule.position(&self.message.owner);
+        let is_unheard = |node| self.cannot_have_heard(node, queue);
+        let excuse = first_excuse! {
+            self.who_says(queue, Standing::PartlyDead).is_some() => OtherAttempt,
+            owner.is_some_and(is_unheard) || saying.all(is_unheard) => CreationUnheard,
+        };
         let text = || format!("was finished by nobody, but is finished in {queue} on the disk of {node}");
         Some(Suspicion::new(excuse, text))
     }

@@ -98,6 +98,23 @@ fn a_disk_may_call_a_message_finished_only_if_it_was_finished_or_is_a_dead_lette
 }
 
 #[test]
+fn a_disk_may_call_finished_what_a_channel_is_owed_only_while_it_cannot_have_heard_of_that() {
+    let checks = |partition: &str, copies| {
+        let mut scene = Scene::audited(&format!("faults = '{partition}'"));
+        for (now, verb) in [(2000, Verb::Delete), (3000, Verb::Create)] {
+            scene.now = now;
+            ["orders/billing", "orders/mail"].into_iter().for_each(|queue| scene.operate(verb, queue));
+        }
+        scene.ledger.operations.iter_mut().for_each(|it| it.node = 2);
+        audit_in(scene, Fixed(copies, [Standing::Finished, Standing::Finished, Standing::Open]), 0, vec![])
+    };
+    assert_eq!(checks("1s partition n3 for 3m", TWO), []);
+    assert_eq!(checks("1s partition n3 for 3m", [Copy::Absent; 3]), [Check::Stored]);
+    assert_eq!(checks("1s partition n3 for 30s", TWO), [Check::Finished]);
+    assert_eq!(checks("5s partition n3 for 3m", TWO), [Check::Finished]);
+}
+
+#[test]
 fn a_policy_decides_how_many_copies_its_topic_is_held_to() {
     let checks = |copies, disks| {
         audit(&format!("{ROUGH}\npolicies.orders.copies = {copies}"), Fixed(disks, OPEN), 0, vec![])
