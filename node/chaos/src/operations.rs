@@ -101,9 +101,12 @@ impl Operation {
         self.answered = status.is_success().then_some(now);
         self.refused = status.is_client_error().then_some(now);
 
-        // A node that started during a partition knows the others by their ids only, so an empty name may be any.
+        // A node that started during a partition knows the others by their ids at most, so an unknown name may be any.
+        let may_be = |host: &str, node: usize| {
+            plan.nodes.iter().position(|(name, _)| name == host).is_none_or(|it| it == node)
+        };
         let is_missing = |node: &usize| match said["missing"].as_array() {
-            Some(named) => named.iter().any(|it| ["", &plan.nodes[*node].0].contains(&text(&it["host"]))),
+            Some(named) => named.iter().any(|it| may_be(text(&it["host"]), *node)),
             None => *node != self.node,
         };
         self.missing = (0..plan.nodes.len()).filter(is_missing).collect();

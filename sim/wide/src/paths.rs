@@ -34,7 +34,7 @@ const LOGGED: [(&str, &str); 16] = [
     ("messages become dead letters", "are dead letters now"),
     ("history is replayed", "redelivering"),
     ("a deletion comes by gossip", "was deleted in the mesh"),
-    ("an order comes by gossip", "a user told the mesh to"),
+    ("a removal comes late", "was away: "),
     ("a node is taken for dead", "took this one for dead"),
     ("a clone is noticed", "runs under this node's id"),
 ];

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
-use bruit_gossip::{BoundaryId, Member, Name, Verb};
+use bruit_gossip::{BoundaryId, Member, Name, NodeId, Verb};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     MeshHandle,
-    ask::{At, Missing},
+    ask::{At, Missing, NodeName},
     core::Core,
 };
 
@@ -25,6 +25,8 @@ use crate::{
 const STARTING: Duration = Duration::from_secs(3);
 const JOINED_BY: Duration = Duration::from_millis(750);
 const STEP: Duration = Duration::from_millis(10);
+/// What the answer to a removal says of a node that may still be accepting messages.
+const KEEPS: &str = "keeps what has no copy in reach";
 
 /// Why a name is wanted, which decides what this node makes of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,11 +171,17 @@ impl MeshHandle {
             command.own.delete();
         }
 
+        let had_settled = command.had_settled;
         let absent = command.attendance.absent.clone();
         let Outcome { followed, mut missing } =
             command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
         for node in missing.iter_mut().filter(|it| absent.get(&it.at.node) == Some(&None)) {
-            node.why.push_str(", keeps what has no copy in reach");
+            node.why = format!("{}, {KEEPS}", node.why);
+        }
+        if !had_settled {
+            // It cannot name them.
+            let at = NodeName { node: NodeId::new(0), host: "any other node".to_owned() };
+            missing.push(Missing { at, why: format!("not reached since the start, {KEEPS}") });
         }
         let others = followed.into_iter().map(|(at, followed)| At { at, value: followed.messages });
         let done = [own].into_iter().chain(others).filter(|it| holders.contains(&it.at.node)).collect();
@@ -190,6 +198,8 @@ struct Command {
     attendance: Attendance,
     /// Whether every member has answered, and knows the same of the name as this node.
     is_known_everywhere: bool,
+    /// Whether this node knew whom to ask.
+    had_settled: bool,
     has_entries: bool,
 }
 
@@ -201,6 +211,7 @@ impl Command {
             sleep(STEP).await;
         }
 
+        let had_settled = core.has_settled();
         let view = core.view();
         // Without its facts, nobody knows what a member had.
         let may_have_topic = |it: &Member| it.about.is_none() || view.missed(it.peer.id, name.topic.as_str());
@@ -221,7 +232,7 @@ impl Command {
         prepared.insert(core.id(), report);
 
         let is_whole_mesh =
-            core.has_settled() && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
+            had_settled && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
         let attendance = Attendance { prepared, absent: round.absent(), is_whole_mesh };
         let is_known_everywhere = is_whole_mesh && all_agree;
         Self {
@@ -231,6 +242,7 @@ impl Command {
             own,
             attendance,
             is_known_everywhere,
+            had_settled,
             has_entries: false,
         }
     }
