@@ -225,3 +225,44 @@ fn a_client_that_opens_its_own_socket_is_told_what_to_do() {
     let test = async |_| drop(tokio::net::TcpListener::bind("127.0.0.1:0").await);
     assert_fails(|| simulate("tests/kills.toml", 1, test), &["Give your client the stream of Net::connect"]);
 }
+
+/// The times are simulated ones. `BARRIER_NODES` chooses another size of the mesh.
+#[test]
+fn a_sub_to_a_new_channel_takes_at_most_three_round_trips_and_a_sync() {
+    const ROUND_TRIP_MS: u128 = 20;
+    const SYNC_MS: u128 = 5;
+    let count = option_env!("BARRIER_NODES").map_or(10, |count| count.parse().unwrap());
+    let zones = String::from_iter((1..=count).map(|node| format!("nodes.z{node} = ['n{node}']\n")));
+    let hosts = format!("hosts.distance = '{}ms'\nhosts.sync = '{SYNC_MS}ms'", ROUND_TRIP_MS / 2);
+    let path = format!("{}/barrier.toml", env!("CARGO_TARGET_TMPDIR"));
+    let load = "topics.t = {}\nproducers.t = { topic = 't', rate = '1/m' }";
+    std::fs::write(&path, format!("length = '15s'\n{zones}{hosts}\n{load}")).unwrap();
+
+    simulate(path, 1, async |mesh: Mesh| {
+        let times = Rc::new(RefCell::new(Vec::new()));
+        let taken = Rc::clone(&times);
+        mesh.host("consumer", move |net| {
+            let taken = Rc::clone(&taken);
+            async move {
+                sleep(Duration::from_secs(10)).await;
+                for channel in ["first", "second", "second"] {
+                    let mut conn = net.connect("n2").await.unwrap();
+                    let began = Instant::now();
+                    conn.write_all(format!("  V2SUB t {channel}\n").as_bytes()).await.unwrap();
+                    let mut answer = [0; 10];
+                    conn.read_exact(&mut answer).await.unwrap();
+                    assert!(answer.ends_with(b"OK"));
+                    taken.borrow_mut().push(began.elapsed().as_millis());
+                    sleep(Duration::from_secs(1)).await;
+                }
+            }
+        });
+        mesh.settled().await;
+
+        let [first, second, existing] = times.borrow()[..] else { panic!("{times:?}") };
+        println!("first new channel {first} ms, next one {second} ms, one that exists {existing} ms");
+        assert!(existing < ROUND_TRIP_MS && second >= 2 * ROUND_TRIP_MS);
+        // Timers are rounded up to milliseconds.
+        assert!(first.max(second) <= 3 * ROUND_TRIP_MS + SYNC_MS + 5);
+    });
+}
