@@ -150,17 +150,17 @@ class Hosts(Plans):
         self.assertLess(run.when("takes over for n1"), 22_000)
         self.assertEqual((run.outages, run.report["refused"]), ([], 0))
 
-    def test_a_clock_that_jumps_makes_messages_expire(self):
-        def expired(*jumps):
-            run = self.play("20s", "0s kill billing for 19s", *jumps, more=['policies."orders/*".expire = "10m"'])
-            return run.report["published"] - run.billing["finished"]
+    def test_one_wrong_clock_expires_nothing_and_what_all_of_them_expire_is_lost(self):
+        def lost(*jumps, code=0):
+            more = ['policies."orders/*".expire = "10m"']
+            return self.play("20s", "0s kill billing for 19s", *jumps, more=more, code=code).billing["lost"]
 
-        # A node sees through a jump while it runs, but not through one before its start.
-        self.assertEqual(expired("4s kill n1"), 0)
         # The messages from before the jump seem old while it lasts.
-        self.assertAlmostEqual(expired("3s clock n1 by 1h for 12s", "4s kill n1"), 30, delta=4)
+        self.assertEqual(lost("3s clock n1 by 1h for 12s", "4s kill n1"), 0)
         # Those that are published meanwhile seem old afterwards.
-        self.assertAlmostEqual(expired("0s clock n1 by -1h for 6s", "7s kill n1"), 60, delta=4)
+        self.assertEqual(lost("0s clock n1 by -1h for 6s", "7s kill n1"), 0)
+        # Nodes cannot tell this from an hour without power.
+        self.assertGreater(lost("3s clock all by 1h", "4s kill all", code=5), 0)
 
     def test_a_partition_may_cut_one_way_or_isolate_every_node(self):
         run = self.play("12s", "1s partition n1 to n2 for 6 s", more=[PAIR, REFUSE])
