@@ -136,7 +136,7 @@ fn a_node_that_hangs_is_named_and_fails_no_creation() {
     let id = mesh[1].id();
     mesh[1].signal("STOP");
 
-    let created = asked(&mesh[0], &["channel", "create", "t/new", "-o", "json"]);
+    let created = asked(&mesh[0], &["channel", "create", "t", "new", "-o", "json"]);
     assert!(created.code == Some(0) && created.stdout.contains(&id), "{created:?}");
     let emptied = mesh[0].http().post(EMPTY, "");
     assert!(emptied.outcome().1.contains("keeps what has no copy in reach"), "{:?}", emptied.outcome());

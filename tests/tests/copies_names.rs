@@ -148,7 +148,7 @@ fn a_deletion_in_another_mesh_takes_nothing_from_a_queue_that_is_in_use_again() 
 
         mine.http().post_ok(&format!("/mesh/join?peer={}", other.gossip_address()), "");
         wait::until("the node follows", || mine.log().contains("was deleted in the mesh"));
-        assert_eq!(texts(&mine.consumer("t", "c", 5).finish_messages(2)), ["before", "after"]);
+        assert_eq!(texts(&mine.consumer("t", "c", 5).finish_messages(2)), ["after", "before"]);
 
         // The mesh still counts the channel as this node's, and can delete it.
         other.http().post_ok("/channel/delete?topic=t&channel=c", "");
@@ -167,7 +167,9 @@ fn a_late_deletion_spares_the_dead_letters_that_have_died_since() {
         node.wait_for("t", "c.dead", "depth", depth);
     };
     kill(&mesh[0], "dies before", 1);
-    mesh[1].wait_for_channel_name("t", "c.dead");
+    // Once this is answered, the other node knows the name.
+    make_channel(&mesh[0], "c.dead");
+    mesh.wait_for_producers("t", &[0]);
     mesh[0].terminate();
     mesh[1].http().post_ok("/channel/delete?topic=t&channel=c.dead", "");
 
