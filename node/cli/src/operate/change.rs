@@ -186,7 +186,10 @@ impl Action {
 
 /// Say what was done where, and which nodes will do it later.
 fn describe(report: &Report, queue: &QueueName, action: Action) -> String {
-    format!("{}{}", work(report, queue, action), later(&report.missing))
+    let may_stay = report.missing.iter().any(Missing::may_keep_messages);
+    let rest =
+        if may_stay { ", except for messages that have no copy in reach: repeat this then" } else { "" };
+    format!("{}{}{rest}", work(report, queue, action), later(&report.missing))
 }
 
 /// The end of a sentence about a change, if some nodes have yet to make it.

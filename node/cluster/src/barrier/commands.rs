@@ -48,6 +48,13 @@ pub struct Removed {
     pub missing: Vec<Missing>,
 }
 
+impl Missing {
+    /// Whether the node may keep messages that a removal was meant to take.
+    pub fn may_keep_messages(&self) -> bool {
+        self.why.ends_with(KEEPS)
+    }
+}
+
 impl MeshHandle {
     /// Whether a consumer may subscribe without [`establish`](Self::establish).
     pub fn is_established(&self, name: &Name) -> bool {

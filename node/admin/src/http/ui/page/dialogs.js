@@ -17,7 +17,9 @@ function told(name, state, report) {
   const messages = dropped > 0 ? ` ${count(dropped)} ${dropped === 1 ? 'message is' : 'messages are'} gone.` : ''
   const late = missing.map((place) => place.host).join(', ')
   const follows = late && ` ${late} ${missing.length === 1 ? 'follows when it is' : 'follow when they are'} back.`
-  return `${name} is ${state}${done.length > 0 ? ` on ${nodes(done)}` : ''}.${messages}${follows}`
+  const mayStay = missing.some(({ why }) => why.endsWith('no copy in reach'))
+  const stay = mayStay ? ' Messages that have no copy in reach stay: repeat this then.' : ''
+  return `${name} is ${state}${done.length > 0 ? ` on ${nodes(done)}` : ''}.${messages}${follows}${stay}`
 }
 
 /** What all changes to a topic, or to a channel of it, have in common. `verb` is the word on the button. */
@@ -81,9 +83,10 @@ export const creating = (tools, topic) =>
       says: topic ? 'It gets every message that is published from now on.' : 'Messages wait in it for a first channel.',
       doing: 'Create',
       act: async ({ name }) => {
-        await post(topic ? 'channel/create' : 'topic/create', topic ? { topic, channel: name } : { topic: name })
+        const names = topic ? { topic, channel: name } : { topic: name }
+        const report = await post(topic ? 'channel/create' : 'topic/create', { ...names, format: 'json' })
         location.hash = address('topics', topic, name)
-        return `${name} is created.`
+        return told(name, 'created', { missing: report?.missing })
       },
     },
     (form) => field(form, 'name', 'Name', { autofocus: true, required: true }),
