@@ -15,7 +15,11 @@ use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, lasting_with_topic, notes::Note};
-use crate::{Name, NodeId, Now, names::Mark, stamp::Stamp};
+use crate::{
+    Name, NodeId, Now,
+    names::{Mark, bytes_hash},
+    stamp::Stamp,
+};
 
 const PREFIX: [u8; 2] = [2, 4];
 
@@ -24,7 +28,7 @@ const PREFIX: [u8; 2] = [2, 4];
 pub enum Verb {
     /// Create a channel.
     Create,
-    /// Create a topic, or a channel that exists. No channel begins, but the name outlives a deletion that did not know of this.
+    /// Create a topic, or a channel that exists. It makes the name again where a deletion did not know of this.
     Confirm,
     /// Drop what a channel has, or what a topic has not given to any channel.
     Empty,
@@ -96,9 +100,9 @@ pub(super) fn parse(note: &Note<'_>) -> Option<Keyed> {
     Some((name, BoundaryId { stamp: note.stamp, ..id }, entry))
 }
 
-fn to_note(name: &Name, id: BoundaryId, entry: Entry) -> Option<Vec<u8>> {
-    // Some clients confirm their queues at every start. A node's latest confirmation replaces its earlier ones.
-    let in_key = if id.verb == Verb::Confirm { BoundaryId { stamp: Stamp::NEVER, ..id } } else { id };
+/// Notes that have the same `slot` in place of their command's stamp replace each other.
+fn to_note(name: &Name, id: BoundaryId, entry: Entry, slot: Option<Stamp>) -> Option<Vec<u8>> {
+    let in_key = BoundaryId { stamp: slot.unwrap_or(id.stamp), ..id };
     let key = postcard::to_extend(&(name, in_key, entry), PREFIX.to_vec()).ok()?;
     debug_assert!(key.len() <= 240, "a note has to fit into a record of the saved names");
     Some(Note { stamp: id.stamp, key: &key, value: &[] }.to_bytes())
@@ -126,10 +130,14 @@ impl Catalogue {
 
     /// Add entries to a command. Return their notes.
     pub(crate) fn record(&mut self, name: &Name, id: BoundaryId, entries: &[Entry]) -> Vec<Vec<u8>> {
-        let mut notes = Vec::from_iter(entries.iter().filter_map(|entry| to_note(name, id, *entry)));
+        // Some clients confirm their queues at every start. Of those that the same nodes have followed, the latest is enough.
+        let repeats = id.verb == Verb::Confirm && entries.contains(&Entry::Given);
+        let hash = || bytes_hash(postcard::to_stdvec(entries).unwrap_or_default().into_iter());
+        let slot = repeats.then(|| Stamp::from_bits(hash()));
+        let mut notes = Vec::from_iter(entries.iter().filter_map(|entry| to_note(name, id, *entry, slot)));
         if id.verb == Verb::Delete && entries.contains(&Entry::Given) {
             let seen = self.standing_creations(name).into_iter();
-            notes.extend(seen.filter_map(|(name, id)| to_note(name, id, Entry::Superseded)));
+            notes.extend(seen.filter_map(|(name, id)| to_note(name, id, Entry::Superseded, None)));
         }
         notes.retain(|note| self.keep_note(note).is_some());
         notes
@@ -174,7 +182,7 @@ impl Catalogue {
     /// The notes of the creations that a deletion of this name would supersede.
     pub(crate) fn notes_of_creations(&self, name: &Name) -> Vec<Vec<u8>> {
         let creations = self.standing_creations(name).into_iter();
-        creations.filter_map(|(name, id)| to_note(name, id, Entry::Given)).collect()
+        creations.filter_map(|(name, id)| to_note(name, id, Entry::Given, None)).collect()
     }
 
     /// Take the names that have got entries since the last call.

@@ -41,6 +41,9 @@ impl Attendance {
         }
         let mut entries = vec![Entry::Given];
         if verb == Verb::Confirm {
+            let owners = self.prepared.values().flat_map(|it| &it.logs).map(|log| log.owner);
+            let owners = BTreeSet::from_iter(owners.filter(|_| name.channel.is_some()));
+            entries.extend(owners.difference(&missing).map(|&owner| Entry::Done { owner, by: owner }));
             return entries;
         }
 

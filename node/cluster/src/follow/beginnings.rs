@@ -85,7 +85,9 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
 
     let owner = core.owner_of(log.key());
     let mut creations = core.state.lock().mesh.boundaries(name, owner);
-    creations.retain(|it| it.id.verb == Verb::Create);
+    // A node that had missed a deletion has taken its user's creation for a repeated one.
+    let was_deleted = core.state.lock().mesh.was_deleted_at_positions(name);
+    creations.retain(|it| it.id.verb == Verb::Create || (it.id.verb == Verb::Confirm && was_deleted));
     let is_missed = |it: &Boundary| !it.is_done && (it.missed.is_some() || it.before.is_empty());
     let (missed, followed): (Vec<_>, Vec<_>) = creations.into_iter().partition(is_missed);
     let followed_from = followed.iter().filter_map(noted_position).min();
