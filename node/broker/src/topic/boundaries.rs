@@ -175,7 +175,7 @@ impl Topic {
 
         // Reclaim asks the channels what they need, and must not act on an answer from before this.
         let _core = self.core.lock();
-        channel.begin_at(numbers.start);
+        channel.begin_at(numbers.start.max(1));
         let runs: Vec<Run> = self.with_tail(|tail| {
             tail.redeliveries += 1;
             tail.runs()
@@ -305,6 +305,8 @@ impl Topic {
         let storage = self.storage(name);
         let mut tail = self.tail.lock();
         let first = if self.key.is_replica() { first } else { tail.first_obtainable(first) };
+        // No message has the number 0, which stands for a beginning that is not known.
+        let first = first.max(1);
         if first >= tail.mark() || !storage.follows || !storage.journalled {
             return (tail.mark(), Queue::new(&tail, storage));
         }
