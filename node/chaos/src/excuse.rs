@@ -92,6 +92,8 @@ pub enum Excuse {
     DiskSetBack,
     /// The server's disk has had history or error texts of that owner within the deadline.
     History,
+    /// The server's disk has had finished messages of that owner within the deadline, while a member was out of reach.
+    KeptForChannels,
     /// The node has just refused a publish.
     Refused,
     /// A node or the consumer stopped, or a node came back, within 3 s of the FIN.

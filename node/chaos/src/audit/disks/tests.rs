@@ -126,7 +126,7 @@ fn a_policy_decides_how_many_copies_its_topic_is_held_to() {
 }
 
 #[test]
-fn an_idle_owner_is_served_for_long_only_while_its_server_has_its_history() {
+fn an_idle_owner_is_served_for_long_only_while_its_server_has_something_to_keep() {
     let checks = |plan: &str, server, until| {
         let mut scene = Scene::audited(plan);
         scene.evidence().idle_owners.insert((server, "1".to_owned()), (0, until));
@@ -136,6 +136,8 @@ fn an_idle_owner_is_served_for_long_only_while_its_server_has_its_history() {
         found.checks()
     };
     assert_eq!(checks("", 0, FORGET_MS - 1), []);
+    assert_eq!(checks("faults = '1s kill n3 for 9m'", 0, FORGET_MS), []);
+    assert_eq!(checks("faults = '1s kill n3 for 1m'", 0, FORGET_MS), [Check::Forgotten]);
     assert_eq!(checks("", 0, FORGET_MS), [Check::Forgotten]);
     assert_eq!(checks("policies.orders.keep = '1h'", 0, FORGET_MS), []);
     assert_eq!(checks("policies.orders.keep = '1h'", 1, FORGET_MS), [Check::Forgotten]);
