@@ -146,3 +146,14 @@ fn a_node_that_hangs_is_named_and_fails_no_creation() {
     mesh[1].wait_for("t", "new", "depth", 3);
     assert_eq!(depth(&mesh[1], "c"), Some(3));
 }
+
+#[test]
+fn scheduled_messages_go_with_their_topic_on_every_node() {
+    let mesh = copying(2, &Options::new());
+    drop(mesh[0].consumer("t", "c", 0));
+    assert_eq!(mesh[1].http().post("/pub?topic=t&defer=600000", "scheduled").outcome().0, 200);
+    wait_until_safe(&mesh[1]);
+    change(&mesh[0], "/topic/delete?topic=t");
+    wait::until("the topic is gone", || mesh[1].log().contains("topic t was deleted in the mesh"));
+    assert!(!mesh[1].log().contains("it stays with"), "{}", mesh[1].log());
+}

@@ -94,6 +94,16 @@ impl Topic {
         self.with_tail(|tail| tail.existing(0..end)).into_iter().collect()
     }
 
+    /// The messages that a channel has yet to finish, or that none sees yet. Unlike the [backlog](Self::backlog), this leaves out
+    /// scheduled messages that were finished ahead of a channel's cursor.
+    pub fn wanted(&self) -> RangeSet {
+        let mut wanted = RangeSet::from_iter([(self.unseen_from(), u64::MAX)]);
+        for channel in self.channels() {
+            wanted.extend(channel.holding().ranges(None, u64::MAX).iter());
+        }
+        wanted.intersection(&self.stored(u64::MAX))
+    }
+
     /// Drop these `numbers` from a channel, and return how many messages that were. Redriven, replayed and dead messages
     /// go only if they were there at the position that was `seen`. So doing it again takes nothing more.
     pub fn cut_channel(&self, channel: &Arc<Channel>, numbers: &RangeSet, seen: &Position) -> u64 {
@@ -129,7 +139,7 @@ impl Topic {
     /// Remove those of `numbers` from the history that every channel has finished.
     pub fn cut_history(&self, numbers: &RangeSet) {
         let retention = self.retention();
-        let gone = self.stored(retention.mark).intersection(numbers).difference(&retention.backlog());
+        let gone = self.stored(retention.mark).intersection(numbers).difference(&self.wanted());
         let mut core = self.core.lock();
         for (from, to) in gone.iter() {
             let mut tail = self.tail.lock();

@@ -166,7 +166,8 @@ fn has_messages_from(core: &Core, log: &Topic, first: u64) -> bool {
     // Finished ones may be history, or be owed to a channel of the next topic.
     let counts_finished = core.exists(&Name::topic(log.name().clone()))
         || core.broker.policies().history(log.name().as_str()).is_some();
-    let messages = if counts_finished { log.stored(u64::MAX) } else { log.backlog() };
+    let messages =
+        if counts_finished { log.stored(u64::MAX) } else { log.backlog().intersection(&log.wanted()) };
     messages.within(first, u64::MAX).next().is_some()
 }
 
