@@ -157,3 +157,15 @@ fn scheduled_messages_go_with_their_topic_on_every_node() {
     wait::until("the topic is gone", || mesh[1].log().contains("topic t was deleted in the mesh"));
     assert!(!mesh[1].log().contains("it stays with"), "{}", mesh[1].log());
 }
+
+#[test]
+fn a_channel_that_is_made_while_a_node_is_stopped_gets_none_of_its_earlier_messages() {
+    let mut mesh = Mesh::start_with(2, &Options::new().arg("--copies=1"));
+    fill(&mesh[1], "t", 3);
+    mesh.wait_for_producers("t", &[1]);
+    mesh[1].terminate();
+    drop(mesh[0].consumer("t", "new", 0));
+    mesh[1].start_again();
+    mesh[1].client().publish("t", "later");
+    mesh[1].wait_for("t", "new", "depth", 1);
+}

@@ -11,7 +11,7 @@ use crate::{
     registry::Broker,
     topic::{
         Topic,
-        boundaries::{Position, hull, used_numbers},
+        boundaries::{Position, hull, mark_of, used_numbers},
     },
 };
 
@@ -29,11 +29,7 @@ impl Broker {
     fn position_of_copy(&self, key: &TopicKey, channel: Option<&ChannelName>) -> Option<Position> {
         let state = self.replica_state(key)?;
         let used = used_numbers(&self.replica_present(key)?);
-        // The mark is journalled only when it stops.
-        let flows = !state.paused && state.channels.iter().any(|channel| channel.next < u64::MAX);
-        let mark = if flows { state.next } else { state.mark };
-
-        let mut position = Position { mark, end: state.next, used, ..Position::default() };
+        let mut position = Position { mark: mark_of(&state), end: state.next, used, ..Position::default() };
         let dead_channel = channel.and_then(|name| dead_letter_channel(key.name(), name));
         for one in &state.channels {
             let Ok(name) = ChannelName::new(&one.name) else { continue };

@@ -154,7 +154,7 @@ impl Topic {
         core.paused = state.paused;
         core.change = state.control;
         let end = topic.tail.lock().runs().last().map_or(0, |run| run.span.end());
-        core.hidden_at_start = state.mark.min(end)..end;
+        core.hidden_at_start = boundaries::mark_of(&state).min(end)..end;
         let mut held = state.channels.iter().flat_map(|channel| &channel.held);
         // Nodes that keep copies of an absent owner number its changes each for itself.
         let is_own = !topic.key.is_replica();

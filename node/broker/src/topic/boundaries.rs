@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use bruit_journal::{LEFT_OUT, Op, Run, Span, admission::Refused, ranges::RangeSet};
+use bruit_journal::{LEFT_OUT, Op, Run, Span, admission::Refused, checkpoint::TopicState, ranges::RangeSet};
 use bruit_wire::ChannelName;
 
 use super::Topic;
@@ -44,6 +44,12 @@ pub(crate) fn used_numbers(stored: &RangeSet) -> RangeSet {
         .iter()
         .chain(stored.missing(first, end).filter(|(first, end)| end - first < LEFT_OUT / 2))
         .collect()
+}
+
+/// The number below which the channels of a recovered topic saw its messages. That is journalled only when it stops moving.
+pub(crate) fn mark_of(state: &TopicState) -> u64 {
+    let flows = !state.paused && state.channels.iter().any(|channel| channel.next < u64::MAX);
+    if flows { state.next } else { state.mark }
 }
 
 /// The smallest range that contains all these.
