@@ -124,6 +124,7 @@ impl Catalogue {
     /// Merge a mark into a name and update the instances here. Return whether the mark was new.
     pub(super) fn mark(&mut self, now: Now, handle: Handle, name: &Name, mark: Mark) -> bool {
         let deleted_before = self.deleted_at(name);
+        let was_live = self.names.mark(handle).is_live();
         let is_news = self.names.apply(handle, mark);
         if is_news {
             let deleted = self.deleted_at(name);
@@ -135,8 +136,13 @@ impl Catalogue {
             }
             self.clock.observe(mark.latest());
             self.names_changed();
-            self.end_orders(name);
-            self.settle(now, handle, name);
+            if was_live && deleted == deleted_before {
+                // Each new channel confirms its topic, which changes nothing for the topic's other channels.
+                self.settle_one(now, handle, name);
+            } else {
+                self.end_orders(name);
+                self.settle(now, handle, name);
+            }
         }
         is_news
     }
