@@ -160,19 +160,27 @@ impl Catalogue {
                 _ => {}
             }
         }
-        found.into_values().filter(|boundary| !superseded.contains(&boundary.id)).collect()
+
+        // A deletion by an older release does not say what it knew of.
+        let gone = self.deleted_at(name);
+        let is_undone =
+            |id: BoundaryId| !id.verb.removes() && id.stamp <= gone && !self.has_entries_of_deletion(name);
+        found.into_values().filter(|it| !superseded.contains(&it.id) && !is_undone(it.id)).collect()
+    }
+
+    /// Whether the last deletion of a name or of its topic has left entries here.
+    fn has_entries_of_deletion(&self, name: &Name) -> bool {
+        let gone = self.deleted_at(name);
+        let is_the_deletion = |(_, id, _): &Keyed| id.stamp == gone && id.verb == Verb::Delete;
+        self.entries_within(&Name::topic(name.topic.clone())).any(is_the_deletion)
     }
 
     /// Make the deleted names of a topic again that a user has created without the deletion knowing of it. Only clocks could
     /// say which came first, and a name that stays loses nothing.
     pub(crate) fn revive(&mut self, now: Now, topic: &TopicName) {
         let topic = Name::topic(topic.clone());
-        let is_overruled = |name: &&Name| {
-            // Until the deletion's entries are here, nobody can tell what it knew of.
-            let gone = self.deleted_at(name);
-            let is_the_deletion = |(_, id, _): &Keyed| id.stamp == gone && id.verb == Verb::Delete;
-            self.made_at(name).is_none() && self.entries_within(&topic).any(is_the_deletion)
-        };
+        // Until the deletion's entries are here, nobody can tell what it knew of.
+        let is_overruled = |name: &&Name| self.made_at(name).is_none() && self.has_entries_of_deletion(name);
         let created = self.standing_creations(&topic).into_iter().map(|(name, _)| name);
         for name in Vec::from_iter(created.filter(is_overruled).cloned()) {
             self.create(now, &name);

@@ -9,7 +9,7 @@ use bruit_broker::{Topic, is_dead_letter_channel};
 use bruit_gossip::{Boundary, Entry, Name, Verb};
 
 use super::cuts::removed;
-use crate::{core::Core, joining::LastContact, lateness::CUT_OFF_MS};
+use crate::{core::Core, joining::LastContact, lateness::CUT_OFF_MS, older::by_time};
 
 /// What is known of a log, apart from the catalogue.
 #[derive(Clone, Copy)]
@@ -67,9 +67,10 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     let contact = core.joining.lock().last_contact(core.now());
     let log = Arc::clone(log);
     core.catch_up_in_background(move |core| async move {
-        let clues = Clues { last_contact: Some(first_since(&log, contact).await), ..clues };
+        let first = first_since(&log, contact).await;
         for name in &undecided {
-            begin(&core, &log, name, clues);
+            let first = first.max(by_time::first_after_deletion(&core, &log, name).await);
+            begin(&core, &log, name, Clues { last_contact: Some(first), ..clues });
         }
     });
 }

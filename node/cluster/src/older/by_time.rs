@@ -19,6 +19,14 @@ pub(super) fn deleted_ms(core: &Core, name: &Name) -> u64 {
     if mesh.was_deleted_at_positions(name) { 0 } else { mesh.deleted_ms(name) }
 }
 
+/// Where the messages begin that such a deletion has left.
+pub(crate) async fn first_after_deletion(core: &Core, log: &bruit_broker::Topic, name: &Name) -> u64 {
+    match deleted_ms(core, name) {
+        0 => 0,
+        time_ms => log.first_since(time_ms).await,
+    }
+}
+
 /// Channels that the mesh wants created, each with when it was made there.
 #[derive(Default)]
 pub(crate) struct NewChannels(Vec<(Option<u64>, TopicName, ChannelName)>);
