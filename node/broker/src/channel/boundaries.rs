@@ -75,7 +75,16 @@ impl Channel {
     /// messages went, and the number below which all are finished by that.
     pub(crate) fn cut(self: &Arc<Self>, numbers: &RangeSet, seen: &Reentries) -> (u64, u64) {
         let mut state = self.change();
-        let taken = numbers.difference(&state.reentries().beyond(seen));
+        let reentries = state.reentries();
+        let taken = numbers.difference(&reentries.beyond(seen));
+        if self.topic.is_replica() {
+            // A replica that is behind still lists these entries, and must not bring them back.
+            for ((first, end), entry) in reentries.0.iter().zip(reentries.0.values()) {
+                taken
+                    .within(first, end)
+                    .for_each(|(first, end)| state.resumed.set(first, end, entry * GRAIN));
+            }
+        }
         let below = taken.missing(0, u64::MAX).next().map_or(u64::MAX, |(first, _)| first);
         (self.remove_locked(&mut state, &taken, None), below)
     }

@@ -8,7 +8,10 @@ use bruit_journal::{
 };
 
 use super::Channel;
-use crate::{queue::schedule::Schedule, queued_at::QueuedAt};
+use crate::{
+    queue::schedule::Schedule,
+    queued_at::{GRAIN, QueuedAt},
+};
 
 impl Channel {
     /// The unfinished messages that were replayed or redriven while their owner was away.
@@ -43,8 +46,11 @@ impl Channel {
         let (mut is_new, mut parts) = (false, Vec::new());
         for ((first, end), due) in theirs.iter().zip(theirs.values()) {
             // A replica that is behind still lists messages that were redelivered and finished here.
-            for (first, end, _) in
-                state.resumed.parts(first, end).into_iter().filter(|part| part.2 != Some(due))
+            for (first, end, _) in state
+                .resumed
+                .parts(first, end)
+                .into_iter()
+                .filter(|part| part.2.is_none_or(|it| it / GRAIN != due / GRAIN))
             {
                 is_new = true;
                 let at = schedule.due(due).map(|due| clock.monotonic(due));
