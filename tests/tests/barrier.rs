@@ -165,6 +165,7 @@ fn a_channel_that_is_made_while_a_node_is_stopped_gets_none_of_its_earlier_messa
     mesh.wait_for_producers("t", &[1]);
     mesh[1].terminate();
     drop(mesh[0].consumer("t", "new", 0));
+    assert!(!change(&mesh[0], "/policies/set?pattern=other&key=keep&value=1d"), "it is named");
     mesh[1].start_again();
     mesh[1].client().publish("t", "later");
     mesh[1].wait_for("t", "new", "depth", 1);

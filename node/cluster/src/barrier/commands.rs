@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
 use bruit_gossip::{BoundaryId, Member, Name, NodeId, Verb};
+use bruit_wire::ChannelName;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
@@ -96,7 +97,7 @@ impl MeshHandle {
             return Vec::new();
         }
         let news = self.core.state.lock().mesh.excerpt_of_policies(policies.iter().copied());
-        let round = Round::open(&self.core, &Request::News(news), Instant::now(), |_| false);
+        let round = Round::open(&self.core, &Request::News(news), Instant::now(), |_| true);
         // The node may be stopping.
         let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
         round.close().await.missing
@@ -168,7 +169,11 @@ impl MeshHandle {
         let mut command = Command::prepare(&self.core, &name, verb).await;
         let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
         let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
-        if holders.is_empty() && self.made_ms(&name).is_none() && !self.view().knows_name(&name) {
+        let view = self.view();
+        let channel = name.channel.as_ref().map(ChannelName::as_str);
+        let is_held = !holders.is_empty()
+            || (verb == Verb::Delete && view.absent(name.topic.as_str(), channel).next().is_some());
+        if !is_held && self.made_ms(&name).is_none() && !view.knows_name(&name) {
             return Ok(None);
         }
 

@@ -184,6 +184,10 @@ struct Conversation {
 
 impl Conversation {
     async fn run(self, request: Bytes, decided: Option<oneshot::Receiver<Bytes>>) {
+        if decided.is_none() && !self.member.is_live() {
+            // Only positions depend on why it is away.
+            return self.report(Progress::Failed("is away".to_owned()));
+        }
         let ended = async {
             sleep(PROBE_AFTER + 3 * self.member.rtt.unwrap_or_default()).await;
             if !self.has_ended().await {
