@@ -5,6 +5,7 @@
 //! It then exchanges catalogues with a peer that is sure, or with all that it has asked if none is.
 
 mod clocks;
+mod lease;
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -12,17 +13,20 @@ use bruit_broker::Standing;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, LEG_MAX, MemberState, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
+use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout_at},
 };
 
-use self::clocks::Reading;
+use self::{clocks::Reading, lease::Lease};
 use super::{MeshHandle, ask, core::Core, exchange, quic::PeerStream, recall, saved::Peers};
 
 /// Pause between two rounds of questions, and for a node that has just become unsure.
 const INTERVAL: Duration = Duration::from_secs(2);
 const HURRIED: Duration = Duration::from_millis(100);
+/// How often the node notes that it is not frozen.
+const HEARTBEAT: Duration = Duration::from_millis(500);
 /// For how long a node is sure after the beginning of a round that was answered, ms.
 const SURE_FOR: u64 = 10_000;
 /// Peers that are asked in each round, and at most if those leave a doubt.
@@ -56,7 +60,7 @@ struct Inquiry {
     /// The members from before the start. Gossip shows those that stay away only after a while.
     recalled: Vec<NodeId>,
     /// See [`Standing::unsure_from`].
-    unsure_from: Option<u64>,
+    lease: Arc<Mutex<Lease>>,
     /// The peers' clocks in the last round that anybody answered.
     readings: Vec<Reading>,
 }
@@ -65,16 +69,18 @@ struct Inquiry {
 pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
     let core = &mesh.core;
     let knows_others = core.config.has_seeds() || !saved.members.is_empty() || !saved.awaited.is_empty();
+    let now = core.broker.clock().now();
     let mut inquiry = Inquiry {
         mesh: mesh.clone(),
         recalled: saved.members.values().flatten().copied().collect(),
-        unsure_from: knows_others.then(|| core.broker.clock().now()),
+        lease: Arc::new(Mutex::new(Lease::new(now, knows_others.then_some(now)))),
         readings: Vec::new(),
     };
     if core.pool.is_none() {
         return;
     }
     inquiry.tell_broker();
+    core.env.spawn_until(exit, beat(Arc::clone(core), Arc::clone(&inquiry.lease)));
     core.env.spawn_until(exit, async move {
         loop {
             let is_hurried = inquiry.unsure_for().is_some_and(|lasted| lasted < SURE_FOR);
@@ -85,17 +91,22 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
     });
 }
 
+async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {
+    loop {
+        sleep(HEARTBEAT).await;
+        let mut lease = lease.lock();
+        lease.beat(core.broker.clock().now());
+        core.broker.set_standing(Standing { unsure_from: lease.lapses_at(), ..core.broker.standing() });
+    }
+}
+
 impl Inquiry {
     fn now(&self) -> u64 {
         self.mesh.core.broker.clock().now()
     }
 
     fn unsure_for(&self) -> Option<u64> {
-        self.now().checked_sub(self.unsure_from?)
-    }
-
-    fn be_unsure_by(&mut self, time: u64) {
-        self.unsure_from = Some(self.unsure_from.map_or(time, |from| from.min(time)));
+        self.now().checked_sub(self.lease.lock().lapses_at()?)
     }
 
     async fn round(&mut self) {
@@ -111,15 +122,15 @@ impl Inquiry {
 
         let ahead = clocks::disagreement(&self.readings, self.mesh.core.now());
         match self.company() {
-            Company::Alone => self.unsure_from = None,
-            Company::CutOff => self.be_unsure_by(self.now()),
+            Company::Alone => self.lease.lock().until = None,
+            Company::CutOff => self.lease.lock().end_by(self.now()),
             Company::Majority if ahead.is_some_and(|ahead| ahead < -DEAF_BEHIND) => {
-                self.be_unsure_by(self.now())
+                self.lease.lock().end_by(self.now())
             }
-            Company::Majority if answers.is_empty() => self.be_unsure_by(began + SURE_FOR),
+            Company::Majority if answers.is_empty() => self.lease.lock().end_by(began + SURE_FOR),
             Company::Majority => {
                 if self.unsure_for().is_none() || self.catch_up(&answers).await {
-                    self.unsure_from = Some(began + SURE_FOR);
+                    self.lease.lock().until = Some(began + SURE_FOR);
                 }
             }
         }
@@ -212,7 +223,7 @@ impl Inquiry {
         });
         core.broker.clock().set_lead(clocks::lead(&self.readings, now));
         core.broker.set_standing(Standing {
-            unsure_from: self.unsure_from,
+            unsure_from: self.lease.lock().lapses_at(),
             clock_ahead: clocks::disagreement(&self.readings, now),
             slow_stamps: slow_stamps.collect(),
         });
