@@ -209,10 +209,11 @@ mod tests {
         let row = |channels| TopicRow { topic: "t".into(), depth: 1, channels, ..TopicRow::default() };
         let remembered = |as_of_ms| LastKnown { node: NodeId::new(9), as_of_ms, topics: Vec::new() };
         let place = |id| NodeName { node: NodeId::new(id), host: "h".into() };
-        let held = |depth, age, as_of| QueueReport {
-            topics: vec![row(vec![channel(depth, age)])],
-            remembered: vec![remembered(as_of)],
-            ..QueueReport::default()
+        let held = |depth, age, as_of| {
+            let mut report = QueueReport::default();
+            report.topics.push(row(vec![channel(depth, age)]));
+            report.remembered.push(remembered(as_of));
+            report
         };
         let reports = [(1, held(5, Some(7), 20)), (2, held(6, None, 10)), (3, held(7, Some(9), 30))];
         let (mut parts, last_known) = by_topic(reports.map(|(id, value)| At { at: place(id), value }).into());

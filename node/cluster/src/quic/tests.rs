@@ -67,7 +67,7 @@ async fn no_connection_outlives_the_trust_that_it_was_made_with() {
     assert_eq!(a.ask(&b, b"abc").await.unwrap(), "cba", "until the answer to the removal is out");
     b.pool.distrust_older();
     assert!(a.ask(&b, b"abc").await.is_err());
-    assert!(a.pool.open_on(&first, Purpose::Exchange).await.is_err());
+    assert!(a.pool.open_on(&first, Purpose::Exchange, None).await.is_err());
     a.pool.set_certificates(certificates(&a, 9).await);
     assert_eq!(a.ask(&b, b"abc").await.unwrap(), "cba");
     b.pool.distrust_older();
