@@ -67,7 +67,7 @@ fn news() -> Vec<Vec<u8>> {
     catalogue.local(NOW, &local("orders", Some("mail"), LocalWhat::Created));
     catalogue.local(NOW, &local("lost", None, LocalWhat::Created));
     catalogue.local(NOW, &local("lost", None, LocalWhat::Gone));
-    catalogue.create(NOW, &name("deleted", Some("mail")));
+    catalogue.create_by_time(NOW, &name("deleted", Some("mail")));
     catalogue.delete(NOW, &name("deleted", None));
     catalogue.tombstone(NOW, &name("orders", None).topic, NodeId::new(1));
     let registrant = About { registered_from: Some(peer(3).gossip), ..about(9) };
@@ -135,7 +135,7 @@ fn mesh(number: u8) -> Mesh {
             mesh.handle(NOW, Input::Local(local(topic, channel, LocalWhat::Created)));
         }
         mesh.handle(NOW, Input::Local(local("lost", None, LocalWhat::Gone)));
-        mesh.handle(NOW, Input::Create(name("deleted", Some("mail"))));
+        mesh.create_by_time(NOW, &name("deleted", Some("mail")));
         mesh.handle(NOW, Input::Delete(name("deleted", None)));
     }
     mesh

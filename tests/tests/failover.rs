@@ -262,7 +262,9 @@ fn a_served_channel_that_gossip_never_announced_is_counted_and_can_be_deleted() 
     // The limit leaves no room for it in the replica's own topic.
     mesh[1].wait_for("t", "d", "depth", 1);
     mesh[1].wait_for_channel_name("t", "c");
-    run(&mesh[1], "channel delete t c --yes");
+    // The answer is a partial one while the node seeks its mesh.
+    let deleted = asked(&mesh[1], &["channel", "delete", "t", "c", "--yes"]);
+    assert!(deleted.stdout.contains("deleted t/c with 8 messages"), "{deleted:?}");
     assert_eq!(mesh[1].channel_stats("t", "c"), None);
 }
 

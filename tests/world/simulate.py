@@ -126,19 +126,14 @@ class Simulate(Case):
         self.assertGreater(channel["finished"], 50)
         self.assertGreater(self.report(queue("2s kill sqs for 3s", "4s destroy all for 1s"), code=5)["lost"], 0)
 
-    def test_an_audit_finds_on_the_disks_what_clients_do_not_see(self):
-        def audited(size):
-            text = plan("150s", "0s kill billing for 148s", "45s damage b1", more="audit = true")
-            return text.replace('"24/s"', f'"6/s", size = {size}').replace(', c = ["c1"]', "")
-
-        # Nodes read a small backlog back every few seconds, and a large one less often than the audit asks for.
-        self.assertEqual(self.report(audited(400))["failed"], [])
-        # A plan with this name is not shrunk.
-        (self.dir / "plan.failed.toml").write_text(audited(400_000))
-        self.call(BRUIT, "simulate", "plan.failed.toml", "--report=run.json", code=5)
+    def test_an_audit_finds_what_the_promises_alone_do_not(self):
+        known = ROOT / "sim/wide/plans/failing/fifo-behind-delayed-served.failed.toml"
+        self.assertEqual(self.report(known.read_text().replace("audit = true", ""))["failed"], [])
+        # A plan with such a name is not shrunk.
+        self.call(BRUIT, "simulate", str(known), "--report=run.json", code=5)
         report = json.loads(self.read("run.json"))
-        self.assertEqual((report["failed"], report["lost"]), (["damage"], 0))
-        self.assertRegex(report["findings"][0], "is damaged on b1, and intact only on .* and 0 at risk")
+        self.assertEqual((report["failed"], report["lost"]), (["served"], 0))
+        self.assertRegex(report["findings"][0], "has not reached the idle consumers .* although it is on n1 and n2")
 
     def test_producers_defer_and_stay_at_their_node_and_consumers_fail(self):
         text = plan("5s", more='policies."orders/*".max-attempts = 1')

@@ -114,8 +114,21 @@ impl Catalogue {
 
     /// Mark a name as made now, whether or not it exists.
     pub(super) fn make(&mut self, now: Now, name: &Name) {
-        let Some(handle) = self.intern(name) else { return };
         let made = self.clock.next_positioned(now);
+        self.make_at(now, name, made);
+    }
+
+    /// Create a name with the stamps that releases before 0.3.0 gave it.
+    #[cfg(test)]
+    pub(crate) fn create_by_time(&mut self, now: Now, name: &Name) {
+        for name in super::lasting_with_topic(name) {
+            let made = self.clock.next(now);
+            self.make_at(now, &name, made);
+        }
+    }
+
+    fn make_at(&mut self, now: Now, name: &Name, made: Stamp) {
+        let Some(handle) = self.intern(name) else { return };
         self.mark(now, handle, name, Mark { made, gone: Stamp::NEVER });
         self.announce(handle, name);
         self.names.release(handle);

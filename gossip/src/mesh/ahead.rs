@@ -30,6 +30,11 @@ impl Mesh {
         Excerpt { marks: self.catalogue.news_of_name(name), notes }
     }
 
+    #[cfg(test)]
+    pub(crate) fn create_by_time(&mut self, now: Now, name: &Name) {
+        self.catalogue.create_by_time(now, name);
+    }
+
     /// Broadcast the state of a name and its topic.
     pub fn broadcast(&mut self, now: Now, name: &Name) {
         self.catalogue.announce_with_topic(name);
