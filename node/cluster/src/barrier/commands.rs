@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
 use bruit_gossip::{BoundaryId, Member, Name, NodeId, Verb};
-use bruit_wire::ChannelName;
+use bruit_wire::{ChannelName, TopicKey};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
@@ -225,8 +225,13 @@ impl Command {
 
         let had_settled = core.has_settled();
         let view = core.view();
+        let has_copy = |it: &Member| {
+            TopicKey::replica(it.peer.id.bits(), &name.topic)
+                .is_some_and(|key| core.broker.replica_present(&key).is_some())
+        };
         // Without its facts, nobody knows what a member had.
-        let may_have_topic = |it: &Member| it.about.is_none() || view.missed(it.peer.id, name.topic.as_str());
+        let may_have_topic =
+            |it: &Member| it.about.is_none() || has_copy(it) || view.missed(it.peer.id, name.topic.as_str());
         let mut round =
             Round::open(core, &Request::Prepare { name: name.clone(), verb }, began, may_have_topic);
         let mut prepared = round.prepared().await;

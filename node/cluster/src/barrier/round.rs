@@ -1,6 +1,12 @@
 //! One barrier at the node that was asked: a conversation with each member, and the deadlines.
 
-use std::{collections::BTreeMap, future::pending, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_gossip::{Capability, Member, MemberState, NodeId};
 use bruit_wire::peer::Purpose;
@@ -51,7 +57,10 @@ struct Participant {
 pub(super) struct Round {
     core: Arc<Core>,
     began: Instant,
+    request: Bytes,
+    has_decision: bool,
     participants: BTreeMap<NodeId, Participant>,
+    reporter: mpsc::UnboundedSender<(NodeId, Progress)>,
     reports: mpsc::UnboundedReceiver<(NodeId, Progress)>,
 }
 
@@ -71,36 +80,58 @@ impl Round {
         began: Instant,
         concerned: impl Fn(&Member) -> bool,
     ) -> Self {
-        let view = core.view();
         let (reporter, reports) = mpsc::unbounded_channel();
-        let has_decision = matches!(request, Request::Prepare { .. });
-        let request = Bytes::from(encode(request));
+        let mut round = Self {
+            core: Arc::clone(core),
+            began,
+            request: encode(request).into(),
+            has_decision: matches!(request, Request::Prepare { .. }),
+            participants: BTreeMap::new(),
+            reporter,
+            reports,
+        };
+        round.invite(|member| member.is_live() || concerned(member));
+        round
+    }
 
-        let mut participants = BTreeMap::new();
-        for member in
-            view.members().iter().filter(|it| it.peer.id != core.id() && (it.is_live() || concerned(it)))
-        {
+    fn invite(&mut self, wanted: impl Fn(&Member) -> bool) {
+        let core = &self.core;
+        let view = core.view();
+        for member in view.members().iter().filter(|it| it.peer.id != core.id() && wanted(it)) {
             let id = member.peer.id;
-            if member.about.is_some() && !view.can(id, Capability::Positions) {
+            let is_older = member.about.is_some() && !view.can(id, Capability::Positions);
+            if is_older || self.participants.contains_key(&id) {
                 continue;
             }
-            let (decision, decided) = has_decision.then(oneshot::channel).unzip();
-            let conversation =
-                Conversation { core: Arc::clone(core), member: member.clone(), reporter: reporter.clone() };
-            core.env.background.spawn(Box::pin(conversation.run(request.clone(), decided)));
+            let (decision, decided) = self.has_decision.then(oneshot::channel).unzip();
+            let conversation = Conversation {
+                core: Arc::clone(core),
+                member: member.clone(),
+                reporter: self.reporter.clone(),
+            };
+            core.env.background.spawn(Box::pin(conversation.run(self.request.clone(), decided)));
 
             let is_doubtful = member.state != MemberState::Alive || core.silent.lock().contains(&id);
-            participants.insert(
+            self.participants.insert(
                 id,
                 Participant { member: member.clone(), progress: Progress::Asked, is_doubtful, decision },
             );
         }
-        Self { core: Arc::clone(core), began, participants, reports }
     }
 
     /// Wait for the positions, and return those that have come in time.
     pub(super) async fn prepared(&mut self) -> BTreeMap<NodeId, Prepared> {
         self.gather(PREPARED_BY).await;
+
+        // A node may have got the topic and gone before gossip told of that. Its copies do.
+        let logs = self.participants.values().flat_map(|it| match &it.progress {
+            Progress::Prepared(prepared) => &prepared.logs[..],
+            _ => &[],
+        });
+        let owners = BTreeSet::from_iter(logs.map(|log| log.owner));
+        self.invite(|member| owners.contains(&member.peer.id));
+        self.gather(PREPARED_BY).await;
+
         let mut prepared = BTreeMap::new();
         for (id, Participant { progress, .. }) in &mut self.participants {
             if let Progress::Prepared(positions) = progress {
