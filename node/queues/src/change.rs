@@ -315,7 +315,9 @@ async fn forward(node: &Sources, name: &Name, action: Action, asker: &Asker) -> 
     let query = &query_for_peers(name, asker, env.wall_ms());
     let order = action.order(env.wall_ms());
 
-    let who = Who::Queue(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
+    // Every node with the topic has its lasting channels, even before gossip says so.
+    let channel = name.channel.as_ref().filter(|_| name.is_ephemeral() || !mesh.view().was_made(name));
+    let who = Who::Queue(name.topic.as_str(), channel.map(ChannelName::as_str));
     let path = &format!("/{}/{}", if name.channel.is_some() { "channel" } else { "topic" }, action.verb());
     let question = Question { method: "POST", path, query, timeout: NORMAL };
     let Answers::<Report> { nodes, missing } = mesh.ask(who, question).await;
