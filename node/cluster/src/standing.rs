@@ -63,6 +63,8 @@ struct Inquiry {
     lease: Arc<Mutex<Lease>>,
     /// The peers' clocks in the last round that anybody answered.
     readings: Vec<Reading>,
+    /// See [`clocks::witnesses`].
+    witnesses: Vec<Reading>,
 }
 
 /// Keep the broker told until `exit`. A node that knows of others begins unsure.
@@ -75,6 +77,7 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
         recalled: saved.members.values().flatten().copied().collect(),
         lease: Arc::new(Mutex::new(Lease::new(now, knows_others.then_some(now)))),
         readings: Vec::new(),
+        witnesses: Vec::new(),
     };
     if core.pool.is_none() {
         return;
@@ -119,6 +122,9 @@ impl Inquiry {
         } else {
             self.readings = answers.iter().filter_map(|answer| answer.reading).collect();
         }
+
+        self.witnesses = clocks::witnesses(&self.readings, &self.witnesses, self.mesh.core.now());
+        self.witnesses.truncate(ASKED_MAX);
 
         let ahead = clocks::disagreement(&self.readings, self.mesh.core.now());
         match self.company() {
@@ -221,7 +227,7 @@ impl Inquiry {
             let owner = (node != core.id()).then_some(node.bits());
             Some((owner, clocks::slow_stamps(lag, now.wall_ms)?))
         });
-        core.broker.clock().set_lead(clocks::lead(&self.readings, now));
+        core.broker.clock().set_lead(clocks::lead(&self.witnesses, now));
         core.broker.set_standing(Standing {
             unsure_from: self.lease.lock().lapses_at(),
             clock_ahead: clocks::disagreement(&self.readings, now),

@@ -49,6 +49,14 @@ pub(super) fn lead(readings: &[Reading], now: Now) -> Option<u64> {
     u64::try_from(*aheads.get(readings.len() / 2)?).ok().filter(|lead| *lead > TOLERANCE)
 }
 
+/// The readings that decide the [`lead`], the latest first. While any peer disagrees, those that have fallen silent keep their
+/// say: two fast clocks do not become right because a third node restarts.
+pub(super) fn witnesses(latest: &[Reading], earlier: &[Reading], now: Now) -> Vec<Reading> {
+    let is_disputed = latest.iter().any(|reading| !reading.agrees(now));
+    let silent = earlier.iter().filter(|it| is_disputed && latest.iter().all(|other| other.node != it.node));
+    latest.iter().chain(silent).copied().collect()
+}
+
 /// What the mesh should know of this node's clock from now on, given what it knows and the [`disagreement`].
 pub(super) fn own_lag(known: Option<Lag>, ahead: Option<i64>, wall_ms: u64) -> Option<Lag> {
     let behind_ms = match ahead {
