@@ -121,6 +121,7 @@ impl Broker {
             has_holders: AtomicBool::new(false),
             kept_for_channels: Mutex::default(),
             out_of_reach: Mutex::default(),
+            future_stamps: Mutex::default(),
             has_backdated: AtomicBool::new(false),
             resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),

@@ -1,7 +1,7 @@
 //! What all topics and channels of a node share.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64},
@@ -66,6 +66,8 @@ pub(crate) struct Shared {
     pub(super) kept_for_channels: Mutex<Vec<Keep>>,
     /// The members that may create such channels, and what copies retain for them.
     pub(super) out_of_reach: Mutex<(BTreeSet<u64>, Keep)>,
+    /// The stamp of the newest message, for copies in which that lies in the future.
+    pub(super) future_stamps: Mutex<BTreeMap<TopicKey, u64>>,
     /// Whether finished messages have become backlog again since replication last asked.
     pub(super) has_backdated: AtomicBool,
     /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other
@@ -76,6 +78,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// By how many ms the clock of a copy's owner was ahead of this node's at least.
+    pub(crate) fn lead_of(&self, key: &TopicKey) -> u64 {
+        self.future_stamps.lock().get(key).map_or(0, |stamp| stamp.saturating_sub(self.clock.wall()))
+    }
+
     /// The policies that hold now.
     pub(super) fn policies(&self) -> Arc<Policies> {
         Arc::clone(&self.policies.lock())

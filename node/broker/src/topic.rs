@@ -168,6 +168,7 @@ impl Topic {
                 is_dead_letters,
                 &topic.tail.lock(),
                 shared.clock.wall(),
+                shared.lead_of(&topic.key),
             );
             let monotonic = |due| schedule.due(due).map(|due| shared.clock.monotonic(due));
             let queue = Queue::recovered(channel, &topic.tail.lock(), topic.storage(&name), monotonic);

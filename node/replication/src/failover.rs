@@ -46,6 +46,7 @@ impl Replication {
     pub(super) async fn take_over(self: Arc<Self>, owner: NodeId, silent_since: Time) {
         // The last stream may have staged a release. Topics that are served must not lose their copies.
         drop(self.broker.settled(self.broker.barrier()).await);
+        self.broker.note_future_stamps(owner.bits()).await;
         let view = self.apply_removals(owner, silent_since, &mut Vec::new()).await;
         let mut state = self.state.lock();
         if state.control.take_over(owner) {
@@ -99,6 +100,7 @@ impl Replication {
 
         // What was finished here, or learnt from others, has to reach the copies first.
         drop(self.broker.settled(self.broker.barrier()).await);
+        self.broker.note_future_stamps(owner.bits()).await;
         // The replica that had the messages may not have served them, and so not have carried out their removal.
         let Some(silent_since) = self.state.lock().control.silent_since(owner) else { return };
         let view = self.apply_removals(owner, silent_since, &mut Vec::new()).await;

@@ -41,8 +41,13 @@ impl Channel {
             due,
             attempts: 1,
         };
-        let schedule =
-            Schedule::of(theirs.iter().zip(theirs.values()).map(held), !self.follows, &tail, clock.wall());
+        let schedule = Schedule::of(
+            theirs.iter().zip(theirs.values()).map(held),
+            !self.follows,
+            &tail,
+            clock.wall(),
+            self.shared.lead_of(&self.topic),
+        );
         let (mut is_new, mut parts) = (false, Vec::new());
         for ((first, end), due) in theirs.iter().zip(theirs.values()) {
             // A replica that is behind still lists messages that were redelivered and finished here.

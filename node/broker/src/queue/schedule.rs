@@ -3,6 +3,9 @@
 //! The journal has no word for "at once", only a time that has just passed: see `QueuedAt`. To a clock that is an hour behind
 //! the writer's, that time is an hour away. But no replay or redrive ever pauses for more than a second, whatever its rate. So a
 //! longer gap before a due time is an error of the clocks, and is left out.
+//!
+//! A retry may have any delay. But if the topic has a message that is stamped in the future, its owner's clock was ahead by at least
+//! that much, and retries come earlier by the same. Only timers move: what is stored, and decides expiry, stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,12 +23,14 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Plan what a channel holds, at the time `wall`. `is_dead_letters` says that it is a dead-letter channel.
+    /// Plan what a channel holds, at the time `wall`. `is_dead_letters` says that it is a dead-letter channel, and
+    /// `lead` by how many ms the owner's clock is known to have been ahead.
     pub(crate) fn of(
         held: impl Iterator<Item = HeldRange>,
         is_dead_letters: bool,
         tail: &Tail,
         wall: u64,
+        lead: u64,
     ) -> Self {
         let mut moved = BTreeMap::new();
         let mut paced = BTreeSet::new();
@@ -37,6 +42,9 @@ impl Schedule {
                 moved.insert(due, wall);
             } else if attempts == 0 && is_unscheduled() {
                 paced.insert(due);
+            } else if lead > GAP_MAX && due - wall > lead / 2 && is_unscheduled() {
+                // Nearer ones were written by a right clock, or by an owner that knew of its lead.
+                moved.insert(due, due.saturating_sub(lead));
             }
         }
         moved.extend(without_gaps(paced, wall));

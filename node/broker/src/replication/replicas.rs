@@ -161,6 +161,22 @@ impl Broker {
         Some(Topic::recovered(key.clone(), self.shared(), messages))
     }
 
+    /// Find out whether an owner's clock was ahead, before its retries are scheduled here.
+    pub async fn note_future_stamps(&self, owner: u64) {
+        let wall = self.shared().clock.wall();
+        for key in Vec::from_iter(self.replicas_of(owner)) {
+            let channels = self.replica_state(&key).map(|state| state.channels).unwrap_or_default();
+            if channels.iter().flat_map(|channel| &channel.held).any(|held| held.due > wall)
+                && let Some(topic) = self.replica_reader(&key)
+                && let Some(newest) = topic.with_tail(|tail| tail.runs().last().map(|run| run.span.end() - 1))
+                && let Some(stamp) = topic.published_ms(newest).await
+            {
+                self.shared().future_stamps.lock().insert(key, stamp);
+            }
+        }
+        self.shared().future_stamps.lock().retain(|_, stamp| *stamp > wall);
+    }
+
     /// What this node stores of a topic, to read from: its own messages, and a snapshot of each replica's.
     pub fn stored_parts(&self, name: &TopicName) -> Vec<Arc<Topic>> {
         let keys = self.replica_owners().into_iter().filter_map(|owner| TopicKey::replica(owner, name));
