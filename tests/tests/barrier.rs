@@ -170,3 +170,25 @@ fn a_channel_that_is_made_while_a_node_is_stopped_gets_none_of_its_earlier_messa
     mesh[1].client().publish("t", "later");
     mesh[1].wait_for("t", "new", "depth", 1);
 }
+
+#[test]
+fn a_node_does_not_miss_what_was_deleted_while_it_was_stopped() {
+    let mut mesh = copying(2, &Options::new());
+    fill(&mesh[0], "t", 3);
+    wait_until_safe(&mesh[0]);
+    let report = |node: &Node, query| node.http().get(&format!("/mesh/queues?nodes=here&{query}")).json();
+    let mut newest = None;
+    wait::until("it tells its neighbours of them", || {
+        newest = report(&mesh[0], "waiting=1")["newest"]["t"][1].as_u64();
+        newest.is_some()
+    });
+    mesh[0].terminate();
+    change(&mesh[1], "/topic/delete?topic=t");
+    change(&mesh[1], "/topic/create?topic=t");
+    mesh[0].start_again();
+    wait::until("it has followed", || mesh[0].log().contains("topic t was deleted in the mesh"));
+
+    // Its neighbours would raise the alarm of a restore.
+    let unknown = report(&mesh[0], "topic=t")["unknown"][0][0].as_u64();
+    assert!(unknown.is_none() || unknown >= newest, "{unknown:?} {newest:?}");
+}

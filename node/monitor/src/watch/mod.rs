@@ -192,9 +192,7 @@ impl Watch {
             owners: if serves_others { self.active().copies.owners.clone() } else { Vec::new() },
             now_ms: self.now_ms(),
             started_ms: self.started_ms,
-            unknown: only
-                .map(|topic| self.broker.unknown_of_earlier_lives(topic).iter().collect())
-                .unwrap_or_default(),
+            unknown: only.map(|topic| self.unaccounted(topic)).unwrap_or_default(),
             ..QueueReport::default()
         }
     }

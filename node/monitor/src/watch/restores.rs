@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{At, NORMAL, Question, Who};
-use bruit_gossip::NodeId;
+use bruit_gossip::{Name, NodeId};
 use tokio::time::sleep;
 
 use super::{
@@ -59,6 +59,13 @@ impl Sighting {
 }
 
 impl Watch {
+    /// The numbers of this node's earlier processes that it neither has, nor knows to be finished or deleted.
+    pub(super) fn unaccounted(&self, topic: &str) -> Vec<(u64, u64)> {
+        let deleted = topic.parse().map(|topic| self.mesh.removed(&Name::topic(topic))).unwrap_or_default();
+        let first = deleted.iter().last().map_or(0, |(_, end)| end);
+        self.broker.unknown_of_earlier_lives(topic).within(first, u64::MAX).collect()
+    }
+
     /// Have a node account for the last `report` of a process that may have ended.
     pub(super) fn check_return(&self, id: NodeId, report: &QueueReport) {
         let mut restores = self.restores.lock();
