@@ -233,6 +233,12 @@ impl Core {
         ask(&mut self.joining.lock().lateness, now)
     }
 
+    /// When a name or its topic was last deleted; 0 if nobody remembers, or the deletion has positions.
+    pub(super) fn deleted_until_ms(&self, name: &Name) -> u64 {
+        let mesh = &self.state.lock().mesh;
+        if mesh.was_deleted_at_positions(name) { 0 } else { mesh.deleted_ms(name) }
+    }
+
     /// Whether a name was made and not deleted since. The view may not show that yet.
     pub(super) fn exists(&self, name: &Name) -> bool {
         self.state.lock().mesh.made_ms(name).is_some()

@@ -52,7 +52,7 @@ impl MeshHandle {
 
     /// The time up to which the last deletion of a name or its topic takes messages; 0 if it goes by positions.
     pub fn deleted_until_ms(&self, name: &Name) -> u64 {
-        by_time::deleted_ms(&self.core, name)
+        self.core.deleted_until_ms(name)
     }
 
     /// Since when a channel without positions is owed messages, in milliseconds since 1970. A seed that new nodes are waiting

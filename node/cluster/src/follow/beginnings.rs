@@ -9,7 +9,7 @@ use bruit_broker::{Topic, is_dead_letter_channel};
 use bruit_gossip::{Boundary, Entry, Name, Verb};
 
 use super::cuts::removed;
-use crate::{core::Core, joining::LastContact, lateness::CUT_OFF_MS, older::by_time};
+use crate::{core::Core, joining::LastContact, lateness::CUT_OFF_MS};
 
 /// What is known of a log, apart from the catalogue.
 #[derive(Clone, Copy)]
@@ -69,7 +69,11 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     core.catch_up_in_background(move |core| async move {
         let first = first_since(&log, contact).await;
         for name in &undecided {
-            let first = first.max(by_time::first_after_deletion(&core, &log, name).await);
+            // A deletion beside older nodes has left a time in place of numbers.
+            let first = match core.deleted_until_ms(name) {
+                0 => first,
+                time_ms => first.max(log.first_since(time_ms).await),
+            };
             begin(&core, &log, name, Clues { last_contact: Some(first), ..clues });
         }
     });

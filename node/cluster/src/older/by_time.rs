@@ -13,20 +13,6 @@ pub(crate) fn made_ms(core: &Core, name: &Name) -> Option<u64> {
     mesh.made_ms(name).filter(|_| !mesh.was_made_at_positions(name))
 }
 
-/// When a name or its topic was last deleted; 0 if nobody remembers, or the deletion has positions.
-pub(super) fn deleted_ms(core: &Core, name: &Name) -> u64 {
-    let mesh = &core.state.lock().mesh;
-    if mesh.was_deleted_at_positions(name) { 0 } else { mesh.deleted_ms(name) }
-}
-
-/// Where the messages begin that such a deletion has left.
-pub(crate) async fn first_after_deletion(core: &Core, log: &bruit_broker::Topic, name: &Name) -> u64 {
-    match deleted_ms(core, name) {
-        0 => 0,
-        time_ms => log.first_since(time_ms).await,
-    }
-}
-
 /// Channels that the mesh wants created, each with when it was made there.
 #[derive(Default)]
 pub(crate) struct NewChannels(Vec<(Option<u64>, TopicName, ChannelName)>);
@@ -79,7 +65,7 @@ fn begin_topics(core: &Core, wanted: &[(Option<u64>, TopicName, ChannelName)]) {
 
 /// Give a channel the messages that it has missed, if the news that it was made at `made_ms` comes late.
 pub(crate) fn backdate(core: &Arc<Core>, name: &Name, made_ms: u64) {
-    let made_ms = made_ms.max(deleted_ms(core, name));
+    let made_ms = made_ms.max(core.deleted_until_ms(name));
     let since_ms = core.lateness(|it, now| it.owed_since(now, made_ms));
     if let Some((topic, since_ms)) = core.broker.topic(name.topic.as_str()).zip(since_ms) {
         begin_since(core, topic, name.clone(), since_ms);
@@ -136,7 +122,7 @@ fn delete_topic(core: &Arc<Core>, name: &Name, number: u64) {
         for topic in core.broker.topics_named(name.as_str()) {
             for channel in topic.channels() {
                 let its_name = Name::channel(name.clone(), channel.name().clone());
-                let until_ms = self::deleted_ms(&core, &its_name);
+                let until_ms = core.deleted_until_ms(&its_name);
                 if until_ms > deleted_ms {
                     topic.empty_channel_until(&channel, until_ms).await;
                 }
