@@ -184,11 +184,13 @@ fn a_node_does_not_miss_what_was_deleted_while_it_was_stopped() {
     });
     mesh[0].terminate();
     change(&mesh[1], "/topic/delete?topic=t");
-    change(&mesh[1], "/topic/create?topic=t");
+    drop(mesh[1].consumer("t", "c", 0));
     mesh[0].start_again();
     wait::until("it has followed", || mesh[0].log().contains("topic t was deleted in the mesh"));
 
     // Its neighbours would raise the alarm of a restore.
+    mesh[0].client().publish("t", "later");
+    wait_until_safe(&mesh[0]);
     let unknown = report(&mesh[0], "topic=t")["unknown"][0][0].as_u64();
     assert!(unknown.is_none() || unknown >= newest, "{unknown:?} {newest:?}");
 }
