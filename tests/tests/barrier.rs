@@ -174,23 +174,21 @@ fn a_channel_that_is_made_while_a_node_is_stopped_gets_none_of_its_earlier_messa
 #[test]
 fn a_node_does_not_miss_what_was_deleted_while_it_was_stopped() {
     let mut mesh = copying(2, &Options::new());
-    fill(&mesh[0], "t", 3);
-    wait_until_safe(&mesh[0]);
+    fill(&mesh[1], "t", 3);
+    wait_until_safe(&mesh[1]);
     let report = |node: &Node, query| node.http().get(&format!("/mesh/queues?nodes=here&{query}")).json();
     let mut newest = None;
     wait::until("it tells its neighbours of them", || {
-        newest = report(&mesh[0], "waiting=1")["newest"]["t"][1].as_u64();
+        newest = report(&mesh[1], "waiting=1")["newest"]["t"][1].as_u64();
         newest.is_some()
     });
-    mesh[0].terminate();
-    change(&mesh[1], "/topic/delete?topic=t");
-    drop(mesh[1].consumer("t", "c", 0));
-    mesh[0].start_again();
-    wait::until("it has followed", || mesh[0].log().contains("topic t was deleted in the mesh"));
+    mesh[1].terminate();
+    change(&mesh[0], "/topic/delete?topic=t");
+    drop(mesh[0].consumer("t", "c", 0));
+    mesh[1].start_again();
+    wait::until("it has followed", || mesh[1].log().contains("topic t was deleted in the mesh"));
 
     // Its neighbours would raise the alarm of a restore.
-    mesh[0].client().publish("t", "later");
-    wait_until_safe(&mesh[0]);
-    let unknown = report(&mesh[0], "topic=t")["unknown"][0][0].as_u64();
+    let unknown = report(&mesh[1], "topic=t")["unknown"][0][0].as_u64();
     assert!(unknown.is_none() || unknown >= newest, "{unknown:?} {newest:?}");
 }

@@ -235,8 +235,9 @@ fn a_sub_to_a_new_channel_takes_at_most_three_round_trips_and_a_sync() {
     let zones = String::from_iter((1..=count).map(|node| format!("nodes.z{node} = ['n{node}']\n")));
     let hosts = format!("hosts.distance = '{}ms'\nhosts.sync = '{SYNC_MS}ms'", ROUND_TRIP_MS / 2);
     let path = format!("{}/barrier.toml", env!("CARGO_TARGET_TMPDIR"));
-    let load = "topics.t = {}\nproducers.t = { topic = 't', rate = '10/s' }";
-    std::fs::write(&path, format!("length = '15s'\n{zones}{hosts}\n{load}")).unwrap();
+    // The nodes get the topic, and its messages end before the new channels begin.
+    let load = "topics.t.channels = ['c']\nconsumers.c.channel = 't/c'\nproducers.t = { topic = 't', rate = '10/s' }";
+    std::fs::write(&path, format!("length = '9s'\n{zones}{hosts}\n{load}")).unwrap();
 
     simulate(path, 1, async |mesh: Mesh| {
         let times = Rc::new(RefCell::new(Vec::new()));
@@ -257,6 +258,7 @@ fn a_sub_to_a_new_channel_takes_at_most_three_round_trips_and_a_sync() {
                 }
             }
         });
+        sleep(Duration::from_secs(14)).await;
         mesh.settled().await;
 
         let [first, second, existing] = times.borrow()[..] else { panic!("{times:?}") };
