@@ -141,6 +141,8 @@ pub(crate) struct PreviousLife {
     pub(crate) generation: Option<u64>,
     /// The members that it took for down when it ended.
     pub(crate) out_of_reach: BTreeSet<NodeId>,
+    /// All members that it knew.
+    pub(crate) members: BTreeSet<NodeId>,
 }
 
 impl PreviousLife {

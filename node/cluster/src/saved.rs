@@ -218,7 +218,9 @@ impl Peers {
     /// The process that has saved this, which had that `generation`.
     pub(super) fn previous_life(&self, generation: Option<u64>) -> PreviousLife {
         let down = self.known.iter().filter(|member| member.state == MemberState::Down);
-        PreviousLife { generation, out_of_reach: down.map(|member| member.peer.id).collect() }
+        let known = self.known.iter().map(|member| member.peer.id);
+        let members = known.chain(self.members.values().flatten().copied()).collect();
+        PreviousLife { generation, members, out_of_reach: down.map(|member| member.peer.id).collect() }
     }
 
     /// Note that a node which knows no member looks for its mesh from now on. That has to be on disk before the first `OK`.

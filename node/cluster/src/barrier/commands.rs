@@ -20,6 +20,7 @@ use crate::{
     MeshHandle,
     ask::{At, Missing, NodeName},
     core::Core,
+    recall,
 };
 
 /// For how long after its start a node is probably about to reach its mesh, and how long a command waits for that.
@@ -201,6 +202,14 @@ impl MeshHandle {
     }
 }
 
+/// Whether a member from before the start is unaccounted for. The view shows one that stays away only after a while, and it may
+/// have deleted a name that all others take to exist.
+fn may_overlook_members(core: &Core) -> bool {
+    let view = core.view();
+    let mut unseen = core.previous_life.members.iter().filter(|id| view.member(**id).is_none());
+    core.now().elapsed < 2 * recall::PATIENCE && unseen.any(|id| !core.state.lock().mesh.was_written_off(*id))
+}
+
 /// A creation or removal between its two round trips.
 struct Command {
     core: Arc<Core>,
@@ -248,8 +257,9 @@ impl Command {
         let all_agree = prepared.values().all(|theirs| theirs.known == report.known);
         prepared.insert(core.id(), report);
 
-        let is_whole_mesh =
-            had_settled && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
+        let is_whole_mesh = had_settled
+            && !may_overlook_members(core)
+            && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
         let attendance = Attendance { prepared, absent: round.absent(), is_whole_mesh };
         let is_known_everywhere = is_whole_mesh && all_agree;
         Self {
