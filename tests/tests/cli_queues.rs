@@ -130,7 +130,7 @@ fn a_node_that_is_down_makes_the_answer_partial() {
 fn nodes_that_are_asked_do_not_ask_all_others_in_turn() {
     let mesh = Mesh::start(3);
     fill(&mesh[0]);
-    mesh[1].wait_for_channel_name("t", "c");
+    mesh.wait_for_producers("t", &[0]);
     let queues = mesh[1].http().get("/mesh/queues?nodes=all&topic=t").json();
     assert_eq!((&queues["missing"], &queues["topics"][0]["channels"][0]["depth"]), (&json!([]), &json!(3)));
     let messages = mesh[1].http().get("/mesh/messages?nodes=all&topic=t&last=9").json();

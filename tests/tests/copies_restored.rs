@@ -75,8 +75,11 @@ fn doctor_misses_what_a_backup_lacks_until_a_replica_has_brought_it_back() {
     mesh[0].start_again_with(format!("--join={}", witness.gossip_address()));
     doctor_says(&witness, 5, "has come back without its newest messages of t");
     bring_back_replica(&mut mesh);
-    let ended = crate::events::wait_for(&witness, "finding_ended");
-    assert!(ended["text"].as_str().unwrap().ends_with("have turned up"), "{ended}");
+    // The finding about the stopped replica may end first.
+    wait::until("the finding ends", || {
+        let ended = crate::events::events(&witness, "finding_ended");
+        ended.iter().any(|event| event["text"].as_str().unwrap().ends_with("have turned up"))
+    });
 }
 
 #[test]
