@@ -6,7 +6,7 @@ use std::{
 };
 
 use bruit_broker::Position;
-use bruit_gossip::{BoundaryId, Name, Verb};
+use bruit_gossip::{BoundaryId, Name, NodeId, Verb};
 use bruit_wire::TopicKey;
 
 /// Most positions of copies that are kept. A takeover needs those of a few seconds.
@@ -18,6 +18,9 @@ pub(crate) struct Agenda {
     pub(crate) to_follow: BTreeSet<Name>,
     /// Names whose deletion a barrier has just brought. Its user is still waiting.
     pub(crate) deleted_in_time: BTreeSet<Name>,
+    /// Whether a command has left entries in the catalogue, and whose whole catalogue has come, since the last review of contact.
+    pub(crate) has_heard_command: bool,
+    pub(crate) exchanged_with: BTreeSet<NodeId>,
     /// How many barriers are between their two round trips.
     undecided: BTreeMap<(Name, Verb), usize>,
     /// Where copies that nobody served were at a removal.

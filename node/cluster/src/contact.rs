@@ -1,13 +1,16 @@
 //! Tells [`Joining`](crate::joining::Joining) whom this node is in touch with, and has the broker keep finished messages for the
 //! channels that it may not have heard of.
 
+use std::mem::take;
+
 use bruit_broker::Keep;
-use bruit_gossip::{Event, Member, MemberState, NodeId, Now, Seniority};
+use bruit_gossip::{Event, Member, MemberState, NodeId, Now, Seniority, View};
 
 use crate::{
     core::Core,
     joining::Stage,
-    lateness::{OutOfReach, PARTED_MS, UNNOTICED_MS},
+    lateness::{PARTED_MS, UNNOTICED_MS},
+    out_of_reach::OutOfReach,
 };
 
 /// How long a member that has come may take to say whether it is new, ms. Released versions never do.
@@ -88,12 +91,7 @@ impl Contact {
         let is_seeking = !joining.has_settled();
         drop(joining);
 
-        let away =
-            view.members().iter().filter(|it| it.state != MemberState::Alive && it.peer.id != core.id());
-        // A node that seeks its mesh has everybody out of reach, and stands for them.
-        let out_of_reach = self
-            .out_of_reach
-            .note(now.elapsed, away.map(|it| it.peer.id).chain(is_seeking.then(|| core.id())));
+        let out_of_reach = self.review_reach(core, &view, now, is_seeking);
         let parted = if out_of_reach.is_empty() {
             (view.members().len() > 1).then_some(UNSUSPECTED)
         } else {
@@ -116,5 +114,21 @@ impl Contact {
             // The policies are read anew with each view.
             core.wake_readers();
         }
+    }
+
+    /// The nodes whose channels this one may have yet to hear of.
+    fn review_reach(&mut self, core: &Core, view: &View, now: Now, is_seeking: bool) -> Vec<NodeId> {
+        let mut agenda = core.agenda.lock();
+        if take(&mut agenda.has_heard_command) {
+            self.out_of_reach.hear_command();
+        }
+        take(&mut agenda.exchanged_with).into_iter().for_each(|node| self.out_of_reach.hear_catalogue(node));
+        drop(agenda);
+
+        let away =
+            view.members().iter().filter(|it| it.state != MemberState::Alive && it.peer.id != core.id());
+        // A node that seeks its mesh has everybody out of reach, and stands for them.
+        let everybody = is_seeking.then(|| (core.id(), MemberState::Down));
+        self.out_of_reach.note(now.elapsed, away.map(|it| (it.peer.id, it.state)).chain(everybody))
     }
 }

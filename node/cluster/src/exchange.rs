@@ -7,6 +7,9 @@ use bruit_wire::peer::Purpose;
 
 use super::{core::Core, quic::PeerStream};
 
+/// An exchange leaves out the notes beyond a quarter of a leg. One of fewer bytes than this has brought them all.
+pub(super) const WHOLE_BELOW: u64 = LEG_MAX as u64 / 5;
+
 /// Begin an exchange with a peer, in the background.
 pub(super) fn begin(core: &Arc<Core>, peer: Peer) {
     let core = Arc::clone(core);
@@ -31,6 +34,7 @@ pub(super) async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
     let second = stream.recv(LEG_MAX).await?;
     let third = core.with_mesh(|mesh, now| mesh.exchange_close(now, peer.id, &second));
     let third = third.map_err(io::Error::other)?;
+    note_catalogue(core, peer.id, &second);
     stream.send(&third).await?;
     stream.finish().await;
     Ok((first.len() + second.len() + third.len()) as u64)
@@ -45,5 +49,14 @@ pub(super) async fn follow(core: &Core, from: NodeId, mut stream: PeerStream) ->
     let second = core.with_mesh(|mesh, now| mesh.exchange_answer(now, from, &first));
     stream.send(&second.map_err(io::Error::other)?).await?;
     let third = stream.recv(LEG_MAX).await?;
-    core.with_mesh(|mesh, now| mesh.exchange_end(now, from, &third)).map_err(io::Error::other)
+    core.with_mesh(|mesh, now| mesh.exchange_end(now, from, &third)).map_err(io::Error::other)?;
+    note_catalogue(core, from, &third);
+    Ok(())
+}
+
+/// Note that a `leg` has brought what this node lacked of a peer's catalogue.
+fn note_catalogue(core: &Core, peer: NodeId, leg: &[u8]) {
+    if (leg.len() as u64) < WHOLE_BELOW {
+        core.agenda.lock().exchanged_with.insert(peer);
+    }
 }

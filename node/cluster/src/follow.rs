@@ -30,7 +30,11 @@ use crate::{MeshHandle, core::Core};
 /// Follow the names of which there is news.
 pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
     let mut names = core.state.lock().mesh.take_names_with_new_boundaries();
+    if !names.is_empty() {
+        core.agenda.lock().has_heard_command = true;
+    }
     names.append(&mut core.agenda.lock().to_follow);
+
     let mut by_topic = BTreeMap::<TopicName, Vec<Name>>::new();
     for name in names {
         by_topic.entry(name.topic.clone()).or_default().push(name);

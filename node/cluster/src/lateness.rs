@@ -3,15 +3,12 @@
 //! That decides which finished messages are kept for channels that the node has yet to hear of. The [`older`](crate::older)
 //! releases' commands have only times, and it also tells whether one of those comes late.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use bruit_gossip::{NodeId, Now, Seniority};
 
 /// For how long after a node has come its news may be old.
-const CATCHING_UP: Duration = Duration::from_secs(15);
+pub(super) const CATCHING_UP: Duration = Duration::from_secs(15);
 /// How long a node may have been out of reach before it was marked down, ms.
 pub(super) const UNNOTICED_MS: u64 = 30_000;
 /// For how long a new node keeps its messages for channels that it does not know, ms. After that its seeds are probably
@@ -201,25 +198,6 @@ impl Lateness {
     }
 }
 
-/// The members that may be beyond a partition, each with when it was first and last seen to be away.
-#[derive(Debug, Default)]
-pub(super) struct OutOfReach(BTreeMap<NodeId, (Duration, Duration)>);
-
-impl OutOfReach {
-    /// Note who is `away`. Return those whose channels this node may have yet to hear of.
-    pub(super) fn note(&mut self, now: Duration, away: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-        for node in away {
-            self.0.entry(node).or_insert((now, now)).1 = now;
-        }
-        self.0.retain(|_, (_, last)| now < *last + CATCHING_UP);
-        let recent = self
-            .0
-            .iter()
-            .filter(|(_, (first, _))| now < *first + Duration::from_millis(PARTED_MS) + CATCHING_UP);
-        recent.map(|(node, _)| *node).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use Seniority::{Established, MissesSeed, New};
@@ -249,18 +227,6 @@ mod tests {
         lateness.met(at(961), None);
         assert_eq!(lateness.new_since(at(962)), None);
         assert_eq!(Lateness::of_member(at(0)).new_since(at(1)), None);
-    }
-
-    #[test]
-    fn a_mesh_may_be_split_for_a_quarter_of_an_hour_and_until_its_news_has_come() {
-        let is_parted = |down_until: u64, seconds: u64| {
-            let mut out_of_reach = OutOfReach::default();
-            let away = |time| (time <= down_until).then_some(NodeId::new(1)).into_iter();
-            Vec::from_iter((0..=seconds).map(|time| out_of_reach.note(at(time).elapsed, away(time)))).pop()
-                != Some(Vec::new())
-        };
-        assert_eq!([114, 115].map(|seconds| is_parted(100, seconds)), [true, false]);
-        assert_eq!([914, 915].map(|seconds| is_parted(u64::MAX, seconds)), [true, false]);
     }
 
     /// A new node that has been among the same `members` for some `seconds`.

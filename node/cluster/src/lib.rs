@@ -28,6 +28,7 @@ mod local;
 mod names;
 mod older;
 mod original;
+mod out_of_reach;
 pub mod policies;
 mod quic;
 mod reach;

@@ -11,7 +11,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use bruit_broker::Standing;
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Capability, LEG_MAX, MemberState, NodeId, Peer, REMEMBERED, View};
+use bruit_gossip::{Capability, MemberState, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::{
@@ -188,8 +188,8 @@ impl Inquiry {
         let core = &self.mesh.core;
         let sure = answers.iter().find(|answer| answer.is_sure);
         for Answer { peer, .. } in sure.map_or(answers, std::slice::from_ref) {
-            // An exchange leaves out the notes beyond a quarter of a leg. The next round brings more.
-            if !exchange::lead(core, peer).await.is_ok_and(|bytes| bytes < LEG_MAX as u64 / 5) {
+            // If it has left something out, the next round brings more.
+            if !exchange::lead(core, peer).await.is_ok_and(|bytes| bytes < exchange::WHOLE_BELOW) {
                 return false;
             }
         }
