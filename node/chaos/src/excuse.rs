@@ -18,8 +18,8 @@ pub enum Excuse {
     Removed,
     /// It was sent before any client was told that the channel exists.
     BeforeCreation,
-    /// Since the channel's deletion, only a node that the deletion had not reached has said that it exists.
-    SubscribedAtMissingNode,
+    /// Since the channel's deletion, only a process that ended before the deletion reached it has taken a subscription.
+    SubscriptionCutShort,
     /// It has been older than `expire` allowed at the time.
     Expired,
     /// It has been older than the former `expire`, which a running node that was out of reach still showed.

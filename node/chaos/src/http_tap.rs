@@ -192,7 +192,7 @@ impl HttpTap {
             Some(Awaited::Sqs(asked)) => self.recorder(&mut ledger, now).answer(asked, answer),
             Some(Awaited::Pull { queue, sent }) if status.is_success() => {
                 let node = self.party.position(&self.board.plan);
-                ledger.subscribed(&queue, Subscription { node, sent, answered: now });
+                ledger.subscribed(&self.board.plan, &queue, Subscription { node, sent, answered: now });
                 for leased in Leased::pulled(&json()).unwrap_or_default() {
                     leased.record(&mut ledger, &queue, &self.party, now);
                     ledger.receipts.insert(leased.receipt, leased.id);

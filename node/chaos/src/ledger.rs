@@ -191,17 +191,27 @@ impl Ledger {
         self.operations.len() - 1
     }
 
-    pub(crate) fn subscribed(&mut self, queue: &str, subscription: Subscription) {
+    pub(crate) fn subscribed(&mut self, plan: &Plan, queue: &str, subscription: Subscription) {
         let deletions = self.operations.iter().filter(|it| it.verb == Verb::Delete && it.is_about(queue));
         let deleted = deletions.map(Operation::over).max();
         let is_current = |it: &Subscription| deleted.is_none_or(|deleted| it.sent > deleted);
 
-        // Workers pull all the time, and only the first pull at a node says anything new.
-        let known = self.subscriptions.entry(queue.to_owned()).or_default();
-        if is_current(&subscription) && !known.iter().any(|it| it.node == subscription.node && is_current(it))
-        {
-            known.push(subscription);
+        // Workers pull all the time, and only the first pull at a process says anything new.
+        let is_at_same_process = |it: &Subscription| {
+            it.node == subscription.node
+                && self.next_stop(plan, it).is_none_or(|stop| stop > subscription.sent)
+        };
+        let mut known = self.subscriptions.get(queue).into_iter().flatten();
+        if is_current(&subscription) && !known.any(|it| is_current(it) && is_at_same_process(it)) {
+            self.subscriptions.entry(queue.to_owned()).or_default().push(subscription);
         }
+    }
+
+    /// When the process that took a subscription has ended, if it has.
+    pub(crate) fn next_stop(&self, plan: &Plan, subscription: &Subscription) -> Option<u64> {
+        let (node, _) = plan.nodes.get(subscription.node)?;
+        let stops = self.outages.iter().filter(|it| it.node == *node).map(|it| it.from_ms);
+        stops.filter(|stop| *stop >= subscription.sent).min()
     }
 
     /// The policies about a `topic/channel` that were set during the run.

@@ -10,6 +10,8 @@ use crate::{fault::Queue, json::text, plan::Plan};
 pub(crate) const OPERATOR: &str = "the operator";
 /// How long a node may take to answer. It waits for the others.
 pub(crate) const ANSWER_TIMEOUT_MS: u64 = 30_000;
+/// How long two nodes may take to count each other as members again, once nothing is between them.
+pub(crate) const REJOIN_MS: u64 = 10_000;
 
 /// One request to a node, for the whole mesh. Times are milliseconds since the plan began.
 #[derive(Debug, Clone, PartialEq, Eq)]

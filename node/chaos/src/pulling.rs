@@ -42,7 +42,11 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
         let pulled = post("/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX))).await?;
         let messages = Leased::pulled(&pulled).context("/pull answers something else")?;
         let now = board.clock();
-        board.ledger.lock().subscribed(&consumer.queue, Subscription { node, sent, answered: now });
+        board.ledger.lock().subscribed(
+            &board.plan,
+            &consumer.queue,
+            Subscription { node, sent, answered: now },
+        );
         messages.iter().for_each(|it| it.record(&mut board.ledger.lock(), &consumer.queue, &party, now));
 
         let (mut done, mut failed) = (Vec::new(), Vec::new());

@@ -145,7 +145,11 @@ impl NsqTap {
                 }
                 Some(Awaited::Subscribe { sent }) if !self.samples => {
                     let node = self.party.position(&self.board.plan);
-                    ledger.subscribed(&self.queue, Subscription { node, sent, answered: now });
+                    ledger.subscribed(
+                        &self.board.plan,
+                        &self.queue,
+                        Subscription { node, sent, answered: now },
+                    );
                 }
                 _ => {}
             },

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 
 use super::{
     Check, Violations,
-    schedule::{Period, REJOIN_MS, Schedule, before},
+    schedule::{Period, Schedule, before},
 };
 use crate::{
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     ledger::{Delivered, Publish},
-    operations::{Operation, Verb},
+    operations::{Operation, REJOIN_MS, Verb},
     plan::topic_of,
     report::clock,
 };

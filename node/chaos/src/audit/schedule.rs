@@ -12,9 +12,6 @@ use crate::{
     plan::Plan,
 };
 
-/// How long two nodes may take to count each other as members again, once nothing is between them.
-pub(super) const REJOIN_MS: u64 = 10_000;
-
 /// From when until when, in milliseconds since the plan began.
 pub(super) type Period = RangeInclusive<u64>;
 

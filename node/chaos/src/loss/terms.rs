@@ -18,7 +18,7 @@ use crate::{
     attempts::{Attempt, Attempts},
     excuse::{Excuse, first_excuse},
     ledger::Ledger,
-    operations::{Operation, PolicyChange, Verb},
+    operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
     plan::{Plan, topic_of},
 };
 
@@ -31,7 +31,7 @@ pub(crate) struct Terms<'a> {
     removed: Option<u64>,
     /// When a client was first told that it exists, since its last deletion. `None` if it always has.
     created: Option<u64>,
-    /// The same, but counting subscriptions at nodes that the deletion has not reached.
+    /// The same, but counting subscriptions that [ended with their node](is_cut_short).
     subscribed: Option<u64>,
     /// The bodies of the dead letters that were redriven after the last removal.
     redriven: BTreeSet<u64>,
@@ -56,7 +56,7 @@ impl<'a> Terms<'a> {
         let expired = |end: End| both.iter().filter_map(|queue| expired(plan, ledger, queue, now, end)).max();
         Self {
             removed,
-            created: created(plan, ledger, queue, Subscribers::Informed).map(|(at, _)| at),
+            created: created(plan, ledger, queue, Subscribers::Lasting).map(|(at, _)| at),
             subscribed: created(plan, ledger, queue, Subscribers::All).map(|(at, _)| at),
             redriven: removed.map(|removed| redriven(&operations, queue, removed)).unwrap_or_default(),
             expired: expired(|next| next.answered),
@@ -88,7 +88,7 @@ impl<'a> Terms<'a> {
         } else if is_before(self.subscribed) {
             Some(Excuse::BeforeCreation)
         } else if is_before(self.created) {
-            Some(Excuse::SubscribedAtMissingNode)
+            Some(Excuse::SubscriptionCutShort)
         } else {
             self.excuse_by_policy(attempt, due)
         }
@@ -116,13 +116,13 @@ impl<'a> Terms<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Subscribers {
     All,
-    /// Not those at a node that the deletion's answer calls missing. There, they may have joined the old channel.
-    Informed,
+    /// Not those that were [cut short](is_cut_short).
+    Lasting,
 }
 
 /// When and at which node a client was first told that a channel exists, since its last deletion.
 pub(crate) fn first_creation(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<(u64, usize)> {
-    created(plan, ledger, queue, Subscribers::Informed).filter(|(at, _)| *at != NEVER)
+    created(plan, ledger, queue, Subscribers::Lasting).filter(|(at, _)| *at != NEVER)
 }
 
 /// When and where the first creation was answered that was sent after all deletions were.
@@ -138,13 +138,28 @@ fn created(plan: &Plan, ledger: &Ledger, queue: &str, subscribers: Subscribers) 
     let subscriptions = ledger.subscriptions.get(queue).into_iter().flatten().filter(|it| {
         deletion.is_none_or(|deletion| {
             it.sent > deletion.over()
-                && (subscribers == Subscribers::All || !deletion.missing.contains(&it.node))
+                && (subscribers == Subscribers::All || !is_cut_short(plan, ledger, deletion, it))
         })
     });
     let answers = creations
         .filter_map(|it| Some((it.answered?, it.node)))
         .chain(subscriptions.map(|it| (it.answered, it.node)));
     Some(answers.min().unwrap_or((NEVER, 0)))
+}
+
+/// Whether a subscription was at a node that a deletion's answer calls missing, and that node's process ended before the faults
+/// had let it hear of the deletion. The deletion then takes effect there after the subscription.
+fn is_cut_short(plan: &Plan, ledger: &Ledger, deletion: &Operation, subscription: &Subscription) -> bool {
+    let mut faults = Vec::from_iter(ledger.faults.values().map(|(it, end)| (it.at.as_millis() as u64, *end)));
+    faults.sort_unstable();
+    let mut heard_by = subscription.answered + REJOIN_MS;
+    for (start, end) in faults {
+        if start <= heard_by {
+            heard_by = heard_by.max(end.saturating_add(REJOIN_MS));
+        }
+    }
+    deletion.missing.contains(&subscription.node)
+        && ledger.next_stop(plan, subscription).is_some_and(|stop| stop <= heard_by)
 }
 
 /// The bodies that were redriven after the last removal.

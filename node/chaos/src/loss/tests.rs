@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::{
-    ledger::{Backlog, fingerprint},
+    fault::Kind,
+    ledger::{Backlog, Outage, fingerprint},
     operations::{Listing, Operation, PolicyChange, Subscription},
     scene::Scene,
 };
@@ -134,16 +135,34 @@ fn a_deletion_lasts_until_the_answer_to_a_later_creation_even_beyond_a_partition
     }
 }
 
+/// When the messages were sent that are lost, if n2 has taken a subscription after a deletion and then `stops`.
+fn lost_after_subscription(faults: &str, missing: &[usize], stops: Option<u64>) -> Vec<u64> {
+    let mut scene = Scene::new(faults);
+    let subscribe = |scene: &mut Scene, node, sent| {
+        scene.ledger.subscribed(&scene.plan, BILLING, Subscription { node, sent, answered: sent + 10 });
+    };
+    subscribe(&mut scene, 2, 0);
+    ask(&mut scene, Verb::Delete, BILLING, 100).missing = missing.to_vec();
+    [(2, 105), (1, 200), (2, 300)].into_iter().for_each(|(node, sent)| subscribe(&mut scene, node, sent));
+    scene.ledger.outages.extend(stops.map(|from_ms| Outage {
+        node: "n2".to_owned(),
+        kind: Kind::Kill,
+        from_ms,
+        failover_ms: None,
+        until_ms: None,
+    }));
+    publish_at(&mut scene, &[150, 250, 311]);
+    lost_times(&mut scene, BILLING)
+}
+
 #[test]
-fn a_subscription_makes_a_channel_again_unless_the_deletion_has_missed_its_node() {
-    let mut scene = Scene::new("");
-    scene.ledger.subscribed(BILLING, Subscription { node: 2, sent: 0, answered: 1 });
-    ask(&mut scene, Verb::Delete, BILLING, 100).missing = vec![1];
-    for (node, sent) in [(2, 105), (1, 200), (2, 300)] {
-        scene.ledger.subscribed(BILLING, Subscription { node, sent, answered: sent + 10 });
-    }
-    publish_at(&mut scene, &[150, 250, 310, 311]);
-    assert_eq!(lost_times(&mut scene, BILLING), [311]);
+fn a_subscription_makes_a_channel_again_unless_its_node_stops_before_the_deletion_reaches_it() {
+    let parted = "faults = '0s partition n2 for 30s'";
+    assert_eq!(lost_after_subscription(parted, &[1], Some(40_000)), [311]);
+
+    assert_eq!(lost_after_subscription(parted, &[1], None), [250, 311]);
+    assert_eq!(lost_after_subscription(parted, &[1], Some(40_001)), [250, 311], "it has heard by then");
+    assert_eq!(lost_after_subscription(parted, &[], Some(1000)), [250, 311], "the answer has not named it");
 }
 
 #[test]
@@ -151,7 +170,11 @@ fn a_channel_that_is_made_during_the_run_is_owed_what_follows_the_answer() {
     let mut scene = Scene::new("faults = '100ms create orders/mail'");
     ask(&mut scene, Verb::Create, "orders/mail", 100);
     ask(&mut scene, Verb::Create, "orders/created", 100);
-    scene.ledger.subscribed("orders/subscribed", Subscription { node: 0, sent: 100, answered: 110 });
+    scene.ledger.subscribed(
+        &scene.plan,
+        "orders/subscribed",
+        Subscription { node: 0, sent: 100, answered: 110 },
+    );
     publish_at(&mut scene, &[110, 111]);
     for queue in ["orders/mail", "orders/created", "orders/subscribed"] {
         assert_eq!(lost_times(&mut scene, queue), [111]);

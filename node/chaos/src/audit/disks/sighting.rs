@@ -6,13 +6,11 @@ use bruit_wire::human::span;
 
 use super::{Copy, DAMAGE_FOUND_MS, Disks, INTERVAL_MS, NOTICE_MS, Open, REPAIR_MS, Standing};
 use crate::{
-    audit::{
-        Check, Schedule,
-        schedule::{REJOIN_MS, before},
-    },
+    audit::{Check, Schedule, schedule::before},
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     loss::first_creation,
+    operations::REJOIN_MS,
     report::clock,
 };
 
