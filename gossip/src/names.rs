@@ -137,6 +137,13 @@ impl Table {
         self.find(topic, channel).map_or(Mark::NONE, |handle| self.mark(handle))
     }
 
+    /// When the name, or its topic, was last deleted.
+    pub(crate) fn deleted_at(&self, name: &Name) -> Stamp {
+        let topic = name.topic.as_str();
+        let channel = name.channel.as_ref().map(ChannelName::as_str);
+        self.mark_of(topic, None).gone.max(self.mark_of(topic, channel).gone)
+    }
+
     /// Return all names of a bucket, by topic, then channel, a topic before its channels.
     pub(crate) fn bucket(&self, number: usize) -> impl Iterator<Item = (Handle, &Name, Mark)> {
         let bucket = self.0.get(number);

@@ -54,6 +54,10 @@ impl Stamp {
     }
 }
 
+/// Tells the deletions of one name apart: a later one is greater. The least stands for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Deletion(pub(crate) Stamp);
+
 /// Issues stamps, each greater than the last one and than every stamp seen, however the wall clock jumps.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {

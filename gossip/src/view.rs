@@ -307,6 +307,12 @@ impl View {
         self.names.mark_of(name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str)).is_live()
     }
 
+    /// The last deletion of a name or of its topic.
+    #[must_use]
+    pub fn last_deletion(&self, name: &Name) -> crate::Deletion {
+        crate::Deletion(self.names.deleted_at(name))
+    }
+
     /// Whether the channel, or its topic, was deleted not long ago and not made since.
     #[must_use]
     pub fn channel_was_deleted(&self, topic: &str, channel: &str) -> bool {

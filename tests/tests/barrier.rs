@@ -192,3 +192,46 @@ fn a_node_does_not_miss_what_was_deleted_while_it_was_stopped() {
     let unknown = report(&mesh[1], "topic=t")["unknown"][0][0].as_u64();
     assert!(unknown.is_none() || unknown >= newest, "{unknown:?} {newest:?}");
 }
+
+/// Delete `t/c` while the second node is stopped, and let a client `ask` that node before it has heard of it.
+fn asked_before_a_deletion_has_come(ask: impl FnOnce(&Node)) -> Mesh {
+    let mut mesh = copying(2, &Options::new());
+    for channel in ["c", "sqs", "other"] {
+        mesh.iter().for_each(|node| drop(node.consumer("t", channel, 0)));
+    }
+    mesh[1].terminate();
+    change(&mesh[0], "/channel/delete?topic=t&channel=c");
+    change(&mesh[0], "/channel/delete?topic=t&channel=sqs");
+
+    mesh[0].signal("STOP");
+    mesh[1].start_again();
+    ask(&mesh[1]);
+    mesh[0].signal("CONT");
+    mesh[0].client().publish("t", "owed");
+    mesh
+}
+
+#[test]
+fn a_sub_or_a_pull_creates_its_channel_at_a_node_that_has_yet_to_hear_of_its_deletion() {
+    let sub = |node: &Node| drop(node.consumer("t", "c", 0));
+    let pull = |node: &Node| assert_eq!(node.http().post("/pull?topic=t&channel=c&wait=0", "").status, 200);
+    for ask in [sub, pull] {
+        let mesh = asked_before_a_deletion_has_come(ask);
+        mesh[0].wait_for("t", "c", "depth", 1);
+        wait::until("the other channel is gone", || depth(&mesh[1], "sqs").is_none());
+    }
+}
+
+#[test]
+fn a_worker_of_sqs_does_not_bring_a_deleted_queue_back() {
+    let mesh = asked_before_a_deletion_has_come(|node| {
+        let body = r#"{"QueueUrl":"http://localhost/000000000000/t"}"#;
+        let request = format!(
+            "POST / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Amz-Target: AmazonSQS.ReceiveMessage\r\n\
+             Content-Type: application/x-amz-json-1.0\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        assert_eq!(node.http().exchange(request.as_bytes()).status, 200);
+    });
+    wait::until("the queue is gone", || mesh.iter().all(|node| depth(node, "sqs").is_none()));
+}

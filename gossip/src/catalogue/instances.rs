@@ -219,9 +219,7 @@ impl Catalogue {
 
     /// When the name, or its topic, was last deleted.
     pub(crate) fn deleted_at(&self, name: &Name) -> Stamp {
-        let topic = self.names.mark_of(name.topic.as_str(), None).gone;
-        let channel = name.channel.as_ref().map(ChannelName::as_str);
-        topic.max(self.names.mark_of(name.topic.as_str(), channel).gone)
+        self.names.deleted_at(name)
     }
 
     /// When the name was last made, if it exists.

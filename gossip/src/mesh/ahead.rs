@@ -6,7 +6,7 @@ use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
 use super::Mesh;
-use crate::{Boundary, BoundaryId, Entry, Heard, Name, NodeId, Now, Verb};
+use crate::{Boundary, BoundaryId, Deletion, Entry, Heard, Name, NodeId, Now, Verb};
 
 /// A part of the catalogue that another node takes in at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +82,12 @@ impl Mesh {
     pub fn revive(&mut self, now: Now, topic: &TopicName) {
         self.catalogue.revive(now, topic);
         self.follow_catalogue(now);
+    }
+
+    /// The last deletion of a name or of its topic.
+    #[must_use]
+    pub fn last_deletion(&self, name: &Name) -> Deletion {
+        Deletion(self.catalogue.deleted_at(name))
     }
 
     /// Whether a name exists, and begins at positions. One that an older release has made begins at its time.

@@ -1,7 +1,7 @@
 //! Tells [`Joining`](crate::joining::Joining) whom this node is in touch with, and has the broker keep finished messages for the
 //! channels that it may not have heard of.
 
-use std::mem::take;
+use std::{mem::take, time::Duration};
 
 use bruit_broker::Keep;
 use bruit_gossip::{Event, Member, MemberState, NodeId, Now, Seniority, View};
@@ -97,6 +97,8 @@ impl Contact {
         } else {
             Some(PARTED)
         };
+        let age = parted.unwrap_or(UNSUSPECTED).age.unwrap_or_default();
+        core.subscriptions.lock().forget_older(Duration::from_millis(age), now.elapsed);
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
         core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
         core.broker.await_channels([all, latest, parted].into_iter().flatten().collect());

@@ -31,6 +31,7 @@ use super::{
     lateness::Lateness,
     quic::Pool,
     report::MeshReport,
+    subscriptions::Subscriptions,
 };
 
 /// Log the senders of refused packets at most this often.
@@ -83,6 +84,7 @@ pub(super) struct Core {
     pub(super) joining: Mutex<Joining>,
     pub(super) previous_life: PreviousLife,
     pub(super) agenda: Mutex<Agenda>,
+    pub(super) subscriptions: Mutex<Subscriptions>,
     pub(super) removal_observer: OnceLock<RemovalObserver>,
     /// How many views had been shown when the broker last got the policies.
     pub(super) policies_followed: Rising,
@@ -180,6 +182,7 @@ impl Core {
             joining: Mutex::new(joining),
             previous_life,
             agenda: Mutex::default(),
+            subscriptions: Mutex::default(),
             removal_observer: OnceLock::new(),
             policies_followed: Rising::default(),
             catching_up: AtomicU64::new(0),

@@ -25,7 +25,7 @@ use bruit_gossip::Name;
 use bruit_wire::TopicName;
 
 use self::endings::Endings;
-use crate::{MeshHandle, core::Core};
+use crate::{MeshHandle, core::Core, subscriptions};
 
 /// Follow the names of which there is news.
 pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
@@ -34,6 +34,7 @@ pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
         core.agenda.lock().has_heard_command = true;
     }
     names.append(&mut core.agenda.lock().to_follow);
+    subscriptions::outlive_deletions(core, &names);
 
     let mut by_topic = BTreeMap::<TopicName, Vec<Name>>::new();
     for name in names {

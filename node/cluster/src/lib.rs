@@ -3,7 +3,7 @@
 //! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
 //! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and the [`barrier`] tell
 //! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, which has to [`follow`] what it has missed;
-//! [`joining`] says how far the node has got; [`older`] adapts to earlier releases;
+//! [`joining`] says how far the node has got; [`subscriptions`] outlive deletions that come late; [`older`] adapts to earlier releases;
 //! [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
 //! The rest of the node uses a [`MeshHandle`].
@@ -38,6 +38,7 @@ mod saved;
 mod seeds;
 mod socket;
 mod standing;
+mod subscriptions;
 mod tls;
 mod tombstone;
 mod trunk;

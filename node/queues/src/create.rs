@@ -11,7 +11,12 @@ use crate::{audit::Author, error::Error, queues::Queues};
 
 /// What a consumer waits for before it subscribes. `None`, without an allocation, if the channel exists. No answer to a consumer
 /// has room for the nodes that do not follow.
-pub fn establishing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Result<(), Refused>>> {
+pub fn subscribing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Result<(), Refused>>> {
+    mesh.note_subscription(&name);
+    establishing(mesh, name)
+}
+
+fn establishing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Result<(), Refused>>> {
     if mesh.is_established(&name) {
         return None;
     }

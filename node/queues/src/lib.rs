@@ -25,7 +25,7 @@ pub use self::{
     audit::{AuditLog, Author, VALUE_MAX},
     change::{Action, Affected, Asker, Report},
     count::{Absent, Counts, Sums, Survey},
-    create::{establish_pulled, establishing},
+    create::{establish_pulled, subscribing},
     error::Error,
     exists::Existence,
     policies::PolicyChange,

@@ -1,5 +1,6 @@
 //! Taking messages with a lease.
 
+use bruit_gossip::Name;
 use bruit_pull::{Leased, Pull, Queue, Via};
 
 use crate::{error::Error, queues::Queues};
@@ -15,7 +16,17 @@ impl Queues {
     ///
     /// # Errors
     /// The node cannot consume the channel now.
-    pub async fn pull(&self, queue: &Queue, mut pull: Pull) -> Result<Vec<Leased>, Error> {
+    pub async fn pull(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
+        self.node.mesh.note_subscription(&Name::channel(queue.topic.clone(), queue.channel.clone()));
+        self.pull_existing(queue, pull).await
+    }
+
+    /// The same for a protocol whose consumers create nothing. It has checked that the channel exists, and does not keep it
+    /// from a deletion that this node has yet to hear of.
+    ///
+    /// # Errors
+    /// The node cannot consume the channel now.
+    pub async fn pull_existing(&self, queue: &Queue, mut pull: Pull) -> Result<Vec<Leased>, Error> {
         let _place = self.pull_places.try_acquire().map_err(|_| Error::TooManyPulls)?;
         pull.bytes = pull.bytes.min(if self.node.broker.is_output_tight() { BYTES_TIGHT } else { BYTES_MAX });
         Ok(self.node.pulls.pull(queue, Via::Pull, pull).await?)

@@ -137,7 +137,7 @@ impl Receive {
         self.api.check_still_there(&self.name)?;
         // A lease of no time might end before its receipt is made.
         let lease = if self.pull.lease == 0 { BRIEF_LEASE } else { self.pull.lease };
-        let leased = self.api.queues().pull(&self.name.queue, Pull { lease, ..self.pull }).await?;
+        let leased = self.api.queues().pull_existing(&self.name.queue, Pull { lease, ..self.pull }).await?;
         if self.pull.lease == 0 {
             self.settle(&leased, Outcome::Requeue { delay: 0 });
         } else if let Some(id) = self.attempt_id.clone().filter(|_| !leased.is_empty()) {

@@ -22,7 +22,7 @@ impl Connection {
         let Command::Subscribe { topic, channel } = command else { return false };
         if let Establishing::Not = self.establishing
             && let (Ok(topic), Ok(channel)) = (topic.parse(), channel.parse())
-            && let Some(barrier) = bruit_queues::establishing(&self.mesh, Name::channel(topic, channel))
+            && let Some(barrier) = bruit_queues::subscribing(&self.mesh, Name::channel(topic, channel))
         {
             self.establishing = Establishing::Waiting(barrier);
         }

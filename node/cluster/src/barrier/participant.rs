@@ -1,11 +1,11 @@
 //! A node's own part in a barrier: note positions, and carry the decision out at them. The node that was asked does that too.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bruit_broker::{Position, RangeSet, Topic};
 use bruit_gossip::{BoundaryId, Name, NodeId, Verb};
 use bruit_wire::TopicKey;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::{
     messages::{Decision, Followed, Log, Prepared, Request, encode, receive},
@@ -23,17 +23,19 @@ pub(super) struct Preparation {
     name: Name,
     verb: Verb,
     positions: BTreeMap<TopicKey, Position>,
+    /// When they were noted, by the node's monotonic clock.
+    at: Duration,
 }
 
 impl Preparation {
     pub(super) fn new(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
         core.agenda.lock().prepare(name, verb);
         let positions = core.broker.positions(&name.topic, name.channel.as_ref());
-        Self { core: Arc::clone(core), name: name.clone(), verb, positions }
+        Self { core: Arc::clone(core), name: name.clone(), verb, positions, at: core.now().elapsed }
     }
 
     pub(super) fn report(&self) -> Prepared {
-        let Self { core, name, verb, positions } = self;
+        let Self { core, name, verb, positions, .. } = self;
         let log = |(key, position): (&TopicKey, &Position)| Log {
             owner: core.owner_of(key),
             is_served: core.broker.topic_here(key.as_str()).is_some(),
@@ -62,7 +64,11 @@ impl Preparation {
 
     /// Drop what the queue had at the noted positions. Return how many messages that were.
     pub(super) fn cut(&self, id: BoundaryId, asked_by: &str) -> u64 {
-        let Self { core, name, verb, positions } = self;
+        let Self { core, name, verb, positions, at } = self;
+        if *verb == Verb::Delete {
+            core.subscriptions.lock().end(name, *at);
+        }
+
         let mut dropped = None;
         for (key, position) in positions {
             let Some(topic) = core.broker.topic_here(key.as_str()) else {
@@ -134,7 +140,6 @@ async fn take_part(
 ) -> io::Result<Followed> {
     // The catalogue has to know the queues that the broker has just made, or they would count as newer than the command.
     core.follow_news().await;
-    let prepared_at = Instant::now();
     let preparation = Preparation::new(core, name, verb);
     stream.send(&encode(&preparation.report())).await?;
     let Decision { id, news, asked_by } = receive(stream).await?;
@@ -147,7 +152,7 @@ async fn take_part(
     if id.is_some() && verb == Verb::Delete {
         if name.is_ephemeral() {
             preparation.delete();
-        } else if prepared_at.elapsed() <= PREPARED_BY {
+        } else if core.now().elapsed <= preparation.at + PREPARED_BY {
             core.agenda.lock().deleted_in_time.insert(name.clone());
         }
     }
