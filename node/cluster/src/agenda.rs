@@ -6,7 +6,7 @@ use std::{
 };
 
 use bruit_broker::Position;
-use bruit_gossip::{BoundaryId, Name, NodeId, Verb};
+use bruit_gossip::{BoundaryId, Excerpt, Name, NodeId, Verb};
 use bruit_wire::TopicKey;
 
 /// Most positions of copies that are kept. A takeover needs those of a few seconds.
@@ -21,6 +21,8 @@ pub(crate) struct Agenda {
     /// Whether a command has left entries in the catalogue, and whose whole catalogue has come, since the last review of contact.
     pub(crate) has_heard_command: bool,
     pub(crate) exchanged_with: BTreeSet<NodeId>,
+    /// Creations that this node has made up for, and the others have yet to be told of.
+    pub(crate) to_spread: Vec<Excerpt>,
     /// How many barriers are between their two round trips.
     undecided: BTreeMap<(Name, Verb), usize>,
     /// Where copies that nobody served were at a removal.

@@ -85,6 +85,8 @@ pub(super) struct Core {
     pub(super) previous_life: PreviousLife,
     pub(super) agenda: Mutex<Agenda>,
     pub(super) subscriptions: Mutex<Subscriptions>,
+    /// Told when the agenda has something [to spread](Agenda::to_spread).
+    pub(super) has_news_to_spread: Notify,
     pub(super) removal_observer: OnceLock<RemovalObserver>,
     /// How many views had been shown when the broker last got the policies.
     pub(super) policies_followed: Rising,
@@ -183,6 +185,7 @@ impl Core {
             previous_life,
             agenda: Mutex::default(),
             subscriptions: Mutex::default(),
+            has_news_to_spread: Notify::new(),
             removal_observer: OnceLock::new(),
             policies_followed: Rising::default(),
             catching_up: AtomicU64::new(0),

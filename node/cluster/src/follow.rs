@@ -12,11 +12,13 @@
 //! Doubt so costs a delivery, and never a message. The outcome is journalled and copied like FINs, and the owner notes in the
 //! catalogue that the command is done. That note also holds for a disk that is restored from a backup.
 //!
-//! [`cuts`] removes messages, [`endings`] deletes the queues that have none left, and [`beginnings`] starts channels.
+//! [`cuts`] removes messages, [`endings`] deletes the queues that have none left, [`revivals`] brings back those that a
+//! consumer may still want, and [`beginnings`] starts channels.
 
 pub(crate) mod beginnings;
 pub(crate) mod cuts;
 pub(crate) mod endings;
+mod revivals;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,7 +27,7 @@ use bruit_gossip::Name;
 use bruit_wire::TopicName;
 
 use self::endings::Endings;
-use crate::{MeshHandle, core::Core, subscriptions};
+use crate::{MeshHandle, core::Core};
 
 /// Follow the names of which there is news.
 pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
@@ -34,7 +36,7 @@ pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
         core.agenda.lock().has_heard_command = true;
     }
     names.append(&mut core.agenda.lock().to_follow);
-    subscriptions::outlive_deletions(core, &names);
+    revivals::outlive_deletions(core, &names);
 
     let mut by_topic = BTreeMap::<TopicName, Vec<Name>>::new();
     for name in names {

@@ -317,6 +317,7 @@ fn spawn(
         let serve: quic::Serve = Arc::new(move |incoming| Box::pin(serve(mesh.clone(), incoming)));
         core.env.background.spawn(Box::pin(pool.accept(serve)));
     }
+    core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
     let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
     [
         watched(&core.env, gossip::run(Arc::clone(core), socket, local, exit.clone())),

@@ -1,4 +1,4 @@
-//! Recent subscriptions at this node, which outlive a deletion that did not know of them.
+//! Recent subscriptions at this node, which outlive a deletion that did not know of them. Pure.
 //!
 //! A SUB or a pull creates its channel. If the channel exists, that asks nobody. But this node may be cut off, frozen or just
 //! joining, and the channel may have been deleted elsewhere a moment ago. The consumer has then been told `OK` for a channel that
@@ -17,18 +17,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
-use bruit_gossip::{Deletion, Name, Verb};
-
-use crate::{MeshHandle, barrier::commands::create_late, core::Core};
+use bruit_gossip::{Deletion, Name};
 
 /// How often old subscriptions are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// The latest subscription to each channel that existed. Pure.
+/// The latest subscription to each channel that existed.
 #[derive(Default)]
 pub(crate) struct Subscriptions {
     latest: BTreeMap<Name, Subscription>,
@@ -45,12 +42,13 @@ struct Subscription {
 }
 
 impl Subscriptions {
-    fn note(&mut self, name: &Name, subscription: Subscription) {
+    /// Note a subscription `at` some time, when the channel's last known deletion was `after`.
+    pub(crate) fn note(&mut self, name: &Name, at: Duration, after: Deletion) {
         if let Some(latest) = self.latest.get_mut(name) {
             // `after` stays: the earlier subscription may have a deletion to outlive.
-            latest.at = subscription.at;
+            latest.at = at;
         } else {
-            self.latest.insert(name.clone(), subscription);
+            self.latest.insert(name.clone(), Subscription { at, after });
             // It has seen a view, which may be behind the catalogue.
             self.unchecked.insert(name.clone());
         }
@@ -73,54 +71,25 @@ impl Subscriptions {
     }
 
     /// Take the channels that there is `news` of or that are unchecked, each with the last deletion that its consumer knew of.
-    fn take_unchecked(&mut self, news: &BTreeSet<Name>) -> BTreeMap<Name, Deletion> {
+    pub(crate) fn take_unchecked(&mut self, news: &BTreeSet<Name>) -> BTreeMap<Name, Deletion> {
         let unchecked = std::mem::take(&mut self.unchecked);
         let subscriptions = news.iter().chain(&unchecked).flat_map(|name| self.within(name));
         subscriptions.map(|(name, it)| (name.clone(), it.after)).collect()
+    }
+
+    /// Have a channel among the unchecked ones again.
+    pub(crate) fn check_later(&mut self, name: Name) {
+        self.unchecked.insert(name);
+    }
+
+    pub(crate) fn forget(&mut self, name: &Name) {
+        self.latest.remove(name);
     }
 
     /// Those of one channel, or of all channels of a topic.
     fn within<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = (&'a Name, &'a Subscription)> {
         let is_within = move |it: &Name| it == name || (name.channel.is_none() && it.topic == name.topic);
         self.latest.range(name..).take_while(move |(it, _)| is_within(it))
-    }
-}
-
-/// Create the channels again whose subscriptions may have come after a deletion among the `news`.
-pub(crate) fn outlive_deletions(core: &Arc<Core>, news: &BTreeSet<Name>) {
-    let unchecked = core.subscriptions.lock().take_unchecked(news);
-    for (name, known) in unchecked {
-        if core.state.lock().mesh.last_deletion(&name) <= known {
-            continue;
-        }
-
-        let is_undecided = |name: &Name| core.agenda.lock().awaits_decision(name, Verb::Delete);
-        if is_undecided(&name) || is_undecided(&Name::topic(name.topic.clone())) {
-            // Gossip may have overtaken a barrier that ends the subscription.
-            core.subscriptions.lock().unchecked.insert(name);
-            continue;
-        }
-
-        core.subscriptions.lock().latest.remove(&name);
-        let channel = name.channel.as_ref().map_or("", |channel| channel.as_str());
-        tracing::warn!(
-            "channel {channel} of topic {} was deleted without this node; it exists again, since a consumer \
-             may have subscribed here after that",
-            name.topic
-        );
-        create_late(core, &name);
-    }
-}
-
-impl MeshHandle {
-    /// Note that a consumer subscribes to a channel, and so wants it to exist. That asks no other node.
-    pub fn note_subscription(&self, name: &Name) {
-        debug_assert!(name.channel.is_some());
-        let view = self.core.view.borrow();
-        if !name.is_ephemeral() && view.was_made(name) {
-            let subscription = Subscription { at: self.core.now().elapsed, after: view.last_deletion(name) };
-            self.core.subscriptions.lock().note(name, subscription);
-        }
     }
 }
 
@@ -138,8 +107,7 @@ mod tests {
     fn subscribed(channels: &[(&str, u64)]) -> Subscriptions {
         let mut subscriptions = Subscriptions::default();
         for (channel, second) in channels {
-            let subscription = Subscription { at: Duration::from_secs(*second), after: Deletion::default() };
-            subscriptions.note(&name(channel), subscription);
+            subscriptions.note(&name(channel), Duration::from_secs(*second), Deletion::default());
         }
         subscriptions
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
-use bruit_gossip::{BoundaryId, Entry, Member, Name, NodeId, Verb};
+use bruit_gossip::{BoundaryId, Member, Name, NodeId, Verb};
 use bruit_wire::{ChannelName, TopicKey};
 use tokio::{
     sync::oneshot,
@@ -202,15 +202,15 @@ impl MeshHandle {
     }
 }
 
-/// Create a channel whose consumer has had its answer already. Positions from now would be too late, so it has none, and every
-/// owner begins it like a creation that it has missed.
-pub(crate) fn create_late(core: &Arc<Core>, name: &Name) {
-    let news = core.with_mesh(|mesh, now| {
-        let id = mesh.decide(now, name, Verb::Create);
-        mesh.record(now, name, id, &[Entry::Given])
-    });
-    core.show();
-    drop(Round::open(core, &Request::News(news), Instant::now(), |_| false));
+/// Bring the live nodes what this one has decided without a user's request. Nobody waits for that.
+pub(crate) async fn spread_news(core: Arc<Core>) {
+    loop {
+        core.has_news_to_spread.notified().await;
+        let all = std::mem::take(&mut core.agenda.lock().to_spread);
+        for news in all {
+            drop(Round::open(&core, &Request::News(news), Instant::now(), |_| false));
+        }
+    }
 }
 
 /// Whether a member from before the start is unaccounted for. The view shows one that stays away only after a while, and it may
