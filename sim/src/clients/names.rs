@@ -3,6 +3,7 @@
 use std::{cell::Cell, collections::BTreeSet, io, rc::Rc, time::Duration};
 
 use bruit_chaos::fault::Kind;
+use serde_json::Value;
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -42,6 +43,29 @@ enum Deleted {
     Perhaps,
 }
 
+/// The answer to a deletion.
+struct Answer {
+    promise: Deleted,
+    /// The hosts that it names as missing.
+    missing: Vec<String>,
+}
+
+impl Answer {
+    fn parse(body: &[u8]) -> Self {
+        let json: Value = serde_json::from_slice(body).unwrap_or_default();
+        let text = |node: &Value, key: &str| node[key].as_str().unwrap_or_default().to_owned();
+        let keeps = list(&json["missing"]).any(|node| text(node, "why").contains("no copy in reach"));
+        Self {
+            promise: if keeps { Deleted::InReach } else { Deleted::ForGood },
+            missing: list(&json["missing"]).map(|node| text(node, "host")).collect(),
+        }
+    }
+
+    fn misses_any(&self, hosts: &[&str]) -> bool {
+        self.missing.iter().any(|host| host == "any other node" || hosts.contains(&host.as_str()))
+    }
+}
+
 impl Errands {
     /// I11: make and fill a topic on two nodes, and delete it through any node.
     pub(super) async fn delete_topic(
@@ -58,13 +82,13 @@ impl Errands {
             self.fill_one_topic(topic, [first, second]).await?;
             self.sleep_until(at).await;
         }
-        let mut deleted = self.delete(topic, None, through).await?;
+        let mut deleted = self.delete(topic, None, through).await?.promise;
         if deleted == Deleted::InReach {
             // What an absent node keeps makes the topic again. The manual says to repeat the command when it is back.
             self.healed.pass().await;
             self.await_all(through).await?;
             sleep(Duration::from_secs(2)).await;
-            deleted = self.delete(topic, None, through).await?;
+            deleted = self.delete(topic, None, through).await?.promise;
         }
         if deleted != Deleted::Perhaps {
             self.truth.borrow_mut().deleted_topics.insert(topic.to_owned());
@@ -135,7 +159,15 @@ impl Errands {
         while connecting.get() > 0 {
             sleep(Duration::from_millis(5)).await;
         }
-        if self.delete(topic, Some(DELETED), through).await? == Deleted::Perhaps {
+        let mut deleted = self.delete(topic, Some(DELETED), through).await?;
+        if deleted.misses_any(&[first, second].map(|node| self.host(node))) {
+            // That node cannot tell whether its consumer has subscribed before the deletion, so the channel may come back.
+            self.healed.pass().await;
+            self.await_all(through).await?;
+            sleep(Duration::from_secs(2)).await;
+            deleted = self.delete(topic, Some(DELETED), through).await?;
+        }
+        if deleted.promise == Deleted::Perhaps {
             return Ok(());
         }
         self.truth.borrow_mut().deleted_channels.insert((topic.to_owned(), DELETED.to_owned()));
@@ -268,25 +300,27 @@ impl Errands {
 
     /// Ask `node` to delete a topic, or one of its channels, until the node confirms or no node has it any more: an
     /// answer may have been lost.
-    async fn delete(&self, topic: &str, channel: Option<&str>, node: usize) -> Result<Deleted, Finding> {
+    async fn delete(&self, topic: &str, channel: Option<&str>, node: usize) -> Result<Answer, Finding> {
         let path = match channel {
             None => format!("/topic/delete?topic={topic}&format=json"),
-            Some(channel) => format!("/channel/delete?topic={topic}&channel={channel}"),
+            Some(channel) => format!("/channel/delete?topic={topic}&channel={channel}&format=json"),
         };
         let delete = async || match http("POST", self.host(node), &path).await? {
-            (200, answer) if String::from_utf8_lossy(&answer).contains("no copy in reach") => {
-                Ok(Deleted::InReach)
+            (200, answer) => Ok(Answer::parse(&answer)),
+            (404, _) if self.is_gone(topic, channel).await? => {
+                Ok(Answer { promise: Deleted::Perhaps, missing: Vec::new() })
             }
-            (200, _) => Ok(Deleted::ForGood),
-            (404, _) if self.is_gone(topic, channel).await? => Ok(Deleted::Perhaps),
             (status, body) => Err(refused(status, &body)),
         };
-        let deleted = self.keep_trying(&format!("{} does not {path}", self.host(node)), delete).await?;
+        let mut answer = self.keep_trying(&format!("{} does not {path}", self.host(node)), delete).await?;
         self.note(format!("{path} done by {}", self.host(node)));
 
         let time_to_spread =
             if self.plan.faults.harm_network() { Duration::MAX } else { Duration::from_secs(1) };
-        Ok(if self.loses_disk_within(node, time_to_spread) { Deleted::Perhaps } else { deleted })
+        if self.loses_disk_within(node, time_to_spread) {
+            answer.promise = Deleted::Perhaps;
+        }
+        Ok(answer)
     }
 
     /// Whether a node is to lose its disk before `time` has passed.
