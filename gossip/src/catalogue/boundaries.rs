@@ -193,6 +193,10 @@ impl Catalogue {
         creations.filter_map(|(name, id)| to_note(name, id, Entry::Given, None)).collect()
     }
 
+    pub(crate) fn has_own_boundaries(&self) -> bool {
+        self.notes.boundaries.iter().any(|(_, id, _)| id.author == self.me)
+    }
+
     /// Take the names that have got entries since the last call.
     pub(crate) fn take_names_with_new_boundaries(&mut self) -> BTreeSet<Name> {
         std::mem::take(&mut self.notes.with_new_boundaries)

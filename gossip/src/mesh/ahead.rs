@@ -73,6 +73,12 @@ impl Mesh {
         self.catalogue.boundaries(name, owner)
     }
 
+    /// Return whether a command that was given at this node has entries, as one does that some node has missed.
+    #[must_use]
+    pub fn has_own_boundaries(&self) -> bool {
+        self.catalogue.has_own_boundaries()
+    }
+
     /// Take the names whose boundaries have changed since the last call.
     pub fn take_names_with_new_boundaries(&mut self) -> BTreeSet<Name> {
         self.catalogue.take_names_with_new_boundaries()

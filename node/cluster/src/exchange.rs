@@ -29,6 +29,7 @@ pub(super) fn begin(core: &Arc<Core>, peer: Peer) {
 /// Run an exchange that this node begins. Return the bytes sent in both directions.
 pub(super) async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
     let mut stream = core.pool()?.open(peer, Purpose::Exchange).await?;
+    let changes = core.agenda.lock().changes_to_share();
     let first = core.with_mesh(|mesh, now| mesh.exchange_open(now, peer));
     stream.send(&first).await?;
     let second = stream.recv(LEG_MAX).await?;
@@ -37,6 +38,7 @@ pub(super) async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
     note_catalogue(core, peer.id, &second);
     stream.send(&third).await?;
     stream.finish().await;
+    note_sent(core, changes, &third);
     Ok((first.len() + second.len() + third.len()) as u64)
 }
 
@@ -46,11 +48,14 @@ pub(super) async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
 /// The stream broke, or the peer sent something invalid. What was merged before stays.
 pub(super) async fn follow(core: &Core, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let first = stream.recv(LEG_MAX).await?;
+    let changes = core.agenda.lock().changes_to_share();
     let second = core.with_mesh(|mesh, now| mesh.exchange_answer(now, from, &first));
-    stream.send(&second.map_err(io::Error::other)?).await?;
+    let second = second.map_err(io::Error::other)?;
+    stream.send(&second).await?;
     let third = stream.recv(LEG_MAX).await?;
     core.with_mesh(|mesh, now| mesh.exchange_end(now, from, &third)).map_err(io::Error::other)?;
     note_catalogue(core, from, &third);
+    note_sent(core, changes, &second);
     Ok(())
 }
 
@@ -58,5 +63,12 @@ pub(super) async fn follow(core: &Core, from: NodeId, mut stream: PeerStream) ->
 fn note_catalogue(core: &Core, peer: NodeId, leg: &[u8]) {
     if (leg.len() as u64) < WHOLE_BELOW {
         core.agenda.lock().exchanged_with.insert(peer);
+    }
+}
+
+/// Note that a `leg` has brought a peer what it lacked, and so the `changes` that [only this node had](crate::unshared).
+fn note_sent(core: &Core, changes: u64, leg: &[u8]) {
+    if (leg.len() as u64) < WHOLE_BELOW {
+        core.agenda.lock().note_shared(changes);
     }
 }

@@ -4,7 +4,7 @@
 //! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and the [`barrier`] tell
 //! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, which has to [`follow`] what it has missed;
 //! [`joining`] says how far the node has got; [`subscriptions`] outlive deletions that come late; [`older`] adapts to earlier releases;
-//! [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
+//! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
 //! The rest of the node uses a [`MeshHandle`].
 //!
@@ -42,6 +42,7 @@ mod subscriptions;
 mod tls;
 mod tombstone;
 mod trunk;
+mod unshared;
 
 use std::{
     io,
@@ -304,6 +305,10 @@ fn spawn(
     let MeshHandle { core, seeds, .. } = handle;
     if core.broker.journal_stats().damaged_records > 0 {
         core.lateness(Lateness::found_damage);
+    }
+    if core.state.lock().mesh.has_own_boundaries() {
+        // Nothing on disk says whether another node has got them.
+        core.agenda.lock().note_unshared_change();
     }
     let mut local = Local::default();
     local.contact.review(core);

@@ -78,6 +78,7 @@ impl Replication {
 
     /// Find out what is still to be handed over. Looks at every topic.
     pub async fn handover(self: &Arc<Self>) -> Handover {
+        let has_unshared_changes = self.broker.is_draining() && !self.mesh.hand_over_changes().await;
         // The drain or a policy may be news, and then the comparisons so far do not count. So whatever reads the policies to
         // wait for less does it before the step.
         let owed = if self.may_owe_unknown_channels() { self.broker.stored_replicated() } else { 0 };
@@ -108,8 +109,13 @@ impl Replication {
         if tombstones > 0 {
             awaited.reason = Some("another node to take its record of what is finished");
         }
+        let mut left = awaited.backlog + history + tombstones;
+        if left == 0 && has_unshared_changes {
+            left = 1;
+            awaited.reason = Some("another node to hear of the queues and policies that were changed here");
+        }
         Handover {
-            left: awaited.backlog + history + tombstones,
+            left,
             history,
             bytes_left,
             auditing: own.is_sending_history() || awaited.events > 0,

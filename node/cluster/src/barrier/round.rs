@@ -177,6 +177,9 @@ impl Round {
                 _ => outcome.missing.push(Missing { at, why: "is not running".to_owned() }),
             }
         }
+        if outcome.followed.is_empty() {
+            self.core.agenda.lock().note_unshared_change();
+        }
         outcome
     }
 
