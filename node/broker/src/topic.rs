@@ -561,6 +561,10 @@ impl CommitSource for Topic {
         self.advance(&core);
     }
 
+    fn refused(&self, parts: &[Committed]) {
+        self.take_back_refused(parts);
+    }
+
     fn is_replicated(&self) -> bool {
         self.is_replicated()
     }

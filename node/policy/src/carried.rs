@@ -43,6 +43,11 @@ impl Policies {
             .map(|policy| &*policy.value)
     }
 
+    /// Whether a topic is that of a FIFO queue.
+    pub fn has_home(&self, topic: &str) -> bool {
+        self.index.candidates(topic).any(|(policy, _)| policy.key == HOME && policy.matches_topic(topic))
+    }
+
     pub fn gate(&self, topic: &str, channel: &str) -> Option<Gate> {
         let (_, rest) = self.text(topic, channel, HOME)?.split_once(" after ")?;
         Some(Gate { open: rest.split(' ').next()?.parse().ok()? })

@@ -75,6 +75,8 @@ pub(crate) trait CommitSource: Stored {
     fn take_staged(&self) -> Staged;
     /// Add committed messages, and show them to the channels.
     fn committed(&self, parts: Vec<Committed>);
+    /// Note messages whose commit has failed. Replicas may have got them.
+    fn refused(&self, parts: &[Committed]);
     /// Drop the oldest messages from memory.
     fn evict_oldest(&self);
 }

@@ -475,6 +475,9 @@ impl Committer {
     /// Keep the changes and the channels' progress of a failed batch for the next one. Its publishes are lost, and
     /// their publishers are told.
     fn give_back(&mut self, written: &mut Written) {
+        if self.broker.commits().outbox.is_on() {
+            written.topics.iter().for_each(|Publishes { topic, staged }| topic.refused(&staged.parts));
+        }
         for (channel, pending) in written.pending.drain(..) {
             channel.restore_pending(pending);
         }

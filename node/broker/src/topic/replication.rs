@@ -14,7 +14,7 @@ use crate::{
     dead_letters::{DeadLetters, without},
     log::{
         retention::Retention,
-        tail::{Returned, Tail},
+        tail::{Committed, Returned, Tail},
     },
     queued_at::QueuedAt,
 };
@@ -134,6 +134,25 @@ impl Topic {
         self.tail.lock().skip_to(staged_to);
         self.advance(&core);
         Ok(())
+    }
+
+    /// Have messages fetched from the replicas although their commit has failed here, if they are of a FIFO queue.
+    ///
+    /// Its next home takes every copy for an accepted message, and answers a send that is tried again with `OK`. Unless these
+    /// numbers count as lost, as they would after a crash, the channels here would pass over them.
+    pub(super) fn take_back_refused(&self, parts: &[Committed]) {
+        let Some(last) = parts.last() else { return };
+        if !self.is_replicated() || !self.shared.policies().has_home(self.name().as_str()) {
+            return;
+        }
+
+        let core = self.core.lock();
+        let mut tail = self.tail.lock();
+        tail.lost.extend(parts.iter().map(|part| (part.span.first, part.span.end())));
+        tail.skip_to(last.span.end());
+        drop(tail);
+        self.advance(&core);
+        self.shared.request_resync(&self.key);
     }
 
     /// The numbers that are neither present nor finished, and those that this life gives to new messages. Damage is left out:
