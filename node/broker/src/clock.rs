@@ -9,7 +9,7 @@ use std::{
 };
 
 use bruit_env::WallClock;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// How far the clocks must drift apart to count as a step of the wall clock, ms.
@@ -24,17 +24,28 @@ const DELAY_MAX: u64 = i64::MAX as u64 / 1_000_000;
 pub struct Clock {
     start: Instant,
     wall: Arc<dyn WallClock>,
-    /// Since which node time the wall clock is how far ahead of it. It was set at each of these times but the first.
-    steps: Arc<Mutex<Vec<(i64, i64)>>>,
+    /// The wall clock was set at the beginning of each but the first.
+    steps: Arc<Mutex<Vec<Step>>>,
     /// The peers' time at node time 0, while the wall clock is ahead of theirs. Otherwise `u64::MAX`.
     peers_start: Arc<AtomicU64>,
+}
+
+/// A time in which the wall clock was not set. All in ms.
+#[derive(Debug, Clone, Copy)]
+struct Step {
+    /// The node time at which it began.
+    since: i64,
+    /// How far the wall clock was ahead of node time.
+    ahead: i64,
+    /// The latest node time into which a due time was converted meanwhile.
+    last_timer: i64,
 }
 
 impl Clock {
     /// Start at zero, now.
     pub(crate) fn start(wall: Arc<dyn WallClock>) -> Self {
         let ahead = millis(wall.now().duration_since(UNIX_EPOCH).unwrap_or_default()) as i64;
-        let steps = Arc::new(Mutex::new(vec![(i64::MIN, ahead)]));
+        let steps = Arc::new(Mutex::new(vec![Step { since: i64::MIN, ahead, last_timer: i64::MIN }]));
         Self { start: Instant::now(), wall, steps, peers_start: Arc::new(u64::MAX.into()) }
     }
 
@@ -60,7 +71,8 @@ impl Clock {
     }
 
     /// The wall clock without its lead. Retries and redeliveries are stored by this time, since another clock may read them.
-    pub(crate) fn mesh_wall(&self) -> u64 {
+    /// A time that a client names is measured against it.
+    pub fn mesh_wall(&self) -> u64 {
         match self.peers_start.load(Relaxed) {
             u64::MAX => self.wall(),
             start => self.wall().min(start.saturating_add(self.now())),
@@ -70,28 +82,45 @@ impl Clock {
     /// The lowest stamp that messages of the last `age` ms can have, in ms since the epoch. So what has a lower one is older,
     /// however often the wall clock was set while the node runs.
     pub(crate) fn stamp_before(&self, age: u64) -> u64 {
-        let now = self.now() as i64;
-        let ahead = self.wall() as i64 - now;
-        let mut steps = self.steps.lock();
-        if steps.last().is_none_or(|(_, last)| last.abs_diff(ahead) > STEP) {
-            steps.push((now, ahead));
-        }
-        if steps.len() > STEPS_MAX {
-            steps.remove(0);
-            steps[0].0 = i64::MIN;
-        }
+        let (now, ahead, steps) = self.steps();
         let published = now.saturating_sub_unsigned(age);
-        let ends = steps.iter().skip(1).map(|(since, _)| *since).chain([i64::MAX]);
+        let ends = steps.iter().skip(1).map(|step| step.since).chain([i64::MAX]);
         let later = steps.iter().zip(ends).filter(|(_, end)| *end > published);
-        let lowest = later.map(|((since, ahead), _)| published.max(*since).saturating_add(*ahead)).min();
+        let lowest = later.map(|(step, _)| published.max(step.since).saturating_add(step.ahead)).min();
         // A clock that was set back may have been wrong since the start. Earlier starts and other nodes have stamped rightly then.
         let lowest = lowest.map(|stamp| stamp.min(published.saturating_add(ahead)));
         lowest.and_then(|stamp| u64::try_from(stamp).ok()).unwrap_or_default()
     }
 
+    /// The lowest due time of messages that have become due in the last `age` ms. Timers do not follow the wall clock, so a
+    /// message whose timer is from before the clock was set forward seems old at the moment that it comes.
+    pub(crate) fn due_before(&self, age: u64) -> u64 {
+        let by_stamps = self.stamp_before(age);
+        let (now, _, steps) = self.steps();
+        let came = now.saturating_sub_unsigned(age);
+        let by_timers =
+            steps.iter().filter(|step| step.last_timer >= came).map(|step| came.saturating_add(step.ahead));
+        by_timers.map(|due| u64::try_from(due).unwrap_or_default()).fold(by_stamps, u64::min)
+    }
+
     /// Notice whether the wall clock has been set. The sooner that is known, the more exact are the ages of messages.
     pub fn notice_steps(&self) {
-        self.stamp_before(0);
+        drop(self.steps());
+    }
+
+    /// The node time, how far the wall clock is ahead of it, and the steps up to that.
+    fn steps(&self) -> (i64, i64, MutexGuard<'_, Vec<Step>>) {
+        let now = self.now() as i64;
+        let ahead = self.wall() as i64 - now;
+        let mut steps = self.steps.lock();
+        if steps.last().is_none_or(|last| last.ahead.abs_diff(ahead) > STEP) {
+            steps.push(Step { since: now, ahead, last_timer: i64::MIN });
+        }
+        if steps.len() > STEPS_MAX {
+            steps.remove(0);
+            steps[0].since = i64::MIN;
+        }
+        (now, ahead, steps)
     }
 
     /// Nanoseconds since the epoch, as messages carry them.
@@ -103,7 +132,11 @@ impl Clock {
     /// to whole milliseconds and no message may be early. Later steps of the wall clock do not change it. This node's
     /// limits play no part: the delay was granted under those of another start, or of another node.
     pub(crate) fn monotonic(&self, due: u64) -> u64 {
-        self.now() + 1 + due.saturating_sub(self.wall()).min(DELAY_MAX)
+        let at = self.now() + 1 + due.saturating_sub(self.wall()).min(DELAY_MAX);
+        if let Some(step) = self.steps().2.last_mut() {
+            step.last_timer = step.last_timer.max(at as i64);
+        }
+        at
     }
 
     fn since_epoch(&self) -> Duration {
@@ -158,6 +191,21 @@ mod tests {
         assert_eq!((clock.stamp_before(HOUR), clock.stamp_before(2 * HOUR)), (101 * HOUR, 100 * HOUR));
         pass(2).await;
         assert_eq!(clock.stamp_before(HOUR), 103 * HOUR);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deferred_message_is_young_when_its_timer_ends_although_the_clock_was_set_forward() {
+        const HOUR: u64 = 3_600_000;
+        let ahead = Arc::new(Mutex::new(Duration::from_millis(100 * HOUR)));
+        let clock = Clock::start(Arc::new(Settable(Instant::now(), Arc::clone(&ahead))));
+        clock.monotonic(103 * HOUR);
+        *ahead.lock() += Duration::from_millis(10 * HOUR);
+        clock.notice_steps();
+
+        tokio::time::advance(Duration::from_millis(3 * HOUR)).await;
+        assert_eq!((clock.stamp_before(HOUR), clock.due_before(HOUR)), (112 * HOUR, 102 * HOUR));
+        tokio::time::advance(Duration::from_millis(2 * HOUR)).await;
+        assert_eq!(clock.due_before(HOUR), 114 * HOUR);
     }
 
     #[tokio::test(start_paused = true)]

@@ -101,8 +101,8 @@ pub(crate) struct Queue {
     pub(super) spares_failed: bool,
     pub(super) backoff: Option<Backoff>,
     pub(super) bounds: Bounds,
-    /// Messages with a lower stamp are too old to be delivered: ms since the epoch, or 0 if none is.
-    pub(super) lowest_stamp: u64,
+    /// Messages with lower times are too old to be delivered.
+    pub(super) lowest: bounds::Lowest,
     /// What the channel looks for in messages; `None` if it delivers them as they come.
     rules: Option<Box<Rules>>,
 

@@ -23,6 +23,7 @@ use crate::{
     full::Full,
     log::commits::Commits,
     meter::Meters,
+    queue::bounds::Lowest,
     standing::{Ruling, Standing},
     timer::Timer,
 };
@@ -92,6 +93,13 @@ impl Shared {
     pub(super) fn stamp_before(&self, topic: &TopicKey, age: u64) -> u64 {
         let time_ms = self.clock.stamp_before(age);
         self.standing.lock().lowest_stamp(topic.owner(), time_ms)
+    }
+
+    /// The lowest times of a topic's messages that are not older than `age` ms.
+    pub(super) fn lowest_within(&self, topic: &TopicKey, age: u64) -> Lowest {
+        let due = self.clock.due_before(age);
+        let due = self.standing.lock().lowest_stamp(topic.owner(), due);
+        Lowest { stamp: self.stamp_before(topic, age), due }
     }
 
     /// The limits of `keep` that may delete history now.

@@ -11,15 +11,14 @@ use super::{Channel, ChannelCore};
 use crate::{
     dead_letters::Cause,
     log::tail::Tail,
-    queue::{Queue, filter::Rules},
+    queue::{Queue, bounds::Lowest, filter::Rules},
     standing::Ruling,
 };
 
 /// What is too old in a channel.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Age {
-    /// The lowest stamp that a message may have: see `Clock::stamp_before`.
-    pub(crate) lowest_stamp: u64,
+    pub(crate) lowest: Lowest,
     /// The number that waited first, and the first one from there on that came late enough.
     pub(crate) first: u64,
     pub(crate) end: u64,
@@ -39,7 +38,7 @@ impl Channel {
         state.queue.backoff = policies.backoff(topic, self.name.as_str());
         state.queue.bounds = self.bounds(policies);
         state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
-        state.queue.lowest_stamp = 0;
+        state.queue.lowest = Lowest::default();
         self.watch_depth(&mut state);
     }
 
@@ -96,9 +95,9 @@ impl Channel {
     /// Before a delivery: note which messages are too old now, and what becomes of unwanted ones. Return whether to go on.
     pub(super) fn prepare_delivery(&self, queue: &mut Queue) -> bool {
         if let Some((age, _)) = queue.bounds.expire {
-            queue.lowest_stamp = match self.ruling_on_expiry(queue) {
-                Ruling::Act | Ruling::Wait => self.shared.stamp_before(&self.topic, age),
-                Ruling::Spare => 0,
+            queue.lowest = match self.ruling_on_expiry(queue) {
+                Ruling::Act | Ruling::Wait => self.shared.lowest_within(&self.topic, age),
+                Ruling::Spare => Lowest::default(),
             };
         }
         !queue.has_filter() || queue.prepare_filter(self.ruling_on_dropping(queue))
@@ -156,7 +155,7 @@ impl Channel {
         let found = state.too_old.take().map_or(0..0, |found| found..found + 1);
         let over_bounds = std::mem::take(&mut state.over_bounds);
         let ChannelCore { queue, .. } = &mut *state;
-        queue.lowest_stamp = if ruling == Ruling::Act { age.lowest_stamp } else { 0 };
+        queue.lowest = if ruling == Ruling::Act { age.lowest } else { Lowest::default() };
         let tail = self.tail.lock();
         let expired = expire(queue, age.first..age.end, &tail) + expire(queue, found, &tail);
         let dropped = if self.may_cut(queue) { cut(queue, &tail) } else { 0 };
@@ -173,12 +172,12 @@ impl Channel {
     pub(crate) fn beyond(&self, bounds: Bounds, age: Age) -> [(u64, Then); 2] {
         let mut state = self.change();
         let tail = self.tail.lock();
-        let before = std::mem::replace(&mut state.queue.lowest_stamp, age.lowest_stamp);
+        let before = std::mem::replace(&mut state.queue.lowest, age.lowest);
         let expired = match bounds.expire {
             Some((_, then)) => (state.queue.count_too_old(&(age.first..age.end), &tail), then),
             None => (0, Then::Drop),
         };
-        state.queue.lowest_stamp = before;
+        state.queue.lowest = before;
         let left = state.queue.waiting(&tail).saturating_sub(expired.0);
         let surplus = match bounds.max_depth {
             Some((most, then)) if then != Then::Refuse => (left.saturating_sub(most), then),
@@ -199,7 +198,7 @@ impl Channel {
 }
 
 fn expire(queue: &mut Queue, old: Range<u64>, tail: &Tail) -> u64 {
-    let Some((_, then)) = queue.bounds.expire.filter(|_| queue.lowest_stamp > 0) else { return 0 };
+    let Some((_, then)) = queue.bounds.expire.filter(|_| queue.lowest.stamp > 0) else { return 0 };
     let leaving = queue.too_old(&old, tail);
     let count = queue.remove_ranges(&leaving, Cause::Expired, then, tail);
     if then == Then::Drop {

@@ -15,6 +15,15 @@ use crate::{dead_letters::Cause, log::tail::Tail};
 /// Messages over which the edge moves at once, so that consumers never wait for long.
 const STRIDE: u64 = 100_000;
 
+/// The lowest times of messages that have not expired, in ms since the epoch. By default, none has.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Lowest {
+    /// See `Clock::stamp_before`.
+    pub(crate) stamp: u64,
+    /// The age of a deferred message begins when it is due: see `Clock::due_before`.
+    pub(crate) due: u64,
+}
+
 /// Messages that are to leave a channel.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
@@ -38,11 +47,11 @@ impl Queue {
 
     /// Whether a message that is to be delivered is too old. `frames` begins with it.
     pub(super) fn is_too_old(&self, sequence: u64, frames: &[u8], tail: &Tail) -> bool {
-        let lowest = self.lowest_stamp;
+        let lowest = self.lowest.stamp;
         lowest > 0
             && match self.redeliveries.since(sequence) {
                 Some(since) => since < lowest,
-                None => stamp(frames) < lowest && tail.due(sequence) < lowest,
+                None => stamp(frames) < lowest && tail.due(sequence) < self.lowest.due,
             }
     }
 
@@ -52,7 +61,7 @@ impl Queue {
         for (first, to) in self.requeued.ranges().chain(self.redeliveries.ready()) {
             for (first, to, since) in self.redeliveries.sinces(first, to) {
                 match since {
-                    Some(since) if since < self.lowest_stamp => held.insert(first, to),
+                    Some(since) if since < self.lowest.stamp => held.insert(first, to),
                     Some(_) => {}
                     None if self.storage.in_memory => {
                         let is_old =
@@ -66,8 +75,7 @@ impl Queue {
                             continue;
                         }
                         held.insert(first, to);
-                        // The age of deferred messages begins when they are due.
-                        let young = tail.due_from(self.lowest_stamp, first..to);
+                        let young = tail.due_from(self.lowest.due, first..to);
                         young.for_each(|range| held.remove(range.start, range.end));
                     }
                 }
@@ -81,7 +89,7 @@ impl Queue {
     /// Whether a message that only this channel holds has expired.
     fn is_kept_too_long(&self, sequence: u64) -> bool {
         let frame = self.kept.as_ref().and_then(|kept| kept.frame(sequence));
-        frame.is_some_and(|frame| stamp(frame) < self.lowest_stamp)
+        frame.is_some_and(|frame| stamp(frame) < self.lowest.stamp)
     }
 
     /// The oldest messages beyond the `most` that may wait.

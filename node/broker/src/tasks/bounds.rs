@@ -208,22 +208,22 @@ impl Topic {
 
     /// Find what was published more than `age` ms ago, if the channel may have such messages.
     async fn too_old(&self, age: u64, channel: &Channel) -> Age {
-        let lowest_stamp = self.shared().stamp_before(self.key(), age);
+        let lowest = self.shared().lowest_within(self.key(), age);
         let now = self.shared().clock.wall();
         let met = channel.met_too_old();
         let Some(first) = met.or_else(|| channel.next_in_line()) else {
-            return Age { lowest_stamp, ..Age::default() };
+            return Age { lowest, ..Age::default() };
         };
-        let nothing = Age { lowest_stamp, first, end: first, is_ahead: false };
+        let nothing = Age { lowest, first, end: first, is_ahead: false };
         if !self.is_journalled() {
-            return Age { end: self.with_tail(|tail| tail.came_before(first, lowest_stamp, now)), ..nothing };
+            return Age { end: self.with_tail(|tail| tail.came_before(first, lowest.stamp, now)), ..nothing };
         }
         // Mostly nothing is too old, which costs one look.
         let published = self.published_ms(first).await;
-        if met.is_none() && published.is_none_or(|published| (lowest_stamp..=now).contains(&published)) {
+        if met.is_none() && published.is_none_or(|published| (lowest.stamp..=now).contains(&published)) {
             return nothing;
         }
-        let end = self.came_before(first, lowest_stamp).await;
+        let end = self.came_before(first, lowest.stamp).await;
         Age { end, is_ahead: end == first && published > Some(now), ..nothing }
     }
 }

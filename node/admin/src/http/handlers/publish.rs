@@ -85,7 +85,7 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
 
     let publisher = state.front.queues.publisher().await;
     // Only now, or the time that the body and the wait have taken would be added to `at`.
-    let delay = schedule(&call.query, limits, state.broker.clock().wall())?;
+    let delay = schedule(&call.query, limits, state.broker.clock().mesh_wall())?;
     let outcome = publisher.one(&topic, Content { headers, body: &body }, delay).await;
     Ok(answer(outcome, |id| match id {
         Some(id) => reply::json(&json!({ "id": id.to_string() })),
