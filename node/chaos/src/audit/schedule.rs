@@ -105,6 +105,12 @@ impl<'a> Schedule<'a> {
         self.any(period, |fault| fault.kind.harms_disk() && fault.nodes().contains(&node))
     }
 
+    /// Whether a node has gone with its disk during `period`, so that an empty one takes its place.
+    pub(super) fn is_replaced(&self, node: usize, period: &Period) -> bool {
+        let mut outages = self.ledger.outages.iter().filter(|outage| outage.node == self.name(node));
+        outages.any(|it| matches!(it.kind, Kind::Drain | Kind::Destroy) && period.contains(&it.from_ms))
+    }
+
     /// How many disks each message of a topic has to be on, whichever node serves it.
     pub(super) fn wanted_copies(&self, topic: &str) -> usize {
         let policies = Policies::new(self.plan.policies.iter().cloned());

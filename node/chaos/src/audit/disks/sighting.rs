@@ -135,19 +135,30 @@ impl Sighting<'_> {
     }
 
     /// Whether faults have kept a node apart from the one that made a channel, ever since a client was first told of that.
+    /// Once the maker's disk has gone, the nodes that have kept theirs stand for it.
     fn cannot_have_heard(&self, node: usize, queue: &str) -> bool {
         let schedule = self.schedule;
         let Some((made, maker)) = first_creation(schedule.plan, schedule.ledger, queue) else { return false };
-        let parts = |fault: &Fault| match fault.kind {
-            Kind::Partition => fault.separates(maker, node) || fault.separates(node, maker),
-            Kind::Stall | Kind::Delay => fault.nodes().contains(&node) || fault.nodes().contains(&maker),
-            _ => false,
-        };
         let were_apart = |at| {
-            let period = before(at, REJOIN_MS);
-            schedule.any(&period, parts) || !schedule.is_up(node, &period) || !schedule.is_up(maker, &period)
+            let has_disk = |other: &usize| !schedule.is_replaced(*other, &(made..=at));
+            let is_apart = |other| self.are_apart(node, other, at);
+            match has_disk(&maker) {
+                true => is_apart(maker),
+                false => self.nodes().filter(|other| *other != node).filter(has_disk).all(is_apart),
+            }
         };
         node != maker && (made..self.now).step_by(INTERVAL_MS as usize).chain([self.now]).all(were_apart)
+    }
+
+    /// Whether faults keep two nodes from talking `at` some time, or have done so a moment ago.
+    fn are_apart(&self, one: usize, other: usize, at: u64) -> bool {
+        let parts = |fault: &Fault| match fault.kind {
+            Kind::Partition => fault.separates(one, other) || fault.separates(other, one),
+            Kind::Stall | Kind::Delay => fault.nodes().contains(&one) || fault.nodes().contains(&other),
+            _ => false,
+        };
+        let (schedule, period) = (self.schedule, before(at, REJOIN_MS));
+        schedule.any(&period, parts) || !schedule.is_up(one, &period) || !schedule.is_up(other, &period)
     }
 
     /// A node whose disk says this of the message.

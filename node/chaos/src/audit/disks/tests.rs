@@ -99,8 +99,8 @@ fn a_disk_may_call_a_message_finished_only_if_it_was_finished_or_is_a_dead_lette
 
 #[test]
 fn a_disk_may_call_finished_what_a_channel_is_owed_only_while_it_cannot_have_heard_of_that() {
-    let checks = |partition: &str, copies| {
-        let mut scene = Scene::audited(&format!("faults = '{partition}'"));
+    let checks = |faults: &str, copies| {
+        let mut scene = Scene::audited(&format!("faults = ['{}']", faults.replace(", ", "', '")));
         for (now, verb) in [(2000, Verb::Delete), (3000, Verb::Create)] {
             scene.now = now;
             ["orders/billing", "orders/mail"].into_iter().for_each(|queue| scene.operate(verb, queue));
@@ -112,6 +112,12 @@ fn a_disk_may_call_finished_what_a_channel_is_owed_only_while_it_cannot_have_hea
     assert_eq!(checks("1s partition n3 for 3m", [Copy::Absent; 3]), [Check::Stored]);
     assert_eq!(checks("1s partition n3 for 30s", TWO), [Check::Finished]);
     assert_eq!(checks("5s partition n3 for 3m", TWO), [Check::Finished]);
+    // The new n3 knows nothing, but n2 may have heard from the old one.
+    assert_eq!(checks("1s partition n2 for 3m, 4s drain n3 for 1s, 1s partition n1 for 5s", TWO), []);
+    assert_eq!(
+        checks("1s partition n2 for 30s, 4s drain n3 for 1s, 1s partition n1 for 5s", TWO),
+        [Check::Finished]
+    );
 }
 
 #[test]
