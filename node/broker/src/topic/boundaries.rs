@@ -170,7 +170,12 @@ impl Topic {
         first: u64,
         removed: &RangeSet,
     ) -> Result<Arc<Channel>, Refused> {
+        let is_new = self.channel(name.as_str()).is_none();
         let channel = self.channel_or_create_at(name, first, removed)?;
+        if is_new && self.with_tail(|tail| tail.run_from(first).is_some()) {
+            // A replica may have these messages, and begin the same channel behind them. It would call them finished.
+            self.note_redeliveries(&channel);
+        }
         self.extend_channel(&channel, first..channel.began(), removed);
         channel.note_beginning();
         Ok(channel)
