@@ -5,11 +5,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::Arc,
     time::Duration,
 };
 
-use bruit_broker::{Gate, Policy};
+use bruit_broker::{Gate, Policy, RangeSet, Topic};
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::{Member, NodeId, View};
 use bruit_wire::{TopicName, nsq::MessageView};
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::{
     api::{Api, Inherited},
+    content::GROUP,
     error::{Kind, Result},
     home::{HOME, Home},
     name::CHANNEL,
@@ -28,6 +30,9 @@ use crate::{
 const INTERVAL: Duration = Duration::from_millis(200);
 /// How long a home has to be no member before it is replaced without a copy. A replica takes over sooner.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
+/// How many reads a search for the oldest message takes at most, each of twice as many messages, and their size in bytes.
+const SEARCH_STEPS: u32 = 12;
+const SEARCH_BYTES: usize = 256 * 1024;
 
 pub(crate) async fn tend(api: Arc<Api>) {
     let mut unknown_since = BTreeMap::new();
@@ -144,18 +149,39 @@ impl Question for Oldest {
             for part in broker.stored_parts(topic) {
                 let is_asked =
                     part.key().owner().is_some_and(|owner| self.asked.contains(&NodeId::new(owner)));
-                let Some(first) = broker.first_unfinished(&part, CHANNEL).filter(|_| !is_asked) else {
-                    continue;
-                };
-                let browsed =
-                    part.browse(first, 1, 1).await.map_err(|why| Kind::ServiceUnavailable.because(why))?;
-                let message = browsed.messages.first().and_then(|(_, frame)| MessageView::parse_frame(frame));
-                oldest = message.map_or(oldest, |message| oldest.min(Gate::term_of(message.headers)));
+                if !is_asked {
+                    let term = oldest_term(&part, &broker.unfinished_in(&part, CHANNEL)).await;
+                    oldest = oldest.min(term.map_err(|why| Kind::ServiceUnavailable.because(why))?);
+                }
             }
             terms.push(oldest);
         }
         Ok(OldestTerms { terms, owners: broker.replica_owners().into_iter().map(NodeId::new).collect() })
     }
+}
+
+/// The term of the first of the `unfinished` messages that belongs to a group, or `u64::MAX`.
+///
+/// Other protocols can publish to the queue's topic too, at any node. Those messages have no place in any order. If they counted as
+/// of the first term, a steady flow of them would hold the queue back for ever.
+async fn oldest_term(part: &Topic, unfinished: &RangeSet) -> io::Result<u64> {
+    let mut next = 0;
+    // Mostly the first one decides.
+    for count in (0..SEARCH_STEPS).map(|step| 1 << step) {
+        let Some((first, _)) = unfinished.within(next, u64::MAX).next() else { return Ok(u64::MAX) };
+        let browsed = part.browse(first, count, SEARCH_BYTES).await?;
+        if browsed.next == first {
+            return Ok(u64::MAX);
+        }
+        let frames = browsed.messages.iter().filter(|(sequence, _)| unfinished.contains(*sequence));
+        let mut messages = frames.filter_map(|(_, frame)| MessageView::parse_frame(frame));
+        if let Some(message) = messages.find(|message| message.headers.get(GROUP).is_some()) {
+            return Ok(Gate::term_of(message.headers));
+        }
+        next = browsed.next;
+    }
+    // One of the first term may lie behind all these.
+    Ok(1)
 }
 
 /// Let later terms through in the queues whose home this node is. Only the word of every node counts: silence proves nothing.

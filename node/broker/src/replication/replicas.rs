@@ -186,16 +186,26 @@ impl Broker {
             .collect()
     }
 
-    /// The number of the first message in one of [those parts](Self::stored_parts) that a channel may not have finished.
-    pub fn first_unfinished(&self, part: &Topic, channel: &str) -> Option<u64> {
+    /// The numbers in one of [those parts](Self::stored_parts) that a channel may not have finished.
+    pub fn unfinished_in(&self, part: &Topic, channel: &str) -> RangeSet {
         let key = part.key();
         if !key.is_replica() {
-            let (cursor, held) = part.channel(channel)?.cursor_and_held();
-            return held.iter().map(|held| held.first).chain([cursor]).min();
+            let Some(channel) = part.channel(channel) else { return RangeSet::default() };
+            let (cursor, held) = channel.cursor_and_held();
+            return held
+                .iter()
+                .map(|held| (held.first, held.first + held.count))
+                .chain([(cursor, u64::MAX)])
+                .collect();
         }
         let replicas = self.replicas.lock();
         let unfinished = replicas.unfinished(key, 0, u64::MAX).difference(&replicas.finished(key, channel));
-        replicas.present(key).intersection(&unfinished).iter().next().map(|(first, _)| first)
+        replicas.present(key).intersection(&unfinished)
+    }
+
+    /// The first of [those](Self::unfinished_in).
+    pub fn first_unfinished(&self, part: &Topic, channel: &str) -> Option<u64> {
+        self.unfinished_in(part, channel).iter().next().map(|(first, _)| first)
     }
 
     /// The disk space that a replica takes, unless that is none.
