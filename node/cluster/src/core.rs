@@ -1,30 +1,33 @@
 //! What the tasks of the mesh share: the machine, the seals, and access to everything else.
 
+mod dropped;
+mod late_work;
+mod lookups;
+mod saves;
+
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    collections::BTreeSet,
     path::PathBuf,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use bruit_broker::{Broker, Topic};
+use bruit_broker::Broker;
 use bruit_config::{Config, MeshConfig};
 use bruit_env::{BoxFut, Env, Rising};
-use bruit_gossip::{
-    BoundaryId, Entry, Input, Keyring, Mesh, Name, NodeId, Now, Peer, SealError, Sealer, Verb, View,
-};
-use bruit_wire::TopicKey;
+use bruit_gossip::{Input, Keyring, Mesh, Name, NodeId, Now, Peer, Sealer, Verb, View};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, timeout},
+    time::Instant,
 };
 
+use self::saves::Saves;
+pub(super) use self::{dropped::Dropped, saves::SAVE_TIMEOUT};
 use super::{
     agenda::Agenda,
     joining::{Joining, PreviousLife, Stage},
@@ -33,11 +36,6 @@ use super::{
     report::MeshReport,
     subscriptions::Subscriptions,
 };
-
-/// Log the senders of refused packets at most this often.
-const NAMED_EVERY: Duration = Duration::from_secs(60);
-/// Longest wait for a save. A failing disk is reported elsewhere.
-pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A status and a body.
 pub(crate) type Answer = (u16, Bytes);
@@ -103,52 +101,6 @@ pub(super) struct Machine {
     pub(super) sealer: Sealer,
     pub(super) keyring: Keyring,
     pub(super) dropped: Dropped,
-}
-
-/// Dropped packets, by reason.
-#[derive(Default)]
-pub(super) struct Dropped {
-    pub(super) counts: BTreeMap<&'static str, u64>,
-    named: BTreeMap<&'static str, Instant>,
-}
-
-/// How many saves were asked for, and how many are done.
-#[derive(Default)]
-pub(super) struct Saves {
-    pub(super) asked: AtomicU64,
-    pub(super) saved: Rising,
-    /// How many were attempted, with or without success.
-    pub(super) tried: Rising,
-    pub(super) urgent: AtomicBool,
-    pub(super) woken: Notify,
-}
-
-impl Saves {
-    /// Ask for a save after names or members have changed.
-    pub(super) fn ask(&self) {
-        self.asked.fetch_add(1, Relaxed);
-        self.woken.notify_one();
-    }
-
-    /// Wait until all changes so far are on disk. Return whether they got there in time.
-    pub(super) async fn settled(&self) -> bool {
-        timeout(SAVE_TIMEOUT, self.saved.reaches(self.urge())).await.is_ok()
-    }
-
-    /// Wait until the names are saved, but give up as soon as a write fails.
-    pub(super) async fn settled_at_first_try(&self) -> bool {
-        let target = self.urge();
-        let _ = timeout(SAVE_TIMEOUT, self.tried.reaches(target)).await;
-        self.saved.now() >= target
-    }
-
-    /// Ask for a save without delay, and return its number.
-    fn urge(&self) -> u64 {
-        let target = self.asked.fetch_add(1, Relaxed) + 1;
-        self.urgent.store(true, Relaxed);
-        self.woken.notify_one();
-        target
-    }
 }
 
 impl Core {
@@ -239,64 +191,9 @@ impl Core {
         ask(&mut self.joining.lock().lateness, now)
     }
 
-    /// When a name or its topic was last deleted; 0 if nobody remembers, or the deletion has positions.
-    pub(super) fn deleted_until_ms(&self, name: &Name) -> u64 {
-        let mesh = &self.state.lock().mesh;
-        if mesh.was_deleted_at_positions(name) { 0 } else { mesh.deleted_ms(name) }
-    }
-
-    /// Whether a name was made and not deleted since. The view may not show that yet.
-    pub(super) fn exists(&self, name: &Name) -> bool {
-        self.state.lock().mesh.made_ms(name).is_some()
-    }
-
-    pub(super) fn owner_of(&self, key: &TopicKey) -> NodeId {
-        key.owner().map_or(self.id(), NodeId::new)
-    }
-
-    /// Whether this node is the one to count a topic's messages, of all that may serve them.
-    pub(super) fn answers_for(&self, topic: &Topic) -> bool {
-        let Some(owner) = topic.key().owner().map(NodeId::new) else { return true };
-        let view = self.view();
-        let first = view.failover_nodes(owner).chain(view.orphaned_replicas(owner)).next();
-        // An owner that is back answers for itself, even before its stream has ended the failover.
-        view.member(owner).is_none_or(|owner| !owner.is_live())
-            && first.is_none_or(|it| it.peer.id == view.me())
-    }
-
     /// Have those who wait for a view look again.
     pub(super) fn wake_readers(&self) {
         self.views_shown.raise(self.views_shown.now() + 1);
-    }
-
-    /// Carry out late news in a task of its own. The node has not joined before that ends.
-    pub(super) fn catch_up_in_background<F>(self: &Arc<Self>, work: impl FnOnce(Arc<Self>) -> F)
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        self.catching_up.fetch_add(1, Relaxed);
-        let work = work(Arc::clone(self));
-        let core = Arc::clone(self);
-        self.env.background.spawn(Box::pin(async move {
-            work.await;
-            core.catching_up.fetch_sub(1, Relaxed);
-            core.woken.notify_one();
-        }));
-    }
-
-    /// Add entries to a command once the journal has what was done so far. Until then, others must not rely on it.
-    pub(super) fn record_when_stored(self: &Arc<Self>, name: &Name, id: BoundaryId, entries: Vec<Entry>) {
-        let core = Arc::clone(self);
-        let name = name.clone();
-        self.env.background.spawn(Box::pin(async move {
-            if core.broker.settled(core.broker.barrier()).await.is_ok() {
-                core.with_mesh(|mesh, now| mesh.record(now, &name, id, &entries));
-            }
-        }));
-    }
-
-    pub(super) fn has_caught_up(&self) -> bool {
-        self.catching_up.load(Relaxed) == 0
     }
 
     pub(super) fn pool(&self) -> std::io::Result<&Pool> {
@@ -327,50 +224,4 @@ impl Core {
 /// Read both clocks. `start` is when the node started.
 pub(super) fn now(env: &Env, start: Instant) -> Now {
     Now { elapsed: start.elapsed(), wall_ms: env.wall_ms() }
-}
-
-impl Dropped {
-    /// Count a packet that could not be opened, and log its sender now and then.
-    pub(super) fn note(&mut self, from: SocketAddr, why: SealError) {
-        let reason = why.as_str();
-        let count = self.counts.entry(reason).or_default();
-        *count += 1;
-        let count = *count;
-        if !self.claim_warning(reason) {
-            return;
-        }
-        match why {
-            SealError::Key => tracing::warn!(
-                "{from} sends packets that this node cannot open ({count} so far): it has another cluster name \
-                 or secret. Give it this cluster's, or stop it from joining here"
-            ),
-            SealError::SameNode => tracing::error!(
-                "{from} runs under this node's id: its data directory is a copy of this one's. Stop it and \
-                 give it an empty --data-path"
-            ),
-            other => tracing::warn!("a packet from {from} was dropped ({count} so far): {}", other.as_str()),
-        }
-    }
-
-    /// Warn now and then about a peer that knows the secret but has other certificates.
-    pub(super) fn note_certificates(&mut self, peer: &Peer, error: &std::io::Error) {
-        if self.claim_warning("certificate") {
-            tracing::warn!(
-                "no connection to node {} at {}: the certificate of one is not accepted by the other ({error}). \
-                 Give both certificates of one authority, or stop it from joining here",
-                peer.id,
-                peer.mesh()
-            );
-        }
-    }
-
-    /// Allow one warning per reason every [`NAMED_EVERY`]. Return whether this one may be logged.
-    fn claim_warning(&mut self, reason: &'static str) -> bool {
-        let now = Instant::now();
-        let may = self.named.get(reason).is_none_or(|named| now - *named >= NAMED_EVERY);
-        if may {
-            self.named.insert(reason, now);
-        }
-        may
-    }
 }

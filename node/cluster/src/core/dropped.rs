@@ -1,0 +1,62 @@
+//! Counts the packets and connections that this node refuses, and now and then says whose they are.
+
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+use bruit_gossip::{Peer, SealError};
+use tokio::time::Instant;
+
+/// Log the senders of refused packets at most this often.
+const NAMED_EVERY: Duration = Duration::from_secs(60);
+
+/// Dropped packets, by reason.
+#[derive(Default)]
+pub(crate) struct Dropped {
+    pub(crate) counts: BTreeMap<&'static str, u64>,
+    named: BTreeMap<&'static str, Instant>,
+}
+
+impl Dropped {
+    /// Count a packet that could not be opened, and log its sender now and then.
+    pub(crate) fn note(&mut self, from: SocketAddr, why: SealError) {
+        let reason = why.as_str();
+        let count = self.counts.entry(reason).or_default();
+        *count += 1;
+        let count = *count;
+        if !self.claim_warning(reason) {
+            return;
+        }
+        match why {
+            SealError::Key => tracing::warn!(
+                "{from} sends packets that this node cannot open ({count} so far): it has another cluster name \
+                 or secret. Give it this cluster's, or stop it from joining here"
+            ),
+            SealError::SameNode => tracing::error!(
+                "{from} runs under this node's id: its data directory is a copy of this one's. Stop it and \
+                 give it an empty --data-path"
+            ),
+            other => tracing::warn!("a packet from {from} was dropped ({count} so far): {}", other.as_str()),
+        }
+    }
+
+    /// Warn now and then about a peer that knows the secret but has other certificates.
+    pub(crate) fn note_certificates(&mut self, peer: &Peer, error: &std::io::Error) {
+        if self.claim_warning("certificate") {
+            tracing::warn!(
+                "no connection to node {} at {}: the certificate of one is not accepted by the other ({error}). \
+                 Give both certificates of one authority, or stop it from joining here",
+                peer.id,
+                peer.mesh()
+            );
+        }
+    }
+
+    /// Allow one warning per reason every [`NAMED_EVERY`]. Return whether this one may be logged.
+    fn claim_warning(&mut self, reason: &'static str) -> bool {
+        let now = Instant::now();
+        let may = self.named.get(reason).is_none_or(|named| now - *named >= NAMED_EVERY);
+        if may {
+            self.named.insert(reason, now);
+        }
+        may
+    }
+}

@@ -1,0 +1,34 @@
+//! What the catalogue says about names and owners.
+
+use bruit_broker::Topic;
+use bruit_gossip::{Name, NodeId};
+use bruit_wire::TopicKey;
+
+use super::Core;
+
+impl Core {
+    /// When a name or its topic was last deleted; 0 if nobody remembers, or the deletion has positions.
+    pub(crate) fn deleted_until_ms(&self, name: &Name) -> u64 {
+        let mesh = &self.state.lock().mesh;
+        if mesh.was_deleted_at_positions(name) { 0 } else { mesh.deleted_ms(name) }
+    }
+
+    /// Whether a name was made and not deleted since. The view may not show that yet.
+    pub(crate) fn exists(&self, name: &Name) -> bool {
+        self.state.lock().mesh.made_ms(name).is_some()
+    }
+
+    pub(crate) fn owner_of(&self, key: &TopicKey) -> NodeId {
+        key.owner().map_or(self.id(), NodeId::new)
+    }
+
+    /// Whether this node is the one to count a topic's messages, of all that may serve them.
+    pub(crate) fn answers_for(&self, topic: &Topic) -> bool {
+        let Some(owner) = topic.key().owner().map(NodeId::new) else { return true };
+        let view = self.view();
+        let first = view.failover_nodes(owner).chain(view.orphaned_replicas(owner)).next();
+        // An owner that is back answers for itself, even before its stream has ended the failover.
+        view.member(owner).is_none_or(|owner| !owner.is_live())
+            && first.is_none_or(|it| it.peer.id == view.me())
+    }
+}
