@@ -2,7 +2,8 @@
 //! an [`Author`], and fail with an [`Error`]. A protocol parses, checks rights, calls one of them, and words the answer.
 //!
 //! Messages go through [`publish`], [`pull`] and [`settle`]. Queues begin in [`create`], and are paused, emptied and deleted in
-//! [`change`]. [`exists`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who changed what.
+//! [`change`]. [`exists`], [`survey`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who
+//! changed what.
 //!
 //! Other nodes are asked with the request lines of the HTTP API, since every release answers those.
 //!
@@ -20,11 +21,13 @@ mod pull;
 mod queues;
 mod recent_changes;
 mod settle;
+mod sums;
+mod survey;
 
 pub use self::{
     audit::{AuditLog, Author, VALUE_MAX},
     change::{Action, Affected, Asker, Report},
-    count::{Absent, Counts, Sums, Survey},
+    count::Counts,
     create::{establish_pulled, subscribing},
     error::Error,
     exists::Existence,
@@ -32,4 +35,6 @@ pub use self::{
     publish::{Published, Publisher},
     queues::Queues,
     settle::Settled,
+    sums::Sums,
+    survey::{Absent, Survey},
 };
