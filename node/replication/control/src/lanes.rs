@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bruit_gossip::{NodeId, rank};
 
 use crate::{
-    Action, Comparison, Control, Lane, Round, Share, Standing, Stream, StreamId, Time,
+    Action, Comparison, Control, Lane, Progress, Round, Share, Standing, Stream, StreamId, Time,
     facts::Node,
     placement::{self, Candidate, Outlook},
 };
@@ -24,22 +24,6 @@ const CONTACT: Duration = Duration::from_secs(2);
 const SHUNNED: Duration = Duration::from_secs(3600);
 /// How many further nodes a drain tries when its replicas will not take the history.
 const HISTORY_TRIES: usize = 3;
-
-/// What the task of a stream reports.
-#[derive(Debug, Clone, Copy)]
-pub enum Progress {
-    /// The replica has said something. One that `is_full` takes no messages.
-    Answered {
-        is_full: bool,
-    },
-    /// Messages of this owner, which only the replica had, are being stored.
-    Fetching(NodeId),
-    /// This node knows everything that the replica knows.
-    Heard,
-    /// The replica has the state of the topics.
-    Described,
-    Compared(Comparison),
-}
 
 /// Why a stream has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

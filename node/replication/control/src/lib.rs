@@ -30,6 +30,7 @@ mod lanes;
 mod owners;
 mod placement;
 mod safety;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -38,13 +39,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{NodeId, Peer};
+use bruit_gossip::NodeId;
 
 pub use self::{
     facts::{Facts, Node},
-    lanes::{End, Progress},
+    lanes::End,
     owners::{Left, Offer, Refusal},
     safety::Safety,
+    stream::{Progress, Standing, Stream},
 };
 use self::{
     lanes::PassedOver,
@@ -103,41 +105,6 @@ pub struct Comparison {
     pub history: u64,
     /// Whether it has got all that it will take.
     pub is_final: bool,
-}
-
-/// A stream to a replica.
-#[derive(Debug)]
-pub struct Stream {
-    pub peer: Peer,
-    /// The owners whose messages it carries. There are several only if the replica runs an earlier release.
-    pub cargo: BTreeMap<NodeId, Share>,
-    opened: Time,
-    /// When the replica first said anything.
-    answered: Option<Time>,
-    /// Whether it has been keeping publishers waiting for a while.
-    is_slow: bool,
-    /// Whether it has no room for more messages.
-    is_full: bool,
-    /// Whether messages that only it has are on their way here.
-    is_supplying: bool,
-    /// When this node had learnt everything that the replica knows.
-    heard: Option<Round>,
-    /// Whether it has been told the state of the topics, so that commits make sense to it.
-    is_described: bool,
-    /// When the latest comparison began.
-    asked: Round,
-    comparison: Option<Comparison>,
-    pub standing: Standing,
-}
-
-/// How far a replica is from being released.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
-    Stays,
-    /// Publishers no longer rely on it, and the others are being asked whether they have everything.
-    StandsDown,
-    /// It is being told to forget its copies.
-    Released,
 }
 
 /// The replication of one owner whose messages this node serves.
