@@ -7,6 +7,7 @@
 pub mod bounds;
 mod carried;
 mod doubts;
+mod home;
 mod index;
 mod key;
 mod keyed;
@@ -21,7 +22,7 @@ use bruit_journal::{Durability, matches};
 use self::{bounds::Then, index::Index};
 
 pub use self::{
-    carried::Gate,
+    home::Gate,
     index::named_topic,
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
