@@ -246,6 +246,14 @@ fn help_and_version_succeed() {
     }
 }
 
+#[test]
+fn the_help_begins_with_the_everyday_commands() {
+    let help = bruit(&["--help"]).stdout;
+    assert!(help.contains("[OPTIONS]\n\nEveryday:\n  serve "), "{help}");
+    assert!(!help.contains('\x1b'), "styles are for terminals: {help:?}");
+    assert_eq!(bruit(&["help"]).stdout, help);
+}
+
 /// Value and origin of a setting in `config show`.
 fn setting(ended: &Ended, name: &str) -> (serde_json::Value, String) {
     assert_eq!(ended.code, Some(0), "{ended:?}");

@@ -1,7 +1,8 @@
 //! The command line: read arguments, call the library, report the result.
 //!
 //! A node is `bruit serve`, or plain `bruit`. Commands are grouped by what they work on: [`daemon`], [`tools`], [`operate`] and
-//! [`offline`]. They share [`client`] to reach nodes, and [`terminal`] to reach the user.
+//! [`offline`]. They share [`client`] to reach nodes, and [`terminal`] to reach the user. The help groups them by task
+//! instead: see [`overview`].
 
 mod argv;
 mod classic;
@@ -13,6 +14,7 @@ mod generate;
 mod manual;
 mod offline;
 mod operate;
+mod overview;
 mod runtime;
 mod system;
 mod terminal;
@@ -187,7 +189,7 @@ pub fn main(
 ) -> ExitCode {
     version::built_from(commit, seconds);
     let argv = classic::without_entry_point(argv.collect());
-    let mut command = classic::name_usage(command_line(), &argv);
+    let mut command = classic::name_usage(overview::grouped(command_line()), &argv);
     if let Some(refusal) = classic::refusal(&argv).or_else(|| argv::refusal(&argv)) {
         eprintln!("bruit: {refusal}");
         return ExitCode::from(USAGE);
@@ -289,7 +291,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Debug(args) => block_on(debug::run(&args)),
         Command::Generate(args) => generate::run(&args, command_line()),
         Command::Bench(args) => bruit_bench::run(args),
-        Command::Help(args) => manual::run(&args, command_line()),
+        Command::Help(args) => manual::run(&args, overview::grouped(command_line())),
     }
 }
 
