@@ -36,7 +36,7 @@ pub(super) struct Greeting {
     /// False for releases that cannot be asked which unfinished messages they have.
     pub(super) is_current: bool,
     /// Whether it has no room for more messages.
-    pub(super) is_full: bool,
+    pub(super) is_out_of_room: bool,
 }
 
 impl Replication {
@@ -82,13 +82,13 @@ impl Replication {
                 Received::Frame(Frame::Decline) => return Err(Ended::Declined),
                 Received::Frame(Frame::Mark(_)) => is_whole = true,
                 Received::Frame(Frame::Welcome { is_full }) => {
-                    (greeting.is_current, greeting.is_full) = (true, is_full)
+                    (greeting.is_current, greeting.is_out_of_room) = (true, is_full)
                 }
                 Received::Frame(Frame::Room(_)) => greeting.retains_history = true,
                 Received::Records(chunk) => chunks.push(chunk),
                 Received::Frame(_) => {}
             }
-            self.progressed(task.id, Progress::Answered { is_full: greeting.is_full });
+            self.progressed(task.id, Progress::Answered { is_full: greeting.is_out_of_room });
         }
         for (key, theirs) in chunks.iter().flat_map(Description::parse) {
             self.broker.pass_change(theirs.last_change);

@@ -52,7 +52,7 @@ struct Receiver {
     /// Whether the server knows the frames that earlier releases do not.
     is_current: bool,
     /// Whether the server was told to send no messages.
-    is_full: bool,
+    is_out_of_room: bool,
     send: tokio::sync::Mutex<SendHalf>,
     owed: Mutex<Owed>,
     signal: Arc<Signal>,
@@ -80,8 +80,8 @@ pub(super) async fn serve(
     let mut frames = Frames::new(recv);
     let opened = timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let (offer, is_current) = offer_of(from, opened)?;
-    let is_full = match replication.admit(&offer, is_current).await {
-        Ok(is_full) => is_full,
+    let is_out_of_room = match replication.admit(&offer, is_current).await {
+        Ok(is_out_of_room) => is_out_of_room,
         Err(why) => return put(&mut send, &[Frame::Refuse(why.to_owned())]).await,
     };
     let offered = offer.owners.clone();
@@ -101,7 +101,7 @@ pub(super) async fn serve(
         owners,
         left_out: Arc::new(left_out),
         is_current,
-        is_full,
+        is_out_of_room,
         send: send.into(),
         owed: Mutex::default(),
         signal: Arc::default(),
@@ -117,7 +117,7 @@ pub(super) async fn serve(
         biased;
         () = stop.told() => Err(io::Error::other(CUT)),
         // The server then opens a stream with messages.
-        () = replication.room_returns(), if is_full => Ok(()),
+        () = replication.room_returns(), if is_out_of_room => Ok(()),
         outcome = serving => outcome,
     };
     // The server passes over a node that refuses: after the greeting as one that has failed, and in its place as one without copies.
@@ -197,7 +197,7 @@ impl Receiver {
     async fn greet(&self, endings: Vec<Ending<'_>>) -> io::Result<()> {
         let Self { replication, owners, send, .. } = self;
         if self.is_current {
-            put(&mut *send.lock().await, &[Frame::Welcome { is_full: self.is_full }]).await?;
+            put(&mut *send.lock().await, &[Frame::Welcome { is_full: self.is_out_of_room }]).await?;
         }
         for ending in endings {
             ending.yield_to(self.server).await;
@@ -254,7 +254,7 @@ impl Receiver {
             match received {
                 Received::Records(chunk) => {
                     check(&chunk, owners, left_out).map_err(io::Error::other)?;
-                    if !self.is_full {
+                    if !self.is_out_of_room {
                         replication.use_room(chunk.records.len()).await?;
                     }
                     replication.broker.wait_for_room().await;

@@ -54,7 +54,7 @@ struct Sender {
     replication: Arc<Replication>,
     task: Arc<Task>,
     /// Whether the replica has no room for messages, whatever its share.
-    is_full: bool,
+    is_out_of_room: bool,
     stamp: u64,
     stream: tokio::sync::Mutex<SendHalf>,
     marks: Mutex<Marks>,
@@ -94,7 +94,7 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
     let sender = Arc::new(Sender {
         replication: Arc::clone(replication),
         task: Arc::clone(task),
-        is_full: greeting.is_full,
+        is_out_of_room: greeting.is_out_of_room,
         stamp: u64::from_le_bytes(replication.env.random()).max(1),
         stream: send.into(),
         marks: Mutex::default(),
@@ -215,7 +215,7 @@ impl Sender {
         let (outbox, id) = (&self.replication.broker.commits().outbox, self.task.id.0);
         let mut stream = self.stream.lock().await;
         while let Some(Parcel { number, mut chunks }) = outbox.take(id).map_err(io::Error::other)? {
-            if self.is_full || self.task.route.shares.values().any(|share| *share != Share::Full) {
+            if self.is_out_of_room || self.task.route.shares.values().any(|share| *share != Share::Full) {
                 let carried =
                     chunks.iter().filter_map(|chunk| chunk.joined().filtered(|record| self.is_sent(record)));
                 chunks = carried.map(Into::into).collect();
@@ -289,7 +289,7 @@ impl Sender {
     fn share_of(&self, owner: Option<u64>) -> Option<Share> {
         let share =
             self.task.route.shares.get(&owner.map_or(self.replication.mesh.node_id(), NodeId::new))?;
-        Some(if self.is_full { Share::Progress } else { *share })
+        Some(if self.is_out_of_room { Share::Progress } else { *share })
     }
 
     /// Whether the replica should have a topic at all.

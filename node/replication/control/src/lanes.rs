@@ -222,7 +222,7 @@ impl Control {
         let has_refused = |one: &PassedOver| one.has_refused && self.facts.now < one.until;
         id != owner
             && !self.lane(owner).passed_over.get(&id).is_some_and(has_refused)
-            && !self.streams.values().any(|stream| stream.peer.id == id && stream.is_full)
+            && !self.streams.values().any(|stream| stream.peer.id == id && stream.is_out_of_room)
             && !self.would_ignore(owner, node)
     }
 
@@ -309,7 +309,7 @@ impl Control {
                     opened: self.facts.now,
                     answered: None,
                     is_slow: false,
-                    is_full: false,
+                    is_out_of_room: false,
                     is_supplying: false,
                     heard: None,
                     is_described: false,
@@ -445,7 +445,7 @@ impl Control {
         match progress {
             Progress::Answered { is_full } => {
                 stream.answered.get_or_insert(now);
-                stream.is_full |= is_full;
+                stream.is_out_of_room |= is_full;
                 stream.cargo.values_mut().filter(|_| is_full).for_each(|share| *share = Share::Progress);
             }
             Progress::Fetching(_) => stream.is_supplying = true,
@@ -559,9 +559,9 @@ impl Control {
 
     /// The nodes that get all of an owner's messages from this one.
     pub fn full_replicas(&self, owner: NodeId) -> Vec<NodeId> {
-        let is_full = |stream: &Stream| stream.cargo[&owner] == Share::Full && stream.is_described;
+        let gets_everything = |stream: &Stream| stream.cargo[&owner] == Share::Full && stream.is_described;
         self.streams_of(owner)
-            .filter(|(_, stream)| is_full(stream))
+            .filter(|(_, stream)| gets_everything(stream))
             .map(|(_, stream)| stream.peer.id)
             .collect()
     }

@@ -18,7 +18,7 @@ pub struct Stream {
     /// Whether it has been keeping publishers waiting for a while.
     pub(crate) is_slow: bool,
     /// Whether it has no room for more messages.
-    pub(crate) is_full: bool,
+    pub(crate) is_out_of_room: bool,
     /// Whether messages that only it has are on their way here.
     pub(crate) is_supplying: bool,
     /// When this node had learnt everything that the replica knows.

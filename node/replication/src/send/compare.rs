@@ -71,7 +71,7 @@ enum Replica {
     Current,
     /// An earlier release says only in its greeting which unfinished messages it has. Once the rest is sent and confirmed,
     /// it is taken to have them all.
-    Released {
+    Older {
         greeted_with: Option<Inventory>,
         retains_history: bool,
     },
@@ -88,7 +88,7 @@ impl Sender {
             Greeting { is_current: true, .. } => Replica::Current,
             Greeting { topics, retains_history, .. } => {
                 let present = topics.into_iter().map(|(key, theirs)| (key, theirs.present)).collect();
-                Replica::Released { greeted_with: Some(Inventory(present)), retains_history }
+                Replica::Older { greeted_with: Some(Inventory(present)), retains_history }
             }
         };
         // A replica with a shorter `keep` of its own would drop the same history again and again.
@@ -158,9 +158,9 @@ impl Sender {
         let with_backlog = || questions.iter().filter(|it| it.has_backlog).map(|it| it.topic.key());
         let mut frames: Vec<Frame> = match replica {
             Replica::Current => with_backlog().map(|key| Frame::Ask(key.to_string())).collect(),
-            Replica::Released { .. } => Vec::new(),
+            Replica::Older { .. } => Vec::new(),
         };
-        if !questions.is_empty() && !matches!(replica, Replica::Released { retains_history: false, .. }) {
+        if !questions.is_empty() && !matches!(replica, Replica::Older { retains_history: false, .. }) {
             frames.push(Frame::Audit);
         }
         let mut stream = self.flush().await?;
@@ -174,7 +174,7 @@ impl Sender {
             inventory.0 =
                 by_their_keys.map(|(key, present)| (self.replication.local_key(key), present)).collect();
         }
-        if let Replica::Released { greeted_with, .. } = replica {
+        if let Replica::Older { greeted_with, .. } = replica {
             let all =
                 || with_backlog().map(|key| (key.clone(), RangeSet::from_iter([(0, u64::MAX)]))).collect();
             answer.synced = greeted_with.take().unwrap_or_else(|| Inventory(all()));

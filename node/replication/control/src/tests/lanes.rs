@@ -156,7 +156,7 @@ fn a_node_that_refuses_or_says_that_it_would_is_not_asked_until_it_restarts() {
 }
 
 #[test]
-fn a_full_replica_learns_what_is_finished_and_counts_for_nothing() {
+fn a_replica_without_room_learns_what_is_finished_and_counts_for_nothing() {
     let [full] = ranked(ME);
     let mut scene = Scene::new(&[full]);
     scene.report(ME, full, Progress::Answered { is_full: true });
