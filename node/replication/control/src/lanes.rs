@@ -61,7 +61,7 @@ pub(crate) struct PassedOver {
 impl PassedOver {
     /// `is_own` says whether this node owns the messages.
     fn after(end: End, stream: &Stream, is_own: bool, now: Time) -> Self {
-        let has_worked = stream.is_described && now >= stream.opened + ANSWER;
+        let has_worked = stream.is_described() && now >= stream.opened + ANSWER;
         let (last_resort_ms, until_ms, is_doubted) = match end {
             // Gossip goes on saying for a moment that it has copies.
             End::Released => (0, 2000, false),
@@ -133,7 +133,7 @@ impl Control {
             let node = self.facts.working(stream.peer.id);
             let is_stale = |owner: &NodeId| {
                 let fetched = self.lanes.get(owner).map(|lane| lane.fetched);
-                let is_stale = stream.heard.zip(fetched).is_some_and(|(heard, fetched)| heard < fetched);
+                let is_stale = stream.heard().zip(fetched).is_some_and(|(heard, fetched)| heard < fetched);
                 is_stale && !self.is_fetching(*owner)
             };
             node.is_some_and(|node| node.peer.generation == stream.peer.generation)
@@ -145,7 +145,7 @@ impl Control {
     }
 
     fn is_fetching(&self, owner: NodeId) -> bool {
-        self.streams_of(owner).any(|(_, stream)| stream.is_supplying)
+        self.streams_of(owner).any(|(_, stream)| stream.is_fetching())
     }
 
     fn update_holders(&mut self, owner: NodeId) {
@@ -198,7 +198,7 @@ impl Control {
             return None;
         }
         let is_silent = |(_, stream): (_, &Stream)| {
-            stream.is_slow || (stream.answered.is_none() && now >= stream.opened + SILENCE)
+            stream.is_slow || (stream.answered().is_none() && now >= stream.opened + SILENCE)
         };
         let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);
         let outlook = if self.stream_to(owner, id).is_some_and(is_silent) {
@@ -259,7 +259,7 @@ impl Control {
         // A stand-in that is no longer needed does not go on catching up.
         let keepers = self.keepers(owner, Share::Full);
         let is_covered =
-            keepers.is_some_and(|keepers| keepers.iter().all(|it| it.is_described && !it.is_slow));
+            keepers.is_some_and(|keepers| keepers.iter().all(|it| it.is_described() && !it.is_slow));
         for (_, stream) in self.streams_of(owner) {
             let is_catching_up = self.lacking(owner, stream).is_some_and(|lacking| lacking > 0);
             let is_spare = is_covered && is_catching_up && !lane.plan.contains(&stream.peer.id);
@@ -301,23 +301,7 @@ impl Control {
                 self.lanes.entry(*owner).or_default().holders.insert(node);
             }
             let id = StreamId(self.next_number());
-            self.streams.insert(
-                id,
-                Stream {
-                    peer,
-                    cargo,
-                    opened: self.facts.now,
-                    answered: None,
-                    is_slow: false,
-                    is_out_of_room: false,
-                    is_supplying: false,
-                    heard: None,
-                    is_described: false,
-                    asked: Round::default(),
-                    comparison: None,
-                    standing: Standing::Stays,
-                },
-            );
+            self.streams.insert(id, Stream::open(peer, cargo, self.facts.now));
         }
     }
 
@@ -411,7 +395,7 @@ impl Control {
     pub fn counting(&self) -> Vec<StreamId> {
         let counts = |stream: &Stream| {
             stream.cargo[&self.facts.me] == Share::Full
-                && stream.is_described
+                && stream.is_described()
                 && stream.standing == Standing::Stays
         };
         self.streams_of(self.facts.me).filter(|(_, stream)| counts(stream)).map(|(id, _)| id).collect()
@@ -426,10 +410,10 @@ impl Control {
 
         let is_about_to_count = |stream: &Stream| {
             let arrived = self.arrivals.get(&stream.peer.id).map_or(Time::ZERO, |(_, since)| *since);
-            let deadline = stream.answered.map_or(short_since.max(arrived) + ANSWER, |at| at + HANDSHAKE);
+            let deadline = stream.answered().map_or(short_since.max(arrived) + ANSWER, |at| at + HANDSHAKE);
             let is_doubted =
                 lane.passed_over.get(&stream.peer.id).is_some_and(|one| one.doubts(stream.opened));
-            stream.cargo[&me] == Share::Full && !stream.is_described && !is_doubted && now < deadline
+            stream.cargo[&me] == Share::Full && !stream.is_described() && !is_doubted && now < deadline
         };
         let is_joining = now < ANSWER && !self.facts.has_settled && !self.facts.has_left;
         is_joining || self.streams_of(me).any(|(_, stream)| is_about_to_count(stream))
@@ -442,22 +426,14 @@ impl Control {
         }
         let round = Round(self.last_number);
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        match progress {
-            Progress::Answered { is_full } => {
-                stream.answered.get_or_insert(now);
-                stream.is_out_of_room |= is_full;
-                stream.cargo.values_mut().filter(|_| is_full).for_each(|share| *share = Share::Progress);
-            }
-            Progress::Fetching(_) => stream.is_supplying = true,
-            Progress::Heard => (stream.heard, stream.is_supplying) = (Some(round), false),
-            Progress::Described => stream.is_described = true,
-            Progress::Compared(comparison) => {
-                stream.comparison = Some(comparison);
-                for owner in stream.cargo.keys() {
-                    let passed_over =
-                        self.lanes.get_mut(owner).and_then(|lane| lane.passed_over.get_mut(&stream.peer.id));
-                    passed_over.into_iter().for_each(|one| one.is_doubted = false);
-                }
+        stream.advance(progress, now, round);
+
+        // A node that has got as far as a comparison works again, whatever has ended its last stream.
+        if let Progress::Compared(_) = progress {
+            for owner in stream.cargo.keys() {
+                let passed_over =
+                    self.lanes.get_mut(owner).and_then(|lane| lane.passed_over.get_mut(&stream.peer.id));
+                passed_over.into_iter().for_each(|one| one.is_doubted = false);
             }
         }
     }
@@ -559,7 +535,7 @@ impl Control {
 
     /// The nodes that get all of an owner's messages from this one.
     pub fn full_replicas(&self, owner: NodeId) -> Vec<NodeId> {
-        let gets_everything = |stream: &Stream| stream.cargo[&owner] == Share::Full && stream.is_described;
+        let gets_everything = |stream: &Stream| stream.cargo[&owner] == Share::Full && stream.is_described();
         self.streams_of(owner)
             .filter(|(_, stream)| gets_everything(stream))
             .map(|(_, stream)| stream.peer.id)

@@ -7,7 +7,7 @@
 //! # Why nothing is lost
 //!
 //! The node that *serves* an owner's messages is the owner itself, or a replica while the owner is away. It has one [`Lane`]
-//! for that owner, with a stream to each replica. A replica is never assumed to have a message. The server asks it, again and
+//! for that owner, with a [`Stream`] to each replica. A replica is never assumed to have a message. The server asks it, again and
 //! again, and works with the difference of two sets:
 //!
 //! ```text
@@ -230,7 +230,7 @@ impl Control {
             self.returning_since = self.facts.announcers(me).next().map(|_| now);
         } else {
             let is_unheard =
-                |node: &NodeId| self.stream_to(me, *node).is_none_or(|(_, it)| it.heard.is_none());
+                |node: &NodeId| self.stream_to(me, *node).is_none_or(|(_, it)| it.heard().is_none());
             let holders = &self.lane(me).holders;
             let is_waiting = holders.iter().any(|node| is_unheard(node) || !self.facts.has_settled);
             self.returning_since =
@@ -253,7 +253,7 @@ impl Control {
         let now = self.facts.now;
         self.holds_back()
             || (self.short_since.is_some() && self.expects_replica())
-            || self.streams.values().any(|stream| stream.answered.is_none())
+            || self.streams.values().any(|stream| stream.answered().is_none())
             || self.lanes.values().flat_map(|lane| lane.passed_over.values()).any(|one| one.is_due_soon(now))
             || self.owners.values().any(|owner| owner.is_due_soon(now))
     }
@@ -297,6 +297,7 @@ impl Control {
         }
         let mut pairs = BTreeSet::new();
         for stream in self.streams.values() {
+            stream.check_invariants();
             for owner in stream.cargo.keys() {
                 assert!(pairs.insert((owner, stream.peer.id)), "one stream per owner and replica");
                 assert!(
@@ -304,10 +305,6 @@ impl Control {
                     "every replica is a known holder"
                 );
             }
-            assert!(
-                stream.standing == Standing::Stays || stream.heard.is_some(),
-                "no release before a hearing"
-            );
         }
         for (id, owner) in &self.owners {
             let feeders = self.inbound.values().filter(|stream| stream.owners.contains(id)).count();

@@ -39,7 +39,7 @@ impl Safety {
 impl Control {
     /// Whether this node knows all that a replica knows, and has fetched nothing from another one since.
     pub(crate) fn is_heard(&self, owner: NodeId, stream: &Stream) -> bool {
-        stream.heard.zip(self.lanes.get(&owner)).is_some_and(|(heard, lane)| heard >= lane.fetched)
+        stream.heard().zip(self.lanes.get(&owner)).is_some_and(|(heard, lane)| heard >= lane.fetched)
     }
 
     /// How many unfinished messages a replica lacks. `None` if that is not known, so it may be all.

@@ -212,7 +212,7 @@ fn what_is_fetched_from_one_replica_makes_the_others_begin_again() {
     assert!(scene.control.take_unloaded(OWNER));
     scene.complete(OWNER, supplier);
     assert_eq!(
-        (scene.standing(OWNER, supplier), scene.stream(OWNER, keeper).unwrap().1.heard),
+        (scene.standing(OWNER, supplier), scene.stream(OWNER, keeper).unwrap().1.heard()),
         (Standing::Stays, None)
     );
 }
@@ -428,7 +428,7 @@ fn served_topics_are_made_anew_once_after_a_fetch_has_ended() {
 
     scene.report(OWNER, supplier, Progress::Fetching(OWNER));
     assert_eq!(scene.wait(0), []);
-    assert!(scene.stream(OWNER, keeper).unwrap().1.is_described, "it would have to begin again twice");
+    assert!(scene.stream(OWNER, keeper).unwrap().1.is_described(), "it would have to begin again twice");
     scene.end(OWNER, supplier, End::Lost);
     assert_eq!(scene.wait(0), [Action::Reload(OWNER)]);
     assert!(scene.control.take_unloaded(OWNER));
