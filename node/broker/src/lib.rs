@@ -42,8 +42,8 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    Backoff, ERRORS, EVENTS, Gate, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at, named_topic,
-    span,
+    Backoff, ERRORS, EVENTS, Gate, HomeText, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at,
+    named_topic, span,
 };
 
 pub use self::{

@@ -1,10 +1,13 @@
 //! The policies in which the SQS API keeps what it knows of a queue. Pure.
 //!
-//! They are only carried here, but for one thing: a FIFO queue that has changed its home holds its newer messages back.
+//! As policies they are spread, saved and exported with no code of their own. This crate only *carries* them: it accepts any
+//! text that is not empty, and hands it back as it was written. The one that the broker has to understand is read in
+//! [`home`](super::home).
 
-use super::{Policies, home::HOME};
+use super::{Policies, home::HomeText};
 
-const KEYS: [&str; 4] = [HOME, "sqs-name", "sqs-options", "sqs-redrive"];
+const KEYS: [&str; 4] = [HomeText::KEY, "sqs-name", "sqs-options", "sqs-redrive"];
+/// Begins the keys that hold a queue's tags.
 const TAG_PREFIX: &str = "sqs-tag-";
 
 pub(super) fn is_carried(key: &str) -> bool {
@@ -14,8 +17,8 @@ pub(super) fn is_carried(key: &str) -> bool {
 impl Policies {
     /// The value of a channel's policy, as it is written.
     pub fn text(&self, topic: &str, channel: &str, key: &str) -> Option<&str> {
-        let mut all = self.index.candidates(topic).map(|(policy, _)| policy);
-        all.find(|policy| policy.key == key && policy.is_about(topic, Some(channel)))
-            .map(|policy| &*policy.value)
+        let mut candidates = self.index.candidates(topic).map(|(policy, _)| policy);
+        let policy = candidates.find(|policy| policy.key == key && policy.is_about(topic, Some(channel)))?;
+        Some(&policy.value)
     }
 }

@@ -22,7 +22,7 @@ use bruit_journal::{Durability, matches};
 use self::{bounds::Then, index::Index};
 
 pub use self::{
-    home::Gate,
+    home::{Gate, HomeText},
     index::named_topic,
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},

@@ -3,16 +3,14 @@
 //! Order and deduplication hold on one node, so all sends go there. Each change of home begins a new *term*, and a message has its
 //! term in a header. While messages of earlier terms are unfinished, the [`Gate`](bruit_broker::Gate) holds back the later ones.
 //!
-//! ```text
-//! NODE TERM                               all messages may be delivered
-//! NODE TERM after OPEN FORMER_NODE ...    only those up to the term OPEN
-//! ```
+//! This module decides what the policy says next. [`HomeText`] describes its text, and reads it.
 
 use std::fmt;
 
+use bruit_broker::HomeText;
 use bruit_gossip::NodeId;
 
-pub(crate) const HOME: &str = "sqs-home";
+pub(crate) const HOME: &str = HomeText::KEY;
 /// Most former homes that fit into the policy.
 const FORMER_MAX: usize = 6;
 
@@ -32,10 +30,8 @@ impl Home {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let mut words = text.split(' ');
-        let (node, term) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        let open = words.nth(1).map_or(Some(term), |open| open.parse().ok())?;
-        Some(Self { node, term, open, former: words.map(|node| node.parse().ok()).collect::<Option<_>>()? })
+        let text = HomeText::new(text);
+        Some(Self { node: text.node()?, term: text.term()?, open: text.open()?, former: text.former()? })
     }
 
     /// The next term.
@@ -62,7 +58,7 @@ impl fmt::Display for Home {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.node, self.term)?;
         if self.holds_back() {
-            write!(f, " after {}", self.open)?;
+            write!(f, " {} {}", HomeText::AFTER, self.open)?;
         }
         self.former.iter().try_for_each(|node| write!(f, " {node}"))
     }
