@@ -1,23 +1,38 @@
-//! What the tasks of the mesh share: the machine, the seals, and access to everything else.
+//! What the tasks of the mesh share: gossip's state machine, and the ways to put something into it and to see what came of it.
+//!
+//! Any task may change the [`Machine`], briefly and under its lock. The [`gossip`](crate::gossip) task carries out what the machine
+//! then asks for. Readers need no lock on it: they get a [`View`], which is a snapshot and may lag behind.
+//!
+//! ```text
+//!             input, with_mesh              gossip task     +--> packets and exchanges
+//!  any task -------------------> Machine -------------------+--> the broker's queues
+//!                                                           +--> View --+--> readers
+//!                                                                       +--> the broker's policies
+//!                                                                       +--> a request to save
+//! ```
+//!
+//! So a change takes effect some time after it was made. Who must not answer before that waits for a number: in [`Progress`] for
+//! the view and the broker, and in [`Saves`] for the disk.
+//!
+//! [`lookups`] asks about names and owners, [`late_work`] carries out news that needs the disk, and [`dropped`] counts what was
+//! refused. Whether the node has found its mesh is decided in [`joining`](crate::joining).
 
 mod dropped;
 mod late_work;
 mod lookups;
+mod progress;
 mod saves;
 
 use std::{
     collections::BTreeSet,
     path::PathBuf,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use bruit_broker::Broker;
 use bruit_config::{Config, MeshConfig};
-use bruit_env::{BoxFut, Env, Rising};
+use bruit_env::{BoxFut, Env};
 use bruit_gossip::{Input, Keyring, Mesh, Name, NodeId, Now, Peer, Sealer, Verb, View};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -26,8 +41,8 @@ use tokio::{
     time::Instant,
 };
 
-use self::saves::Saves;
 pub(super) use self::{dropped::Dropped, saves::SAVE_TIMEOUT};
+use self::{progress::Progress, saves::Saves};
 use super::{
     agenda::Agenda,
     joining::{Joining, PreviousLife, Stage},
@@ -43,6 +58,7 @@ pub(crate) type Answer = (u16, Bytes);
 /// Answers a peer's request: its method, its path with the query, and its body.
 pub(crate) type Answerer = Arc<dyn Fn(String, String, Bytes) -> BoxFut<'static, Answer> + Send + Sync>;
 
+/// Is told of each queue that a barrier empties or deletes here.
 type RemovalObserver = Box<dyn Fn(&Name, Verb) + Send + Sync>;
 
 /// When the node has started, and what it knew then.
@@ -52,7 +68,9 @@ pub(super) struct Start {
     pub(super) previous_life: PreviousLife,
 }
 
+/// One for each node. See the [module](self).
 pub(super) struct Core {
+    // Fixed at the start.
     pub(super) env: Env,
     pub(super) config: MeshConfig,
     pub(super) dir: PathBuf,
@@ -60,42 +78,36 @@ pub(super) struct Core {
     pub(super) broker: Arc<Broker>,
     /// `None` when the mesh is off. This node is then its only member.
     pub(super) pool: Option<Arc<Pool>>,
-    pub(super) view: watch::Sender<Arc<View>>,
-    pub(super) views_shown: Rising,
+    pub(super) previous_life: PreviousLife,
+    start: Instant,
+
+    // The machine, and what comes of it.
     pub(super) state: Mutex<Machine>,
     /// Wakes the gossip task after another task has put something into the machine.
     pub(super) woken: Notify,
+    pub(super) view: watch::Sender<Arc<View>>,
+    pub(super) progress: Progress,
     pub(super) saves: Saves,
-    /// Held while the cluster's keys are changed, so that changes happen one at a time.
-    pub(super) changing_keys: tokio::sync::Mutex<()>,
-    /// Rises whenever this node's own topics or channels change.
-    pub(super) own_changes: Rising,
-    /// The number of the latest change of this node's topics that readers of the view see.
-    pub(super) shown_changes: Rising,
-    /// How many pieces of news peers have brought ahead of gossip, and how many of them the broker has followed.
-    pub(super) news_heard: AtomicU64,
-    pub(super) news_followed: Rising,
-    /// Answers the questions of peers.
-    pub(super) answerer: OnceLock<Answerer>,
-    /// Peers that were late with an answer, and have given none since.
-    pub(super) silent: Mutex<BTreeSet<NodeId>>,
+
+    // The state of single modules, kept here because several tasks run their code.
     pub(super) joining: Mutex<Joining>,
-    pub(super) previous_life: PreviousLife,
     pub(super) agenda: Mutex<Agenda>,
     pub(super) subscriptions: Mutex<Subscriptions>,
     /// Told when the agenda has something [to spread](Agenda::to_spread).
     pub(super) has_news_to_spread: Notify,
-    pub(super) removal_observer: OnceLock<RemovalObserver>,
-    /// How many views had been shown when the broker last got the policies.
-    pub(super) policies_followed: Rising,
-    /// How many tasks carry out late news that needs the disk.
-    catching_up: AtomicU64,
+    /// Peers that were late with an answer, and have given none since.
+    pub(super) silent: Mutex<BTreeSet<NodeId>>,
+    /// Held while the cluster's keys are changed, so that changes happen one at a time.
+    pub(super) changing_keys: tokio::sync::Mutex<()>,
     /// Counters of the gossip socket. A report adds the other figures.
     pub(super) traffic: Mutex<MeshReport>,
-    start: Instant,
+
+    // Set later, by parts of the node that need the mesh in order to start.
+    pub(super) answerer: OnceLock<Answerer>,
+    pub(super) removal_observer: OnceLock<RemovalObserver>,
 }
 
-/// Locked only briefly, never across an await.
+/// Gossip's state, with the keys that its packets pass through. Locked only briefly, never across an await.
 pub(super) struct Machine {
     pub(super) mesh: Mesh,
     pub(super) sealer: Sealer,
@@ -113,36 +125,32 @@ impl Core {
         state: Machine,
         Start { at: start, joining, previous_life }: Start,
     ) -> Self {
-        let view = watch::Sender::new(Arc::new(View::empty(me.id)));
         Self {
-            changing_keys: tokio::sync::Mutex::default(),
             env: env.clone(),
             config: config.mesh.clone(),
             dir: config.data_path.clone(),
             me,
             broker: Arc::clone(broker),
             pool,
-            view,
-            views_shown: Rising::default(),
+            previous_life,
+            start,
+
             state: Mutex::new(state),
             woken: Notify::new(),
+            view: watch::Sender::new(Arc::new(View::empty(me.id))),
+            progress: Progress::default(),
             saves: Saves::default(),
-            own_changes: Rising::default(),
-            shown_changes: Rising::default(),
-            news_heard: AtomicU64::new(0),
-            news_followed: Rising::default(),
-            answerer: OnceLock::new(),
-            silent: Mutex::default(),
+
             joining: Mutex::new(joining),
-            previous_life,
             agenda: Mutex::default(),
             subscriptions: Mutex::default(),
             has_news_to_spread: Notify::new(),
-            removal_observer: OnceLock::new(),
-            policies_followed: Rising::default(),
-            catching_up: AtomicU64::new(0),
+            silent: Mutex::default(),
+            changing_keys: tokio::sync::Mutex::default(),
             traffic: Mutex::default(),
-            start,
+
+            answerer: OnceLock::new(),
+            removal_observer: OnceLock::new(),
         }
     }
 
@@ -193,17 +201,19 @@ impl Core {
 
     /// Have those who wait for a view look again.
     pub(super) fn wake_readers(&self) {
-        self.views_shown.raise(self.views_shown.now() + 1);
+        self.progress.views_shown.raise(self.progress.views_shown.now() + 1);
     }
 
     pub(super) fn pool(&self) -> std::io::Result<&Pool> {
         self.pool.as_deref().ok_or_else(|| std::io::Error::other("the mesh is off"))
     }
 
+    /// The latest view. It may not show yet what was just put into the machine.
     pub(super) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.borrow())
     }
 
+    /// The figures of the gossip socket, of QUIC and of the machine.
     pub(super) fn report(&self, tcp_connections: u64) -> MeshReport {
         let mut report = MeshReport { tcp_connections, ..self.traffic.lock().clone() };
         if let Some(pool) = &self.pool {
@@ -212,7 +222,9 @@ impl Core {
             report.handshakes_failed = pool.handshakes_failed.load(Relaxed);
             report.other_cluster = pool.other_cluster.load(Relaxed);
         }
-        let (now, state) = (self.now(), self.state.lock());
+
+        let now = self.now();
+        let state = self.state.lock();
         MeshReport { mesh: state.mesh.stats(now), dropped_packets: state.dropped.counts.clone(), ..report }
     }
 

@@ -71,10 +71,10 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
             state.mesh.handle(now, Input::Timeout);
         }
         let has_heard = state.mesh.has_names();
-        let news_heard = core.news_heard.load(Relaxed);
+        let news_heard = core.progress.news_heard.load(Relaxed);
         drop(state);
         act(&core, socket.as_ref(), &mut local, &mut sealed);
-        core.news_followed.raise(news_heard);
+        core.progress.news_followed.raise(news_heard);
         // Deliveries wait for this after a start, and must not find what was deleted meanwhile.
         let has_names = core.has_joined() || (has_heard && core.has_caught_up());
         if has_names {
@@ -89,7 +89,7 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
             // If the view is unchanged, the next change need not wait.
             let at = if core.show() { Some(Instant::now()) } else { shown.at };
             shown = Shown { at, waits: false };
-            core.shown_changes.raise(told);
+            core.progress.shown_changes.raise(told);
             // Only now: a new topic takes its channels from the view.
             if has_names && core.joining.lock().reach(Stage::Joined) {
                 core.saves.ask();
@@ -97,8 +97,8 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
         }
     }
     // No more views are shown, so no reader may wait for one.
-    core.shown_changes.raise(u64::MAX);
-    core.news_followed.raise(u64::MAX);
+    core.progress.shown_changes.raise(u64::MAX);
+    core.progress.news_followed.raise(u64::MAX);
     if let Some(pool) = &core.pool {
         pool.close_all();
     }
@@ -132,15 +132,15 @@ impl Core {
     /// Wait until the catalogue and the broker have followed what the other one has now.
     pub(super) async fn follow_news(&self) {
         self.show();
-        let number = self.news_heard.fetch_add(1, Relaxed) + 1;
+        let number = self.progress.news_heard.fetch_add(1, Relaxed) + 1;
         self.woken.notify_one();
-        self.news_followed.reaches(number).await;
+        self.progress.news_followed.reaches(number).await;
     }
 
     /// Wait until the broker follows the policies that the catalogue has now.
     pub(super) async fn follow_policies(&self) {
         self.show();
-        self.policies_followed.reaches(self.views_shown.now()).await;
+        self.progress.policies_followed.reaches(self.progress.views_shown.now()).await;
     }
 }
 

@@ -470,28 +470,28 @@ impl MeshHandle {
 
     /// The mesh, including everything that this node has done so far.
     pub async fn current_view(&self) -> Arc<View> {
-        self.core.shown_changes.reaches(self.core.broker.changes().latest()).await;
+        self.core.progress.shown_changes.reaches(self.core.broker.changes().latest()).await;
         self.core.view()
     }
 
     /// The number of views shown so far.
     pub fn views_shown(&self) -> u64 {
-        self.core.views_shown.now()
+        self.core.progress.views_shown.now()
     }
 
     /// Wait until more than `shown` views have been shown.
     pub async fn view_after(&self, shown: u64) {
-        self.core.views_shown.reaches(shown + 1).await;
+        self.core.progress.views_shown.reaches(shown + 1).await;
     }
 
     /// How many changes of this node's own topics and channels the mesh has noticed.
     pub fn own_changes(&self) -> u64 {
-        self.core.own_changes.now()
+        self.core.progress.own_changes.now()
     }
 
     /// Wait until the mesh has noticed more than `seen` own changes.
     pub async fn own_change_after(&self, seen: u64) {
-        self.core.own_changes.reaches(seen + 1).await;
+        self.core.progress.own_changes.reaches(seen + 1).await;
     }
 
     /// Register a classic producer under an id drawn for this registration.

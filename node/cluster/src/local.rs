@@ -80,7 +80,7 @@ impl Local {
                 _ => self.compare(core, &name, LocalWhat::Created),
             }
         }
-        core.own_changes.raise(core.own_changes.now() + 1);
+        core.progress.own_changes.raise(core.progress.own_changes.now() + 1);
     }
 
     /// Take a command of the mesh. Most wait for [`follow`](Self::follow), since news that comes together belongs together.

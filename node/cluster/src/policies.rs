@@ -60,7 +60,7 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
                 None => apply(&mesh, &broker, &configured),
             };
         }
-        mesh.core.policies_followed.raise(shown);
+        mesh.core.progress.policies_followed.raise(shown);
         mesh.view_after(shown).await;
     }
 }

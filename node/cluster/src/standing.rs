@@ -194,7 +194,7 @@ impl Inquiry {
             }
         }
         core.show();
-        core.policies_followed.reaches(self.mesh.views_shown()).await;
+        core.progress.policies_followed.reaches(self.mesh.views_shown()).await;
         // The exchange may have brought news of members that are down.
         self.company() == Company::Majority
     }

@@ -1,4 +1,6 @@
 //! Counts the packets and connections that this node refuses, and now and then says whose they are.
+//!
+//! Anybody can send packets. So counts and warnings are kept by reason and not by sender, and fill neither memory nor the log.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -12,6 +14,7 @@ const NAMED_EVERY: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct Dropped {
     pub(crate) counts: BTreeMap<&'static str, u64>,
+    /// When each reason was last logged.
     named: BTreeMap<&'static str, Instant>,
 }
 
@@ -25,6 +28,7 @@ impl Dropped {
         if !self.claim_warning(reason) {
             return;
         }
+
         match why {
             SealError::Key => tracing::warn!(
                 "{from} sends packets that this node cannot open ({count} so far): it has another cluster name \

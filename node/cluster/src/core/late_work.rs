@@ -1,4 +1,6 @@
 //! Work that news of the mesh causes, and that has to wait for the disk.
+//!
+//! The gossip task must go on answering its peers, or they would take this node for dead. So it hands such work to other tasks.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -12,14 +14,23 @@ impl Core {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.catching_up.fetch_add(1, Relaxed);
+        // Counted before the task runs, so that the node cannot join in between.
+        self.progress.catching_up.fetch_add(1, Relaxed);
         let work = work(Arc::clone(self));
         let core = Arc::clone(self);
+
         self.env.background.spawn(Box::pin(async move {
             work.await;
-            core.catching_up.fetch_sub(1, Relaxed);
+            let running = core.progress.catching_up.fetch_sub(1, Relaxed);
+            debug_assert!(running > 0, "this task was counted");
+            // The gossip task may have waited only for this to call the node joined.
             core.woken.notify_one();
         }));
+    }
+
+    /// Whether all such tasks have ended.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.progress.catching_up.load(Relaxed) == 0
     }
 
     /// Add entries to a command once the journal has what was done so far. Until then, others must not rely on it.
@@ -31,9 +42,5 @@ impl Core {
                 core.with_mesh(|mesh, now| mesh.record(now, &name, id, &entries));
             }
         }));
-    }
-
-    pub(crate) fn has_caught_up(&self) -> bool {
-        self.catching_up.load(Relaxed) == 0
     }
 }

@@ -1,4 +1,6 @@
 //! What the catalogue says about names and owners.
+//!
+//! Questions about names go to the machine and not to the view, which may not show the latest creation or deletion yet.
 
 use bruit_broker::Topic;
 use bruit_gossip::{Name, NodeId};
@@ -18,6 +20,7 @@ impl Core {
         self.state.lock().mesh.made_ms(name).is_some()
     }
 
+    /// The node that has accepted the messages of a log. The keys of this node's own topics name none.
     pub(crate) fn owner_of(&self, key: &TopicKey) -> NodeId {
         key.owner().map_or(self.id(), NodeId::new)
     }

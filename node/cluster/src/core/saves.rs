@@ -1,4 +1,15 @@
-//! Asks the task that saves names and peers for a save, and waits for it.
+//! Asks the task in [`saved`](crate::saved) to save names and peers, and waits for it.
+//!
+//! Requests are numbered, and one save serves all that were made before it began:
+//!
+//! ```text
+//!  request   1  2  3  4  5  6
+//!                  |     |  +-- asked   6 waits for the next save
+//!                  |     +----- tried   the save for 4 and 5 has failed
+//!                  +----------- saved   all up to here is on disk
+//! ```
+//!
+//! The task lets requests gather for a while, unless somebody waits and has made them urgent.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -18,7 +29,9 @@ pub(crate) struct Saves {
     pub(crate) saved: Rising,
     /// How many were attempted, with or without success.
     pub(crate) tried: Rising,
+    /// Whether somebody waits, so that the next save must not be put off.
     pub(crate) urgent: AtomicBool,
+    /// Wakes the task that saves.
     pub(crate) woken: Notify,
 }
 
