@@ -1,4 +1,7 @@
 //! Counts the messages of one channel in the whole mesh.
+//!
+//! It is a [survey](crate::survey) of one topic, boiled down. A node that is away counts with what it was last known to have, so
+//! that its absence does not make a queue look empty.
 
 use std::sync::Arc;
 
@@ -26,20 +29,25 @@ impl Queues {
     /// The topic is unknown, or the node is stopping.
     pub async fn count(self: &Arc<Self>, queue: Queue) -> Result<Counts, Error> {
         let Some(thread) = &self.node.env.queries else { return self.add_up(&queue).await };
+
         let (mut done, counts) = oneshot::channel();
         let queues = Arc::clone(self);
         thread.spawn(Box::pin(async move {
             tokio::select! {
                 biased;
+                // The caller has gone, so nobody needs the answer.
                 () = done.closed() => {}
                 counts = queues.add_up(&queue) => drop(done.send(counts)),
             }
         }));
+
+        // A thread drops its tasks only when the node stops.
         counts.await.map_err(|_| Refused::Exiting)?
     }
 
     async fn add_up(&self, queue: &Queue) -> Result<Counts, Error> {
         let Survey { mut sums, missing } = self.survey(Some(queue.topic.to_string())).await?;
+        // One topic has one row at most.
         let present = sums.next().await;
 
         let mut counts = Counts { is_partial: !missing.is_empty(), ..Counts::default() };

@@ -1,21 +1,36 @@
-//! The figures of queues in the whole mesh, and what the nodes that are away were last known to hold.
+//! Asks all nodes for the figures of their queues, and says whose are missing.
+//!
+//! A sum that silently left out a node would show a backlog as gone. So a [`Survey`] has two parts: the sums of the nodes that
+//! have answered, and an entry for each node whose messages those may not cover.
+//!
+//! | a node that | is in the sums | is listed as missing |
+//! |---|---|---|
+//! | answers | yes | no |
+//! | is live, but does not answer | no | yes |
+//! | is down, and a replica has taken over all its messages | through that replica | no |
+//! | is down, and has left messages *stranded*: no replica has them | as far as a replica has the others | yes |
+//!
+//! A missing node is listed with the stranded backlog that its neighbours remember, if they do.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Question, Who};
-use bruit_gossip::MemberState;
+use bruit_gossip::{MemberState, NodeId, View};
 use bruit_monitor::{
     figures::Sources,
-    watch::{queues::OwnRows, rows::TopicRow},
+    watch::{
+        neighbours::{LastKnown, QueueReport},
+        queues::OwnRows,
+        rows::TopicRow,
+    },
 };
 use serde::Serialize;
 
-use crate::{
-    error::Error,
-    queues::Queues,
-    sums::{Sums, by_topic},
-};
+use crate::{error::Error, queues::Queues, sums::Sums};
+
+/// The newest figures that any node remembers of each one that is gone.
+type Remembered = BTreeMap<NodeId, LastKnown>;
 
 /// What all nodes have said.
 pub struct Survey {
@@ -33,54 +48,107 @@ pub struct Absent {
     pub(crate) topics: Vec<TopicRow>,
 }
 
+impl Absent {
+    fn new(missing: Missing, remembered: &mut Remembered, view: &View) -> Self {
+        // What a replica serves is in the sums already, and must not be counted twice.
+        match remembered.remove(&missing.at.node).map(|known| known.stranded(view)) {
+            Some(known) => Self { missing, as_of_ms: Some(known.as_of_ms), topics: known.topics },
+            None => Self { missing, as_of_ms: None, topics: Vec::new() },
+        }
+    }
+}
+
 impl Queues {
     /// Ask all nodes about all queues, or those of one topic. The work grows with their number.
     ///
     /// # Errors
     /// The topic is unknown.
     pub async fn survey(&self, topic: Option<String>) -> Result<Survey, Error> {
-        let Sources { broker, env, mesh, watch, .. } = &self.node;
+        let Sources { mesh, watch, .. } = &self.node;
         let view = mesh.current_view().await;
-        let mine = watch.outline(topic.as_ref());
-        let query = &topic.as_ref().map(|topic| format!("topic={}", escaped(topic))).unwrap_or_default();
-        let question = Question { method: "GET", path: "/mesh/queues", query, timeout: INTERACTIVE };
-        let Answers { mut nodes, missing: late } = mesh.ask(Who::All, question).await;
-        nodes.insert(0, At { at: mesh.name(), value: mine });
+        let Answers { nodes: mut reports, missing: late } = self.ask_for_reports(topic.as_ref()).await;
 
-        let mut own = watch.own_rows(topic.as_ref());
         // A node that has left keeps its queues, while a replica reports the same messages.
-        let mut owners = nodes.iter().flat_map(|node| &node.value.owners);
-        if mesh.has_left() && owners.any(|owner| owner.handed_out && owner.node == view.me()) {
-            nodes.retain(|node| node.at.node != view.me());
+        let mut own = watch.own_rows(topic.as_ref());
+        if mesh.has_left() && is_served_by_replica(view.me(), &reports) {
+            reports.retain(|report| report.at.node != view.me());
             own = OwnRows::default();
         }
-        let (others, mut last_known) = by_topic(nodes);
-        let sums = Sums { watch: Arc::clone(watch), me: mesh.name(), own, others };
+        let mut remembered = take_remembered(&mut reports);
+        let sums = Sums::new(watch, mesh.name(), own, reports);
 
-        let mut absent = |missing: Missing| {
-            let known = last_known.remove(&missing.at.node).map(|known| known.stranded(&view));
-            let (as_of_ms, topics) = known.map(|known| (known.as_of_ms, known.topics)).unzip();
-            Absent { missing, as_of_ms, topics: topics.unwrap_or_default() }
-        };
-        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
-        let mut missing: Vec<_> = down.map(|member| absent(Missing::away(member, env.wall_ms()))).collect();
-        // A node whose messages are all served by a replica leaves no gap.
-        missing.retain(|down| {
-            let owner = down.missing.at.node;
-            let is_stranded = |name: &str| {
-                topic.as_ref().is_none_or(|topic| topic == name)
-                    && view.missed(owner, name)
-                    && !broker.replicates(name)
-            };
-            !down.topics.is_empty()
-                || view.orphaned_replicas(owner).next().is_none()
-                || view.topics().iter().any(|name| is_stranded(name.as_str()))
-        });
-        missing.extend(late.into_iter().map(absent));
-        let is_known = sums.first().is_some() || missing.iter().any(|absent| !absent.topics.is_empty());
-        if topic.is_some_and(|topic| !is_known && !view.knows(&topic)) {
+        let mut missing = self.down_with_gaps(topic.as_deref(), &mut remembered, &view);
+        missing.extend(late.into_iter().map(|late| Absent::new(late, &mut remembered, &view)));
+
+        // Figures prove that a topic exists, even if gossip has not brought its name yet.
+        let has_figures = !sums.is_empty() || missing.iter().any(|absent| !absent.topics.is_empty());
+        if topic.is_some_and(|topic| !has_figures && !view.knows(&topic)) {
             return Err(Error::NoTopic);
         }
         Ok(Survey { sums, missing })
+    }
+
+    /// The reports of all live nodes. This node's comes first, and has no rows: [`Sums`] makes those one at a time.
+    async fn ask_for_reports(&self, topic: Option<&String>) -> Answers<QueueReport> {
+        let Sources { mesh, watch, .. } = &self.node;
+        let mine = watch.outline(topic);
+
+        let query = &topic.map(|topic| format!("topic={}", escaped(topic))).unwrap_or_default();
+        let question = Question { method: "GET", path: "/mesh/queues", query, timeout: INTERACTIVE };
+        let mut answers = mesh.ask(Who::All, question).await;
+        answers.nodes.insert(0, At { at: mesh.name(), value: mine });
+        answers
+    }
+
+    /// The members that are down and may have stranded messages, of `topic` or of any.
+    fn down_with_gaps(&self, topic: Option<&str>, remembered: &mut Remembered, view: &View) -> Vec<Absent> {
+        let Sources { broker, env, .. } = &self.node;
+        let leaves_gap = |absent: &Absent| {
+            let owner = absent.missing.at.node;
+            let has_no_replica = view.orphaned_replicas(owner).next().is_none();
+            // Neighbours remember only the largest backlogs, and late. So a topic without copies counts even without figures.
+            let held_without_copies = |name: &str| {
+                topic.is_none_or(|topic| topic == name)
+                    && view.missed(owner, name)
+                    && !broker.replicates(name)
+            };
+            !absent.topics.is_empty()
+                || has_no_replica
+                || view.topics().iter().any(|name| held_without_copies(name.as_str()))
+        };
+
+        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
+        let down = down.map(|member| Absent::new(Missing::away(member, env.wall_ms()), remembered, view));
+        down.filter(leaves_gap).collect()
+    }
+}
+
+/// Whether some node reports that it hands out the messages of `owner`.
+fn is_served_by_replica(owner: NodeId, reports: &[At<QueueReport>]) -> bool {
+    reports.iter().flat_map(|report| &report.value.owners).any(|it| it.handed_out && it.node == owner)
+}
+
+fn take_remembered(reports: &mut [At<QueueReport>]) -> Remembered {
+    let mut all = Vec::from_iter(reports.iter_mut().flat_map(|report| report.value.remembered.drain(..)));
+    // `as_of_ms` is an age. The oldest come first, so that newer ones replace them in the map.
+    all.sort_by_key(|known| std::cmp::Reverse(known.as_of_ms));
+    all.into_iter().map(|known| (known.node, known)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bruit_cluster::ask::NodeName;
+
+    use super::*;
+
+    #[test]
+    fn the_latest_memory_of_a_node_counts() {
+        let gone = NodeId::new(9);
+        let mut reports = [(1, 20), (2, 10), (3, 30)].map(|(id, as_of_ms)| {
+            let mut report = QueueReport::default();
+            report.remembered.push(LastKnown { node: gone, as_of_ms, topics: Vec::new() });
+            At { at: NodeName { node: NodeId::new(id), host: "h".into() }, value: report }
+        });
+        assert_eq!(take_remembered(&mut reports)[&gone].as_of_ms, 10);
     }
 }
