@@ -1,5 +1,15 @@
-//! `/mesh/queues`: every topic and channel of the mesh with its figures, and what the nodes that are away were last known
-//! to hold.
+//! `/mesh/queues`: topics and channels with their figures.
+//!
+//! Users and nodes ask at the same path, and older nodes rely on that. So it has three answers:
+//!
+//! | query | who asks | answer |
+//! |---|---|---|
+//! | `waiting=1` | a neighbour, to remember it should this node die | [`own_backlog`] |
+//! | `nodes=here` | a node that makes a survey | [`own_queues`] |
+//! | neither | a user | [`all_queues`] |
+//!
+//! The last two grow with the number of topics, so their rows are made one at a time. This file only words the answers: what is
+//! summed, and which nodes count as missing, is decided by [`Queues::survey`](bruit_queues::Queues::survey).
 
 use std::sync::Arc;
 
@@ -22,41 +32,64 @@ use serde::Serialize;
 
 use crate::http::{call::Call, document::in_pieces};
 
-/// The answer, without the rows that go into `topics`.
+/// The answer for the whole mesh, without its rows.
 #[derive(Serialize)]
-struct Queues {
+struct Outline {
     node: NodeId,
+    /// Marks the place that [`with_rows`] fills.
     topics: [(); 0],
     missing: Vec<Absent>,
 }
 
 /// `GET /mesh/queues?topic=`
 pub(crate) async fn queues(call: Call) -> Answer {
-    let (state, topic) = (&call.state, call.query.text("topic"));
+    let topic = call.query.text("topic");
     if call.query.flag("waiting", false) {
-        return Ok(reply::json(&state.watch.backlog()));
+        Ok(own_backlog(&call))
+    } else if call.is_local() {
+        Ok(own_queues(&call, topic.as_ref()).await)
+    } else {
+        all_queues(&call, topic).await
     }
-    if call.is_local() {
-        let (own, watch) = (state.watch.own_rows(topic.as_ref()), Arc::clone(&state.watch));
-        let holds = Holds::topics(own.most());
-        let rows = stream::unfold((own, watch), |(mut own, watch)| async {
-            Some((own.next(&watch).await?, (own, watch)))
-        });
-        return Ok(with_rows(&state.watch.outline(topic.as_ref()), rows, holds).await);
-    }
-
-    let Survey { sums, missing } = call.queues().survey(topic).await?;
-    let holds = Holds(Holds::topics(sums.own_topics()).0 + sums.bytes_of_others());
-    let config = Arc::clone(&state.config);
-    let rows =
-        stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) }).map(move |mut row| {
-            row.diagnose(&config.alarms);
-            row
-        });
-    Ok(with_rows(&Queues { node: state.mesh.node_id(), topics: [], missing }, rows, holds).await)
 }
 
-/// An answer whose list of `topics` is made while it is sent.
+/// The largest backlogs of this node.
+fn own_backlog(call: &Call) -> Response {
+    reply::json(&call.state.watch.backlog())
+}
+
+/// The queues of this node, and what it remembers of neighbours that are gone.
+async fn own_queues(call: &Call, topic: Option<&String>) -> Response {
+    let watch = &call.state.watch;
+    let own = watch.own_rows(topic);
+    let holds = Holds::topics(own.most());
+
+    let rows = stream::unfold((own, Arc::clone(watch)), |(mut own, watch)| async {
+        let row = own.next(&watch).await?;
+        Some((row, (own, watch)))
+    });
+    with_rows(&watch.outline(topic), rows, holds).await
+}
+
+/// The queues of the mesh, and what the nodes that are away were last known to hold.
+async fn all_queues(call: &Call, topic: Option<String>) -> Answer {
+    let Survey { sums, missing } = call.queues().survey(topic).await?;
+    // The rows of other nodes stay in memory until a slow client has read their sums.
+    let holds = Holds(Holds::topics(sums.own_topics()).0 + sums.bytes_of_others());
+
+    // Only a sum can be diagnosed: a backlog on one node may have its consumers on another.
+    let config = Arc::clone(&call.state.config);
+    let rows = stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) });
+    let rows = rows.map(move |mut row| {
+        row.diagnose(&config.alarms);
+        row
+    });
+
+    let outline = Outline { node: call.state.mesh.node_id(), topics: [], missing };
+    Ok(with_rows(&outline, rows, holds).await)
+}
+
+/// An answer whose list of `topics` is made while it is sent. `holds` is the memory that it takes until then.
 async fn with_rows(
     outline: &(impl Serialize + Sync),
     rows: impl Stream<Item = TopicRow> + Send + 'static,
