@@ -1,4 +1,18 @@
-//! What 0.2.0 has offered to an [`Extension`](super::Extension). bruit itself uses none of it.
+//! What 0.2.0 has offered to an [`Extension`](super::Extension), kept for the programs that were written against it.
+//!
+//! bruit itself uses none of it, and nothing is to be added. The methods have only their past in common: each stands for
+//! something that a [`Front`](bruit_http::front::Front) now offers directly.
+//!
+//! | instead of | use |
+//! |---|---|
+//! | `node`, `guard`, `body`, `output`, `author` | the front's method of that name |
+//! | `run_expensive` | `front.expensive.run` |
+//! | `pull`, `settle` | the same of `front.queues` |
+//! | `record` | `front.queues.audit` |
+//! | `is_from_peer` | [`is_from_peer`] |
+//! | `call` | the typed operations of `front.queues` |
+//!
+//! Only [`Endpoints::call`] does more than forward. It makes up a request, routes it, and reads the answer back.
 
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::BoxFut;
@@ -90,23 +104,8 @@ impl Endpoints {
     /// # Errors
     /// The endpoint refuses.
     pub async fn call(&self, client: &Parts, method: Method, target: &str) -> Result<Bytes, ApiError> {
-        let request = Request::builder().method(method).uri(target).body(Body::empty());
-        let mut request = request.map_err(|_| ApiError::internal())?;
-        *request.extensions_mut() = client.extensions.clone();
-        request.extensions_mut().insert(Admitted);
-        for name in [HOST, USER_AGENT] {
-            request
-                .headers_mut()
-                .extend(client.headers.get(&name).map(|value| (name.clone(), value.clone())));
-        }
-
-        let (answer, body) = self.app.answer(request).await.into_parts();
-        let body = body.collect().await.map_err(|_| ApiError::internal())?.to_bytes();
-        if answer.status == StatusCode::OK {
-            return Ok(body);
-        }
-        let refusal: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-        Err(ApiError::sentence(answer.status, refusal["message"].as_str().unwrap_or_default().to_owned()))
+        let request = on_behalf_of(client, method, target)?;
+        body_or_refusal(self.app.answer(request).await).await
     }
 
     /// Who makes a change: the owner of the grant among the request's extensions.
@@ -118,4 +117,34 @@ impl Endpoints {
     pub fn record(&self, client: &Parts, queue: &Queue, what: &str, did: &str) {
         self.state.front.queues.audit.record_other(&self.state.front.author(client), queue, what, did);
     }
+}
+
+/// A request without a body that counts as the `client`'s own.
+fn on_behalf_of(client: &Parts, method: Method, target: &str) -> Result<Request, ApiError> {
+    let request = Request::builder().method(method).uri(target).body(Body::empty());
+    let mut request = request.map_err(|_| ApiError::internal())?;
+
+    // The audit learns from these who has asked.
+    *request.extensions_mut() = client.extensions.clone();
+    for name in [HOST, USER_AGENT] {
+        if let Some(value) = client.headers.get(&name) {
+            request.headers_mut().insert(name, value.clone());
+        }
+    }
+
+    // The extension has checked the client's rights in its own way, so the router must not ask for a token.
+    request.extensions_mut().insert(Admitted);
+    Ok(request)
+}
+
+/// The body of an answer, or the error that the endpoint has written into it.
+async fn body_or_refusal(answer: Response) -> Result<Bytes, ApiError> {
+    let (head, body) = answer.into_parts();
+    let body = body.collect().await.map_err(|_| ApiError::internal())?.to_bytes();
+    if head.status == StatusCode::OK {
+        return Ok(body);
+    }
+
+    let refusal: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    Err(ApiError::sentence(head.status, refusal["message"].as_str().unwrap_or_default().to_owned()))
 }
