@@ -1,7 +1,22 @@
 //! Finds messages by the time at which they were published.
 //!
-//! As a rule stamps rise with the numbers, so a few looks are enough. They do not where a clock was set: so a search looks
-//! at several places first, and then between those that differ.
+//! Each message is stamped by the wall clock. As a rule stamps rise with the numbers, but not where that clock was set. Then
+//! "before a time" has two meanings, and each has its search. Say that it is now 100, and the time in question is 50:
+//!
+//! ```text
+//! number            1    2    3    4    5    6    7
+//! stamp            10   20  900   30   60   15   70      the clock was ahead at 3, and behind at 6
+//! stamped_before    #    #         #         #           a set: {1, 2, 4, 6}
+//! came_before       #    #    #    #                     a place: 5
+//! ```
+//!
+//! [`Topic::stamped_before`] takes each stamp at its word. It is for users, who select messages by the times that they see.
+//!
+//! [`Topic::came_before`] trusts the order of the log above the stamps. It is for whatever cuts the log in two, such as expiry.
+//! 3 came before 4, so it is old, and must not stay until 900. 6 came after 5, so it is young, and must not be dropped.
+//!
+//! Neither reads the whole topic. Both look at the first stamp of some runs, and bisect between two that lie on different sides
+//! of the time. So they may miss that a clock was wrong between two looks.
 
 use bruit_journal::{Run, ranges::RangeSet};
 use bruit_wire::nsq;
@@ -9,37 +24,59 @@ use bruit_wire::nsq;
 use super::{Topic, browse::split};
 use crate::log::tail::Tail;
 
-/// Places of a topic at which a search looks first. It may miss that a clock was wrong for less than the time between two.
+/// At how many places of a topic [`Topic::stamped_before`] looks first.
 const PLACES: usize = 128;
+/// The stamp of what cannot be read. It lies in the future, so it makes no message old.
+const UNREADABLE: u64 = u64::MAX;
+
+/// A run at which a search has looked.
+#[derive(Clone, Copy)]
+struct Look {
+    run: Run,
+    /// Whether its first stamp is before the time in question.
+    is_before: bool,
+}
 
 impl Topic {
     /// The messages on disk whose stamps are before `time_ms`.
     pub(crate) async fn stamped_before(&self, time_ms: u64) -> RangeSet {
         let mut found = RangeSet::default();
-        let mut last: Option<(Run, bool)> = None;
+        let mut previous = None;
         for run in self.with_tail(|tail| tail.even_samples(PLACES)) {
-            let is_before = self.stamp(&run).await < time_ms;
-            if let Some((earlier, was_before)) = last {
-                let mut change = run.span.first;
-                if was_before != is_before {
-                    let is_like_earlier = |stamp| (stamp < time_ms) == was_before;
-                    let (low, high) = self.border(earlier, run, is_like_earlier).await;
-                    self.add_before(&low, time_ms, &mut found).await;
-                    change = low.span.first;
-                    if is_before {
-                        found.insert(high.span.first, run.span.first);
-                    }
-                }
-                if was_before {
-                    found.insert(earlier.span.first, change);
-                }
+            let look = Look { run, is_before: self.stamp(&run).await < time_ms };
+            if let Some(earlier) = previous {
+                self.add_between(earlier, look, time_ms, &mut found).await;
             }
-            last = Some((run, is_before));
+            previous = Some(look);
         }
-        if let Some((run, _)) = last {
-            self.add_before(&run, time_ms, &mut found).await;
+
+        // No later look says how the last run ends.
+        if let Some(last) = previous {
+            self.add_before(&last.run, time_ms, &mut found).await;
         }
         found
+    }
+
+    /// Add the messages whose stamps are before `time_ms`, from the run of one look up to that of the next.
+    async fn add_between(&self, earlier: Look, later: Look, time_ms: u64, found: &mut RangeSet) {
+        let (first, end) = (earlier.run.span.first, later.run.span.first);
+        debug_assert!(first <= end, "looks follow the order of the log");
+        if earlier.is_before == later.is_before {
+            if earlier.is_before {
+                found.insert(first, end);
+            }
+            return;
+        }
+
+        // The stamps cross the time inside `low` or right behind it, so only that run is read message by message.
+        let is_like_earlier = |stamp| (stamp < time_ms) == earlier.is_before;
+        let (low, high) = self.border(earlier.run, later.run, is_like_earlier).await;
+        self.add_before(&low, time_ms, found).await;
+        if earlier.is_before {
+            found.insert(first, low.span.first);
+        } else {
+            found.insert(high.span.first, end);
+        }
     }
 
     /// The number behind the messages on disk that came before `time_ms`, of those from `first` on.
@@ -47,9 +84,14 @@ impl Topic {
     /// A stamp in the future is wrong: such a message came before the next one with another stamp.
     pub(crate) async fn came_before(&self, first: u64, time_ms: u64) -> u64 {
         let now = self.shared().clock.wall();
+        // Mostly the answer is close to `first`, so the looks are densest there.
         let places = self.with_tail(|tail| tail.samples_from(first));
-        let (Some(&begin), Some(&last)) = (places.first(), places.last()) else { return first };
-        let (mut low, mut high, mut latest) = (begin, last, 0);
+        let Some((mut low, mut high)) = places.first().copied().zip(places.last().copied()) else {
+            return first;
+        };
+
+        // Narrow the search to the last look that is old and the first that is young.
+        let mut latest = 0;
         for run in places {
             let stamp = self.stamp(&run).await;
             if (time_ms..=now).contains(&stamp) {
@@ -58,15 +100,19 @@ impl Topic {
             }
             // A clock that was behind for a while says nothing about what came before.
             if (latest..time_ms).contains(&stamp) {
-                (low, latest) = (run, stamp);
+                low = run;
+                latest = stamp;
             }
         }
         if low.span.first < high.span.first {
             (low, _) = self.border(low, high, |stamp| stamp < time_ms).await;
         }
-        let Ok(records) = self.read_run(&low).await else { return low.span.first.max(first) };
+
+        // The old messages end in `low`. If it cannot be read, none of its messages counts as old.
+        let first = low.span.first.max(first);
+        let Ok(records) = self.read_run(&low).await else { return first };
         let stamps = records.iter().flat_map(|(span, frames)| stamps(span.first, frames));
-        end_of_old(low.span.first.max(first), stamps, time_ms, now)
+        end_of_old(first, stamps, time_ms, now)
     }
 
     /// The number of the first message that came after `time_ms`, or of the next one to come.
@@ -76,14 +122,17 @@ impl Topic {
 
     /// Two neighbours between `low` and `high`, of which the first is like `low` and the other one is not.
     async fn border(&self, mut low: Run, mut high: Run, is_like_low: impl Fn(u64) -> bool) -> (Run, Run) {
+        // The numbers at which a run between the two may still be found.
         let (mut from, mut to) = (low.span.end(), high.span.first);
         while from < to {
             let middle = from + (to - from) / 2;
             let run = self.with_tail(|tail| tail.run_from(middle));
             let Some(run) = run.filter(|run| run.span.first < high.span.first) else {
+                // Numbers have gaps, and the upper half is one.
                 to = middle;
                 continue;
             };
+
             if is_like_low(self.stamp(&run).await) {
                 from = run.span.end();
                 low = run;
@@ -104,16 +153,17 @@ impl Topic {
         }
     }
 
-    /// When the first message of `run` was published, in ms since 1970. What cannot be read counts as far in the future.
+    /// When the first message of `run` was published, in ms since 1970.
     async fn stamp(&self, run: &Run) -> u64 {
-        let Ok((number, published)) = self.store().published(run).await else { return u64::MAX };
+        let Ok((number, published)) = self.store().published(run).await else { return UNREADABLE };
         if number == run.span.first {
-            return u64::try_from(published / 1_000_000).unwrap_or(u64::MAX);
+            return u64::try_from(published / 1_000_000).unwrap_or(UNREADABLE);
         }
 
+        // The record begins with messages that do not belong to the run.
         let records = self.read_run(run).await.unwrap_or_default();
         let mut stamps = records.iter().flat_map(|(span, frames)| stamps(span.first, frames));
-        stamps.next().map_or(u64::MAX, |(_, stamp)| stamp)
+        stamps.next().map_or(UNREADABLE, |(_, stamp)| stamp)
     }
 }
 
@@ -134,6 +184,7 @@ fn end_of_old(first: u64, stamps: impl Iterator<Item = (u64, u64)>, time_ms: u64
         } else if stamp <= now {
             break;
         }
+        // A stamp in the future decides nothing: the next believable one does.
     }
     end
 }
@@ -143,6 +194,20 @@ fn stamps(first: u64, frames: &bytes::Bytes) -> impl Iterator<Item = (u64, u64)>
     (first..).zip(split(frames)).map(|(sequence, frame)| {
         let message = nsq::MessageView::parse_frame(&frame);
         let stamp = message.and_then(|message| u64::try_from(message.timestamp / 1_000_000).ok());
-        (sequence, stamp.unwrap_or(u64::MAX))
+        (sequence, stamp.unwrap_or(UNREADABLE))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_order_of_the_log_counts_for_more_than_a_wrong_stamp() {
+        let end = |first, stamps: &[u64]| end_of_old(first, (1..).zip(stamps.iter().copied()), 50, 100);
+        let example = [10, 20, 900, 30, 60, 15, 70];
+        assert_eq!(end(1, &example), 5);
+        assert_eq!(end(6, &example), 7, "without 5, nothing says that 6 is young");
+        assert_eq!(end(1, &[10, 900, 60]), 2, "nothing says that 2 is old");
+    }
 }
