@@ -4,7 +4,6 @@
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io,
-    num::NonZero,
     os::unix::fs::{FileExt, OpenOptionsExt},
     panic,
     path::{Path, PathBuf},
@@ -15,12 +14,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, StatVfs, StatxFlags, fadvise, fallocate, statx};
+use rustix::fs::StatVfs;
 use tokio::runtime::Handle;
 
 use super::{
     super::{ALIGNMENT, AlignedBuf, BoxFut, DirEntry, DirLock, Disk, DiskFile, Open},
     pace::Pace,
+    platform::Platform,
     pool::ReadPool,
 };
 
@@ -38,6 +38,7 @@ const CACHED_AFTER: u64 = 4;
 const WRITE_BEHIND: u64 = 2 * 1024 * 1024;
 
 pub(super) struct RealDisk {
+    platform: Platform,
     blocking: Handle,
     pace: Arc<Pace>,
     pool: Arc<ReadPool>,
@@ -46,8 +47,14 @@ pub(super) struct RealDisk {
 
 impl RealDisk {
     /// `blocking` provides the threads on which slow calls wait.
-    pub(super) fn new(blocking: Handle) -> Self {
-        Self { blocking, pace: Arc::default(), pool: Arc::default(), direct_refused: AtomicBool::new(false) }
+    pub(super) fn new(blocking: Handle, platform: Platform) -> Self {
+        Self {
+            platform,
+            blocking,
+            pace: Arc::default(),
+            pool: Arc::default(),
+            direct_refused: AtomicBool::new(false),
+        }
     }
 
     fn open_now(&self, path: &Path, how: Open) -> io::Result<(File, bool)> {
@@ -57,15 +64,11 @@ impl RealDisk {
             options.write(true).create(true).truncate(false).mode(FILE_MODE);
         }
         if matches!(how, Open::Direct | Open::ReadDirect) && !self.direct_refused.load(Ordering::Relaxed) {
-            let flags = i32::try_from(OFlags::DIRECT.bits()).map_err(io::Error::other)?;
-            match options.clone().custom_flags(flags).open(path) {
-                Ok(file) => return Ok((file, true)),
-                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                    tracing::info!("{}: no direct IO on this file system, using its cache", path.display());
-                    self.direct_refused.store(true, Ordering::Relaxed);
-                }
-                Err(error) => return Err(error),
+            if let Some(file) = self.platform.open_direct(&options, path)? {
+                return Ok((file, true));
             }
+            tracing::info!("{}: no direct IO on this file system, using its cache", path.display());
+            self.direct_refused.store(true, Ordering::Relaxed);
         }
         Ok((options.open(path)?, false))
     }
@@ -94,6 +97,7 @@ impl Disk for RealDisk {
                 small_unsynced: AtomicU64::new(0),
                 whole_blocks: how == Open::Direct,
                 uncached,
+                platform: self.platform,
                 blocking: self.blocking.clone(),
                 pace: self.pace.clone(),
                 pool: self.pool.clone(),
@@ -182,6 +186,7 @@ struct RealFile {
     whole_blocks: bool,
     /// The page cache is bypassed, so reads must cover whole blocks too.
     uncached: bool,
+    platform: Platform,
     blocking: Handle,
     pace: Arc<Pace>,
     pool: Arc<ReadPool>,
@@ -202,9 +207,8 @@ impl RealFile {
     fn write_behind(&self, start: u64, end: u64) {
         let complete = end - end % WRITE_BEHIND;
         if complete > start {
-            let file = self.file.clone();
-            // This is only advice. The next sync reports a write that has failed.
-            self.blocking.spawn_blocking(move || fadvise(&file, 0, NonZero::new(complete), Advice::DontNeed));
+            let (file, platform) = (self.file.clone(), self.platform);
+            self.blocking.spawn_blocking(move || platform.write_out(&file, complete));
         }
     }
 }
@@ -257,9 +261,9 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>> {
-        let file = self.file.clone();
+        let (file, platform) = (self.file.clone(), self.platform);
         Box::pin(hop(&self.blocking, move || match len > file.metadata()?.len() {
-            true => Ok(fallocate(&file, FallocateFlags::empty(), 0, len)?),
+            true => platform.extend(&file, len),
             false => file.set_len(len),
         }))
     }
@@ -269,9 +273,7 @@ impl DiskFile for RealFile {
     }
 
     fn is_removed(&self) -> bool {
-        // This follows every commit. So it asks no file server, and for no times, which the next write would have to update.
-        let status = statx(&self.file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK);
-        status.is_ok_and(|status| status.stx_mask & StatxFlags::NLINK.bits() != 0 && status.stx_nlink == 0)
+        self.platform.is_removed(&self.file)
     }
 }
 

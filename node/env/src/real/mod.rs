@@ -14,6 +14,7 @@ mod disk;
 mod movable;
 mod net;
 mod pace;
+mod platform;
 mod pool;
 mod program;
 mod srv;
@@ -21,10 +22,12 @@ mod unix;
 
 use std::{sync::Arc, time::SystemTime};
 
-use rustix::rand::GetRandomFlags;
 use tokio::runtime::Handle;
 
-pub use self::cgroup::memory_limit;
+pub use self::{
+    cgroup::memory_limit,
+    platform::{HeldPort, Platform, Usage, WriteWatch},
+};
 use super::{BoxFut, Entropy, Env, Net, Spawn, WallClock};
 
 /// The environment of a production node.
@@ -36,8 +39,8 @@ use super::{BoxFut, Entropy, Env, Net, Spawn, WallClock};
 pub fn env(data_plane: Handle, background: Handle) -> Env {
     Env {
         net: net(None),
-        disk: Arc::new(disk::RealDisk::new(background.clone())),
-        entropy: Arc::new(SystemEntropy),
+        disk: Arc::new(disk::RealDisk::new(background.clone(), Platform::NATIVE)),
+        entropy: Arc::new(SystemEntropy(Platform::NATIVE)),
         crypto: Arc::new(rustls::crypto::ring::default_provider()),
         wall: Arc::new(SystemClock),
         spawn: spawn(data_plane),
@@ -59,19 +62,11 @@ pub fn spawn(runtime: Handle) -> Arc<dyn Spawn> {
     Arc::new(TokioSpawn(runtime))
 }
 
-struct SystemEntropy;
+struct SystemEntropy(Platform);
 
 impl Entropy for SystemEntropy {
-    fn fill(&self, mut bytes: &mut [u8]) {
-        while !bytes.is_empty() {
-            // The kernel may answer a large request in part, or a signal may interrupt the call. No other error
-            // is possible on a kernel that Rust supports, and a node must not run without randomness.
-            match rustix::rand::getrandom(&mut *bytes, GetRandomFlags::empty()) {
-                Ok(filled) => bytes = &mut bytes[filled..],
-                Err(rustix::io::Errno::INTR) => {}
-                Err(error) => panic!("the kernel gives no random bytes: {error}"),
-            }
-        }
+    fn fill(&self, bytes: &mut [u8]) {
+        self.0.fill_randomly(bytes);
     }
 }
 
@@ -98,12 +93,14 @@ mod tests {
 
     #[test]
     fn entropy_fills_all_bytes_and_never_the_same_way() {
-        let (mut first, mut second) = ([0; 1000], [0; 1000]);
-        SystemEntropy.fill(&mut first);
-        SystemEntropy.fill(&mut second);
-        assert_ne!(first, second);
-        assert_ne!(first[900..], [0; 100], "the end is filled too");
-        SystemEntropy.fill(&mut []);
+        for entropy in Platform::ALL.iter().copied().map(SystemEntropy) {
+            let (mut first, mut second) = ([0; 1000], [0; 1000]);
+            entropy.fill(&mut first);
+            entropy.fill(&mut second);
+            assert_ne!(first, second);
+            assert_ne!(first[900..], [0; 100], "the end is filled too");
+            entropy.fill(&mut []);
+        }
     }
 
     #[tokio::test]

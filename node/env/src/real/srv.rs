@@ -4,12 +4,10 @@ use std::{
     collections::VecDeque,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
-    os::unix::net::UnixDatagram,
     time::Duration,
 };
 
 use resolv_conf::{Config, ScopedIp};
-use rustix::net::netdevice;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer, rdata::RData};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -17,8 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::SystemEntropy;
-use crate::Entropy;
+use super::platform::Platform;
 
 /// Time limit for one query.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,7 +65,7 @@ fn candidates(name: &str, system: &Config) -> Vec<String> {
 /// The address of a name server. A link-local one is usable only with its zone: an interface, by name or by number.
 fn name_server(ip: &ScopedIp) -> SocketAddr {
     let ScopedIp::V6(ip, Some(zone)) = ip else { return SocketAddr::new(ip.into(), DNS_PORT) };
-    let by_name = || netdevice::name_to_index(UnixDatagram::unbound().ok()?, zone).ok();
+    let by_name = || Platform::NATIVE.interface_index(zone);
     SocketAddrV6::new(*ip, DNS_PORT, 0, zone.parse().ok().or_else(by_name).unwrap_or(0)).into()
 }
 
@@ -88,7 +85,7 @@ async fn with_local_names(mut targets: Vec<(String, u16)>) -> Vec<(String, u16)>
 
 async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     let mut id = [0; 2];
-    SystemEntropy.fill(&mut id);
+    Platform::NATIVE.fill_randomly(&mut id);
     let mut query = Packet::new_query(u16::from_be_bytes(id));
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new(name).map_err(io::Error::other)?;

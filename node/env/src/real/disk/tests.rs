@@ -1,3 +1,5 @@
+//! Each test runs once for each platform.
+
 use std::{
     os::unix::fs::PermissionsExt,
     task::{Context, Poll, Waker},
@@ -6,10 +8,38 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::*;
+use super::{super::platform::eventually, *};
 
-fn disk() -> RealDisk {
-    RealDisk::new(Handle::current())
+/// Make a test of each function, for each platform. One that is not listed is dead code, which the lints refuse.
+macro_rules! on_each_platform {
+    ($($test:ident,)*) => {
+        #[cfg(target_os = "linux")]
+        mod linux {
+            $(#[tokio::test] async fn $test() { super::$test(super::Platform::Linux).await })*
+        }
+        mod portable {
+            $(#[tokio::test] async fn $test() { super::$test(super::Platform::Portable).await })*
+        }
+    };
+}
+
+on_each_platform! {
+    direct_writes_are_read_back_at_any_offset,
+    cached_and_direct_writes_to_one_block_are_read_back_in_order,
+    extending_reserves_the_space_and_cached_writes_reach_it,
+    reads_are_short_at_the_end_of_the_file_only,
+    a_direct_write_of_partial_blocks_is_refused_and_the_buffer_returned,
+    a_quick_disk_is_written_in_the_first_poll_unless_there_is_much_to_write,
+    a_slow_disk_is_written_from_another_thread,
+    a_missing_file_is_created_for_writing_only_and_for_the_owner_only,
+    a_refusal_of_direct_io_falls_back_to_the_cache,
+    a_lock_is_held_once_and_given_back_on_drop,
+    files_are_listed_by_name_renamed_and_removed,
+    a_file_knows_that_it_was_removed_but_a_new_name_is_no_removal,
+}
+
+fn disk(platform: Platform) -> RealDisk {
+    RealDisk::new(Handle::current(), platform)
 }
 
 fn blocks(byte: u8, count: usize) -> AlignedBuf {
@@ -18,14 +48,13 @@ fn blocks(byte: u8, count: usize) -> AlignedBuf {
     buf
 }
 
-async fn file(dir: &TempDir, how: Open) -> Arc<dyn DiskFile> {
-    disk().open(&dir.path().join("f"), how).await.unwrap()
+async fn file(platform: Platform, dir: &TempDir, how: Open) -> Arc<dyn DiskFile> {
+    disk(platform).open(&dir.path().join("f"), how).await.unwrap()
 }
 
-#[tokio::test]
-async fn direct_writes_are_read_back_at_any_offset() {
+async fn direct_writes_are_read_back_at_any_offset(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let file = file(&dir, Open::Direct).await;
+    let file = file(platform, &dir, Open::Direct).await;
     let (buf, outcome) = file.write_at(0, blocks(1, 2), true).await;
     outcome.unwrap();
     assert_eq!(buf.len(), 2 * ALIGNMENT, "the buffer comes back");
@@ -39,10 +68,10 @@ async fn direct_writes_are_read_back_at_any_offset() {
     assert_eq!(file.size().await.unwrap(), 3 * ALIGNMENT as u64);
 }
 
-#[tokio::test]
-async fn cached_and_direct_writes_to_one_block_are_read_back_in_order() {
+async fn cached_and_direct_writes_to_one_block_are_read_back_in_order(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let (writer, reader) = (file(&dir, Open::Direct).await, file(&dir, Open::ReadDirect).await);
+    let (writer, reader) =
+        (file(platform, &dir, Open::Direct).await, file(platform, &dir, Open::ReadDirect).await);
     for round in 1..=40 {
         writer.write_at(0, blocks(round, 1), round % 10 == 0).await.1.unwrap();
         if round % 2 == 0 {
@@ -51,28 +80,26 @@ async fn cached_and_direct_writes_to_one_block_are_read_back_in_order() {
     }
 }
 
-#[tokio::test]
-async fn extending_reserves_the_space_and_cached_writes_reach_it() {
+async fn extending_reserves_the_space_and_cached_writes_reach_it(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let (writer, len) = (file(&dir, Open::Direct).await, 3 * WRITE_BEHIND);
+    let (writer, len) = (file(platform, &dir, Open::Direct).await, 3 * WRITE_BEHIND);
     writer.set_len(len).await.unwrap();
     let metadata = fs::metadata(dir.path().join("f")).unwrap();
     assert!(std::os::unix::fs::MetadataExt::blocks(&metadata) * 512 >= len);
     for offset in (0..len).step_by(CACHED_MAX).skip(1) {
         writer.write_at(offset, blocks(7, CACHED_MAX / ALIGNMENT), false).await.1.unwrap();
     }
-    let read = file(&dir, Open::ReadDirect).await.read_at(0, len as usize).await.unwrap();
+    let read = file(platform, &dir, Open::ReadDirect).await.read_at(0, len as usize).await.unwrap();
     assert!(read == [vec![0; CACHED_MAX], vec![7; len as usize - CACHED_MAX]].concat());
 }
 
-#[tokio::test]
-async fn reads_are_short_at_the_end_of_the_file_only() {
+async fn reads_are_short_at_the_end_of_the_file_only(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let file = file(&dir, Open::Direct).await;
+    let file = file(platform, &dir, Open::Direct).await;
     file.write_at(0, blocks(7, 2), true).await.1.unwrap();
     file.set_len(5000).await.unwrap();
     for how in [Open::Direct, Open::Write, Open::Read] {
-        let file = disk().open(&dir.path().join("f"), how).await.unwrap();
+        let file = disk(platform).open(&dir.path().join("f"), how).await.unwrap();
         assert_eq!(file.read_at(4990, 100).await.unwrap(), [7; 10].as_slice(), "{how:?}");
         assert_eq!(file.read_at(0, 9000).await.unwrap().len(), 5000, "{how:?}");
         assert_eq!(file.read_at(5000, 10).await.unwrap().len(), 0, "{how:?}");
@@ -81,10 +108,9 @@ async fn reads_are_short_at_the_end_of_the_file_only() {
     }
 }
 
-#[tokio::test]
-async fn a_direct_write_of_partial_blocks_is_refused_and_the_buffer_returned() {
+async fn a_direct_write_of_partial_blocks_is_refused_and_the_buffer_returned(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let file = file(&dir, Open::Direct).await;
+    let file = file(platform, &dir, Open::Direct).await;
     let mut partial = blocks(1, 1);
     partial.resize(100);
     let (buf, outcome) = file.write_at(0, partial, false).await;
@@ -96,7 +122,7 @@ async fn a_direct_write_of_partial_blocks_is_refused_and_the_buffer_returned() {
 
 /// A disk whose only blocking thread is busy until the sender is dropped, so that calls on that thread stay
 /// pending.
-fn busy_disk() -> (RealDisk, std::sync::mpsc::Sender<()>, tokio::runtime::Runtime) {
+fn busy_disk(platform: Platform) -> (RealDisk, std::sync::mpsc::Sender<()>, tokio::runtime::Runtime) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .max_blocking_threads(1)
@@ -104,7 +130,7 @@ fn busy_disk() -> (RealDisk, std::sync::mpsc::Sender<()>, tokio::runtime::Runtim
         .unwrap();
     let (release, released) = std::sync::mpsc::channel();
     runtime.spawn_blocking(move || released.recv());
-    (RealDisk::new(runtime.handle().clone()), release, runtime)
+    (RealDisk::new(runtime.handle().clone(), platform), release, runtime)
 }
 
 fn poll_once<T>(future: &mut BoxFut<'_, T>) -> Option<T> {
@@ -115,10 +141,9 @@ fn poll_once<T>(future: &mut BoxFut<'_, T>) -> Option<T> {
     }
 }
 
-#[tokio::test]
-async fn a_quick_disk_is_written_in_the_first_poll_unless_there_is_much_to_write() {
+async fn a_quick_disk_is_written_in_the_first_poll_unless_there_is_much_to_write(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let (disk, release, runtime) = busy_disk();
+    let (disk, release, runtime) = busy_disk(platform);
     let file = disk.open(&dir.path().join("f"), Open::Write).await.unwrap();
     let (_, outcome) = poll_once(&mut file.write_at(0, blocks(3, 1), true)).unwrap();
     outcome.unwrap();
@@ -130,10 +155,9 @@ async fn a_quick_disk_is_written_in_the_first_poll_unless_there_is_much_to_write
     runtime.shutdown_background();
 }
 
-#[tokio::test]
-async fn a_slow_disk_is_written_from_another_thread() {
+async fn a_slow_disk_is_written_from_another_thread(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let (disk, release, runtime) = busy_disk();
+    let (disk, release, runtime) = busy_disk(platform);
     let file = disk.open(&dir.path().join("f"), Open::Write).await.unwrap();
     disk.pace.record(Duration::from_secs(1));
     let mut write = file.write_at(0, blocks(3, 1), true);
@@ -144,41 +168,39 @@ async fn a_slow_disk_is_written_from_another_thread() {
     runtime.shutdown_background();
 }
 
-#[tokio::test]
-async fn a_missing_file_is_created_for_writing_only_and_for_the_owner_only() {
+async fn a_missing_file_is_created_for_writing_only_and_for_the_owner_only(platform: Platform) {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("f");
-    let error = disk().open(&path, Open::Read).await.err().unwrap();
+    let error = disk(platform).open(&path, Open::Read).await.err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::NotFound);
-    disk().open(&path, Open::Direct).await.unwrap();
+    disk(platform).open(&path, Open::Direct).await.unwrap();
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
 }
 
-#[tokio::test]
-async fn a_refusal_of_direct_io_falls_back_to_the_cache() {
+async fn a_refusal_of_direct_io_falls_back_to_the_cache(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let disk = disk();
+    let disk = disk(platform);
     disk.direct_refused.store(true, Ordering::Relaxed);
     let file = disk.open(&dir.path().join("f"), Open::Direct).await.unwrap();
     file.write_at(0, blocks(9, 1), true).await.1.unwrap();
     assert_eq!(file.read_at(1, 2).await.unwrap(), [9, 9].as_slice());
 }
 
-#[tokio::test]
-async fn a_lock_is_held_once_and_given_back_on_drop() {
+async fn a_lock_is_held_once_and_given_back_on_drop(platform: Platform) {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("lock");
-    let held = disk().lock(path.clone()).await.unwrap();
-    let error = disk().lock(path.clone()).await.err().unwrap();
+    let held = disk(platform).lock(path.clone()).await.unwrap();
+    let error = disk(platform).lock(path.clone()).await.err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
     drop(held);
-    disk().lock(path).await.unwrap();
+    // A child that another test is starting shares the descriptor for a moment.
+    let disk = disk(platform);
+    eventually(|| poll_once(&mut disk.lock(path.clone())).unwrap().is_ok());
 }
 
-#[tokio::test]
-async fn files_are_listed_by_name_renamed_and_removed() {
+async fn files_are_listed_by_name_renamed_and_removed(platform: Platform) {
     let dir = TempDir::new().unwrap();
-    let disk = disk();
+    let disk = disk(platform);
     for (name, len) in [("b", 2), ("a", 1), ("c", 3)] {
         fs::write(dir.path().join(name), vec![0; len]).unwrap();
     }
@@ -190,9 +212,20 @@ async fn files_are_listed_by_name_renamed_and_removed() {
     disk.sync_dir(dir.path()).await.unwrap();
     assert_eq!(disk.list(dir.path()).await.unwrap(), [entry("b", 2)]);
     assert!(disk.free_bytes(dir.path()).await.unwrap() > 0);
-    // It has no size, as a tmpfs without a limit.
-    let unknown = disk.free_bytes(Path::new("/proc")).await.unwrap_err();
-    assert_eq!(unknown.kind(), io::ErrorKind::Unsupported);
+    if cfg!(target_os = "linux") {
+        // It has no size, as a tmpfs without a limit.
+        let unknown = disk.free_bytes(Path::new("/proc")).await.unwrap_err();
+        assert_eq!(unknown.kind(), io::ErrorKind::Unsupported);
+    }
     let missing = disk.list(&dir.path().join("missing")).await.unwrap_err();
     assert_eq!(missing.kind(), io::ErrorKind::NotFound);
+}
+
+async fn a_file_knows_that_it_was_removed_but_a_new_name_is_no_removal(platform: Platform) {
+    let dir = TempDir::new().unwrap();
+    let file = file(platform, &dir, Open::Direct).await;
+    fs::rename(dir.path().join("f"), dir.path().join("g")).unwrap();
+    assert!(!file.is_removed());
+    fs::remove_file(dir.path().join("g")).unwrap();
+    assert!(file.is_removed());
 }
