@@ -4,10 +4,9 @@
     reason = "a load generator is a client: it measures real time, on threads of its own"
 )]
 
-use std::{
-    num::NonZeroU64,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bruit_env::real::Platform;
 
 /// A sleep returns tens of microseconds late, so the last stretch before a deadline is spent spinning.
 const SPIN: Duration = Duration::from_micros(50);
@@ -27,7 +26,7 @@ pub(super) fn run_id() -> u32 {
 /// Make the calling thread's sleeps end within microseconds of their due time, instead of 50 µs late.
 pub(super) fn sharpen_sleep() {
     // If the kernel refuses, only accuracy is lost, and lateness is reported.
-    let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
+    Platform::NATIVE.sharpen_sleep();
 }
 
 /// Sleep until `deadline`, and spin at the end if `exact`. Spinning takes CPU that the server may need, so a

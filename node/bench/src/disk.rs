@@ -4,23 +4,21 @@
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use anyhow::{Context, Result, ensure};
-use bruit_env::{ALIGNMENT, AlignedBuf};
+use bruit_env::{ALIGNMENT, AlignedBuf, real::Platform};
 use bruit_wire::human::grouped;
 use bruit_wire::nsq::MESSAGE_OVERHEAD;
 use clap::Args;
-use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use serde::Serialize;
 
 use super::{
     clock,
     latency::{Latencies, LatencySummary},
-    process::{Usage, load_average},
 };
 
 /// Largest file to write, bytes; a longer run starts again at the front.
@@ -66,12 +64,12 @@ struct Row {
 /// The directory cannot be written to.
 pub(super) fn run(args: &DiskArgs) -> Result<ExitCode> {
     let path = args.dir.join(format!(".bruit-bench-{}", std::process::id()));
-    let rows = measure(args, &path);
+    let rows = measure(args, &path, Platform::NATIVE);
     // Best effort: the measurement's own error matters more.
     let _ = fs::remove_file(&path);
     let rows = rows?;
     if args.json {
-        let report = serde_json::json!({ "bench": "disk", "rows": rows, "load_average": load_average() });
+        let report = serde_json::json!({ "bench": "disk", "rows": rows, "load_average": Platform::NATIVE.load_average() });
         println!("{report}");
     } else {
         rows.iter().for_each(print);
@@ -79,32 +77,28 @@ pub(super) fn run(args: &DiskArgs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn measure(args: &DiskArgs, path: &Path) -> Result<Vec<Row>> {
+fn measure(args: &DiskArgs, path: &Path, platform: Platform) -> Result<Vec<Row>> {
     let context = || format!("cannot write to {}", args.dir.display());
     let len = file_len(args);
     let create = || OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path);
     let preallocate = || {
         let file = create()?;
-        fallocate(&file, FallocateFlags::empty(), 0, len)?;
+        platform.extend(&file, len)?;
         file.sync_all().map(|()| file)
     };
     let file = preallocate().with_context(context)?;
     let mut rows = vec![write_all(args, "buffered, preallocated", &file, args.batch_bytes as usize)?];
 
     fill_with_zeros(&create().with_context(context)?, len).with_context(context)?;
-    let direct = OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path);
-    match direct {
-        Ok(file) => {
+    match platform.open_direct(OpenOptions::new().write(true), path).with_context(context)? {
+        Some(file) => {
             let batch = (args.batch_bytes as usize).next_multiple_of(ALIGNMENT);
             rows.push(write_all(args, "direct, zero-filled", &file, batch)?);
             // What a backlog that grows can reach: the row above does not count the time for the zeroes.
             preallocate().with_context(context)?;
             rows.push(write_all(args, "direct, preallocated", &file, batch)?);
         }
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-            eprintln!("this file system takes no direct writes: only buffered ones were measured");
-        }
-        Err(error) => return Err(error).with_context(context),
+        None => eprintln!("this file system takes no direct writes: only buffered ones were measured"),
     }
     Ok(rows)
 }
@@ -132,7 +126,7 @@ fn write_all(args: &DiskArgs, mode: &'static str, file: &File, batch: usize) -> 
     let slots = (file.metadata()?.len() / batch as u64).max(1);
     ensure!(slots * batch as u64 <= FILE_LEN_MAX, "the file is longer than it was made");
     let mut latencies = Latencies::new();
-    let before = Usage::of(None)?;
+    let before = Platform::NATIVE.usage(None)?;
     let start = clock::now();
     let mut latest = start;
     for i in 0..u64::from(args.count) {
@@ -143,7 +137,7 @@ fn write_all(args: &DiskArgs, mode: &'static str, file: &File, batch: usize) -> 
         latest = now;
     }
     let seconds = (latest - start).as_secs_f64();
-    let cpu = Usage::of(None)?.cpu.saturating_sub(before.cpu);
+    let cpu = Platform::NATIVE.usage(None)?.cpu.saturating_sub(before.cpu);
     let ops_per_second = f64::from(args.count) / seconds.max(1e-9);
     Ok(Row {
         mode,
@@ -159,7 +153,8 @@ fn write_all(args: &DiskArgs, mode: &'static str, file: &File, batch: usize) -> 
 }
 
 fn print(row: &Row) {
-    println!("disk: {}, {} B and fdatasync, {} times", row.mode, row.batch_bytes, row.count);
+    let sync = if Platform::NATIVE == Platform::Portable { "a sync" } else { "fdatasync" };
+    println!("disk: {}, {} B and {sync}, {} times", row.mode, row.batch_bytes, row.count);
     let messages = grouped(row.messages_per_second);
     let ops = grouped(row.ops_per_second);
     println!("  rate        {ops} batches/s, {:.1} MB/s, {messages} messages/s", row.megabytes_per_second);
@@ -190,11 +185,13 @@ mod tests {
     fn all_ways_write_and_leave_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path(), "5000");
-        let rows = measure(&args, &dir.path().join("x")).unwrap();
-        assert_eq!(rows[0].batch_bytes, 5000);
-        assert!(rows.iter().all(|row| row.latency.is_some_and(|latency| latency.count == 3)));
-        assert!(rows.get(1).is_none_or(|direct| direct.batch_bytes == 8192));
-        fs::remove_file(dir.path().join("x")).unwrap();
+        for &platform in Platform::ALL {
+            let rows = measure(&args, &dir.path().join("x"), platform).unwrap();
+            assert_eq!(rows[0].batch_bytes, 5000);
+            assert!(rows.iter().all(|row| row.latency.is_some_and(|latency| latency.count == 3)));
+            assert!(rows.get(1).is_none_or(|direct| direct.batch_bytes == 8192));
+            fs::remove_file(dir.path().join("x")).unwrap();
+        }
         run(&args).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }

@@ -6,12 +6,13 @@ use std::{
 };
 
 use anyhow::Result;
+use bruit_env::real::Platform;
 use bruit_wire::human::grouped;
 use serde::Serialize;
 
 use super::{
     latency::LatencySummary,
-    process::{Meter, Used, load_average},
+    process::{Meter, Used},
     tally::Verdict,
 };
 
@@ -85,7 +86,7 @@ impl Report {
             lateness: None,
             channels: Vec::new(),
             faults: Vec::new(),
-            load_average: load_average(),
+            load_average: Platform::NATIVE.load_average(),
         })
     }
 
