@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bruit_env::exit::Exiting;
+use bruit_env::{exit::Exiting, real::Platform};
 use bruit_node::Config;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -61,6 +61,9 @@ pub(crate) async fn run(
     ready: impl FnOnce(SocketAddr, SocketAddr),
 ) -> Result<()> {
     let path = binary.path.display();
+    Platform::NATIVE.hold_port((INSIDE, 0).into()).with_context(|| {
+        format!("{path} needs the address {INSIDE}; on macOS, add it with `sudo ifconfig lo0 alias {INSIDE}`")
+    })?;
     let mut child = command(binary, config).spawn().with_context(|| format!("cannot start {path}"))?;
     let (log, pid) = (child.stderr.take(), Pid::from_child(&child));
     let mut process = Process { child, board, node };

@@ -17,6 +17,7 @@ use anyhow::{Context, Result};
 use bruit_env::{
     BoxFut, Conn,
     exit::{self, Exit, Exiting},
+    real::{HeldPort, Platform},
 };
 use bruit_node::Config;
 use bruit_wire::trunk;
@@ -88,7 +89,7 @@ struct Threads {
 }
 
 /// The directory of a clone, and the port that it announces. Nobody listens there, so no client reaches it.
-type Borrowed = (TempDir, TcpSocket);
+type Borrowed = (TempDir, HeldPort);
 
 impl Threads {
     fn new(config: &Config, _borrowed: Option<Borrowed>) -> Self {
@@ -122,9 +123,9 @@ impl Host for Threads {
 
     fn another(&self, config: &mut Config) -> io::Result<Box<dyn Host>> {
         let directory = TempDir::with_prefix("bruit-clone-")?;
-        let reservation = bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        let reservation = Platform::NATIVE.hold_port((Ipv4Addr::LOCALHOST, 0).into())?;
         config.data_path = directory.path().join("data");
-        config.tcp_address = reservation.local_addr()?;
+        config.tcp_address = reservation.address;
         config.broadcast_http_port = Some(config.tcp_address.port());
         Ok(Box::new(Self::new(config, Some((directory, reservation)))))
     }
@@ -185,9 +186,9 @@ fn run(software: Software, killed: &Exiting) -> io::Result<()> {
 
 /// Serve at `port`, or at a free one if it is 0, and return the address.
 fn serve(valve: Valve, port: u16) -> io::Result<SocketAddr> {
-    // A socket that is bound and does not listen keeps the port, while connections are refused.
-    let reservation = bind((Ipv4Addr::LOCALHOST, port).into())?;
-    let address = reservation.local_addr()?;
+    // Keep the port while connections are refused.
+    let reservation = Platform::NATIVE.hold_port((Ipv4Addr::LOCALHOST, port).into())?;
+    let address = reservation.address;
     Handle::current().spawn(async move {
         let _reservation = reservation;
         loop {
