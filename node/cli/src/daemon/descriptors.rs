@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bruit_env::{Net, real};
 use bruit_node::Config;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors that no client gets. The journal keeps up to 64 files open for reading.
 const RESERVED: usize = 128;
@@ -18,14 +17,8 @@ fn http_listeners(config: &Config) -> usize {
 /// Take as many descriptors as the system grants, and lower the limits on connections to fit. Return the sockets
 /// to use: they count the connections of all listeners together.
 pub(crate) fn reserve(config: &mut Config) -> Arc<dyn Net> {
-    let granted = getrlimit(Resource::Nofile);
-    // The soft limit is often 1,024 for the sake of old programs; raising it to the hard limit needs no privilege.
-    let raised = Rlimit { current: granted.maximum, maximum: granted.maximum };
-    let descriptors = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => granted.maximum,
-        Err(_) => granted.current,
-    };
-    let descriptors = descriptors.and_then(|limit| usize::try_from(limit).ok());
+    let descriptors =
+        real::Platform::NATIVE.raise_descriptor_limit().and_then(|limit| usize::try_from(limit).ok());
     real::net(descriptors.and_then(|descriptors| divide(descriptors, http_listeners(config), config)))
 }
 

@@ -200,9 +200,7 @@ impl DataPath {
 
     /// Whether a sync does nothing there. The directory has to exist by now.
     fn is_in_memory(&self) -> bool {
-        const TMPFS: u32 = 0x0102_1994;
-        const RAMFS: u32 = 0x8584_58f6;
-        rustix::fs::statfs(&self.path).is_ok_and(|found| [TMPFS, RAMFS].contains(&(found.f_type as u32)))
+        real::Platform::NATIVE.is_in_memory(&self.path)
     }
 }
 

@@ -5,17 +5,12 @@
 use std::{
     ffi::OsString,
     io,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::{
-            ffi::OsStrExt,
-            net::{SocketAddr, UnixDatagram},
-        },
-    },
+    os::unix::net::{SocketAddr, UnixDatagram},
     sync::LazyLock,
     time::Duration,
 };
 
+use bruit_env::real::Platform;
 use bruit_node::Supervisor;
 use parking_lot::Mutex;
 use sd_notify::NotifyState;
@@ -40,10 +35,7 @@ struct Manager {
 
 impl Manager {
     fn open(name: OsString) -> io::Result<Self> {
-        let address = match name.as_bytes().strip_prefix(b"@") {
-            Some(name) => SocketAddr::from_abstract_name(name)?,
-            None => SocketAddr::from_pathname(&name)?,
-        };
+        let address = Platform::NATIVE.unix_address(&name)?;
         let socket = UnixDatagram::unbound()?;
         socket.set_nonblocking(true)?;
         Ok(Self { socket, address, unsent: Mutex::default() })

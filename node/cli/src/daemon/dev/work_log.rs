@@ -1,8 +1,8 @@
 //! `CHAOS_DONE_FILE`, in which the user's program logs its work.
 
-use std::{io, os::fd::OwnedFd, path::Path};
+use std::{io, path::Path};
 
-use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use bruit_env::real::{Platform, WriteWatch};
 use tempfile::NamedTempFile;
 
 use crate::text;
@@ -12,15 +12,13 @@ const SIZE_MAX: u64 = 1 << 30;
 pub(super) struct WorkLog {
     file: NamedTempFile,
     /// Hears when a writer closes the file. The system may have no watch to spare.
-    watch: Option<OwnedFd>,
+    watch: Option<WriteWatch>,
 }
 
 impl WorkLog {
     pub(super) fn new() -> io::Result<Self> {
         let file = NamedTempFile::new()?;
-        let watch = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok();
-        let watch =
-            watch.filter(|watch| inotify::add_watch(watch, file.path(), WatchFlags::CLOSE_WRITE).is_ok());
+        let watch = Platform::NATIVE.watch_writers(file.path());
         Ok(Self { file, watch })
     }
 
@@ -31,9 +29,7 @@ impl WorkLog {
     /// Whether a program that has ended had the file open for writing. That tells one that has done no work from one
     /// that keeps no log.
     pub(super) fn was_opened(&self) -> bool {
-        self.watch
-            .as_ref()
-            .is_some_and(|watch| rustix::io::ioctl_fionread(watch).is_ok_and(|bytes| bytes > 0))
+        self.watch.as_ref().is_some_and(WriteWatch::has_heard)
     }
 
     pub(super) fn read(&self) -> io::Result<String> {
