@@ -106,5 +106,6 @@ pub(super) fn storage_full() -> io::Error {
 
 /// Return `ESTALE`, for handles of a process that has ended. Nothing can observe it.
 pub(super) fn stale_handle() -> io::Error {
-    io::Error::from_raw_os_error(116)
+    // Unlike the others here, its number differs between systems.
+    io::ErrorKind::StaleNetworkFileHandle.into()
 }
