@@ -231,6 +231,13 @@ fn only_the_command_line_reads_environment_variables() {
 }
 
 #[test]
+fn only_the_environment_knows_the_operating_system() {
+    let words = ["target_os", "os::linux", "\"/proc", "\"/sys", "rustix::fs", "rustix::thread"];
+    let found = mentions(&["wire/", "gossip/", "node/"], &words, |path| path.starts_with("node/env/"));
+    assert_none(&found, "add it to bruit_env::real::Platform, with a way for macOS");
+}
+
+#[test]
 fn every_select_is_biased() {
     let mut findings = Vec::new();
     for (path, text) in tree::sources("") {
