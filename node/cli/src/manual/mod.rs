@@ -35,8 +35,9 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 36] = [
+const PAGES: [Page; 37] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
+    page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
     page!("mesh", "Nodes that find each other: start, addresses and ports"),
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
