@@ -81,18 +81,38 @@ fn five_minutes_with_readme_go_as_it_says() {
     }
     let directory = tempfile::tempdir().expect("a directory can be made");
     let mut node = Node::start();
-    let (publish, _) = example("README.md", "sh", "curl -d 'hello'");
-    assert_eq!(shell(&publish, &node, directory.path()), "OK");
-    let (publish, printed) = example("README.md", "sh", "bruit pub orders");
-    assert_eq!(shell(&publish, &node, directory.path()), printed);
-    let (read, _) = example("README.md", "sh", "-n 3");
-    assert_eq!(shell(&read, &node, directory.path()).lines().count(), 3);
-    node.wait_for("orders", "billing", "depth", 99_998);
+    let (script, printed) = example("README.md", "sh", "bruit pub orders");
+    assert_eq!(shell(&script, &node, directory.path()), printed);
+    node.wait_for("orders", "billing", "depth", 99_997);
     node.kill();
     node.start_again();
     let (look, printed) = example("README.md", "sh", "grep billing");
-    assert!(printed.contains("depth: 99998 "), "{printed}");
+    assert!(printed.contains("depth: 99997 "), "{printed}");
     assert_shown(&printed, &shell(&look, &node, directory.path()));
+}
+
+#[test]
+fn the_sidecar_of_readme_acknowledges_its_message() {
+    if lacks(&[Need::Program("curl"), Need::Program("jq")]) {
+        return;
+    }
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let node = Node::start();
+    let (script, printed) = example("README.md", "sh", "job.json");
+    assert_eq!(shell(&script, &node, directory.path()), printed.trim());
+}
+
+#[test]
+fn the_plan_of_readme_loses_nothing() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let path = directory.path().join("lost-disk.toml");
+    let (plan, printed) = example("README.md", "toml", "lost-disk.toml");
+    fs::write(&path, plan).expect("a file can be written");
+    let ended = bruit(&["simulate", &path.display().to_string()]);
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    // Which node takes over depends on the ids that the seed draws.
+    let any_replica = |text: &str| text.replace("n3 takes", "n2 takes");
+    assert_shown(&printed.replace("...\n", ""), &any_replica(&ended.stdout));
 }
 
 /// A running example. Dropping it kills it.
@@ -124,13 +144,13 @@ impl Drop for Example {
 }
 
 #[test]
-fn the_clients_of_readme_and_manual_consume() {
+fn the_clients_of_the_manual_consume() {
     if lacks(&[Need::Python, Need::JavaScript]) {
         return;
     }
-    for (paper, language) in [("README.md", "python"), ("node/manual/consuming.md", "js")] {
+    for language in ["python", "js"] {
         let node = Node::start();
-        let _client = Example::start(paper, language, "mail", &node);
+        let _client = Example::start("node/manual/consuming.md", language, "mail", &node);
         node.wait_for("orders", "mail", "client_count", 1);
         node.client().publish("orders", "hello");
         node.wait_for("orders", "mail", "message_count", 1);

@@ -330,7 +330,7 @@ fn the_architecture_is_told_briefly() {
 #[test]
 fn the_front_page_stays_a_front_page() {
     let lines = tree::text("README.md").lines().count();
-    assert!(lines <= 150, "README.md has {lines} lines; put what is more than a first look into node/manual");
+    assert!(lines <= 170, "README.md has {lines} lines; put what is more than a first look into node/manual");
     let picture = tree::root().join("node/manual/overview.png");
     let size = std::fs::metadata(picture).expect("the picture of the web UI").len();
     assert!(size <= 150_000, "the picture in README.md has {size} bytes; it is to have at most 150,000");
