@@ -321,7 +321,7 @@ fn the_top_level_holds_only_what_belongs_there() {
 fn the_architecture_is_told_briefly() {
     let paper = tree::text("ARCHITECTURE.md");
     let words = paper.split_whitespace().count();
-    assert!(words <= 3_200, "ARCHITECTURE.md has {words} words; move details to the README of a crate");
+    assert!(words <= 2_800, "ARCHITECTURE.md has {words} words; move details to the README of a crate");
     let paths = paper.split(['`', '(', ')']).filter(|path| path.ends_with(".rs"));
     let missing = paths.filter(|path| !tree::root().join(path).exists()).map(str::to_owned);
     assert_none(&Vec::from_iter(missing), "ARCHITECTURE.md names files that have moved");
