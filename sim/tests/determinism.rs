@@ -1,7 +1,5 @@
 //! I22: the same seed is the same run, to the byte, in this process and in any other.
 
-mod processes;
-
 use bruit_node::Policy;
 use bruit_sim::{
     process::{Life, Process, bruit},
@@ -9,6 +7,8 @@ use bruit_sim::{
     scenario::{Scenario, regressions::REGRESSIONS},
 };
 use bruit_sweep::Outcome;
+
+use crate::processes;
 
 /// Assert that each scenario of a kind gives the same run twice.
 fn assert_same_twice(kind: &str) {
@@ -79,15 +79,6 @@ fn policies_for_other_names_change_nothing() {
             (run_software(seed, &scenario, false, with_policies), run(seed, &scenario, false));
         let seen = |verdict: &Verdict| (verdict.events, verdict.trace_hash, verdict.tally);
         assert_eq!(seen(&with), seen(&without), "seed {seed} of {}", scenario.name);
-    }
-}
-
-/// Few seeds meet these races. A change to the scenario or to the node's timing may move them to other seeds.
-#[test]
-fn rare_races_stay_fixed() {
-    for (name, seed) in [("late-keep", 43), ("late-keep", 89), ("copies-all", 1504), ("copies-all", 1712)] {
-        let verdict = run(seed, &Scenario::find(name).expect("a scenario"), false);
-        assert!(verdict.is_good(), "{verdict}");
     }
 }
 

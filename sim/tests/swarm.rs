@@ -1,8 +1,6 @@
 //! Tests of the swarm: the same seed is the same run, fixed bugs stay fixed, and deliberately broken software is
 //! found out.
 
-mod processes;
-
 use std::{sync::Arc, time::Duration};
 
 use bruit_gossip::{DATAGRAM_MAX, ExchangeError, Input, NodeId, Now, Output, Peer, Setup, View};
@@ -15,6 +13,8 @@ use bruit_swarm::{
     software::Software,
 };
 use bruit_sweep::Outcome;
+
+use crate::processes;
 use bytes::Bytes;
 
 /// What is wrong with a [`Liar`].

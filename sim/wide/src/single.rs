@@ -87,6 +87,42 @@ mod tests {
         }
     }
 
+    /// A first run says when the takeover comes, so the deletions stay around it when the node's timing changes.
+    #[test]
+    fn a_takeover_serves_no_channel_that_is_deleted_at_that_moment() {
+        let run = |deletion: &str| {
+            let text = format!(
+                r#"
+                length = "25s"
+                faults = ["1s kill billing for 20s", "3s kill n1 for 20s", {deletion}]
+                audit = true
+                nodes.a = ["n1", "n2", "n3"]
+                hosts = {{ sync = "5ms", distance = "2ms" }}
+                topics.orders.channels = ["billing"]
+                consumers.billing.channel = "orders/billing"
+                producers.web = {{ topic = "orders", rate = "5/s", at = "n1" }}
+                "#
+            );
+            let plan = Plan::parse(&text, "plan".as_ref(), Mode::Simulation).unwrap();
+            let (report, _) = paths::simulate(&plan, 1, false).unwrap();
+            assert!(report.findings.is_empty(), "{}", report.to_text());
+            let json: serde_json::Value = serde_json::to_value(&report).unwrap();
+            (
+                json["timeline"]["outages"][0]["failover_ms"].as_u64().unwrap(),
+                report.channels["orders/billing"].finished,
+            )
+        };
+
+        let (takeover_ms, without_deletion) = run("");
+        for earlier_ms in [1000, 520, 260, 40, 10, 0] {
+            let (_, finished) = run(&format!("'{}ms delete orders/billing at n2'", takeover_ms - earlier_ms));
+            assert!(
+                finished < without_deletion,
+                "the backlog of n1 has outlived a deletion {earlier_ms} ms before"
+            );
+        }
+    }
+
     /// n1 has the copies of n3 when it stops. They are finished while it is away, and only tombstones are left.
     #[test]
     fn a_replica_that_returns_does_not_repeat_what_a_retired_owner_has_left() {
