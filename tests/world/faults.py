@@ -15,8 +15,6 @@ consumers.billing = { channel = "orders/billing" }
 ONE_COPY = "settings.copies = 1"
 REFUSE = 'settings.when_alone = "refuse"'
 PAIR = 'nodes = { a = ["n1"], b = ["n2"] }'
-# For tests of what a fault does, whether or not the nodes cope with it.
-ANY = (0, 5)
 
 
 class Run:
@@ -47,7 +45,7 @@ class Plans(Case):
         lines = [f'length = "{length}"', f"faults = {json.dumps(faults)}", *more, LOAD]
         (self.dir / "plan.toml").write_text("\n".join(lines))
         process = self.start(BRUIT, *self.COMMAND, f"--seed={seed}", "--report=run.json")
-        self.assertIn(process.wait(WORK_TIMEOUT), code if code == ANY else [code], process.log())
+        self.assertEqual(process.wait(WORK_TIMEOUT), code, process.log())
         return Run(process.log(), json.loads((self.dir / "run.json").read_text()))
 
 
@@ -242,7 +240,7 @@ class Real(Plans):
         faults = ["1s add n4", "1s backup n1", "2s stall n2 for 1s", "2s fail-disk n3 for 3s", "4s kill n3"]
         faults += ["5s restore n1", "6s hang-disk n4 for 1s", "6s clock n2 by 1h for 1s", "7s clone n2 for 3s"]
         faults += ["8s partition n1 to n4 for 1s", "9s replay orders/billing", "10s damage n1", "11s drain n3"]
-        run = self.play("16s", *faults, more=[self.NODES, 'policies.orders.keep = "1h"'], code=ANY)
+        run = self.play("16s", *faults, more=[self.NODES, REFUSE, 'policies.orders.keep = "1h"'])
         self.assertEqual(len(run.report["faults"]) + len(run.times("is skipped")), len(faults))
         self.assertIn("cannot write to the journal: Input/output error", run.said)
         self.assertIn("runs under this node's id", run.said)
@@ -250,6 +248,7 @@ class Real(Plans):
         for event in ("n4 has started", "n1 is back", "a bit flips on n1", "n3 has handed over|drain of n3"):
             run.when(event)
         self.assertGreater(run.report["repeated"], 0)
+        self.assertEqual(run.billing["lost"], 0)
 
     def test_a_node_runs_from_another_binary(self):
         # It notes each start, and the process that it becomes.
@@ -257,13 +256,14 @@ class Real(Plans):
         script.write_text(f'#!/bin/sh\necho "$$ $BRUIT_COPIES" >> {self.dir}/starts\nexec {BRUIT} "$@"\n')
         script.chmod(0o755)
         faults = ["1s stall n1 for 1s", "3s restart n1", "4s backup n1", "5s kill n1", "6s restore n1"]
-        more = ['hosts.n1.binary = "other"', "settings.n1.copies = 3"]
-        run = self.play("14s", *faults, "7s damage n1", "8s drain n1 for 1s", more=more, code=ANY)
+        more = ['hosts.n1.binary = "other"', "settings.n1.copies = 3", REFUSE]
+        run = self.play("14s", *faults, "7s damage n1", "8s drain n1 for 1s", more=more)
         starts = [line.split() for line in (self.dir / "starts").read_text().splitlines()]
         self.assertEqual([copies for _, copies in starts], ["3"] * (1 + len(run.outages)))
         self.assertGreaterEqual(len(run.outages), 3)
         self.assertEqual([pid for pid, _ in starts if Path("/proc", pid).exists()], [])
         self.assertGreater(run.billing["finished"], 0)
+        self.assertEqual(run.billing["lost"], 0)
 
     def test_what_another_binary_cannot_do_is_refused(self):
         self.link("bruit")
