@@ -3,13 +3,20 @@
 #![expect(clippy::disallowed_types, reason = "a client is outside of the node: its sockets are real")]
 
 use std::{
-    io::{Read, Write},
+    cell::RefCell,
+    collections::BTreeMap,
+    io::{ErrorKind, Read, Write},
     net::{SocketAddr, TcpStream},
 };
 
-use crate::wait::TIMEOUT;
+use crate::{halves::Half, wait::TIMEOUT};
 
-/// Sends requests to one node, each on a new connection.
+thread_local! {
+    /// The connections that this test has kept after an answer.
+    static KEPT: RefCell<BTreeMap<SocketAddr, TcpStream>> = RefCell::default();
+}
+
+/// Sends requests to one node, in half of the tests each on a new connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Http {
     address: SocketAddr,
@@ -55,14 +62,29 @@ impl Http {
 
     /// Send a request with any method and a body of known length.
     pub fn request(&self, method: &str, target: &str, body: &[u8]) -> Reply {
+        // Only the end of the connection tells `read_reply` that the answer to HEAD has no body.
+        let keeps = Half::KeptConnections.has_this_test() && method != "HEAD";
+        let close = if keeps { "" } else { "Connection: close\r\n" };
         let mut request = format!(
-            "{method} {target} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+            "{method} {target} HTTP/1.1\r\nHost: {}\r\n{close}Content-Length: {}\r\n\r\n",
             self.address,
             body.len()
         )
         .into_bytes();
         request.extend_from_slice(body);
-        self.exchange(&request)
+        if keeps { self.exchange_and_keep(&request) } else { self.exchange(&request) }
+    }
+
+    fn exchange_and_keep(&self, request: &[u8]) -> Reply {
+        let kept = KEPT.with_borrow_mut(|kept| kept.remove(&self.address)).filter(is_open);
+        let mut stream = kept.unwrap_or_else(|| self.connect());
+        let _ = stream.write_all(request);
+        let reply = read_reply(&mut stream);
+        // After a refusal, the node may close without having said so.
+        if reply.status < 400 && reply.header("connection") != Some("close") {
+            KEPT.with_borrow_mut(|kept| kept.insert(self.address, stream));
+        }
+        reply
     }
 
     /// Send bytes as they are and read one answer.
@@ -80,7 +102,7 @@ impl Http {
         let mut answer = Vec::new();
         match stream.read_to_end(&mut answer) {
             Ok(_) => answer,
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => answer,
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => answer,
             Err(error) => panic!("the node did not close a stalled request: {error}"),
         }
     }
@@ -126,6 +148,14 @@ impl Reply {
     }
 }
 
+/// Whether the node has neither closed a connection nor said more on it.
+fn is_open(stream: &TcpStream) -> bool {
+    stream.set_nonblocking(true).expect("a socket option");
+    let is_silent = stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+    stream.set_nonblocking(false).expect("a socket option");
+    is_silent
+}
+
 /// Read one answer from a connection.
 pub fn read_reply(stream: &mut impl Read) -> Reply {
     let mut input = Vec::new();
@@ -156,6 +186,8 @@ pub fn read_reply(stream: &mut impl Read) -> Reply {
             assert!(read_more(stream, &mut body), "the body ended early");
         }
         body.truncate(length);
+        body
+    } else if matches!(status, 204 | 304) {
         body
     } else {
         while read_more(stream, &mut body) {}

@@ -27,6 +27,7 @@ pub mod classic;
 mod client;
 pub mod command;
 pub mod datagrams;
+mod halves;
 mod http;
 pub mod imports;
 mod layers;

@@ -15,10 +15,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use crate::{Client, Http, binary, wait};
+use crate::{Client, Http, binary, halves::Half, wait};
 
 /// How to start a node. The defaults suit tests: free ports on loopback, also for the mesh, a separate directory,
-/// small segments, and no minimum of free disk space.
+/// small segments in half of the tests, and no minimum of free disk space.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     chooses_address: bool,
@@ -125,6 +125,7 @@ impl Options {
         .map(str::to_owned)
         .to_vec();
         command.retain(|arg| !(self.chooses_address && arg.starts_with("--broadcast-address")));
+        command.retain(|arg| !(arg.starts_with("--segment-size") && Half::DefaultSegments.has_this_test()));
         command.push(format!("--data-path={}", data_path.display()));
         for arg in &self.args {
             let name = arg.split('=').next().unwrap_or_default();

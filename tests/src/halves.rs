@@ -1,0 +1,19 @@
+//! Divides the tests in two for each choice that should not matter to them, so that both ways are tested as often.
+
+use std::thread;
+
+/// A way in which users run the node, and that half of the tests take.
+#[derive(Clone, Copy)]
+pub(crate) enum Half {
+    KeptConnections = 0,
+    DefaultSegments = 1,
+}
+
+impl Half {
+    /// Whether the running test is in this half. Its name decides, so a failure can be repeated.
+    pub(crate) fn has_this_test(self) -> bool {
+        let mut hash = flate2::Crc::new();
+        hash.update(thread::current().name().unwrap_or_default().as_bytes());
+        (hash.sum() >> self as u32) & 1 == 1
+    }
+}
