@@ -6,7 +6,7 @@ use std::{
     sync::OnceLock,
 };
 
-use crate::{command::run, tree};
+use crate::{command::run, needs::is_own_tests_only, tree};
 
 /// Install the libraries below the target directory if they are missing, and return their path. A test asks
 /// [`lacks`](crate::needs::lacks) first, for they may need packages that only root can install.
@@ -16,6 +16,9 @@ pub fn libraries() -> &'static Path {
         let test = std::env::current_exe().expect("the running test has a path");
         let target = test.ancestors().nth(3).expect("a test lies in <target>/<profile>/deps");
         let path = target.join("clients");
+        if is_own_tests_only() {
+            return path;
+        }
         let mut install = Command::new(tree::root().join("tests/clients/install"));
         install.arg(&path);
         let ended = run(install, b"");

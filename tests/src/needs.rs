@@ -26,6 +26,11 @@ pub enum Need {
 }
 
 impl Need {
+    /// Whether it has to be downloaded.
+    const fn is_third_party(self) -> bool {
+        matches!(self, Self::Python | Self::JavaScript | Self::Browser)
+    }
+
     /// What is missing, if anything.
     fn missing(self) -> Option<&'static str> {
         let is_installed = |path: &str| libraries().join(path).exists();
@@ -57,13 +62,30 @@ fn may_unshare() -> bool {
 
 /// Whether the running test has to return at once. It has been [skipped](skip) then.
 pub fn lacks(needs: &[Need]) -> bool {
+    if needs.iter().any(|need| need.is_third_party()) && leaves_out_third_parties() {
+        return true;
+    }
     let missing = needs.iter().find_map(|need| need.missing());
     missing.inspect(|what| skip(&format!("it needs {what}"))).is_some()
+}
+
+/// Whether this run is of the project's own tests only, and installs nothing.
+pub(crate) fn is_own_tests_only() -> bool {
+    env::var_os("OWN_TESTS_ONLY").is_some()
+}
+
+/// Whether the running test, which needs something that has to be downloaded, has to return at once.
+pub fn leaves_out_third_parties() -> bool {
+    is_own_tests_only().then(|| say_skipped("it is left to tests/run all")).is_some()
 }
 
 /// Say that the running test, or a part of it, is left out. `tests/run` lists these lines at its end.
 pub fn skip(why: &str) {
     assert!(env::var_os("CI").is_none_or(|value| value.is_empty()), "CI skips no test, but {why}");
+    say_skipped(why);
+}
+
+fn say_skipped(why: &str) {
     let test = thread::current();
     // The test harness would capture the output of `eprintln!`. One write keeps other tests out of the line.
     let line = format!("SKIPPED {}: {why}\n", test.name().unwrap_or("a test"));

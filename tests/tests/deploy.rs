@@ -5,7 +5,7 @@ use std::{env, fs, path::PathBuf, process::Command, sync::LazyLock};
 use bruit_tests::{
     Node, binary,
     command::{Ended, bruit, run},
-    needs::skip,
+    needs::{leaves_out_third_parties, skip},
     tree,
 };
 use serde_json::{Value, json};
@@ -46,7 +46,8 @@ fn check(line: &str, name: &str, content: &str) -> String {
 /// Whether the running test is skipped for lack of one of these programs.
 fn lacks(programs: &[&str]) -> bool {
     let is_missing = |program: &&&str| shell(&format!("command -v {program}"), "unused", "").code != Some(0);
-    programs.iter().find(is_missing).inspect(|program| skip(&format!("it needs {program}"))).is_some()
+    leaves_out_third_parties()
+        || programs.iter().find(is_missing).inspect(|program| skip(&format!("it needs {program}"))).is_some()
 }
 
 /// Run a file of tests in `tests/deploy`, with the Python that can read YAML.
