@@ -133,3 +133,15 @@ fn a_node_that_leaves_while_only_events_are_unconfirmed_has_retired() {
     mesh[1].crash();
     assert_retired(&mesh[1]);
 }
+
+#[test]
+fn the_last_node_of_a_mesh_waits_for_nobody_to_hear_of_its_changes() {
+    let mut mesh = Mesh::start(2);
+    assert_eq!(asked(&mesh[0], &["drain", "--wait"]).code, Some(0));
+    mesh[0].terminate();
+    wait::until("it is alone", || mesh[1].alive().len() == 1);
+    mesh[1].terminate();
+    mesh[1].start_again();
+    mesh[1].http().post_ok("/topic/create?topic=t", "");
+    assert_eq!(asked(&mesh[1], &["drain", "--wait"]).code, Some(0));
+}

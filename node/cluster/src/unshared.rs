@@ -24,12 +24,22 @@ impl MeshHandle {
         let (live, away): (Vec<_>, Vec<_>) = others.partition(|member| member.is_live());
         let Some(heir) = live.into_iter().min_by_key(|member| member.state) else {
             // The last node of a mesh has nobody to tell.
-            return away.is_empty() && !seeks_mesh(core);
+            return away.is_empty() && !self.seeks_mesh();
         };
 
         // A drain asks again and again.
         let _ = timeout(ask::NORMAL, core.env.background.run(share(Arc::clone(core), heir.peer))).await;
         !core.agenda.lock().has_unshared_changes()
+    }
+
+    /// Whether there may be members that the view does not show yet. A new node stops waiting for a seed that never answers,
+    /// and one that has seen its mesh retire expects no answer.
+    fn seeks_mesh(&self) -> bool {
+        let core = &self.core;
+        let is_new =
+            core.joining.lock().lateness.new_since(core.now()).is_some() && !self.remembers_departures();
+        let misses_member = core.previous_life.members.iter().any(|id| !self.was_written_off(*id));
+        !core.has_settled() && (is_new || misses_member)
     }
 }
 
@@ -37,11 +47,4 @@ async fn share(core: Arc<Core>, heir: Peer) {
     if let Err(error) = exchange::lead(&core, &heir).await {
         tracing::debug!("cannot hand the catalogue over to {}: {error}", heir.id);
     }
-}
-
-/// Whether there may be members that the view does not show yet. A new node stops waiting for a seed that never answers.
-fn seeks_mesh(core: &Core) -> bool {
-    let joining = core.joining.lock();
-    let is_new = joining.lateness.new_since(core.now()).is_some();
-    !joining.has_settled() && (is_new || !core.previous_life.members.is_empty())
 }
