@@ -33,6 +33,9 @@ pub struct Handover {
     /// What the drain waits for, if it is not the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<&'static str>,
+    /// Whether `left` stands for changes that no other node has, and for no message.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_changes: bool,
     /// Whether nothing is left but events and tombstones. These count only while a replica may take them, so `left` can
     /// rise from 0 again.
     #[serde(skip)]
@@ -43,6 +46,7 @@ impl Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { left, history, complete, wanted, waits_for, .. } = self;
         if let Some(what) = waits_for {
+            let left = if self.only_changes { 0 } else { *left };
             return write!(f, "{left} messages are left; waiting for {what}");
         }
         write!(
@@ -109,13 +113,15 @@ impl Replication {
         if tombstones > 0 {
             awaited.reason = Some("another node to take its record of what is finished");
         }
-        let mut left = awaited.backlog + history + tombstones;
-        if left == 0 && has_unshared_changes {
-            left = 1;
-            awaited.reason = Some("another node to hear of the queues and policies that were changed here");
+        let messages = awaited.backlog + history + tombstones;
+        let only_changes = messages == 0 && has_unshared_changes;
+        if only_changes {
+            awaited.reason =
+                Some("another node to hear of the topics, channels and policies that were changed here");
         }
         Handover {
-            left,
+            left: messages + u64::from(only_changes),
+            only_changes,
             history,
             bytes_left,
             auditing: own.is_sending_history() || awaited.events > 0,

@@ -72,6 +72,8 @@ struct Handover {
     wanted: u64,
     /// What the drain waits for, if it is not the transfer.
     waits_for: Option<String>,
+    /// Whether `left` stands for no message.
+    only_changes: bool,
 }
 
 /// Drain a node.
@@ -193,6 +195,7 @@ impl Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { left, history, bytes_left, auditing, complete, wanted, .. } = *self;
         if let Some(what) = &self.waits_for {
+            let left = if self.only_changes { 0 } else { left };
             return write!(f, "{} left; waiting for {what}", counted(left, "message"));
         }
         match (left, complete < wanted) {
