@@ -29,6 +29,7 @@ class Program:
     package: Path
     threads: int = 3
     filters: tuple[str, ...] = ()
+    niceness: int = 0
 
 
 @dataclass
@@ -53,7 +54,8 @@ def lanes(programs: list[Program]) -> list[list[Program]]:
         [replace(black_box, threads=threads, filters=("--skip", "world::"))],
         # These are the longest, and would begin last.
         [replace(black_box, filters=("world::",))],
-        sorted((it for it in programs if it is not black_box), key=lambda it: it.name),
+        # These compute, and give way to nodes that have deadlines.
+        [replace(it, niceness=10) for it in sorted(programs, key=lambda it: it.name) if it is not black_box],
     ]
 
 
@@ -62,7 +64,7 @@ def run(program: Program) -> Outcome:
 
     The harness says only when a test ends. But it begins them in the order of its list, each as soon as a thread is free.
     """
-    command = [program.executable, *program.filters]
+    command = ["nice", "-n", str(program.niceness), program.executable, *program.filters]
     variables = {**os.environ, "CARGO_MANIFEST_DIR": str(program.package)}
     listed = subprocess.check_output([*command, "--list", "--format=terse"], text=True)
     waiting = deque(line.removesuffix(": test") for line in listed.splitlines())

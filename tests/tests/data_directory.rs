@@ -147,7 +147,8 @@ fn a_directory_that_turns_read_only_refuses_publishes() {
 #[test]
 fn a_full_disk_refuses_publishes_and_recovers_by_itself() {
     let Some(mount) = Mount::new("size=24m") else { return };
-    let mut node = Options::new().data_path(mount.path().join("data")).arg("--min-free-disk=4MiB").start();
+    let options = Options::new().arg("--min-free-disk=4MiB").arg("--segment-size=1MiB");
+    let mut node = options.data_path(mount.path().join("data")).start();
     let mut consumer = node.consumer("t", "c", 0);
     let acknowledged = fill(&node);
     assert!(acknowledged > 5, "only {acknowledged} messages found room");

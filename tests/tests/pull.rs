@@ -180,15 +180,7 @@ fn a_nack_retries_delays_or_makes_a_dead_letter() {
 #[test]
 fn a_client_that_hangs_up_costs_no_attempt_and_the_oldest_request_comes_first() {
     let node = Node::start();
-    let (gone, mut first, mut second) =
-        (waiting_pull(&node, 1), node.http().connect(), node.http().connect());
-    for stream in [&mut first, &mut second] {
-        stream
-            .write_all(b"POST /pull?topic=t&channel=c&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n")
-            .expect("it is sent");
-        node.http().get("/ping");
-    }
-    wait_for_ready(&node, 3);
+    let [gone, mut first, mut second] = [1, 2, 3].map(|ready| waiting_pull(&node, ready));
     drop(gone);
     wait_for_ready(&node, 2);
     node.client().publish_all("t", &["a", "b"]);

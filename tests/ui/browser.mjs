@@ -268,7 +268,7 @@ await step('acts', 'dead letters are grouped by the error of the application, an
   await page.locator('.letters .main', { hasText: 'Redrive…' }).click()
   await page.getByRole('button', { name: 'Redrive 2 messages', exact: true }).click()
   await until('they are back', async () => (await stats('ui.errors', 'mail', 'depth')) === 2)
-  assert.equal(await stats('ui.errors', 'mail.dead', 'depth'), 1)
+  await until('only the other one is dead', async () => (await stats('ui.errors', 'mail.dead', 'depth')) === 1)
   await page.close()
   await put('topic/delete?topic=ui.errors')
 })

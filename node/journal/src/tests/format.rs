@@ -31,7 +31,11 @@ fn the_paper_names_every_kind_and_every_change() {
 
 #[test]
 fn the_paper_names_the_numbers_that_the_code_uses() {
-    assert_says(&format!("write format {FORMAT} and read formats {} and {}", FORMATS.start(), FORMATS.end()));
+    assert_says(&format!(
+        "read formats {} and {}. They write format {FORMAT},",
+        FORMATS.start(),
+        FORMATS.end()
+    ));
     assert_says(&format!("multiple of {PAD} bytes"));
     assert_says(&format!("{HEADER} bytes of header"));
     for field in [
