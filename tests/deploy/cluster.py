@@ -79,7 +79,8 @@ class Pod:
         self.env = dict(variable.split("=") for variable in cluster.image["Env"])
         self.env |= {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": "6443"}
         for variable in self.container["env"]:
-            self.env[variable["name"]] = self.address if variable["valueFrom"]["fieldRef"]["fieldPath"] == "status.podIP" else ""
+            field = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
+            self.env[variable["name"]] = self.address if field == "status.podIP" else variable.get("value", "")
         self.prepare(spec)
         cluster.pods[name] = self
         cluster.publish_names()
