@@ -92,15 +92,15 @@ impl Clock {
         lowest.and_then(|stamp| u64::try_from(stamp).ok()).unwrap_or_default()
     }
 
-    /// The lowest due time of messages that have become due in the last `age` ms. Timers do not follow the wall clock, so a
-    /// message whose timer is from before the clock was set forward seems old at the moment that it comes.
-    pub(crate) fn due_before(&self, age: u64) -> u64 {
-        let by_stamps = self.stamp_before(age);
+    /// The lowest due time of messages that have become due in the last `age` ms, given their
+    /// [lowest stamp](Self::stamp_before). Timers do not follow the wall clock, so a message whose timer is from before the
+    /// clock was set forward seems old at the moment that it comes.
+    pub(crate) fn due_before(&self, age: u64, lowest_stamp: u64) -> u64 {
         let (now, _, steps) = self.steps();
         let came = now.saturating_sub_unsigned(age);
         let by_timers =
             steps.iter().filter(|step| step.last_timer >= came).map(|step| came.saturating_add(step.ahead));
-        by_timers.map(|due| u64::try_from(due).unwrap_or_default()).fold(by_stamps, u64::min)
+        by_timers.map(|due| u64::try_from(due).unwrap_or_default()).fold(lowest_stamp, u64::min)
     }
 
     /// Notice whether the wall clock has been set. The sooner that is known, the more exact are the ages of messages.
@@ -203,9 +203,10 @@ mod tests {
         clock.notice_steps();
 
         tokio::time::advance(Duration::from_millis(3 * HOUR)).await;
-        assert_eq!((clock.stamp_before(HOUR), clock.due_before(HOUR)), (112 * HOUR, 102 * HOUR));
+        let due_before = |age| clock.due_before(age, clock.stamp_before(age));
+        assert_eq!((clock.stamp_before(HOUR), due_before(HOUR)), (112 * HOUR, 102 * HOUR));
         tokio::time::advance(Duration::from_millis(2 * HOUR)).await;
-        assert_eq!(clock.due_before(HOUR), 114 * HOUR);
+        assert_eq!(due_before(HOUR), 114 * HOUR);
     }
 
     #[tokio::test(start_paused = true)]

@@ -97,9 +97,11 @@ impl Shared {
 
     /// The lowest times of a topic's messages that are not older than `age` ms.
     pub(super) fn lowest_within(&self, topic: &TopicKey, age: u64) -> Lowest {
-        let due = self.clock.due_before(age);
-        let due = self.standing.lock().lowest_stamp(topic.owner(), due);
-        Lowest { stamp: self.stamp_before(topic, age), due }
+        let stamp = self.clock.stamp_before(age);
+        let due = self.clock.due_before(age, stamp);
+        let standing = self.standing.lock();
+        let [stamp, due] = [stamp, due].map(|time_ms| standing.lowest_stamp(topic.owner(), time_ms));
+        Lowest { stamp, due }
     }
 
     /// The limits of `keep` that may delete history now.
