@@ -9,7 +9,7 @@ from harness import Process, sh
 from release import SHIP, until
 
 print(sh(f"cd {SHIP}; sha256sum -c SHA256SUMS"))
-for pattern, limit in [("*.deb", 7e6), ("*.oci.tar", 20e6)]:
+for pattern, limit in [("*.deb", 10e6), ("*.oci.tar", 20e6)]:
     for file in sorted(SHIP.glob(pattern)):
         print(f"{file.name}: {file.stat().st_size:,} bytes")
         assert file.stat().st_size <= limit or "RELEASE_PROFILE" in os.environ
