@@ -315,7 +315,7 @@ impl Running {
             retired: _,
             _peers,
         } = self;
-        pushes.stop().await;
+        pushes.stop(Duration::from_secs(5)).await;
         pulls.stop();
         exit.tell();
         broker.refuse();

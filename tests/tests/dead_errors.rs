@@ -17,6 +17,7 @@ fn wait_for_groups(node: &Node, expected: &str) {
 #[test]
 fn dead_letters_are_grouped_by_the_answer_and_a_group_is_redriven() {
     let app = App::start(|request| match request["body"].parse::<u32>() {
+        Err(_) => (200, "", String::new()),
         Ok(number) if number < 1100 => (500, "", format!("KeyError in order {number}\nTraceback")),
         _ => (422, "", "<b>unknown</b> \x1b[2Jcurrency".to_owned()),
     });
@@ -24,7 +25,13 @@ fn dead_letters_are_grouped_by_the_answer_and_a_group_is_redriven() {
     let mut mesh = Mesh::start_with(1, &Options::new().arg(policy));
     mesh.push(app.options("t/c").arg(policy).join(&mesh[0]).start());
     mesh[0].wait_for_channel_name("t", "c");
-    mesh[0].client().publish_all("t", &Vec::from_iter((0..1112).map(|number| number.to_string())));
+    // Messages are blamed only while others succeed.
+    let bodies = (0..1112).flat_map(|number| [number.to_string(), "good".to_owned(), "good".to_owned()]);
+    mesh[0].client().publish_all("t", &Vec::from_iter(bodies));
+    wait::until("the bad ones are dead letters", || {
+        mesh[0].client().publish("t", "good");
+        mesh[0].channel_stats("t", "c.dead").is_some_and(|stats| stats["depth"] == 1112)
+    });
     let groups = "1100  500 KeyError in order 0\n  12  422 <b>unknown</b> [2Jcurrency\n";
     wait_for_groups(&mesh[0], groups);
     let first =

@@ -97,6 +97,8 @@ const TESTS: &[(&str, &str)] = &[
     ),
     ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
     ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),
+    ("open pushes", "push_budgets::a_pattern_leaves_descriptors"),
+    ("bodies that applications have yet to read", "push_budgets::an_application_that_reads_nothing"),
     ("a request to the SQS API", "world::sqs_requests_that_no_sdk_sends"),
     ("policies of the mesh, when a queue needs one more", "world::sqs_leaves_room_for_other_policies"),
     ("a send's wait for the home of its FIFO queue", "world::sqs_when_nodes_go"),
@@ -155,7 +157,7 @@ fn each_limit_of_the_manual_has_a_test() {
 }
 
 /// A metric without labels from `/metrics`.
-fn figure(node: &Node, name: &str) -> u64 {
+pub(crate) fn figure(node: &Node, name: &str) -> u64 {
     let text = node.http().get("/metrics").text();
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {text}"))
@@ -274,7 +276,7 @@ fn one_http_connection_too_many_is_closed() {
     assert!(answer.is_empty(), "{answer:?}");
     drop(held);
     wait::until("there is room again", || {
-        let reply = http.send_and_end(b"GET /ping HTTP/1.0\r\n\r\n");
+        let reply = http.send_and_end(b"GET /info HTTP/1.0\r\n\r\n");
         reply.starts_with(b"HTTP/1.0 200")
     });
 }

@@ -62,6 +62,8 @@ mod policies;
 mod protocol_errors;
 mod pull;
 mod push;
+mod push_budgets;
+mod push_outages;
 mod registration;
 mod relay;
 mod relay_failures;

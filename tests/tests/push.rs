@@ -17,30 +17,35 @@ use crate::{
     headers::publish,
 };
 
-/// A request's headers, with names in lower case, and its `path` and `body`.
-type Request = BTreeMap<String, String>;
-/// Gives the status, further headers and the body of the answer.
-type Handler = fn(&Request) -> (u16, &'static str, String);
+/// A request's headers, with names in lower case, and its `path`, `body` and the `peer` that has sent it.
+pub(crate) type Request = BTreeMap<String, String>;
+/// The status, further headers and the body of an answer.
+pub(crate) type Answer = (u16, &'static str, String);
+/// In the place of a status: close the connection without an answer.
+pub(crate) const HANG_UP: u16 = 0;
+
+type Handler = dyn Fn(&Request) -> Answer + Send + Sync;
 
 pub(crate) struct App {
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
 impl App {
-    pub(crate) fn start(handler: Handler) -> Self {
+    pub(crate) fn start(handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
         Self::start_at("127.0.0.1:0", handler)
     }
 
     #[expect(clippy::disallowed_methods, reason = "a server beside the node")]
-    fn start_at(address: &str, handler: Handler) -> Self {
+    fn start_at(address: &str, handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
+        let handler: Arc<Handler> = Arc::new(handler);
         let listener = TcpListener::bind(address).unwrap();
         let app = Self { address: listener.local_addr().unwrap(), requests: Arc::default() };
         let requests = Arc::clone(&app.requests);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let requests = Arc::clone(&requests);
-                std::thread::spawn(move || serve(&stream, handler, &requests));
+                let (requests, handler) = (Arc::clone(&requests), Arc::clone(&handler));
+                std::thread::spawn(move || serve(&stream, &*handler, &requests));
             }
         });
         app
@@ -51,17 +56,17 @@ impl App {
         Options::new().arg(format!("--push={queue}=http://{}/hook?a=1,2", self.address))
     }
 
-    fn all(&self, key: &str) -> Vec<String> {
+    pub(crate) fn all(&self, key: &str) -> Vec<String> {
         self.requests.lock().unwrap().iter().map(|request| request[key].clone()).collect()
     }
 
-    fn wait_for(&self, count: usize) -> Vec<Request> {
+    pub(crate) fn wait_for(&self, count: usize) -> Vec<Request> {
         wait::until("the requests have come", || self.all("body").len() >= count);
         self.requests.lock().unwrap().clone()
     }
 }
 
-fn serve(mut stream: &TcpStream, handler: Handler, requests: &Mutex<Vec<Request>>) -> Option<()> {
+fn serve(mut stream: &TcpStream, handler: &Handler, requests: &Mutex<Vec<Request>>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let head =
@@ -69,19 +74,26 @@ fn serve(mut stream: &TcpStream, handler: Handler, requests: &Mutex<Vec<Request>
         let headers = head.iter().filter_map(|line| line.split_once(": "));
         let mut request =
             Request::from_iter(headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())));
-        let mut body = vec![0; request.get("content-length")?.parse().ok()?];
+        let mut body = vec![0; request.get("content-length").map_or(Ok(0), |it| it.parse()).ok()?];
         reader.read_exact(&mut body).ok()?;
-        request.insert("path".into(), head[0].split(' ').nth(1)?.into());
+        request.insert("path".into(), head.first()?.split(' ').nth(1)?.into());
         request.insert("body".into(), String::from_utf8(body).ok()?);
-        requests.lock().unwrap().push(request.clone());
-        let (status, headers, body) = handler(&request);
+        request.insert("peer".into(), stream.peer_addr().ok()?.to_string());
+        if head[0].starts_with("POST") {
+            requests.lock().unwrap().push(request.clone());
+        }
+        let (status, headers, body) = Some(handler(&request)).filter(|answer| answer.0 != HANG_UP)?;
         let answer = format!("HTTP/1.1 {status} X\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(answer.as_bytes()).ok()?;
     }
 }
 
-fn accepts(_: &Request) -> (u16, &'static str, String) {
-    (200, "", String::new())
+pub(crate) const fn status(status: u16) -> Answer {
+    (status, "", String::new())
+}
+
+pub(crate) fn accepts(_: &Request) -> Answer {
+    status(200)
 }
 
 #[test]
@@ -117,24 +129,75 @@ fn a_message_of_another_node_arrives_with_its_headers_and_forges_none() {
 #[test]
 fn each_answer_decides_about_its_own_message_alone() {
     let app = App::start(|request| match (&*request["body"], &*request["bruit-attempts"]) {
-        ("invalid", _) => (422, "", String::new()),
-        ("broken", _) => (500, "", String::new()),
+        ("invalid", _) => status(422),
+        ("dropped", _) => (200, "", r#"{"status":"drop"}"#.to_owned()),
+        ("broken", _) => status(500),
         ("moved", "1") => (307, "Location: /elsewhere\r\n", String::new()),
+        ("again", "1") => (200, "", r#"{"Status":"Retry"}"#.to_owned()),
         ("later", _) => (500, "Retry-After: 3000\r\n", String::new()),
-        ("busy", "1") => (429, "", String::new()),
         _ => (200, "", "x".repeat(200_000)),
     });
     let node = app.options("t/c").arg("--policy=t/c: backoff=10ms,t/c: max-attempts=3").start();
-    node.client().publish_all("t", &["invalid", "broken", "moved", "later", "busy", "good"]);
-    node.wait_for("t", "c.dead", "depth", 2);
-    app.wait_for(10);
-    for (key, count) in [("depth", 0), ("in_flight_count", 0), ("deferred_count", 1)] {
+    for (body, requests) in
+        [("invalid", 1), ("dropped", 1), ("broken", 3), ("moved", 2), ("again", 2), ("later", 1)]
+    {
+        // Different messages that failed in a row would speak against the application.
+        for (body, requests) in [("good", 1), (body, requests)] {
+            let before = app.all("body").len();
+            node.client().publish("t", body);
+            app.wait_for(before + requests);
+            node.wait_for("t", "c", "in_flight_count", 0);
+            assert_eq!(app.all("body")[before..], vec![body; requests]);
+        }
+    }
+    node.wait_for("t", "c.dead", "depth", 3);
+    for (key, count) in [("depth", 0), ("deferred_count", 1)] {
         node.wait_for("t", "c", key, count);
     }
-    let mut bodies = app.all("body");
-    bodies.sort();
-    assert_eq!(bodies.join(" "), "broken broken broken busy busy good invalid later moved moved");
     assert!(app.all("path").iter().all(|path| path == "/hook?a=1,2"));
+}
+
+#[test]
+fn json_gets_its_type_unless_the_message_or_the_entry_names_one() {
+    let app = App::start(accepts);
+    let push = format!("--push=t/c=http://{0}/,typed/c=http://{0}/ content-type=text/csv", app.address);
+    let node = Options::new().arg(push).start();
+    node.client().publish_all("t", &[r#"{"id":17}"#, "{no json"]);
+    node.client().publish("typed", "[1]");
+    publish(&node, "", &["Content-Type: text/plain", "Content-Encoding: gzip"], "{}");
+    let requests = BTreeMap::from_iter(app.wait_for(4).into_iter().map(|it| (it["body"].clone(), it)));
+    for (body, expected) in [
+        (r#"{"id":17}"#, Some("application/json")),
+        ("{no json", None),
+        ("[1]", Some("text/csv")),
+        ("{}", Some("text/plain")),
+    ] {
+        assert_eq!(requests[body].get("content-type").map(String::as_str), expected, "{body}");
+    }
+    assert_eq!(requests["{}"]["content-encoding"], "gzip");
+}
+
+#[test]
+fn a_cloud_event_needs_no_data_and_keeps_attributes_beyond_ascii() {
+    let (app, mut owner) = (App::start(accepts), Node::start());
+    assert_eq!(publish(&owner, "", &["ce-id: 1"], "").status, 400);
+    assert_eq!(publish(&owner, "", &["ce-specversion: 1.0", "ce-subject: größe"], "").status, 200);
+    owner.crash();
+    let _pusher = app.options("t/c").join(&owner).start();
+    let request = app.wait_for(1).remove(0);
+    assert_eq!([&request["ce-subject"], &request["content-length"]], ["gr%C3%B6%C3%9Fe", "0"]);
+}
+
+#[test]
+fn no_connection_is_used_for_long_so_that_a_server_can_shut_down() {
+    let app = App::start(|request| {
+        wait::pause(std::time::Duration::from_millis(50));
+        accepts(request)
+    });
+    let node = Options::new().arg(format!("--push=t/c=http://{}/ concurrency=1", app.address)).start();
+    node.client().publish_all("t", &["x"; 50]);
+    app.wait_for(50);
+    assert!(BTreeSet::from_iter(app.all("peer")).len() > 1);
 }
 
 #[test]
@@ -234,6 +297,9 @@ fn a_settings_file_names_applications_and_a_bad_entry_stops_the_start() {
         ("t/*=http://127.0.0.1:1/", "one channel, without *"),
         ("t/c=http://127.0.0.1:1/ concurrency=0", "from 1 to 1000"),
         ("t/c=http://127.0.0.1:1/ concurrency=1001", "from 1 to 1000"),
+        ("t/c=http://127.0.0.1:1/ health=ready", "a path such as /ready"),
+        ("t/c=http://127.0.0.1:1/ content-type=json", "such as application/json"),
+        ("t/c=http://127.0.0.1:1/ retries=3", "may have only"),
         ("t/c=http://127.0.0.1:1/,t/c=http://127.0.0.1:2/", "twice"),
     ] {
         let (status, log) = Options::new()

@@ -2,7 +2,7 @@
 //!
 //! Connections are kept for the next request. A server may close an idle connection just as a request is sent. The
 //! client cannot tell whether the server saw that request, so it sends the request once more, over a new
-//! connection. Send nothing here that must not arrive twice.
+//! connection. A request that must not arrive twice needs a [`Connection`] of its caller's.
 
 mod redirect;
 mod url;
@@ -19,7 +19,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bruit_env::Env;
 use bruit_layers::{
-    Stack,
+    Layered, Stack,
     certificates::{TlsError, Trust, client_config},
     wrap,
 };
@@ -48,8 +48,6 @@ const HEAD_MAX: usize = 64 << 10;
 /// The media type that nsqd and nsqadmin accept.
 pub const NSQ_MEDIA_TYPE: &str = "application/vnd.nsq; version=1.0";
 const AGENT: &str = concat!("bruit/", env!("CARGO_PKG_VERSION"));
-
-type Sender = SendRequest<Full<Bytes>>;
 
 /// An HTTP server: the part of a URL before the path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +86,9 @@ pub enum RequestError {
     /// TLS cannot be set up.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// There is no TLS session, for instance because the server's certificate is not trusted.
+    #[error("the TLS handshake failed: {0}")]
+    Handshake(String),
     /// The connection ended before the answer did.
     #[error("the connection failed: {0}")]
     Lost(String),
@@ -100,6 +101,14 @@ pub enum RequestError {
     /// The server redirects in a way that is not safe to follow.
     #[error("it redirects to {0}, which is not followed: {1}")]
     Redirect(String, &'static str),
+}
+
+impl RequestError {
+    /// Whether the server has certainly not seen the request.
+    #[must_use]
+    pub const fn is_unsent(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::ConnectTimeout(_) | Self::Tls(_) | Self::Handshake(_))
+    }
 }
 
 impl HttpServer {
@@ -163,12 +172,17 @@ impl Display for HttpServer {
 pub struct HttpClient {
     env: Env,
     trust: Trust,
-    /// Whether a long answer is cut off, and no error.
-    cuts_answers: bool,
     /// The configuration made from `trust` on first use.
     tls: OnceCell<Arc<ClientConfig>>,
     /// Idle connections, the most recently used last.
-    kept: Mutex<BTreeMap<HttpServer, Vec<Sender>>>,
+    kept: Mutex<BTreeMap<HttpServer, Vec<Connection>>>,
+}
+
+/// One connection to a server, for one request at a time. Dropping it closes it.
+#[derive(Debug)]
+pub struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    tls: Option<Layered>,
 }
 
 impl fmt::Debug for HttpClient {
@@ -181,13 +195,7 @@ impl HttpClient {
     /// Create a client that trusts servers according to `trust`.
     #[must_use]
     pub fn new(env: &Env, trust: Trust) -> Self {
-        Self { env: env.clone(), trust, cuts_answers: false, tls: OnceCell::new(), kept: Mutex::default() }
-    }
-
-    /// Return the beginning of an answer that is too long, for callers to whom its status matters most.
-    #[must_use]
-    pub fn cutting_answers(self) -> Self {
-        Self { cuts_answers: true, ..self }
+        Self { env: env.clone(), trust, tls: OnceCell::new(), kept: Mutex::default() }
     }
 
     /// Read the files that say which servers to trust. Otherwise, the first HTTPS request reads them.
@@ -205,57 +213,29 @@ impl HttpClient {
     pub async fn ask(
         &self,
         server: &HttpServer,
-        mut request: Request<Bytes>,
+        request: Request<Bytes>,
         bounds: Bounds,
     ) -> Result<Response<Bytes>, RequestError> {
-        // The host of an endpoint has only characters that are valid in a header.
-        if let Ok(host) = HeaderValue::try_from(server.authority()) {
-            request.headers_mut().entry(HOST).or_insert(host);
-        }
-        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
-        if let Some(login) = &server.login {
-            request.headers_mut().entry(AUTHORIZATION).or_insert_with(|| login.clone());
-        }
-        let request = request.map(Full::new);
         if let Some(kept) = self.take(server) {
             match self.exchange(server, kept, request.clone(), bounds).await {
                 Err(RequestError::Lost(_)) => {}
                 outcome => return outcome,
             }
         }
-        let sender = self.connect(server, bounds).await?;
-        self.exchange(server, sender, request, bounds).await
+        let connection = self.connect(server, bounds).await?;
+        self.exchange(server, connection, request, bounds).await
     }
 
     async fn exchange(
         &self,
         server: &HttpServer,
-        mut sender: Sender,
-        request: Request<Full<Bytes>>,
+        mut connection: Connection,
+        request: Request<Bytes>,
         bounds: Bounds,
     ) -> Result<Response<Bytes>, RequestError> {
-        let answering = async {
-            sender.ready().await.map_err(failed)?;
-            let (head, mut incoming) = sender.send_request(request).await.map_err(failed)?.into_parts();
-            let mut body = Vec::new();
-            while let Some(frame) = incoming.frame().await {
-                let data = frame
-                    .map_err(|error| RequestError::Lost(error.to_string()))?
-                    .into_data()
-                    .unwrap_or_default();
-                let room = bounds.body_max - body.len();
-                body.extend_from_slice(&data[..data.len().min(room)]);
-                if data.len() > room {
-                    return Ok((Response::from_parts(head, body.into()), false));
-                }
-            }
-            Ok::<_, RequestError>((Response::from_parts(head, body.into()), true))
-        };
-        let answered = timeout(bounds.answer, answering).await;
-        let (answer, is_whole) = answered.map_err(|_| RequestError::AnswerTimeout(bounds.answer))??;
+        let (answer, is_whole) = connection.ask(server, request, bounds).await?;
         if !is_whole {
-            // The connection ends with the rest of the answer.
-            return if self.cuts_answers { Ok(answer) } else { Err(RequestError::TooLong(bounds.body_max)) };
+            return Err(RequestError::TooLong(bounds.body_max));
         }
         let mut kept = self.kept.lock();
         // Redirects can name any number of servers.
@@ -264,20 +244,24 @@ impl HttpClient {
         }
         let idle = kept.entry(server.clone()).or_default();
         if idle.len() < KEPT_MAX {
-            idle.push(sender);
+            idle.push(connection);
         }
         drop(kept);
         Ok(answer)
     }
 
     /// Take the most recently used connection to a server: it is the least likely to be closed soon.
-    fn take(&self, server: &HttpServer) -> Option<Sender> {
+    fn take(&self, server: &HttpServer) -> Option<Connection> {
         let mut kept = self.kept.lock();
         let idle = kept.get_mut(server)?;
-        std::iter::from_fn(|| idle.pop()).find(|sender| !sender.is_closed())
+        std::iter::from_fn(|| idle.pop()).find(|connection| !connection.is_closed())
     }
 
-    async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Sender, RequestError> {
+    /// Open a connection that the client does not keep. A TLS handshake runs with its first request.
+    ///
+    /// # Errors
+    /// The server cannot be reached, or TLS cannot be set up.
+    pub async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Connection, RequestError> {
         let HttpServer { endpoint, secure, .. } = server;
         let connecting = match endpoint.path() {
             Some(path) => self.env.net.connect_unix(path),
@@ -286,24 +270,84 @@ impl HttpClient {
         let connecting = timeout(bounds.connect, connecting).await;
         let conn = connecting.map_err(|_| RequestError::ConnectTimeout(bounds.connect))?;
         let mut conn = conn.map_err(RequestError::Unreachable)?;
+        let mut layered = None;
         if *secure {
             let config = Arc::clone(self.read_trust().await?);
             let setup_failed = |reason: String| TlsError::Setup { reason };
             let name = ServerName::try_from(endpoint.host().to_owned());
             let name = name.map_err(|error| setup_failed(error.to_string()))?;
             let tls = ClientConnection::new(config, name).map_err(|error| setup_failed(error.to_string()))?;
-            conn = wrap(conn, Stack::tls(tls)).0;
+            let wrapped = wrap(conn, Stack::tls(tls));
+            (conn, layered) = (wrapped.0, Some(wrapped.1));
         }
         let io = TokioIo::new(tokio::io::join(conn.reader, conn.writer));
         let mut builder = http1::Builder::new();
         // Small servers look for headers in their usual capitalisation.
         builder.max_buf_size(HEAD_MAX).title_case_headers(true);
+        // Otherwise each connection keeps a buffer of the size of its largest request.
+        builder.writev(true);
         let (sender, connection) = builder.handshake(io).await.map_err(failed)?;
         self.env.background.spawn(Box::pin(async move {
             // An error here also fails the request, which reports it.
             let _ = connection.await;
         }));
-        Ok(sender)
+        Ok(Connection { sender, tls: layered })
+    }
+}
+
+impl Connection {
+    /// Whether the server has closed it.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    /// Send a request once. Return the answer as far as `bounds` allow, and whether that is all of it. Only then can the
+    /// connection take another request.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn ask(
+        &mut self,
+        server: &HttpServer,
+        mut request: Request<Bytes>,
+        bounds: Bounds,
+    ) -> Result<(Response<Bytes>, bool), RequestError> {
+        // The host of an endpoint has only characters that are valid in a header.
+        if let Ok(host) = HeaderValue::try_from(server.authority()) {
+            request.headers_mut().entry(HOST).or_insert(host);
+        }
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+        if let Some(login) = &server.login {
+            request.headers_mut().entry(AUTHORIZATION).or_insert_with(|| login.clone());
+        }
+
+        let answered = timeout(bounds.answer, self.exchange(request.map(Full::new), bounds.body_max)).await;
+        let answered = answered.unwrap_or(Err(RequestError::AnswerTimeout(bounds.answer)));
+        answered.map_err(|error| match error {
+            _ if self.tls.as_ref().is_none_or(|tls| tls.session().is_some()) => error,
+            RequestError::Lost(why) => RequestError::Handshake(why),
+            other => RequestError::Handshake(other.to_string()),
+        })
+    }
+
+    async fn exchange(
+        &mut self,
+        request: Request<Full<Bytes>>,
+        body_max: usize,
+    ) -> Result<(Response<Bytes>, bool), RequestError> {
+        self.sender.ready().await.map_err(failed)?;
+        let (head, mut incoming) = self.sender.send_request(request).await.map_err(failed)?.into_parts();
+        let mut body = Vec::new();
+        while let Some(frame) = incoming.frame().await {
+            let frame = frame.map_err(|error| RequestError::Lost(error.to_string()))?;
+            let (data, room) = (frame.into_data().unwrap_or_default(), body_max - body.len());
+            body.extend_from_slice(&data[..data.len().min(room)]);
+            if data.len() > room {
+                return Ok((Response::from_parts(head, body.into()), false));
+            }
+        }
+        Ok((Response::from_parts(head, body.into()), true))
     }
 }
 

@@ -1,21 +1,25 @@
 //! How a message's headers travel as HTTP headers: from a publisher to the node, and from the node to an application. Pure.
 //!
-//! Trace context, CloudEvents and the content type keep their names, so their libraries work unchanged. Every other name gets
+//! Trace context, CloudEvents and the content's type and encoding keep their names, so their libraries work unchanged. Every other name gets
 //! a prefix. So clients store nothing by accident, and a publisher cannot forge `Authorization` or `Host`.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bruit_wire::nsq::{HeaderBlock, Headers};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 const PREFIX: &str = "bruit-header-";
 /// For a value that HTTP cannot carry.
 const BASE64_PREFIX: &str = "bruit-base64-";
+const CLOUD_EVENT_PREFIX: &str = "ce-";
 /// W3C's lists. They may come in several lines, which mean the same as one line with commas.
 const LISTS: [&str; 2] = ["tracestate", "baggage"];
 
 /// Whether a header has the same name in HTTP. `name` is in lower case.
 fn keeps_its_name(name: &str) -> bool {
-    ["content-type", "traceparent"].contains(&name) || LISTS.contains(&name) || name.starts_with("ce-")
+    ["content-type", "content-encoding", "traceparent"].contains(&name)
+        || LISTS.contains(&name)
+        || name.starts_with(CLOUD_EVENT_PREFIX)
 }
 
 /// The headers to store with a message that was published with these HTTP headers.
@@ -48,6 +52,9 @@ pub fn to_http(headers: Headers<'_>, request: &mut HeaderMap) {
         let (name, value) = match is_plain {
             true if keeps_its_name(&name) => (name, HeaderValue::from_bytes(value)),
             true => (format!("{PREFIX}{name}"), HeaderValue::from_bytes(value)),
+            false if name.starts_with(CLOUD_EVENT_PREFIX) => {
+                (name, HeaderValue::try_from(percent_encoded(value)))
+            }
             false => (format!("{BASE64_PREFIX}{name}"), HeaderValue::try_from(BASE64_STANDARD.encode(value))),
         };
         // A name from another node may be anything.
@@ -55,6 +62,14 @@ pub fn to_http(headers: Headers<'_>, request: &mut HeaderMap) {
             let _ = request.try_insert(name, value);
         }
     }
+}
+
+/// An attribute as the HTTP binding of CloudEvents wants it. Not every SDK sends it so. Escapes that it has already are kept.
+fn percent_encoded(value: &[u8]) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"');
+    // Python and Node.js write headers in Latin-1.
+    let latin1 = |_| value.iter().copied().map(char::from).collect();
+    utf8_percent_encode(&str::from_utf8(value).map_or_else(latin1, str::to_owned), ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -95,6 +110,16 @@ mod tests {
             (&[("Bruit-Base64-A", "ü")], "not base64"),
         ] {
             assert!(stored(request).is_err_and(|why| why.contains(says)), "{request:?}");
+        }
+    }
+
+    #[test]
+    fn an_attribute_beyond_ascii_keeps_its_name_and_is_escaped() {
+        for value in ["größe 1%25".as_bytes(), b"gr\xf6\xdfe 1%25"] {
+            let (mut block, mut request) = (HeaderBlock::default(), HeaderMap::new());
+            block.add("ce-subject", value).unwrap();
+            to_http(block.headers(), &mut request);
+            assert_eq!(request["ce-subject"], "gr%C3%B6%C3%9Fe%201%25");
         }
     }
 

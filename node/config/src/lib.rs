@@ -81,6 +81,8 @@ pub struct Config {
     pub policies: Vec<Policy>,
     /// The channels whose messages this node posts to an application.
     pub push: Vec<PushTarget>,
+    /// Most open requests of all those together.
+    pub max_push_requests: usize,
     /// Which latencies are kept.
     pub latency: LatencyConfig,
     /// When something is wrong with a queue.
@@ -120,6 +122,17 @@ pub struct PushTarget {
     pub url: Url,
     /// Most requests at a time, for each topic.
     pub concurrency: usize,
+    /// Nothing is posted while a GET of this gets no 2xx.
+    pub health: Option<Url>,
+    /// The type of messages that name none.
+    pub content_type: Option<String>,
+}
+
+impl PushTarget {
+    /// Most requests at a time that it asks for. A pattern may match any number of topics.
+    pub fn requests_max(&self) -> usize {
+        if self.topic.contains('*') { usize::MAX } else { self.concurrency }
+    }
 }
 
 /// Unix sockets to listen on instead of ports.
@@ -241,6 +254,7 @@ impl Default for Config {
             copies: ReplicationConfig::default(),
             policies: Vec::new(),
             push: Vec::new(),
+            max_push_requests: 4_096,
             latency: LatencyConfig::default(),
             alarms: Alarms::default(),
             events: true,

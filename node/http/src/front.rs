@@ -15,7 +15,6 @@ use crate::{
     body::{Bodies, Received},
     expensive::Expensive,
     guard::Guard,
-    output::WaitingOutput,
     query::Query,
     reply::ApiError,
     serve::{ClientAddress, scheme},
@@ -63,7 +62,7 @@ impl Front {
 
     /// An answer that counts against `--max-waiting-output` until its client has read it.
     pub fn output(&self, bytes: Vec<u8>) -> Body {
-        WaitingOutput::body(&self.node().broker, bytes)
+        Body::from(self.queues.answers.count(bytes))
     }
 
     /// Who has sent a request.

@@ -1,10 +1,10 @@
-//! What every API over HTTP needs. It knows no path.
+//! What every API over HTTP needs. It knows no path but those of the probes.
 //!
 //! [`listen`] binds an address, and [`serve`] runs its connections within [`timeouts`]. A request is checked by [`origin`] and
 //! the [`guard`], read by [`query`] and [`body`], and answered with a [`reply`]. The APIs of a node share one [`front`].
 //!
 //! **Invariant:** nothing a client sends makes this crate hold more than its named limits: connections and header sizes in
-//! [`serve`], bodies in [`body`], and long answers in [`expensive`] and [`output`].
+//! [`serve`] and [`overflow`], bodies in [`body`], and long answers in [`expensive`].
 
 pub mod body;
 pub mod cookie;
@@ -14,7 +14,7 @@ pub mod front;
 pub mod guard;
 pub mod listen;
 pub mod origin;
-pub mod output;
+mod overflow;
 pub mod page;
 pub mod query;
 pub mod reply;

@@ -11,7 +11,7 @@ use bruit_cluster::ask::Missing;
 use bruit_queues::Error;
 use http::{
     HeaderName, HeaderValue, StatusCode,
-    header::{CONTENT_TYPE, WWW_AUTHENTICATE},
+    header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use serde::Serialize;
 
@@ -131,6 +131,11 @@ impl IntoResponse for ApiError {
 /// The answer to a request that is for no endpoint.
 pub fn not_found() -> Response {
     ApiError::absent("NOT_FOUND").into_response()
+}
+
+/// A refusal for lack of connections. It ends its own, which a client's pool would keep.
+pub fn turned_away(error: ApiError) -> Response {
+    ([(CONNECTION, "close"), (RETRY_AFTER, "1")], error).into_response()
 }
 
 /// Add a hint to an answer. One that is not fit for a header is left out.

@@ -14,7 +14,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::timeouts::{Phase, TimedConn};
+use super::{
+    overflow::Overflow,
+    timeouts::{Phase, TimedConn},
+};
 
 /// How long a connection may be idle between two requests. The limit is long because closing races with the next
 /// request: a client that publishes only now and then would lose one.
@@ -61,7 +64,7 @@ pub enum Prelude {
 }
 
 /// Serve HTTP on `listener` until `shutdown` is told, then give requests in progress a few seconds. Connections beyond
-/// `max` are closed on arrival, so that their clients do not wait.
+/// `max` are [only for probes](super::overflow).
 ///
 /// Requests run on `background`, to which the listener must belong. The result resolves at the end.
 pub fn serve_with(
@@ -93,6 +96,7 @@ async fn accept(
     max: u32,
 ) {
     let slots = Arc::new(Semaphore::new(max as usize));
+    let overflow = Overflow::new(&service, max);
     loop {
         let accepted = tokio::select! {
             biased;
@@ -108,7 +112,16 @@ async fn accept(
             }
         };
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            tracing::debug!(%peer, limit = max, "too many HTTP connections, this one is closed");
+            if let Some(visit) = overflow.admit().await {
+                let (prelude, service, shutdown) =
+                    (Arc::clone(&prelude), overflow.service(), shutdown.clone());
+                background.spawn(Box::pin(async move {
+                    // The shortcut would take publishes.
+                    let prelude =
+                        if matches!(*prelude, Prelude::Tls(_)) { &*prelude } else { &Prelude::None };
+                    visit.limit(serve_connection(conn, peer, prelude, service, shutdown)).await;
+                }));
+            }
             continue;
         };
         let (prelude, service, shutdown) = (Arc::clone(&prelude), service.clone(), shutdown.clone());
@@ -389,11 +402,16 @@ mod tests {
         timeout(Duration::from_secs(3600), given_up).await.expect("the server gives up within the hour");
     }
 
-    #[tokio::test]
-    async fn one_connection_too_many_is_closed_and_a_failed_accept_ends_nothing() {
+    #[tokio::test(start_paused = true)]
+    async fn one_connection_too_many_is_only_for_probes_and_a_failed_accept_ends_nothing() {
         let server = Server::start();
         let mut held: Vec<_> = (0..CONNECTIONS_MAX).map(|_| server.connect()).collect();
         assert_eq!(read_to_close(&mut server.connect()).await, "");
+        for (path, status) in [("/health/live", "200"), ("/pub", "503")] {
+            let mut beyond = server.connect();
+            beyond.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
+            assert!(read_to_close(&mut beyond).await.starts_with(&format!("HTTP/1.1 {status} ")));
+        }
         server.incoming.send(Err(io::ErrorKind::OutOfMemory.into())).unwrap();
         held[0].write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
         assert!(read_to_close(&mut held[0]).await.starts_with("HTTP/1.1 200 "));

@@ -1,46 +1,62 @@
 //! HTTP push: the node posts each message of a channel to the application beside it.
 //!
-//! A [`pusher`] pulls as many messages as it has free slots. The [`verdict`] on an answer decides about its message, and a
-//! [`pause`] spares an application that is down or overloaded. This module keeps one pusher for each channel that the node's
-//! settings name.
+//! Each entry of the settings is an [`application`], with its [`connections`] and its [`budget`]. Each of its topics has a
+//! [`pusher`], which takes messages, posts them, and forms a [`verdict`] on each answer. The pusher's [`breaker`] decides how many
+//! requests are open, and whether a failure is the message's fault or the application's. This module keeps one pusher for each
+//! channel that the settings name.
 //!
 //! **Invariants:** only the node's own settings name a URL, and no redirect is followed. Otherwise whoever can set a policy
-//! could make every node call its local services. A message that has not reached the application has used no attempt.
+//! could make every node call its local services. While different messages fail and none succeeds, none uses an attempt.
 
-mod pause;
+mod application;
+mod breaker;
+mod budget;
+mod connections;
+mod intake;
+mod page;
 mod pusher;
+mod report;
+mod request;
 mod verdict;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use bruit_access::http_client::HttpClient;
-use bruit_broker::{Broker, ERRORS, EVENTS, millis};
+use bruit_broker::{Broker, ERRORS, EVENTS};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, PushTarget};
-use bruit_env::{
-    Env, LogThrottle,
-    exit::{self, Exit},
-};
+use bruit_env::{Env, LogThrottle, Rising, exit::Exiting};
 use bruit_journal::matches;
 use bruit_pull::{Pulls, Queue};
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, show_duration};
+use futures_util::future::join;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep, timeout};
 
-use self::pusher::Pusher;
+use self::{application::Application, budget::Budget, pusher::Pusher};
+pub use self::{
+    report::{PushFigures, TroubledPush},
+    verdict::Status,
+};
 
 /// The least time between two comparisons of the patterns with all topics.
 const MATCH_EVERY: Duration = Duration::from_millis(50);
+/// How long open requests may take when their topic is gone.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// All that a node pushes.
 pub struct Pushes {
     shared: Arc<Shared>,
+    applications: Vec<Arc<Application>>,
     /// `None` once the node stops.
-    pushers: Mutex<Option<BTreeMap<Queue, Running>>>,
+    pushers: Mutex<Option<BTreeMap<Queue, Arc<Pusher>>>>,
 }
 
 /// What all pushers need.
@@ -49,32 +65,25 @@ struct Shared {
     broker: Arc<Broker>,
     mesh: MeshHandle,
     pulls: Arc<Pulls>,
-    http: HttpClient,
     /// `--max-req-timeout`.
     longest_delay: Duration,
-    pauses: LogThrottle,
     refusals: LogThrottle,
+    /// How many [`Held`] live.
+    holds: AtomicUsize,
+    /// Rises when pushers have to look again whether they may take messages.
+    news: News,
 }
 
-/// A pusher's task. Dropping this stops it.
-struct Running {
-    pusher: Arc<Pusher>,
-    stop: Exit,
-    ended: oneshot::Receiver<()>,
+/// A count that any thread may raise by one.
+#[derive(Default)]
+struct News {
+    count: Rising,
+    telling: Mutex<()>,
 }
 
-/// A channel that waits for its application.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PausedPush {
-    pub topic: String,
-    pub channel: String,
-    /// The application's scheme, host and port.
-    pub server: String,
-    pub for_ms: u64,
-    /// The last error: why there is no connection, or the status.
-    pub error: String,
-}
+/// While this lives, the node takes no messages to push.
+#[must_use = "pushes go on when this is dropped"]
+pub struct Held(Arc<Shared>);
 
 impl Pushes {
     /// Begin to push what the settings name.
@@ -84,97 +93,202 @@ impl Pushes {
         broker: &Arc<Broker>,
         mesh: &MeshHandle,
         pulls: &Arc<Pulls>,
-        exit: &exit::Exiting,
+        exit: &Exiting,
     ) -> Arc<Self> {
-        let shared = Shared {
+        let shared = Arc::new(Shared {
             env: env.clone(),
             broker: Arc::clone(broker),
             mesh: mesh.clone(),
             pulls: Arc::clone(pulls),
-            http: HttpClient::new(env, Default::default()).cutting_answers(),
             longest_delay: config.limits.max_req_timeout,
-            pauses: LogThrottle::default(),
             refusals: LogThrottle::default(),
-        };
-        let pushes = Arc::new(Self { shared: Arc::new(shared), pushers: Mutex::new(Some(BTreeMap::new())) });
-        pushes.reconcile(&config.push, &[]);
+            holds: AtomicUsize::new(0),
+            news: News::default(),
+        });
+        let applications = applications(config, &shared, exit);
+        let pushes = Arc::new(Self { shared, applications, pushers: Mutex::new(Some(BTreeMap::new())) });
+        pushes.reconcile(&[]);
         if config.push.iter().any(|target| target.topic.contains('*')) {
-            env.spawn_until(exit, Arc::clone(&pushes).follow_topics(config.push.clone()));
+            env.spawn_until(exit, Arc::clone(&pushes).follow_topics());
         }
         pushes
     }
 
-    async fn follow_topics(self: Arc<Self>, targets: Vec<PushTarget>) {
+    async fn follow_topics(self: Arc<Self>) {
         let mesh = &self.shared.mesh;
         loop {
             // Read the count before the view, so that no newer view is missed.
             let shown = mesh.views_shown();
-            self.reconcile(&targets, &mesh.view().topics());
+            self.reconcile(&mesh.view().topics());
             sleep(MATCH_EVERY).await;
             mesh.view_after(shown).await;
         }
     }
 
-    /// Start the pushers that are missing, and stop those whose topics are gone.
-    fn reconcile(&self, targets: &[PushTarget], topics: &[TopicName]) {
+    /// Start the pushers that are missing, and end those whose topics are gone.
+    fn reconcile(&self, topics: &[TopicName]) {
         let mut pushers = self.pushers.lock();
         let Some(pushers) = &mut *pushers else { return };
-        let wanted = wanted(targets, topics);
-        pushers.retain(|queue, _| wanted.contains_key(queue));
-        for (queue, target) in wanted {
-            pushers.entry(queue).or_insert_with_key(|queue| self.run(queue, target));
+        let wanted = wanted(&self.applications, topics);
+        let gone = Vec::from_iter(pushers.keys().filter(|queue| !wanted.contains_key(queue)).cloned());
+        if !gone.is_empty() {
+            let ends_at = Instant::now() + GRACE_PERIOD;
+            gone.iter().filter_map(|queue| pushers.remove(queue)).for_each(|pusher| pusher.end(ends_at));
+            self.shared.news.tell();
+        }
+
+        for (queue, application) in wanted {
+            pushers.entry(queue).or_insert_with_key(|queue| {
+                let pusher = Pusher::new(&self.shared, queue.clone(), application);
+                let running = Arc::clone(&pusher);
+                self.shared.env.background.spawn(Box::pin(async move { running.run().await }));
+                pusher
+            });
         }
     }
 
-    fn run(&self, queue: &Queue, target: &PushTarget) -> Running {
-        let ((stop, stopping), (done, ended)) = (exit::channel(), oneshot::channel());
-        let pusher = Pusher::new(&self.shared, queue.clone(), target.clone());
-        let running = Arc::clone(&pusher);
-        self.shared.env.background.spawn(Box::pin(async move {
-            running.run(&stopping).await;
-            let _ = done.send(());
-        }));
-        Running { pusher, stop, ended }
+    fn pushers(&self) -> Vec<Arc<Pusher>> {
+        self.pushers.lock().iter().flat_map(BTreeMap::values).cloned().collect()
     }
 
     /// The channels that wait for their application.
-    pub fn paused(&self) -> Vec<PausedPush> {
-        let (now, pushers) = (Instant::now(), self.pushers.lock());
-        let paused = pushers.iter().flatten().filter_map(|(queue, Running { pusher, .. })| {
-            let pause = pusher.pause.lock().clone().filter(|pause| pause.is_current(now))?;
-            Some(PausedPush {
-                topic: queue.topic.to_string(),
-                channel: queue.channel.to_string(),
-                server: pusher.target.url.to_string(),
-                for_ms: millis(now - pause.since),
-                error: pause.error,
-            })
-        });
-        paused.collect()
+    pub fn paused(&self) -> Vec<TroubledPush> {
+        let now = Instant::now();
+        self.pushers().iter().filter_map(|pusher| pusher.paused(now)).collect()
     }
 
-    /// Take no more messages, and give open requests a few seconds.
-    pub async fn stop(&self) {
-        let pushers = self.pushers.lock().take().unwrap_or_default();
-        pushers.values().for_each(|running| running.stop.tell());
-        for running in pushers.into_values() {
-            let _ = running.ended.await;
-        }
+    /// The channels that go on, although their last request has failed.
+    pub fn failing(&self) -> Vec<TroubledPush> {
+        let now = Instant::now();
+        self.pushers().iter().filter_map(|pusher| pusher.failing(now)).collect()
+    }
+
+    /// The figures of each entry.
+    pub fn figures(&self) -> Vec<PushFigures> {
+        let (now, pushers) = (Instant::now(), self.pushers());
+        let figures = self.applications.iter().map(|application| {
+            let PushTarget { topic, channel, concurrency, .. } = &application.target;
+            let mut figures = PushFigures {
+                topic: topic.clone(),
+                channel: channel.to_string(),
+                requests: application.requests.lock().clone(),
+                concurrency: *concurrency,
+                ..PushFigures::default()
+            };
+            for pusher in pushers.iter().filter(|pusher| Arc::ptr_eq(&pusher.application, application)) {
+                figures.paused += usize::from(pusher.paused(now).is_some());
+                let standing = pusher.standing.lock();
+                figures.open += standing.open;
+                figures.concurrency = figures.concurrency.min(standing.limit);
+            }
+            figures
+        });
+        figures.collect()
+    }
+
+    /// Take no more messages while the result lives, and give back those that are not being worked on. Return once all open
+    /// requests are answered and settled, or after `wait`. Those that are still open then go on.
+    pub async fn hold(&self, wait: Duration) -> Held {
+        self.shared.holds.fetch_add(1, SeqCst);
+        let held = Held(Arc::clone(&self.shared));
+        let (news, pushers) = (self.shared.news.tell(), self.pushers());
+        log_wait(&pushers, wait);
+        let _ = timeout(wait, all_rested(&pushers, news)).await;
+        held
+    }
+
+    /// Take no more messages, for good. Requests that are still open after `wait` are cut off, and use no attempt.
+    pub async fn stop(&self, wait: Duration) {
+        let pushers = Vec::from_iter(self.pushers.lock().take().unwrap_or_default().into_values());
+        let ends_at = Instant::now() + wait;
+        pushers.iter().for_each(|pusher| pusher.end(ends_at));
+        self.shared.news.tell();
+        log_wait(&pushers, wait);
+        all_rested(&pushers, u64::MAX).await;
     }
 }
 
+impl Drop for Pushes {
+    /// A start may fail half-way.
+    fn drop(&mut self) {
+        self.pushers().iter().for_each(|pusher| pusher.end(Instant::now()));
+        self.shared.news.tell();
+    }
+}
+
+impl News {
+    /// Return the new count.
+    fn tell(&self) -> u64 {
+        let _telling = self.telling.lock();
+        self.count.raise(self.count.now() + 1);
+        self.count.now()
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.0.holds.fetch_sub(1, SeqCst);
+        self.0.news.tell();
+    }
+}
+
+/// One application for each entry, with its share of the budgets.
+fn applications(config: &Config, shared: &Arc<Shared>, exit: &Exiting) -> Vec<Arc<Application>> {
+    let client = Arc::new(HttpClient::new(&shared.env, Default::default()));
+    let wants = Vec::from_iter(config.push.iter().map(PushTarget::requests_max));
+    // The other half is for other consumers: an application that does not read may keep its part for a whole lease.
+    let bytes = (config.limits.max_waiting_output / 2 / wants.len().max(1)).max(1);
+
+    let entries = config.push.iter().zip(budget::shares(config.max_push_requests, &wants));
+    let applications = entries.map(|(target, places)| {
+        let application = Application::new(target, &client, Budget::new(&shared.broker, places, bytes));
+        let (tended, client, shared, exit) =
+            (Arc::clone(&application), Arc::clone(&client), Arc::clone(shared), exit.clone());
+        // A socket belongs to the runtime that opened it.
+        shared.env.background.clone().spawn(Box::pin(async move {
+            let checking = tended.check_health(&client, || _ = shared.news.tell());
+            tokio::select! {
+                biased;
+                () = exit.told() => {}
+                _ = join(checking, tended.connections.close_old()) => {}
+            }
+        }));
+        application
+    });
+    applications.collect()
+}
+
+async fn all_rested(pushers: &[Arc<Pusher>], news: u64) {
+    for pusher in pushers {
+        pusher.rested.reaches(news).await;
+    }
+}
+
+fn log_wait(pushers: &[Arc<Pusher>], wait: Duration) {
+    let open = pushers.iter().map(|pusher| (pusher.standing.lock().open, &pusher.queue));
+    let busy = Vec::from_iter(open.filter(|(open, _)| *open > 0));
+    let Some((_, first)) = busy.first() else { return };
+    let requests: usize = busy.iter().map(|(open, _)| open).sum();
+    let others = if busy.len() > 1 { format!(" and {} more", busy.len() - 1) } else { String::new() };
+    tracing::info!(requests, "waiting up to {} for open pushes of {first}{others}", show_duration(wait));
+}
+
 /// The channels to push, each with the entry that names it most closely.
-fn wanted<'a>(targets: &'a [PushTarget], topics: &[TopicName]) -> BTreeMap<Queue, &'a PushTarget> {
-    let mut targets = Vec::from_iter(targets);
-    targets.sort_by_key(|target| (!target.topic.contains('*'), target.topic.replace('*', "").len()));
+fn wanted<'a>(
+    applications: &'a [Arc<Application>],
+    topics: &[TopicName],
+) -> BTreeMap<Queue, &'a Arc<Application>> {
+    let mut applications = Vec::from_iter(applications);
+    applications.sort_by_key(|it| (!it.target.topic.contains('*'), it.target.topic.replace('*', "").len()));
     let mut wanted = BTreeMap::new();
-    for target in targets {
+    for application in applications {
+        let target = &application.target;
         // A consumer would keep an ephemeral topic alive for good.
         let is_users =
             |topic: &&TopicName| ![EVENTS, ERRORS].contains(&topic.as_str()) && !topic.is_ephemeral();
         let matched = topics.iter().filter(is_users).filter(|topic| matches(&target.topic, topic.as_str()));
         for topic in matched.cloned().chain(TopicName::new(&target.topic)) {
-            wanted.insert(Queue { topic, channel: target.channel.clone() }, target);
+            wanted.insert(Queue { topic, channel: target.channel.clone() }, application);
         }
     }
     wanted

@@ -1,19 +1,19 @@
-//! The task that posts one channel's messages.
+//! The task that posts one channel's messages. It decides nothing: it tells the [`Breaker`] what happens, and does what that says.
 
-use std::{future::pending, sync::Arc, time::Duration};
-
-use bruit_access::{
-    http_client::{Bounds, RequestError},
-    message_headers,
+use std::{
+    collections::BTreeMap,
+    future::pending,
+    iter, mem,
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
 };
+
+use bruit_access::http_client::{Bounds, RequestError};
 use bruit_broker::{Backoff, millis};
-use bruit_config::PushTarget;
-use bruit_env::{BoxFut, exit::Exiting};
-use bruit_pull::{Leased, Outcome, Pull, PullError, Queue, Receipt, Via};
-use bruit_wire::nsq::MessageView;
+use bruit_env::{BoxFut, Rising};
+use bruit_pull::{Leased, Outcome, Queue, Receipt, Via};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -22,180 +22,135 @@ use tokio::{
 
 use crate::{
     Shared,
-    pause::Pause,
-    verdict::{Fate, Verdict},
+    application::{ANSWER_MAX, Application, CONNECT_TIMEOUT},
+    breaker::{Action, Answer, Breaker, Delivery, Facts},
+    budget::Place,
+    intake::{self, LEASE_MARGIN, Taken},
+    report::Standing,
+    request,
+    verdict::Verdict,
 };
 
 /// The delays between retries, unless a policy names others.
 const BACKOFF: Backoff = Backoff { first: 1_000, longest: 600_000 };
-/// A lease is this much longer than its request may take, in ms, so that the answer still counts.
-const LEASE_MARGIN: u32 = 5_000;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How much of an answer is read, in bytes.
-const ANSWER_MAX: usize = 64 * 1024;
-/// Roughly the most bytes in one pull.
-const PULL_BYTES: usize = 2 << 20;
-/// How long one pull waits. Another follows it, and reads the policies again.
-const PULL_WAIT: Duration = Duration::from_secs(1);
-/// The delay after a pull was refused.
-const RETRY: Duration = Duration::from_secs(1);
-/// How long open requests may take when the node stops.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
-
-/// Messages, and how long the request for each may take.
-type Batch = (Vec<Leased>, Duration);
+/// No retry comes sooner, whatever a policy or `Retry-After` says. In ms.
+const DELAY_MIN: u64 = 100;
 
 pub(crate) struct Pusher {
     shared: Arc<Shared>,
-    queue: Queue,
-    pub(crate) target: PushTarget,
-    pub(crate) pause: Mutex<Option<Pause>>,
+    pub(crate) queue: Queue,
+    pub(crate) application: Arc<Application>,
+    pub(crate) standing: Mutex<Standing>,
+    /// When it cuts off its open requests and ends. It takes no more messages once this is set.
+    ends_at: Mutex<Option<Instant>>,
+    /// The latest [news](Shared::news) after which it was withdrawn and had no message left. [`u64::MAX`] once it has ended.
+    pub(crate) rested: Rising,
+}
+
+/// A message between its pull and its answer.
+struct Message {
+    receipt: Receipt,
+    /// How long its request may take, in ms.
+    time_limit: u32,
+    /// Until it is posted.
+    unposted: Option<(Bytes, Option<Place>)>,
+    /// Whether it has waited here for so long that its lease was renewed.
+    has_waited: bool,
+    /// Once it has failed.
+    verdict: Option<Verdict>,
+}
+
+/// The state of a running pusher.
+struct Work<'a> {
+    pusher: &'a Pusher,
+    breaker: Breaker,
+    messages: BTreeMap<Delivery, Message>,
+    /// With how many messages it is for. It is kept when further slots become free: a new one would make other nodes grant
+    /// credit anew.
+    pulling: Option<(usize, BoxFut<'a, Vec<Taken>>)>,
+    /// The first pull makes the channel, which has to collect messages also while the application is not well.
+    has_pulled: bool,
+    open: FuturesUnordered<BoxFut<'a, (Delivery, Verdict)>>,
+    settling: FuturesUnordered<BoxFut<'a, ()>>,
 }
 
 impl Pusher {
-    pub(crate) fn new(shared: &Arc<Shared>, queue: Queue, target: PushTarget) -> Arc<Self> {
-        Arc::new(Self { shared: Arc::clone(shared), queue, target, pause: Mutex::default() })
+    pub(crate) fn new(shared: &Arc<Shared>, queue: Queue, application: &Arc<Application>) -> Arc<Self> {
+        Arc::new(Self {
+            shared: Arc::clone(shared),
+            queue,
+            application: Arc::clone(application),
+            standing: Mutex::default(),
+            ends_at: Mutex::default(),
+            rested: Rising::default(),
+        })
     }
 
-    /// Keep as many requests open as the application can take, until told to `stop`.
-    pub(crate) async fn run(&self, stop: &Exiting) {
-        let mut open = FuturesUnordered::new();
-        // A waiting pull is kept when further slots become free: a new one would make other nodes grant credit anew.
-        let mut pulling: Option<BoxFut<'_, Batch>> = None;
+    /// Take no more messages, and end once none is left, or `at` the latest. It hears of this with the next news.
+    pub(crate) fn end(&self, at: Instant) {
+        *self.ends_at.lock() = Some(at);
+    }
+
+    /// Keep as many requests open as the application can take, until told to [end](Self::end).
+    pub(crate) async fn run(&self) {
+        let mut work = Work {
+            pusher: self,
+            breaker: Breaker::new(self.application.target.concurrency),
+            messages: BTreeMap::new(),
+            pulling: None,
+            has_pulled: false,
+            open: FuturesUnordered::new(),
+            settling: FuturesUnordered::new(),
+        };
         loop {
-            let resumes = self.pause.lock().as_ref().map(|pause| pause.until);
-            let slots = if resumes.is_some() { 1 } else { self.target.concurrency };
-            if pulling.is_none() && open.len() < slots {
-                pulling = Some(Box::pin(self.pull(slots - open.len(), resumes)));
-            }
-            let pulled = async {
-                match &mut pulling {
-                    Some(pull) => pull.await,
-                    None => pending().await,
-                }
-            };
-            select! {
-                biased;
-                () = stop.told() => break,
-                Some(first) = open.next() => {
-                    let others = std::iter::from_fn(|| open.next().now_or_never().flatten());
-                    self.settle(std::iter::once(first).chain(others));
-                    if self.pause.lock().is_some() {
-                        pulling = None;
-                    }
-                }
-                (batch, limit) = pulled => {
-                    pulling = None;
-                    open.extend(batch.into_iter().map(|leased| self.post(leased, limit)));
-                }
-            }
-        }
+            // Read the news before what it is about, so that none is missed.
+            let (news, now) = (self.shared.news.count.now(), Instant::now());
+            let ends_at = *self.ends_at.lock();
+            let is_held = ends_at.is_some() || self.shared.holds.load(SeqCst) > 0;
+            work.step(is_held, now);
 
-        drop(pulling);
-        let last_answers = async {
-            while let Some(answered) = open.next().await {
-                self.settle([answered].into_iter());
+            let is_at_rest = is_held && work.messages.is_empty() && work.settling.is_empty();
+            if ends_at.is_some_and(|at| is_at_rest || at <= now) {
+                break;
             }
-        };
-        let _ = timeout(GRACE_PERIOD, last_answers).await;
+            if is_at_rest {
+                self.rested.raise(news);
+            }
+            work.wait(news, work.breaker.wake_at(now).into_iter().chain(ends_at).min()).await;
+        }
+        work.cut_off().await;
+        self.rested.raise(u64::MAX);
     }
 
-    /// Take up to `count` messages, after the pause that ends at `resumes`.
-    async fn pull(&self, count: usize, resumes: Option<Instant>) -> Batch {
-        if let Some(resumes) = resumes {
-            sleep_until(resumes).await;
-        }
+    async fn post(&self, leased: Leased, time_limit: Duration, is_suspect: bool) -> Verdict {
+        let Application { target, connections, .. } = &*self.application;
+        let request = request::of(&leased.frame, leased.receipt.attempts, &self.queue, target);
+        // The message leaves the budget as soon as the connection has written it.
+        drop(leased);
+        // A connection that takes longer than the request may would look like a slow answer.
+        let connect = CONNECT_TIMEOUT.min(time_limit / 2);
+        let bounds = Bounds { connect, answer: time_limit, body_max: ANSWER_MAX };
+        let answer = match request {
+            // The answer has its own limit. This one keeps a slow connection and a slow answer together within the lease.
+            Some(request) => {
+                timeout(time_limit + connect, connections.ask(request, bounds, is_suspect)).await
+            }
+            None => Ok(Err(RequestError::Lost("the message is malformed".to_owned()))),
+        };
+        Verdict::of(
+            answer.unwrap_or(Err(RequestError::AnswerTimeout(time_limit))),
+            self.shared.env.wall.now(),
+        )
+    }
+
+    /// Answer for messages. `error` is kept beside those that become dead letters.
+    async fn settle(&self, receipts: Vec<Receipt>, outcome: Outcome, error: Option<String>) {
         let pulls = &self.shared.pulls;
-        // A pull creates its topic, and a pattern must not bring back one that was deleted a moment ago.
-        let topic = self.queue.topic.as_str();
-        let is_missing = self.target.topic.contains('*') && self.shared.broker.topic(topic).is_none();
-        if is_missing && !self.shared.mesh.current_view().await.knows(topic) {
-            sleep_until(Instant::now() + RETRY).await;
-            return Batch::default();
-        }
-        let limit = pulls.lease(&self.queue);
-        let pull = Pull {
-            messages: count as u64,
-            bytes: PULL_BYTES,
-            wait: PULL_WAIT,
-            lease: limit + LEASE_MARGIN,
-            whole_keys: false,
-        };
-        let leased = match pulls.pull(&self.queue, Via::Push, pull).await {
-            Ok(leased) => leased,
-            Err(why) => self.refused(&why).await,
-        };
-        (leased, Duration::from_millis(limit.into()))
-    }
-
-    async fn refused(&self, why: &PullError) -> Vec<Leased> {
-        if self.shared.refusals.due().is_some() {
-            tracing::warn!("cannot push {}: {why}", self.queue);
-        }
-        sleep_until(Instant::now() + RETRY).await;
-        Vec::new()
-    }
-
-    async fn post(&self, leased: Leased, limit: Duration) -> (Receipt, Verdict) {
-        let answer = timeout(limit, self.ask(&leased, limit)).await;
-        let answer = answer.unwrap_or(Err(RequestError::AnswerTimeout(limit)));
-        (leased.receipt, Verdict::of(answer, self.shared.env.wall.now()))
-    }
-
-    async fn ask(
-        &self,
-        Leased { frame, receipt }: &Leased,
-        limit: Duration,
-    ) -> Result<Response<Bytes>, RequestError> {
-        let unsendable = |why: String| RequestError::Lost(format!("the message cannot be sent: {why}"));
-        let message = MessageView::parse_frame(frame).ok_or_else(|| unsendable("it is malformed".into()))?;
-        let request = Request::post(self.target.url.target())
-            .header("bruit-id", &message.id[..])
-            .header("bruit-topic", self.queue.topic.as_str())
-            .header("bruit-channel", self.queue.channel.as_str())
-            .header("bruit-attempts", receipt.attempts)
-            .header("bruit-timestamp", message.timestamp)
-            .body(frame.slice_ref(message.body));
-        let mut request = request.map_err(|error| unsendable(error.to_string()))?;
-        message_headers::to_http(message.headers, request.headers_mut());
-        // A connection that takes longer than the request may would count as an attempt.
-        let bounds = Bounds { connect: CONNECT_TIMEOUT.min(limit / 2), answer: limit, body_max: ANSWER_MAX };
-        self.shared.http.ask(self.target.url.server(), request, bounds).await
-    }
-
-    /// Act on answers. The messages that have succeeded are finished together.
-    fn settle(&self, answers: impl Iterator<Item = (Receipt, Verdict)>) {
-        let (pulls, mut finished) = (&self.shared.pulls, Vec::new());
-        for (receipt, verdict) in answers {
-            self.follow(&verdict);
-            let outcome = match verdict.fate {
-                Fate::Finish => {
-                    finished.push(receipt);
-                    continue;
-                }
-                Fate::Retry => Outcome::Requeue { delay: self.delay(&receipt, &verdict) },
-                Fate::Reject => Outcome::Reject { or_delay: self.delay(&receipt, &verdict) },
-                Fate::Unseen => Outcome::Unseen,
-            };
-            // A message whose lease is over comes again anyway.
-            let is_settled = pulls.settle(&self.queue, Via::Push, &[receipt], outcome).is_empty();
-            if is_settled && verdict.fate != Fate::Unseen {
-                pulls.errors.record(&self.queue, &receipt, verdict.fate == Fate::Reject, &verdict.error);
-            }
-        }
-        if !finished.is_empty() {
-            pulls.settle(&self.queue, Via::Push, &finished, Outcome::Finish);
-        }
-    }
-
-    /// Begin, prolong or end the pause.
-    fn follow(&self, verdict: &Verdict) {
-        let mut pause = self.pause.lock();
-        let was_paused = pause.is_some();
-        *pause = Pause::after(pause.take(), verdict, Instant::now());
-        if !was_paused && pause.is_some() && self.shared.pauses.due().is_some() {
-            let why = verdict.summary();
-            tracing::warn!("{} waits for the application at {}: {why}", self.queue, self.target.url);
+        // A message whose lease is over comes again anyway.
+        let left = pulls.settle(&self.queue, Via::Push, &receipts, outcome);
+        let Some(error) = error else { return };
+        for receipt in receipts.iter().filter(|receipt| !left.contains(receipt)) {
+            pulls.errors.record(&self.queue, receipt, matches!(outcome, Outcome::Reject { .. }), &error);
         }
     }
 
@@ -206,6 +161,190 @@ impl Pusher {
                 self.shared.broker.policies().backoff(self.queue.topic.as_str(), self.queue.channel.as_str());
             policy.unwrap_or(BACKOFF).delay(receipt.owners_id().sequence(), receipt.attempts)
         };
-        verdict.retry_after.map_or_else(backoff, |asked| millis(asked.min(self.shared.longest_delay)).max(1))
+        let asked = verdict.retry_after.map(|asked| millis(asked.min(self.shared.longest_delay)));
+        asked.unwrap_or_else(backoff).max(DELAY_MIN)
+    }
+
+    /// Put an answer into the figures and the log.
+    fn note(&self, verdict: &Verdict, now: Instant) {
+        let Application { target, requests, failure_log, .. } = &*self.application;
+        *requests.lock().entry(verdict.status).or_default() += 1;
+        if verdict.summary.is_empty() {
+            return self.standing.lock().succeeded();
+        }
+        self.standing.lock().failed(&verdict.summary, now);
+        if let Some(count) = failure_log.due() {
+            tracing::warn!(
+                count,
+                "a push of {} to {} has failed: {}",
+                self.queue,
+                target.url,
+                verdict.summary
+            );
+        }
+    }
+}
+
+impl<'a> Work<'a> {
+    /// Make the world match the breaker.
+    fn step(&mut self, is_held: bool, now: Instant) {
+        let Pusher { shared, application, queue, .. } = self.pusher;
+        let facts = {
+            let health = application.health.lock();
+            Facts { now, is_withdrawn: is_held || !health.admits(), healthy_at: health.passed_at() }
+        };
+        loop {
+            let actions = self.breaker.step(facts);
+            if actions.is_empty() {
+                break;
+            }
+            self.carry_out(actions);
+        }
+
+        let wanted = self.breaker.wanted(now).max(usize::from(!self.has_pulled && !is_held));
+        self.pulling.take_if(|(count, _)| *count > wanted);
+        if self.pulling.is_none() && wanted > 0 {
+            self.pulling = Some((wanted, Box::pin(intake::take(shared, application, queue, wanted))));
+        }
+
+        let mut standing = self.pusher.standing.lock();
+        let has_paused = mem::replace(&mut standing.outage, self.breaker.outage()).is_none();
+        (standing.limit, standing.open) = (self.breaker.limit(), self.open.len());
+        if has_paused && standing.outage.is_some() && application.pause_log.due().is_some() {
+            tracing::warn!(
+                "{queue} waits for the application at {}: {}",
+                application.target.url,
+                standing.error
+            );
+        }
+    }
+
+    fn carry_out(&mut self, actions: Vec<Action>) {
+        let (mut spared, mut renewed) = (Vec::new(), BTreeMap::<u32, Vec<Receipt>>::new());
+        for action in actions {
+            match action {
+                Action::Post { delivery, is_suspect } => self.post(delivery, is_suspect),
+                Action::Blame { delivery, waited } => self.blame(delivery, waited),
+                Action::Spare(delivery) => {
+                    spared.extend(self.messages.remove(&delivery).map(|it| it.receipt))
+                }
+                Action::Renew(delivery) => {
+                    let Some(message) = self.messages.get_mut(&delivery) else { continue };
+                    message.has_waited = true;
+                    renewed.entry(message.time_limit + LEASE_MARGIN).or_default().push(message.receipt);
+                }
+            }
+        }
+        self.settle(spared, Outcome::Unseen, None);
+        for (lease, receipts) in renewed {
+            self.settle(receipts, Outcome::Extend { lease }, None);
+        }
+    }
+
+    fn post(&mut self, delivery: Delivery, is_suspect: bool) {
+        let pusher = self.pusher;
+        let Some(message) = self.messages.get_mut(&delivery) else { return };
+        let Some((frame, place)) = message.unposted.take() else { return };
+        // Meanwhile it may have been removed, or have gone to another consumer.
+        if message.has_waited && !pusher.shared.pulls.holds(&pusher.queue, Via::Push, &message.receipt) {
+            return self.breaker.withheld(delivery);
+        }
+        let leased = Leased { frame, receipt: message.receipt };
+        let time_limit = Duration::from_millis(message.time_limit.into());
+        self.open.push(Box::pin(async move {
+            let verdict = pusher.post(leased, time_limit, is_suspect).await;
+            drop(place);
+            (delivery, verdict)
+        }));
+    }
+
+    fn blame(&mut self, delivery: Delivery, waited: Duration) {
+        let Some(Message { receipt, verdict: Some(verdict), .. }) = self.messages.remove(&delivery) else {
+            return debug_assert!(false, "only a message that has failed is blamed");
+        };
+        // With 0, the channel would add its own backoff.
+        let delay = self.pusher.delay(&receipt, &verdict).saturating_sub(millis(waited)).max(1);
+        self.settle(vec![receipt], Outcome::Requeue { delay }, Some(verdict.error));
+    }
+
+    /// An answer may take a round trip, so it runs beside the requests.
+    fn settle(&mut self, receipts: Vec<Receipt>, outcome: Outcome, error: Option<String>) {
+        if !receipts.is_empty() {
+            let mut settling: BoxFut<'a, ()> = Box::pin(self.pusher.settle(receipts, outcome, error));
+            // Most are done at once, and so before the next pull says how many messages it has room for.
+            if (&mut settling).now_or_never().is_none() {
+                self.settling.push(settling);
+            }
+        }
+    }
+
+    /// Wait until something happens, and tell the breaker.
+    async fn wait(&mut self, news: u64, until: Option<Instant>) {
+        let Self { pusher, pulling, open, settling, .. } = self;
+        let pulled = async {
+            match pulling {
+                Some((_, pull)) => pull.await,
+                None => pending().await,
+            }
+        };
+        let due = async {
+            match until {
+                Some(until) => sleep_until(until).await,
+                None => pending().await,
+            }
+        };
+        select! {
+            biased;
+            () = pusher.shared.news.count.reaches(news + 1) => {}
+            Some(()) = settling.next() => {}
+            Some(first) = open.next() => {
+                let others = iter::from_fn(|| open.next().now_or_never().flatten());
+                let answers = iter::once(first).chain(others).collect();
+                self.answered(answers);
+            }
+            taken = pulled => self.took(taken),
+            () = due => {}
+        }
+    }
+
+    fn took(&mut self, taken: Vec<Taken>) {
+        (self.pulling, self.has_pulled) = (None, true);
+        let now = Instant::now();
+        for Taken { leased: Leased { frame, receipt }, place, time_limit } in taken {
+            let unposted = Some((frame, place));
+            let message = Message { receipt, time_limit, unposted, has_waited: false, verdict: None };
+            self.messages.insert(self.breaker.took(receipt.owners_id(), now), message);
+        }
+    }
+
+    /// The messages that have succeeded are finished together.
+    fn answered(&mut self, answers: Vec<(Delivery, Verdict)>) {
+        let (now, mut finished) = (Instant::now(), Vec::new());
+        for (delivery, verdict) in answers {
+            let Some(mut message) = self.messages.remove(&delivery) else { continue };
+            let time_limit = Duration::from_millis(message.time_limit.into());
+            self.pusher.note(&verdict, now);
+            self.breaker.answered(delivery, (verdict.answer, verdict.retry_after), time_limit, now);
+            if verdict.rejects {
+                let or_delay = self.pusher.delay(&message.receipt, &verdict);
+                self.settle(vec![message.receipt], Outcome::Reject { or_delay }, Some(verdict.error));
+            } else if verdict.answer == Answer::Handled {
+                finished.push(message.receipt);
+            } else {
+                message.verdict = Some(verdict);
+                self.messages.insert(delivery, message);
+            }
+        }
+        self.settle(finished, Outcome::Finish, None);
+    }
+
+    /// Hang up on the requests that are still open, and give their messages back.
+    async fn cut_off(mut self) {
+        let answered = Vec::from_iter(iter::from_fn(|| self.open.next().now_or_never().flatten()));
+        self.answered(answered);
+        self.open.clear();
+        let receipts = self.messages.values().map(|message| message.receipt).collect();
+        self.settle(receipts, Outcome::Unseen, None);
+        while self.settling.next().await.is_some() {}
     }
 }

@@ -1,80 +1,114 @@
-//! What an application's answer means for its message and for the channel. Pure.
+//! What an application's answer says, taken by itself. Pure. The [`breaker`](crate::breaker) weighs it against the others.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    time::{Duration, SystemTime},
+};
 
 use bruit_access::http_client::RequestError;
 use bytes::Bytes;
 use http::{Response, StatusCode, header::RETRY_AFTER};
-use serde::Deserialize;
 
-/// What becomes of a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
-    Finish,
-    Retry,
-    /// It is a dead letter at once.
-    Reject,
-    /// It has not reached the application, so this was no attempt.
-    Unseen,
+use crate::{
+    breaker::{Answer, Symptom},
+    page,
+};
+
+/// How a request has ended, as figures name it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Status {
+    Http(u16),
+    /// There was no connection, or no TLS session.
+    Unreachable,
+    Timeout,
+    /// The connection has ended without an answer, or with one that is not HTTP.
+    Broken,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    pub(crate) fate: Fate,
-    /// Whether the application is down or overloaded, whatever the message.
-    pub(crate) pauses: bool,
+    pub(crate) answer: Answer,
+    pub(crate) status: Status,
+    /// Whether the application wants the message to be a dead letter at once.
+    pub(crate) rejects: bool,
     pub(crate) retry_after: Option<Duration>,
     /// What went wrong; empty if nothing did.
     pub(crate) error: String,
+    /// The same without the text of the answer, which may quote a message. Anybody may read this.
+    pub(crate) summary: String,
 }
 
-/// How a handler that was written for Dapr reports a failure.
-#[derive(Deserialize)]
-struct DaprAnswer {
-    status: String,
+/// How a handler that was written for Dapr reports a failure in a 2xx.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DaprStatus {
+    Retry,
+    Drop,
 }
 
 impl Verdict {
     pub(crate) fn of(answer: Result<Response<Bytes>, RequestError>, now: SystemTime) -> Self {
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(error) => {
-                let is_down = matches!(
-                    error,
-                    RequestError::Unreachable(_) | RequestError::ConnectTimeout(_) | RequestError::Tls(_)
-                );
-                let fate = if is_down { Fate::Unseen } else { Fate::Retry };
-                return Self { fate, pauses: is_down, retry_after: None, error: error.to_string() };
-            }
-        };
-        let status = answer.status();
-        let fate = match status {
-            StatusCode::UNPROCESSABLE_ENTITY => Fate::Reject,
-            _ if status.is_success() => fate_by_body(answer.body()),
-            // Also 404: a missing route is a mistake of the deployment, and not of the message.
-            _ => Fate::Retry,
-        };
-        let error = match fate {
-            Fate::Finish => String::new(),
-            _ => format!("{} {}", status.as_u16(), String::from_utf8_lossy(answer.body()).trim()),
-        };
-        let pauses = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
-        Self { fate, pauses, retry_after: retry_after(&answer, now), error }
+        answer.map_or_else(|error| Self::of_error(&error), |response| Self::of_response(&response, now))
     }
 
-    /// The error without the text of the answer, which may quote a message. Anybody may read this.
-    pub(crate) fn summary(&self) -> &str {
-        if self.fate == Fate::Unseen { &self.error } else { self.error.split(' ').next().unwrap_or_default() }
+    fn of_error(error: &RequestError) -> Self {
+        let (answer, status) = match error {
+            _ if error.is_unsent() => (Answer::Unreachable, Status::Unreachable),
+            RequestError::AnswerTimeout(_) => (Answer::Failed(Symptom::Timeout), Status::Timeout),
+            _ => (Answer::Failed(Symptom::HangUp), Status::Broken),
+        };
+        let error = error.to_string();
+        Self { answer, status, rejects: false, retry_after: None, summary: error.clone(), error }
+    }
+
+    fn of_response(response: &Response<Bytes>, now: SystemTime) -> Self {
+        let (code, retry_after) = (response.status(), retry_after(response, now));
+        let dapr = code.is_success().then(|| dapr_status(response.body())).flatten();
+        let rejects = code == StatusCode::UNPROCESSABLE_ENTITY || dapr == Some(DaprStatus::Drop);
+        let answer = match code {
+            _ if rejects || (code.is_success() && dapr.is_none()) => Answer::Handled,
+            StatusCode::TOO_MANY_REQUESTS => Answer::Busy,
+            StatusCode::SERVICE_UNAVAILABLE if retry_after.is_some() => Answer::Busy,
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_GATEWAY => Answer::Failed(Symptom::Unavailable),
+            StatusCode::GATEWAY_TIMEOUT => Answer::Failed(Symptom::Timeout),
+            // Also 404: a missing route is a mistake of the deployment, and fails every message alike.
+            _ => Answer::Failed(Symptom::Error),
+        };
+
+        let (error, summary) = match dapr {
+            _ if answer == Answer::Handled && !rejects => Default::default(),
+            Some(DaprStatus::Retry) => (error_text(response), format!("{} with RETRY", code.as_u16())),
+            Some(DaprStatus::Drop) => (error_text(response), format!("{} with DROP", code.as_u16())),
+            None => (error_text(response), named(code)),
+        };
+        Self { answer, status: Status::Http(code.as_u16()), rejects, retry_after, error, summary }
     }
 }
 
-fn fate_by_body(body: &[u8]) -> Fate {
-    // serde would also read `["DROP"]` as that answer.
-    let object = Some(body).filter(|body| body.trim_ascii_start().starts_with(b"{"));
-    match object.and_then(|body| serde_json::from_slice::<DaprAnswer>(body).ok()) {
-        Some(answer) if answer.status == "RETRY" => Fate::Retry,
-        Some(answer) if answer.status == "DROP" => Fate::Reject,
-        _ => Fate::Finish,
+/// A status with its usual name, such as `404 Not Found`.
+pub(crate) fn named(code: StatusCode) -> String {
+    format!("{} {}", code.as_u16(), code.canonical_reason().unwrap_or_default()).trim_end().to_owned()
+}
+
+/// The status and the beginning of the body. Dead letters are grouped by its first line.
+fn error_text(response: &Response<Bytes>) -> String {
+    /// More than is kept beside a dead letter.
+    const CHARS_MAX: usize = 600;
+    let (code, body) = (response.status(), String::from_utf8_lossy(response.body()));
+    let page = page::text(&body);
+    let text = page.as_deref().map_or(&*body, |text| text.strip_prefix(code.as_str()).unwrap_or(text));
+    format!("{} {}", code.as_u16(), String::from_iter(text.trim().chars().take(CHARS_MAX)))
+}
+
+/// Dapr reads both the key and the word in any case.
+fn dapr_status(body: &[u8]) -> Option<DaprStatus> {
+    let object = Some(body).filter(|body| body.trim_ascii_start().starts_with(b"{"))?;
+    let object: BTreeMap<String, serde_json::Value> = serde_json::from_slice(object).ok()?;
+    let (_, word) = object.iter().find(|(key, _)| key.eq_ignore_ascii_case("status"))?;
+    match word.as_str()?.to_ascii_uppercase().as_str() {
+        "RETRY" => Some(DaprStatus::Retry),
+        "DROP" => Some(DaprStatus::Drop),
+        _ => None,
     }
 }
 
@@ -83,6 +117,17 @@ fn retry_after(answer: &Response<Bytes>, now: SystemTime) -> Option<Duration> {
     let text = answer.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
     let date = || Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default());
     text.parse().ok().map(Duration::from_secs).or_else(date)
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Http(code) => code.fmt(f),
+            Self::Unreachable => f.write_str("unreachable"),
+            Self::Timeout => f.write_str("timeout"),
+            Self::Broken => f.write_str("broken"),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -95,23 +140,35 @@ mod tests {
     }
 
     #[test]
-    fn each_answer_has_its_fate() {
-        for (status, body, fate, pauses) in [
-            (204, "", Fate::Finish, false),
-            (200, r#"{"status":"SUCCESS"}"#, Fate::Finish, false),
-            (200, r#"["DROP"]"#, Fate::Finish, false),
-            (200, r#"{"status":"RETRY"}"#, Fate::Retry, false),
-            (200, r#"{"status":"DROP"}"#, Fate::Reject, false),
-            (422, "", Fate::Reject, false),
-            (429, "", Fate::Retry, true),
-            (503, "", Fate::Retry, true),
-            (307, "", Fate::Retry, false),
-            (404, "", Fate::Retry, false),
+    fn each_answer_has_its_meaning() {
+        let error = Answer::Failed(Symptom::Error);
+        for (status, body, answer, rejects) in [
+            (204, "", Answer::Handled, false),
+            (200, r#"{"status":"SUCCESS"}"#, Answer::Handled, false),
+            (200, r#"{"status":"ERROR"}"#, Answer::Handled, false),
+            (200, r#"["DROP"]"#, Answer::Handled, false),
+            (200, r#"{"status":"RETRY"}"#, error, false),
+            (200, r#"{"Status":"retry"}"#, error, false),
+            (200, r#"{"status":"Drop"}"#, Answer::Handled, true),
+            (422, "", Answer::Handled, true),
+            (429, "", Answer::Busy, false),
+            (502, "", Answer::Failed(Symptom::Unavailable), false),
+            (503, "", Answer::Failed(Symptom::Unavailable), false),
+            (504, "", Answer::Failed(Symptom::Timeout), false),
+            (307, "", error, false),
+            (404, "", error, false),
         ] {
             let verdict = verdict(status, "", body);
-            assert_eq!((verdict.fate, verdict.pauses), (fate, pauses), "{status} {body}");
+            assert_eq!((verdict.answer, verdict.rejects), (answer, rejects), "{status} {body}");
         }
-        assert_eq!(verdict(500, "", " KeyError\n").error, "500 KeyError");
+        assert_eq!(verdict(503, "1", "").answer, Answer::Busy);
+    }
+
+    #[test]
+    fn an_error_has_the_text_of_the_answer_and_its_summary_has_none() {
+        let Verdict { error, summary, .. } = verdict(500, "", " KeyError\n");
+        assert_eq!((&*error, &*summary), ("500 KeyError", "500 Internal Server Error"));
+        assert_eq!(verdict(502, "", "<html><title>502 Bad Gateway</title></html>").error, "502 Bad Gateway");
     }
 
     #[test]

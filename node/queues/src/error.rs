@@ -29,6 +29,8 @@ pub enum Error {
         "too many pulls are waiting: take more messages at a time on fewer connections, or raise --max-http-connections"
     )]
     TooManyPulls,
+    #[error("other clients have yet to read large answers: try again, or raise --max-waiting-output")]
+    AnswersUnread,
     #[error("{at} has handed out some of these messages, and {why}: try again")]
     IssuerSilent { at: NodeName, why: String },
     #[error("the request has come too late, and gossip carries it out")]

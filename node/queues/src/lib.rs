@@ -9,6 +9,7 @@
 //!
 //! **Invariant:** a request that makes a channel passes the mesh's barrier first.
 
+mod answers;
 mod audit;
 mod change;
 mod count;
@@ -25,6 +26,7 @@ mod sums;
 mod survey;
 
 pub use self::{
+    answers::Answers,
     audit::{AuditLog, Author, VALUE_MAX},
     change::{Action, Affected, Asker, Report},
     count::Counts,

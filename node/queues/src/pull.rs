@@ -1,7 +1,10 @@
-//! Taking messages with a lease.
+//! Taking messages with a lease, within the budgets of connections and memory.
+
+use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use bruit_gossip::Name;
 use bruit_pull::{Leased, Pull, Queue, Via};
+use tokio::time::{Instant, timeout_at};
 
 use crate::{error::Error, queues::Queues};
 
@@ -9,6 +12,10 @@ use crate::{error::Error, queues::Queues};
 const BYTES_MAX: usize = 2 << 20;
 /// The size of an answer while too much output waits for clients. It has at least one message.
 const BYTES_TIGHT: usize = 16 * 1024;
+/// JSON and XML spend up to this many bytes on one byte of a message.
+const ESCAPED_MAX: usize = 6;
+/// How long even a pull that does not wait gives other clients to read their answers.
+const ROOM_WAIT: Duration = Duration::from_secs(1);
 
 impl Queues {
     /// Take messages for a client, within the limits on waiting pulls and on output. A missing channel is created and
@@ -26,9 +33,31 @@ impl Queues {
     ///
     /// # Errors
     /// The node cannot consume the channel now.
-    pub async fn pull_existing(&self, queue: &Queue, mut pull: Pull) -> Result<Vec<Leased>, Error> {
-        let _place = self.pull_places.try_acquire().map_err(|_| Error::TooManyPulls)?;
-        pull.bytes = pull.bytes.min(if self.node.broker.is_output_tight() { BYTES_TIGHT } else { BYTES_MAX });
-        Ok(self.node.pulls.pull(queue, Via::Pull, pull).await?)
+    pub async fn pull_existing(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
+        let _place = self.pull_places.try_acquire().map_err(|_| self.refuse_pull(Error::TooManyPulls))?;
+        let began = Instant::now();
+        loop {
+            let has_room = timeout_at(began + pull.wait.max(ROOM_WAIT), self.answers.until_room()).await;
+            has_room.map_err(|_| self.refuse_pull(Error::AnswersUnread))?;
+            let bytes = (self.answers.room() / ESCAPED_MAX).clamp(BYTES_TIGHT, BYTES_MAX).min(pull.bytes);
+            let rest = Pull { bytes, wait: pull.wait.saturating_sub(began.elapsed()), ..pull };
+
+            // Pulls that wait together get their messages one after the other, so each looks again before it takes any.
+            let mut pulling = pin!(self.node.pulls.pull(queue, Via::Pull, rest));
+            let pulled = poll_fn(|cx| match self.answers.is_full() {
+                true => Poll::Ready(None),
+                false => pulling.as_mut().poll(cx).map(Some),
+            });
+            if let Some(pulled) = pulled.await {
+                return Ok(pulled?);
+            }
+        }
+    }
+
+    fn refuse_pull(&self, why: Error) -> Error {
+        if let Some(count) = self.refused_pulls.due() {
+            tracing::warn!(count, "pulls are refused: {why}");
+        }
+        why
     }
 }

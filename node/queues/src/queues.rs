@@ -1,19 +1,23 @@
 //! What all operations share.
 
+use std::sync::Arc;
+
 use bruit_broker::Refused;
 use bruit_env::LogThrottle;
 use bruit_gossip::Verb;
 use bruit_monitor::figures::Sources;
 use tokio::sync::Semaphore;
 
-use crate::{audit::AuditLog, recent_changes::RecentChanges};
+use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges};
 
 /// The queues of the mesh, as one node offers them. Run a change to its end, also if its client hangs up.
 pub struct Queues {
     pub(crate) node: Sources,
     pub audit: AuditLog,
+    pub answers: Arc<Answers>,
     /// One permit for each pull that may wait. The other connections are for acks and probes.
     pub(crate) pull_places: Semaphore,
+    pub(crate) refused_pulls: LogThrottle,
     pub(crate) refusals: LogThrottle,
     pub(crate) recent_changes: RecentChanges,
 }
@@ -28,6 +32,8 @@ impl Queues {
         Self {
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
             pull_places: Semaphore::new((node.config.limits.max_http_connections as usize * 3 / 4).max(1)),
+            answers: Answers::new(&node.broker, node.config.limits.max_waiting_output),
+            refused_pulls: LogThrottle::default(),
             refusals: LogThrottle::default(),
             recent_changes,
             node,

@@ -17,7 +17,7 @@ const ENTRY_END: char = '\0';
 
 const EXAMPLE: &str = "orders/billing=http://127.0.0.1:8080/orders";
 
-/// `TOPIC/CHANNEL=URL`, optionally followed by ` concurrency=N`, separated by commas.
+/// `TOPIC/CHANNEL=URL`, separated by commas. Each may be followed by ` concurrency=N`, ` health=URL` and ` content-type=TYPE`.
 pub(super) struct PushTargets;
 
 impl Form<Vec<PushTarget>> for PushTargets {
@@ -38,12 +38,13 @@ impl Form<Vec<PushTarget>> for PushTargets {
     }
 
     fn show(&self, targets: &Vec<PushTarget>) -> String {
-        let show = |PushTarget { topic, channel, url, concurrency }: &PushTarget| {
-            // Whoever hides the secrets of a setting takes what follows a comma for another value.
-            format!(
-                "{topic}/{channel}={} concurrency={concurrency}",
-                url.for_its_author().replace(',', "%2C")
-            )
+        // Whoever hides the secrets of a setting takes what follows a comma for another value.
+        let shown = |url: &Url| url.for_its_author().replace(',', "%2C");
+        let show = |PushTarget { topic, channel, url, concurrency, health, content_type }: &PushTarget| {
+            let health = health.as_ref().map(|url| format!(" health={}", shown(url))).unwrap_or_default();
+            let content_type =
+                content_type.as_ref().map(|it| format!(" content-type={it}")).unwrap_or_default();
+            format!("{topic}/{channel}={} concurrency={concurrency}{health}{content_type}", shown(url))
         };
         Vec::from_iter(targets.iter().map(show)).join(",")
     }
@@ -55,11 +56,12 @@ fn entries(text: &str) -> Vec<String> {
     }
     let mut entries: Vec<String> = Vec::new();
     for part in text.split(',') {
+        let head = part.split(" health=").next().unwrap_or_default();
         match entries.last_mut() {
             // A URL may contain commas.
             Some(last)
-                if !part.split_once('=').is_some_and(|(queue, _)| queue.contains('/'))
-                    && !part.contains("://") =>
+                if !head.split_once('=').is_some_and(|(queue, _)| queue.contains('/'))
+                    && !head.contains("://") =>
             {
                 *last = format!("{last},{part}");
             }
@@ -79,17 +81,39 @@ fn target(entry: &str) -> Result<PushTarget, String> {
         return Err(format!("has no valid topic: write a name, with * for any characters, as in {EXAMPLE}"));
     }
     let channel = ChannelName::new(channel).map_err(|why| format!("needs one channel, without *: {why}"))?;
-    let (url, option) = rest.split_once(' ').unwrap_or((rest, ""));
-    let url = Url::parse(url)
+    let mut words = rest.split_whitespace();
+    let url = Url::parse(words.next().unwrap_or_default())
         .ok_or_else(|| format!("has no valid URL: begin it with http:// or https://, as in {EXAMPLE}"))?;
-    let concurrency = match option.trim() {
-        "" => Some(CONCURRENCY),
-        option => option.strip_prefix("concurrency=").and_then(|number| number.parse().ok()),
-    };
-    let concurrency = concurrency.filter(|number| (1..=CONCURRENCY_MAX).contains(number));
-    let concurrency = concurrency
-        .ok_or_else(|| format!("may have only concurrency=N behind its URL, from 1 to {CONCURRENCY_MAX}"))?;
-    Ok(PushTarget { topic: topic.to_owned(), channel, url, concurrency })
+    let (topic, concurrency) = (topic.to_owned(), CONCURRENCY);
+    let mut target = PushTarget { topic, channel, url, concurrency, health: None, content_type: None };
+    words.try_for_each(|option| set_option(&mut target, option))?;
+    Ok(target)
+}
+
+fn set_option(target: &mut PushTarget, option: &str) -> Result<(), String> {
+    match option.split_once('=') {
+        Some(("concurrency", number)) => {
+            let number = number.parse().ok().filter(|number| (1..=CONCURRENCY_MAX).contains(number));
+            target.concurrency =
+                number.ok_or_else(|| format!("needs a concurrency from 1 to {CONCURRENCY_MAX}"))?;
+        }
+        Some(("health", place)) => {
+            let url = target.url.with_path(place).or_else(|| Url::parse(place));
+            target.health = Some(url.ok_or("needs a URL for health, or a path such as /ready")?);
+        }
+        Some(("content-type", name)) => {
+            if !name.contains('/') || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
+                return Err("needs a content-type such as application/json".to_owned());
+            }
+            target.content_type = Some(name.to_owned());
+        }
+        _ => {
+            return Err(
+                "may have only concurrency=N, health=URL and content-type=TYPE behind its URL".to_owned()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// One entry of the table `[push]`, as a part of the setting's text: `"orders/billing" = { url = "http://…", concurrency = 4 }`.
@@ -103,15 +127,21 @@ pub(super) fn of_entry(queue: &str, value: &DeValue<'_>) -> Result<String, Strin
         "needs a URL, or a table such as { url = \"http://127.0.0.1:8080/\", concurrency = 16 }".to_owned()
     };
     let mut url = value.as_str();
-    let mut option = String::new();
+    let mut options = String::new();
     for (key, value) in value.as_table().into_iter().flatten() {
         match (&**key.get_ref(), value.get_ref()) {
             ("url", DeValue::String(text)) => url = Some(text),
-            ("concurrency", DeValue::Integer(number)) => option = format!(" concurrency={}", number.as_str()),
+            ("concurrency", DeValue::Integer(number)) => {
+                options += &format!(" concurrency={}", number.as_str())
+            }
+            ("health", DeValue::String(place)) => options += &format!(" health={place}"),
+            ("content-type" | "content_type", DeValue::String(name)) => {
+                options += &format!(" content-type={}", name.replace("; ", ";"));
+            }
             _ => return Err(wrong()),
         }
     }
-    let entry = format!("{queue}={}{option}", url.ok_or_else(wrong)?);
+    let entry = format!("{queue}={}{options}", url.ok_or_else(wrong)?);
     target(&entry)?;
     Ok(format!("{entry}{ENTRY_END}"))
 }
@@ -143,6 +173,22 @@ mod tests {
     fn a_setting_below_the_table_is_refused_with_its_line() {
         let error = read("[push]\n'alerts/mail' = 'http://a/'\n\nhttp_auth = 'all'").unwrap_err();
         assert!(error.starts_with("f:4: http_auth in [push]") && error.contains("move it above"), "{error}");
+    }
+
+    #[test]
+    fn options_follow_the_url_in_any_order() {
+        let flag = "--push=a/b=http://a/?x=1,2 health=http://b/up content-type=text/plain,c/d=http://u:p@c/x health=/up";
+        let flagged = crate::tests::resolve(&[flag], &[]).unwrap().config.push;
+        let health =
+            Vec::from_iter(flagged.iter().filter_map(|it| Some(it.health.as_ref()?.for_its_author())));
+        assert_eq!(health, ["http://b/up", "http://***@c/up"]);
+        assert_eq!(flagged[0].content_type.as_deref(), Some("text/plain"));
+
+        let table =
+            "[push]\n'a/b' = { url = 'http://a/', health = '/up', content-type = 'text/csv; charset=utf-8' }";
+        let target = read(table).unwrap().config.push.remove(0);
+        assert_eq!(target.health.unwrap().target(), "/up");
+        assert_eq!(target.content_type.unwrap(), "text/csv;charset=utf-8");
     }
 
     #[test]

@@ -248,8 +248,8 @@ pub(super) static SETTINGS: &[Setting] = &[
         "What this node does with the topics or channels that match, such as 'orders/*: max-attempts=5', unless \
          the mesh has a policy for the same (`bruit help policies`). May be repeated").with_file_key("policies"),
     applied!("push", "TOPIC/CHANNEL=URL", PushTargets, Many, push,
-        "Post the messages of a channel to an application, 16 at a time unless ' concurrency=N' follows the URL \
-         (`bruit help push`). May be repeated"),
+        "Post the messages of a channel to an application, up to 16 at a time. ' concurrency=N', ' health=URL' and \
+         ' content-type=TYPE' may follow the URL (`bruit help push`). May be repeated"),
     applied!("segment-size", "SIZE", Size, One, journal.segment_size,
         "Size that journal files grow to, a multiple of 4KiB"),
     applied!("cache-size", "SIZE", Size, One, journal.cache_bytes,

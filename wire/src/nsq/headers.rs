@@ -139,7 +139,12 @@ impl<'a> Content<'a> {
         let parts = rest.split_at_checked(u32::from_be_bytes(*len) as usize);
         let (block, body) = parts.ok_or(InvalidHeaders::Malformed)?;
         let headers = Headers::published(block)?;
-        if body.is_empty() { Err(InvalidHeaders::NoBody) } else { Ok(Self { headers, body }) }
+        Some(Self { headers, body }).filter(|content| !content.is_void()).ok_or(InvalidHeaders::NoBody)
+    }
+
+    /// Whether this is no message. Each needs a body, except for a CloudEvent, whose attributes may be all that it has.
+    pub fn is_void(self) -> bool {
+        self.body.is_empty() && self.headers.get("ce-specversion").is_none()
     }
 
     /// The bytes that [`published`](Self::published) reads.

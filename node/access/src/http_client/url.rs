@@ -28,6 +28,13 @@ impl Url {
         Some(Self { written: text.to_owned(), server, target: target.to_owned() })
     }
 
+    /// Another path at the same server, with the same user. `None` if it is no valid path.
+    #[must_use]
+    pub fn with_path(&self, path: &str) -> Option<Self> {
+        let (scheme, authority) = split(&self.written).filter(|_| path.starts_with('/'))?;
+        Self::parse(&format!("{scheme}://{authority}{path}"))
+    }
+
     /// The server's address and scheme.
     #[must_use]
     pub const fn server(&self) -> &HttpServer {

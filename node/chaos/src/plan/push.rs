@@ -26,6 +26,8 @@ impl Plan {
                 channel: channel.parse().ok()?,
                 url: Url::parse(&format!("http://127.0.0.1:{port}/"))?,
                 concurrency: consumer.ready as usize,
+                health: None,
+                content_type: None,
             })
         })
     }

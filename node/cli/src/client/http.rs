@@ -263,7 +263,7 @@ impl Http {
             RequestError::Foreign(_) if role == "node" => {
                 ": is this a node's port for HTTP, usually 4151? Write https:// before it where that is encrypted"
             }
-            RequestError::Lost(why) if why.contains("UnknownIssuer") => {
+            RequestError::Handshake(why) if why.contains("UnknownIssuer") => {
                 ": name its certificate, or the authority that issued it, with --tls-ca-file"
             }
             _ => "",

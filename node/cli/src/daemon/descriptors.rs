@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bruit_env::{Net, real};
-use bruit_node::Config;
+use bruit_node::{Config, PushTarget};
 
 /// Descriptors that no client gets. The journal keeps up to 64 files open for reading.
 const RESERVED: usize = 128;
@@ -26,7 +26,7 @@ pub(crate) fn reserve(config: &mut Config) -> Arc<dyn Net> {
 fn divide(
     descriptors: usize,
     http_listeners: usize,
-    Config { limits, mesh, .. }: &mut Config,
+    Config { limits, mesh, push, max_push_requests, .. }: &mut Config,
 ) -> Option<usize> {
     let lower = |flag: &str, wanted: usize, most: usize| {
         let most = most.max(1);
@@ -39,6 +39,7 @@ fn divide(
         wanted.min(most)
     };
     let available = descriptors - RESERVED.min(descriptors / 2);
+    let available = available - for_pushes(push, max_push_requests, available / 4);
     // The clients of one listener leave some for the others: idle consumers must not lock out the probes.
     let for_one = (descriptors - descriptors / 4).min(available - available / 8);
     limits.max_connections = lower("max-connections", limits.max_connections, for_one);
@@ -48,6 +49,19 @@ fn divide(
     let wanted = limits.max_connections.saturating_add(for_http.saturating_mul(http_listeners));
     mesh.max_trunks = mesh.max_trunks.min(available.saturating_sub(wanted) + (descriptors - available) / 8);
     (wanted > available).then_some(available)
+}
+
+/// Lower the limit on open pushes to `most`, and return how many descriptors they can take.
+fn for_pushes(targets: &[PushTarget], limit: &mut usize, most: usize) -> usize {
+    let wanted = targets.iter().map(PushTarget::requests_max).fold(0, usize::saturating_add).min(*limit);
+    if wanted > most {
+        tracing::warn!(
+            "at most {most} pushes are open at a time: the system grants too few file descriptors (ulimit -n)"
+        );
+        *limit = most;
+    }
+    let health_checks = targets.iter().filter(|target| target.health.is_some()).count();
+    wanted.min(most) + health_checks.min(most)
 }
 
 #[cfg(test)]

@@ -7,7 +7,10 @@
 {{- $push := list }}
 {{- range $queue, $to := .Values.app.push }}
 {{- $url := required (printf "app.push needs a url for %s" $queue) $to.url }}
-{{- $push = append $push (printf "%s=%s concurrency=%d" $queue $url (int ($to.concurrency | default 16))) }}
+{{- $entry := printf "%s=%s concurrency=%d" $queue $url (int ($to.concurrency | default 16)) }}
+{{- with $to.health }}{{ $entry = printf "%s health=%s" $entry . }}{{ end }}
+{{- with index $to "content-type" }}{{ $entry = printf "%s content-type=%s" $entry (nospace .) }}{{ end }}
+{{- $push = append $push $entry }}
 {{- end }}
 {{- if $push }}{{ $_ := set $settings "push" $push }}{{ end }}
 {{- $node := dict "root" . "user" 65532 "settings" $settings }}

@@ -1,13 +1,14 @@
 //! `/metrics`: figures in Prometheus' text format.
 //!
 //! **Bounded:** there are no series per client, those of topics and channels are limited (`series`), and the
-//! number of others depends only on this code and on the number of nodes in the mesh.
+//! number of others depends only on this code, on the entries of `--push` and on the number of nodes in the mesh.
 
 use std::time::UNIX_EPOCH;
 
 use bruit_broker::JournalStats;
 use bruit_cluster::MeshReport;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
+use bruit_push::PushFigures;
 use bruit_relay::{PeerReport, RelayReport};
 use bruit_replication::ReplicationReport;
 
@@ -25,6 +26,7 @@ pub fn render(sources: &Sources, topic: Option<String>) -> String {
     mesh(&mut out, &node.mesh);
     relay(&mut out, &node.relay);
     copies(&mut out, &node.copies);
+    pushes(&mut out, &sources.watch.pushes.figures());
     let help = "1 for each condition of `bruit doctor` that this node finds broken, else 0.";
     let conditions = sources.watch.here().conditions;
     out.gauge("condition_fails", help)
@@ -54,6 +56,31 @@ fn process(out: &mut Exposition, node: &NodeFigures) {
     let healthy = u8::from(node.health.is_ok());
     out.gauge("healthy", "1 if the node accepts publishes and its last write succeeded, else 0.")
         .value(healthy);
+}
+
+fn pushes(out: &mut Exposition, entries: &[PushFigures]) {
+    out.counter(
+        "push_requests_total",
+        "Pushes that have ended, by HTTP status, `unreachable`, `timeout` or `broken`.",
+    );
+    for PushFigures { topic, channel, requests, .. } in entries {
+        for (status, count) in requests {
+            out.sample(&[("topic", topic), ("channel", channel), ("status", &status.to_string())], count);
+        }
+    }
+    let mut gauge = |name, help, value: fn(&PushFigures) -> usize| {
+        out.gauge(name, help);
+        entries
+            .iter()
+            .for_each(|it| out.sample(&[("topic", &it.topic), ("channel", &it.channel)], value(it)));
+    };
+    gauge("push_open_requests", "Pushes that wait for their answer.", |entry| entry.open);
+    gauge("push_concurrency", "The limit on pushes at a time now; for a pattern, the lowest.", |entry| {
+        entry.concurrency
+    });
+    gauge("push_paused", "Topics of an entry of `--push` that wait for the application.", |entry| {
+        entry.paused
+    });
 }
 
 fn journal(out: &mut Exposition, journal: &JournalStats) {

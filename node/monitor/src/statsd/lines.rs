@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
+use bruit_push::PushFigures;
+
 use crate::{
     figures::{
         GO_MEMORY,
@@ -19,7 +21,7 @@ pub(super) type Counters = BTreeMap<(String, String), Vec<u64>>;
 pub(super) fn datagrams(
     prefix: &str,
     size: usize,
-    rows: &[TopicRow],
+    (rows, pushes): (&[TopicRow], &[PushFigures]),
     memory: bool,
     counters: &mut Counters,
 ) -> Vec<String> {
@@ -36,6 +38,17 @@ pub(super) fn datagrams(
             let values = packer.figures(&name, &CHANNEL, channel, before.get(&key));
             counters.insert(key, values);
             packer.latency(&name, channel.local.latency.as_ref());
+        }
+    }
+    for PushFigures { topic, channel, requests, .. } in pushes {
+        // Graphite would take a `*` for a pattern of its own.
+        let name = format!("topic.{}.channel.{channel}.push", topic.replace('*', "_"));
+        for (status, count) in requests {
+            // No channel's name has a blank.
+            let key = (topic.clone(), format!("{channel} {status}"));
+            let before = before.get(&key).and_then(|values| values.first().copied()).unwrap_or_default();
+            packer.line(&name, &status.to_string(), count.saturating_sub(before), 'c');
+            counters.insert(key, vec![*count]);
         }
     }
     if memory {
@@ -116,7 +129,7 @@ mod tests {
     #[test]
     fn lines_are_those_of_nsqd() {
         let mut counters = Counters::default();
-        let first = datagrams("nsq.h_1.", 10_000, &[row()], true, &mut counters).concat();
+        let first = datagrams("nsq.h_1.", 10_000, (&[row()], &[]), true, &mut counters).concat();
         let expected = "nsq.h_1.topic.a.b.message_count:10|c\n\
             nsq.h_1.topic.a.b.message_bytes:100|c\n\
             nsq.h_1.topic.a.b.depth:3|g\n\
@@ -140,7 +153,7 @@ mod tests {
     #[test]
     fn counters_are_differences_and_start_anew_with_a_name() {
         let mut counters = Counters::default();
-        let mut told = |rows: &[TopicRow]| datagrams("", 10_000, rows, false, &mut counters).concat();
+        let mut told = |rows: &[TopicRow]| datagrams("", 10_000, (rows, &[]), false, &mut counters).concat();
         told(&[row()]);
         let mut more = row();
         more.local.stats.message_count = 12;
@@ -160,8 +173,8 @@ mod tests {
 
     #[test]
     fn no_line_is_split_and_no_datagram_is_too_large() {
-        let whole = datagrams("p.", usize::MAX, &[row()], true, &mut Counters::default()).concat();
-        let datagrams = datagrams("p.", 90, &[row()], true, &mut Counters::default());
+        let whole = datagrams("p.", usize::MAX, (&[row()], &[]), true, &mut Counters::default()).concat();
+        let datagrams = datagrams("p.", 90, (&[row()], &[]), true, &mut Counters::default());
         assert!(datagrams.len() > 5 && datagrams.iter().all(|datagram| datagram.len() <= 90));
         assert!(datagrams.iter().all(|datagram| datagram.ends_with('\n')));
         assert_eq!(datagrams.concat(), whole);

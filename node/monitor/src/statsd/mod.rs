@@ -47,7 +47,8 @@ fn pass(figures: &Sources, prefix: &str, packet_max: usize, counters: &mut Count
     let config = &figures.config.statsd;
     let wanted = Wanted { ephemeral: !config.exclude_ephemeral, ..Wanted::numbers() };
     let topics = Vec::from_iter(figures.topics(&wanted, |_| true).into_iter().flatten());
-    lines::datagrams(prefix, config.packet_size.min(packet_max), &topics, config.memory, counters)
+    let pushes = figures.watch.pushes.figures();
+    lines::datagrams(prefix, config.packet_size.min(packet_max), (&topics, &pushes), config.memory, counters)
 }
 
 async fn run(figures: Sources, target: Endpoint, prefix: String, mut counters: Counters) {

@@ -142,6 +142,7 @@ impl Watch {
             disk_fault: ailment.filter(|_| is_stalled),
             has_headers: self.broker.has_headers(),
             paused_pushes: self.pushes.paused(),
+            failing_pushes: self.pushes.failing(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             guards: Some(self.guards()),
             now_ms: self.now_ms(),

@@ -70,7 +70,7 @@ pub struct Watch {
     /// The same by the wall clock. It only tells this process from the node's others.
     started_ms: u64,
     replication: Arc<Replication>,
-    pushes: Arc<Pushes>,
+    pub(crate) pushes: Arc<Pushes>,
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,

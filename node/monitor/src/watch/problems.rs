@@ -165,6 +165,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "policies_held" => format!("{node} is sure of its policies again"),
         "expiry_held" => format!("{node} no longer holds expiry for its clock"),
         "push_paused" => format!("{node} no longer waits for its application"),
+        "push_failing" => format!("{node} no longer gets only failures from its application"),
         "unserved" => format!("{node} no longer has messages that wait for a node to serve them"),
         "stopped" => format!("{node} is no longer awaited"),
         "no_seed" => format!("{node} no longer looks for its mesh"),

@@ -4,7 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use bruit_gossip::{NodeId, View};
-use bruit_push::PausedPush;
+use bruit_push::TroubledPush;
 use bruit_replication::{Owner, ReplicationReport};
 use serde::{Deserialize, Serialize};
 
@@ -154,7 +154,10 @@ pub struct HostFigures {
     /// Whether it stores messages with headers.
     pub(crate) has_headers: bool,
     /// The channels that it pushes, and that wait for their application.
-    pub(crate) paused_pushes: Vec<PausedPush>,
+    pub(crate) paused_pushes: Vec<TroubledPush>,
+    /// Those that go on, although their last request has failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failing_pushes: Vec<TroubledPush>,
     /// `None` for earlier releases.
     pub(crate) guards: Option<Guards>,
     /// The node's clock, in milliseconds since 1970.

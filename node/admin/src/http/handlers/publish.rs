@@ -79,14 +79,15 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let body = call.body(room, "MSG_TOO_BIG").await;
     let body =
         body.map_err(|error| if error.status == StatusCode::PAYLOAD_TOO_LARGE { too_big() } else { error })?;
-    if body.is_empty() {
+    let content = Content { headers, body: &body };
+    if content.is_void() {
         return Err(ApiError::bad("the message is empty: send it as the body of the request"));
     }
 
     let publisher = state.front.queues.publisher().await;
     // Only now, or the time that the body and the wait have taken would be added to `at`.
     let delay = schedule(&call.query, limits, state.broker.clock().mesh_wall())?;
-    let outcome = publisher.one(&topic, Content { headers, body: &body }, delay).await;
+    let outcome = publisher.one(&topic, content, delay).await;
     Ok(answer(outcome, |id| match id {
         Some(id) => reply::json(&json!({ "id": id.to_string() })),
         None => reply::json(&json!({ "duplicate": true })),

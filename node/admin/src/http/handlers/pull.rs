@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bruit_broker::{LEASE_MAX, millis};
 use bruit_http::{
-    output::WaitingOutput,
     query::Query,
     reply::{self, Answer, ApiError},
 };
 use bruit_pull::{Leased, Pull, Queue};
+use bruit_queues::Error;
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
@@ -43,12 +43,15 @@ pub(crate) async fn pull(call: Call) -> Answer {
     call.refuse_body().await?;
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let state = call.into_state();
-    let leased = state.front.queues.pull(&queue, pull).await?;
+    let leased = match state.front.queues.pull(&queue, pull).await {
+        Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
+        pulled => pulled?,
+    };
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
     serde_json::to_writer(&mut json, &Pulled { messages }).map_err(|_| ApiError::internal())?;
-    Ok(reply::json_bytes(WaitingOutput::body(&state.broker, json)))
+    Ok(reply::json_bytes(state.front.output(json)))
 }
 
 fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message> {

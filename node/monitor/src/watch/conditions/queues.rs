@@ -1,6 +1,7 @@
 //! The conditions that are about queues: they are read in time, and have no new dead letters.
 
 use bruit_config::Alarms;
+use bruit_push::TroubledPush;
 use bruit_wire::human::{count, rate, span};
 
 use super::Outcome;
@@ -30,21 +31,25 @@ pub(super) fn unsettled(mesh: &Snapshot, alarms: &Alarms) -> Vec<String> {
 pub(super) fn consumed(mesh: &Snapshot, outcome: &mut Outcome) {
     outcome.findings.extend(mesh.topics.iter().flat_map(of_topic));
     for node in mesh.answering() {
-        // One finding for each node: a pattern may match thousands of topics.
-        let paused = &node.figures.paused_pushes;
-        if let Some(first) = paused.iter().max_by_key(|push| push.for_ms) {
-            let others =
-                if paused.len() > 1 { format!(" and {} more", paused.len() - 1) } else { String::new() };
-            let says = format!(
-                "cannot push {}/{}{others} to {}: {}.",
-                first.topic, first.channel, first.server, first.error
-            );
+        if let Some((first, queues)) = longest(&node.figures.paused_pushes) {
+            let says = format!("cannot push {queues} to {}: {}.", first.server, first.error);
             outcome.lapse(node.finding(Severity::Warn, "push_paused", says, Some(first.for_ms)));
+        }
+        if let Some((first, queues)) = longest(&node.figures.failing_pushes) {
+            let says = format!("has failed to push {queues} to {}: {}.", first.server, first.error);
+            outcome.lapse(node.finding(Severity::Warn, "push_failing", says, Some(first.for_ms)));
         }
     }
     if !mesh.unsettled.is_empty() {
         outcome.unsettled.push(format!("{} started just now", mesh.unsettled.join(", ")));
     }
+}
+
+/// The push that has been in trouble for longest, and words for all. A pattern may match thousands of topics.
+fn longest(pushes: &[TroubledPush]) -> Option<(&TroubledPush, String)> {
+    let first = pushes.iter().max_by_key(|push| push.for_ms)?;
+    let others = if pushes.len() > 1 { format!(" and {} more", pushes.len() - 1) } else { String::new() };
+    Some((first, format!("{}/{}{others}", first.topic, first.channel)))
 }
 
 pub(super) fn dead_letters(mesh: &Snapshot, outcome: &mut Outcome) {

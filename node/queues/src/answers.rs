@@ -1,0 +1,80 @@
+//! Answers with messages, which share `--max-waiting-output` with the output of all other consumers.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::SeqCst},
+};
+
+use bruit_broker::Broker;
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+/// The answers that clients have yet to read.
+pub struct Answers {
+    broker: Arc<Broker>,
+    /// `--max-waiting-output`.
+    output_max: usize,
+    unread: AtomicUsize,
+    read: Notify,
+}
+
+struct Unread {
+    answers: Arc<Answers>,
+    bytes: Vec<u8>,
+}
+
+impl Answers {
+    pub(crate) fn new(broker: &Arc<Broker>, output_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            broker: Arc::clone(broker),
+            output_max,
+            unread: AtomicUsize::new(0),
+            read: Notify::new(),
+        })
+    }
+
+    /// Count an answer until its client has read it.
+    pub fn count(self: &Arc<Self>, mut bytes: Vec<u8>) -> Bytes {
+        bytes.shrink_to_fit();
+        self.unread.fetch_add(bytes.len(), SeqCst);
+        self.broker.track_output(0, bytes.len());
+        Bytes::from_owner(Unread { answers: Arc::clone(self), bytes })
+    }
+
+    /// Bytes that all consumers together may still add.
+    pub(crate) fn room(&self) -> usize {
+        self.output_max.saturating_sub(self.broker.waiting_output())
+    }
+
+    /// Whether pulls have to wait. They always get a quarter, so that slow consumers of other kinds cannot stop them.
+    pub(crate) fn is_full(&self) -> bool {
+        self.broker.is_output_tight() && self.unread.load(SeqCst) > self.output_max / 4
+    }
+
+    pub(crate) async fn until_room(&self) {
+        loop {
+            // Listen before looking, so that nothing is missed in between.
+            let read = self.read.notified();
+            if !self.is_full() {
+                return;
+            }
+            read.await;
+        }
+    }
+}
+
+impl AsRef<[u8]> for Unread {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        let Self { answers, bytes } = self;
+        answers.broker.track_output(bytes.len(), 0);
+        if answers.unread.fetch_sub(bytes.len(), SeqCst) > answers.output_max / 4 {
+            answers.read.notify_waiters();
+        }
+    }
+}
