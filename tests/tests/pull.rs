@@ -46,7 +46,7 @@ fn expired(message: &Value) -> Value {
 }
 
 /// Send a pull, and return once the node has it in line.
-fn waiting_pull(node: &Node, ready: u64) -> TcpStream {
+pub(crate) fn waiting_pull(node: &Node, ready: u64) -> TcpStream {
     let mut stream = node.http().connect();
     stream
         .write_all(b"POST /pull?topic=t&channel=c&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -15,6 +15,7 @@ use bruit_tests::{Node, Options, read_reply, wait};
 
 use crate::{
     limits::figure,
+    pull::waiting_pull,
     push::{App, accepts},
 };
 
@@ -85,15 +86,11 @@ fn pulls_wait_while_others_have_not_read_their_answers() {
 #[test]
 fn probes_are_answered_however_many_workers_wait() {
     let node = Options::new().arg("--max-http-connections=8").start();
-    let mut workers = Vec::from_iter((0..6).map(|_| pull_unread(&node, "60s")));
-    node.wait_for("t", "c", "client_count", 1);
-    wait::until("a further one is turned away", || {
-        let mut refused = pull_unread(&node, "0");
-        let reply = read_reply(&mut refused);
-        reply.status == 503
-            && reply.header("retry-after") == Some("1")
-            && refused.read(&mut [0]).unwrap_or(0) == 0
-    });
+    let mut workers = Vec::from_iter((1..=6).map(|count| waiting_pull(&node, count)));
+    let mut refused = pull_unread(&node, "60s");
+    let reply = read_reply(&mut refused);
+    assert_eq!((reply.status, reply.header("retry-after")), (503, Some("1")));
+    assert_eq!(refused.read(&mut [0]).expect("it is closed"), 0);
 
     // These are busy with their jobs, and keep their connections.
     workers.extend((0..4).map(|_| node.http().connect()));

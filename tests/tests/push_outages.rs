@@ -152,7 +152,7 @@ fn an_application_whose_health_check_fails_gets_nothing_and_its_channel_collects
 
 #[test]
 fn a_wrong_path_shows_in_the_log_in_doctor_and_in_the_metrics() {
-    let page = "<!doctype html>\n<html lang=en>\n<title>404 Not Found</title>\n<p>secret</p>";
+    let page = "<!doctype html>\n<html lang=en>\n<title>404 Not Found</title>\n<p>private</p>";
     let app = App::start(move |_| (404, "", page.to_owned()));
     let node = app.options("t/c").arg("--policy=t/c: max-attempts=1").start();
     let doctor_says =
@@ -168,7 +168,7 @@ fn a_wrong_path_shows_in_the_log_in_doctor_and_in_the_metrics() {
     assert!(requests(&node, "404") > 1);
     assert_eq!(figure(&node, r#"bruit_push_paused{topic="t",channel="c"}"#), 1);
     let log = node.log();
-    assert!(log.contains("has failed: 404 Not Found") && !log.contains("secret"), "{log}");
+    assert!(log.contains("has failed: 404 Not Found") && !log.contains("private"), "{log}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    overflow::Overflow,
+    overflow::{self, Overflow},
     timeouts::{Phase, TimedConn},
 };
 
@@ -96,7 +96,8 @@ async fn accept(
     max: u32,
 ) {
     let slots = Arc::new(Semaphore::new(max as usize));
-    let overflow = Overflow::new(&service, max);
+    let (overflow, for_all) = (Overflow::new(), Arc::clone(&service));
+    let for_probes: Service = Arc::new(move |request| overflow::answer(request, &*for_all));
     loop {
         let accepted = tokio::select! {
             biased;
@@ -114,7 +115,7 @@ async fn accept(
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
             if let Some(visit) = overflow.admit().await {
                 let (prelude, service, shutdown) =
-                    (Arc::clone(&prelude), overflow.service(), shutdown.clone());
+                    (Arc::clone(&prelude), Arc::clone(&for_probes), shutdown.clone());
                 background.spawn(Box::pin(async move {
                     // The shortcut would take publishes.
                     let prelude =

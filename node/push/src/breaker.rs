@@ -65,7 +65,7 @@ use self::{
 };
 
 /// The first pause, and the longest one that the node chooses.
-const PAUSES: Backoff = Backoff::millis(100, 4_000);
+const PAUSES: Backoff = Backoff::millis(100, 3_000);
 /// The longest pause while the application itself answers with errors. The cause may be a run of bad messages, and only
 /// probes get past that.
 const ERROR_PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -79,7 +79,7 @@ const DOUBT_MAX: Duration = Duration::from_secs(3);
 /// How long a probe waits for a message that has not failed before.
 const PROBE_PATIENCE: Duration = Duration::from_millis(500);
 /// How many messages beyond its concurrency a channel takes in search of one.
-const PROBE_CHOICE: usize = 16;
+pub(crate) const PROBE_CHOICE: usize = 16;
 /// How long the messages of one crash are posted alone. After that, long jobs matter more than finding the culprit at once.
 const SORTING: Duration = Duration::from_secs(5);
 /// How often the leases of messages that wait here are renewed.

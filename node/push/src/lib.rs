@@ -241,6 +241,8 @@ fn applications(config: &Config, shared: &Arc<Shared>, exit: &Exiting) -> Vec<Ar
 
     let entries = config.push.iter().zip(budget::shares(config.max_push_requests, &wants));
     let applications = entries.map(|(target, places)| {
+        // If its concurrency is all that limits an entry, messages from which to choose a probe need no connection.
+        let places = if places == target.requests_max() { places + breaker::PROBE_CHOICE } else { places };
         let application = Application::new(target, &client, Budget::new(&shared.broker, places, bytes));
         let (tended, client, shared, exit) =
             (Arc::clone(&application), Arc::clone(&client), Arc::clone(shared), exit.clone());

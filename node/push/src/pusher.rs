@@ -22,11 +22,11 @@ use tokio::{
 
 use crate::{
     Shared,
-    application::{ANSWER_MAX, Application, CONNECT_TIMEOUT},
+    application::{ANSWER_MAX, Application, CONNECT_TIMEOUT, Health},
     breaker::{Action, Answer, Breaker, Delivery, Facts},
     budget::Place,
     intake::{self, LEASE_MARGIN, Taken},
-    report::Standing,
+    report::{Standing, TroubledPush},
     request,
     verdict::Verdict,
 };
@@ -120,6 +120,37 @@ impl Pusher {
         }
         work.cut_off().await;
         self.rested.raise(u64::MAX);
+    }
+
+    /// Its report, if it waits for its application.
+    pub(crate) fn paused(&self, now: Instant) -> Option<TroubledPush> {
+        if let Health::Fails { since, error } = &*self.application.health.lock() {
+            return Some(self.troubled(now - *since, error));
+        }
+        let standing = self.standing.lock();
+        let (since, _) = standing.outage.filter(|(_, stale)| now < *stale)?;
+        Some(self.troubled(now - since, &standing.error))
+    }
+
+    /// Its report, if it goes on although its last request has failed.
+    pub(crate) fn failing(&self, now: Instant) -> Option<TroubledPush> {
+        if self.paused(now).is_some() {
+            return None;
+        }
+        let standing = self.standing.lock();
+        // One failure does not grow into a finding merely because no message follows it.
+        let (first, last) = standing.failures(now)?;
+        Some(self.troubled(last - first, &standing.error))
+    }
+
+    fn troubled(&self, lasted: Duration, error: &str) -> TroubledPush {
+        TroubledPush {
+            topic: self.queue.topic.to_string(),
+            channel: self.queue.channel.to_string(),
+            server: self.application.target.url.to_string(),
+            for_ms: millis(lasted),
+            error: error.to_owned(),
+        }
     }
 
     async fn post(&self, leased: Leased, time_limit: Duration, is_suspect: bool) -> Verdict {

@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_broker::millis;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{application::Health, pusher::Pusher, verdict::Status};
+use crate::verdict::Status;
 
 /// How long a failure is reported that nothing has followed.
 const FAILURE_SHOWN: Duration = Duration::from_secs(60);
@@ -62,40 +61,8 @@ impl Standing {
         summary.clone_into(&mut self.error);
     }
 
-    fn failures(&self, now: Instant) -> Option<(Instant, Instant)> {
+    /// The first and the last failure since the last success, unless that is long ago.
+    pub(crate) fn failures(&self, now: Instant) -> Option<(Instant, Instant)> {
         self.failing.filter(|(_, last)| now < *last + FAILURE_SHOWN)
-    }
-}
-
-impl Pusher {
-    /// Its report, if it waits for its application.
-    pub(crate) fn paused(&self, now: Instant) -> Option<TroubledPush> {
-        if let Health::Fails { since, error } = &*self.application.health.lock() {
-            return Some(self.troubled(now - *since, error));
-        }
-        let standing = self.standing.lock();
-        let (since, _) = standing.outage.filter(|(_, stale)| now < *stale)?;
-        Some(self.troubled(now - since, &standing.error))
-    }
-
-    /// Its report, if it goes on although its last request has failed.
-    pub(crate) fn failing(&self, now: Instant) -> Option<TroubledPush> {
-        if self.paused(now).is_some() {
-            return None;
-        }
-        let standing = self.standing.lock();
-        // One failure does not grow into a finding merely because no message follows it.
-        let (first, last) = standing.failures(now)?;
-        Some(self.troubled(last - first, &standing.error))
-    }
-
-    fn troubled(&self, lasted: Duration, error: &str) -> TroubledPush {
-        TroubledPush {
-            topic: self.queue.topic.to_string(),
-            channel: self.queue.channel.to_string(),
-            server: self.application.target.url.to_string(),
-            for_ms: millis(lasted),
-            error: error.to_owned(),
-        }
     }
 }

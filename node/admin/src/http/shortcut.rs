@@ -178,11 +178,13 @@ impl Shortcut {
     }
 
     async fn send_answer(&mut self, mut answer: Response) -> Result<(), Stop> {
+        let is_last = answer.headers().contains_key(CONNECTION);
         if self.exit.is_told() {
             answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         let (head, body) = Box::pin(encode(answer)).await.map_err(|_| Stop::Closed)?;
-        self.send(Buf::chain(&head[..], body)).await
+        self.send(Buf::chain(&head[..], body)).await?;
+        if is_last { Err(Stop::Closed) } else { Ok(()) }
     }
 
     async fn send(&mut self, mut bytes: impl Buf) -> Result<(), Stop> {
