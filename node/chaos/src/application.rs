@@ -13,11 +13,12 @@ use tokio::{
 use crate::{
     board::{Board, Call},
     conduct::OUTSIDER,
+    evidence::Pushed,
     exchange::Exchange,
     leased::Leased,
     link::{CHUNK, pipe},
     message::Message,
-    plan::Consumer,
+    plan::{Consumer, Down},
     valve::Valve,
 };
 
@@ -30,9 +31,11 @@ const FAILED: &[u8] = b"HTTP/1.1 500 Internal Server Error\r\nRetry-After: 0\r\n
 pub(crate) async fn connect(board: &Arc<Board>, node: usize, address: SocketAddr) -> io::Result<Conn> {
     let refused = io::ErrorKind::ConnectionRefused;
     if let Some(consumer) = board.plan.pushed_at(address.port()) {
-        let calls = board.now.lock().applications.get(&consumer.queue).map(|(calls, _)| calls.clone());
+        if consumer.down == Down::Refuses && calls_of(board, consumer).is_none() {
+            return Err(refused.into());
+        }
         let (application, far) = pipe();
-        board.spawn(answer(far, calls.filter(|calls| !calls.is_closed()).ok_or(refused)?));
+        board.spawn(answer(Arc::clone(board), consumer.clone(), node, far));
         return Ok(Valve::lead_out(board, node, application, &consumer.name));
     }
     if !address.ip().is_loopback() || !board.plan.program_ports().contains(&address.port()) {
@@ -57,21 +60,40 @@ pub(crate) async fn until_listening(board: &Board) {
     }
 }
 
-/// Hand the requests of one connection to the plan's consumers. Any failure closes it, as a crash of theirs would.
-async fn answer(mut conn: Conn, calls: mpsc::UnboundedSender<Call>) {
+/// The line in which calls wait for a consumer. `None` while its application is down.
+fn calls_of(board: &Board, consumer: &Consumer) -> Option<mpsc::UnboundedSender<Call>> {
+    let calls = board.now.lock().applications.get(&consumer.queue).map(|(calls, _)| calls.clone());
+    calls.filter(|calls| !calls.is_closed())
+}
+
+/// Hand the requests of one connection from `node` to the plan's consumers. If they stop, it ends as `down` says.
+async fn answer(board: Arc<Board>, consumer: Consumer, node: usize, mut conn: Conn) {
     let (mut exchange, mut bytes) = (Exchange::default(), Vec::with_capacity(CHUNK));
     while conn.reader.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
         let request = exchange.asked(&bytes);
         bytes.clear();
-        let Some((leased, _)) = request.and_then(Leased::pushed) else { continue };
+        let Some((leased, queue)) = request.and_then(Leased::pushed) else { continue };
 
-        let (reply, has_succeeded) = oneshot::channel();
+        let (message, (reply, has_succeeded)) = (Message::of(&leased.view()), oneshot::channel());
+        let (id, attempts) = (message.id, message.attempts());
         // If nobody takes the call, its reply is dropped too.
-        drop(calls.send(Call { message: Message::of(&leased.view()), reply }));
-        let Ok(has_succeeded) = has_succeeded.await else { return };
-        let answer = if has_succeeded { DONE } else { FAILED };
-        exchange.answered(answer);
-        if conn.writer.write_all(answer).await.is_err() {
+        let call = Call { message, reply };
+        drop(calls_of(&board, &consumer).map(move |calls| calls.send(call)));
+        let (has_succeeded, at) = (has_succeeded.await.ok(), board.clock());
+        if let Some(evidence) = &mut board.ledger.lock().evidence {
+            evidence.pushes.entry(queue).or_default().push(Pushed { at, node, id, attempts, has_succeeded });
+        }
+
+        let answer = match (has_succeeded, consumer.down) {
+            (Some(true), _) => DONE.to_vec(),
+            (Some(false), _) => FAILED.to_vec(),
+            (None, Down::Answers(status)) => {
+                format!("HTTP/1.1 {status} Down\r\nContent-Length: 0\r\n\r\n").into_bytes()
+            }
+            (None, Down::Refuses | Down::HangsUp) => return,
+        };
+        exchange.answered(&answer);
+        if conn.writer.write_all(&answer).await.is_err() {
             return;
         }
     }
@@ -97,10 +119,22 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
 
     loop {
         let Call { message, reply } = calls.lock().await.recv().await.context("the run is over")?;
-        let (fails, now) = (message.fails(consumer), board.clock());
+        let (fails, now) = (fails(board, consumer, &message), board.clock());
         board.ledger.lock().begun(&consumer.queue, &message.id, now);
         work(message).await;
         // The node may have hung up.
         let _ = reply.send(!fails);
     }
+}
+
+/// Whether a consumer fails at this delivery. If so, that is counted.
+fn fails(board: &Board, consumer: &Consumer, message: &Message) -> bool {
+    let failed = &mut board.now.lock().failed_pushes;
+    let key = (consumer.queue.clone(), message.id, message.attempts());
+    let before = failed.get(&key).copied().unwrap_or(0);
+    let fails = message.fails_after(before, consumer);
+    if fails {
+        failed.insert(key, before.wrapping_add(1));
+    }
+    fails
 }

@@ -18,7 +18,7 @@ use tokio::{
 use crate::{
     conduct::Manner,
     fault::{Fault, Kind, Target},
-    ledger::Ledger,
+    ledger::{Id, Ledger},
     message::Message,
     plan::{Plan, topic_of},
 };
@@ -67,6 +67,8 @@ pub(crate) struct Conditions {
     pub(crate) acks_to_drop: BTreeSet<String>,
     /// The plan's consumers that are pushed to, by `topic/channel`.
     pub(crate) applications: BTreeMap<String, Application>,
+    /// How often they have failed at a message, by channel, id and attempt.
+    pub(crate) failed_pushes: BTreeMap<(String, Id, u16), u8>,
 }
 
 /// Both ends of the line in which calls wait. The consumers share the second one, so it closes when the last of them stops.

@@ -27,6 +27,19 @@ pub(crate) struct Evidence {
     /// By server and owner: from when until when an absent owner without messages was served.
     pub(crate) idle_owners: BTreeMap<(usize, String), (u64, u64)>,
     pub(crate) verdicts: Vec<Verdict>,
+    /// What has become of the pushes to the plan's consumers, by `topic/channel`, in the order in which they ended.
+    pub(crate) pushes: BTreeMap<String, Vec<Pushed>>,
+}
+
+/// A request that a node has sent to an application.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pushed {
+    pub(crate) at: u64,
+    pub(crate) node: usize,
+    pub(crate) id: [u8; 16],
+    pub(crate) attempts: u16,
+    /// Whether the application's work has succeeded. `None` if it was down.
+    pub(crate) has_succeeded: Option<bool>,
 }
 
 /// What `bruit doctor` has said at a node.

@@ -29,8 +29,14 @@ impl Message {
 
     /// Whether the consumer fails at it. That follows from the message, so leaving out a fault changes nothing about it.
     pub(crate) fn fails(&self, consumer: &Consumer) -> bool {
+        self.fails_after(0, consumer)
+    }
+
+    /// The same after so many failures at this attempt. A failed push need not use one, and is a delivery like any other.
+    pub(crate) fn fails_after(&self, failures: u8, consumer: &Consumer) -> bool {
+        let attempts = self.attempts.wrapping_add(u16::from(failures) << 8);
         consumer.fails > 0
-            && fingerprint(&[&self.body[..], &self.attempts.to_le_bytes()].concat()) % 100 < consumer.fails
+            && fingerprint(&[&self.body[..], &attempts.to_le_bytes()].concat()) % 100 < consumer.fails
     }
 
     /// Its id, which stays the same when it is delivered again. A publish that was retried may arrive under two ids.

@@ -33,6 +33,8 @@ struct Draft {
     is_mixed: bool,
     lines: Vec<String>,
     targets: Targets,
+    /// The channels whose consumers are pushed to.
+    pushed: Vec<String>,
 }
 
 /// The plan of a seed, for the simulation.
@@ -44,8 +46,15 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
 /// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
 pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
     let (dice, is_mixed) = (Dice::new(seed), older.is_some());
-    let mut draft =
-        Draft { dice: dice.fork(1), hosts, size, is_mixed, lines: Vec::new(), targets: Targets::default() };
+    let mut draft = Draft {
+        dice: dice.fork(1),
+        hosts,
+        size,
+        is_mixed,
+        lines: Vec::new(),
+        pushed: Vec::new(),
+        targets: Targets::default(),
+    };
     if let Some(binary) = older {
         draft.set(&format!("hosts.{OLDER}.binary"), binary);
     }
@@ -67,7 +76,8 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
         draft.over_sqs();
     }
 
-    let faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));
+    let mut faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));
+    faults.extend(draft.sick_applications(length_s * 1000));
     let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = draft.lines.join("\n");
     let audit = !is_mixed;
@@ -259,7 +269,9 @@ impl Draft {
             }
             // Nodes that push to a channel make it when they start.
             if !queue.ends_with("/sqs") && !self.targets.late.contains(&queue) && self.dice.chance(450) {
-                self.choose(&format!("{}.protocol", consumer_of(&queue)), ["http", "push"]);
+                let protocol = self.one_of(["http", "push"]);
+                self.set(&format!("{}.protocol", consumer_of(&queue)), protocol);
+                self.pushed.extend((protocol == "push").then(|| queue.clone()));
             }
             if self.dice.chance(200) {
                 self.choose(&format!("policies.'{queue}'.backoff"), ["10ms 100ms", "100ms 1s"]);
@@ -277,6 +289,20 @@ impl Draft {
                 self.defer(&key);
             }
         }
+    }
+
+    /// Choose what answers for applications that are down, and return faults that take some of them down.
+    fn sick_applications(&mut self, length: u64) -> Vec<String> {
+        let mut faults = Vec::new();
+        for queue in self.pushed.clone() {
+            let key = format!("{}.down", consumer_of(&queue));
+            self.choose(&key, ["refuses", "hangs up", "429", "500", "502", "502", "503"]);
+            if self.dice.chance(700) {
+                let (at, lasts) = (self.dice.between(1000, length / 2), self.dice.between(100, length));
+                faults.push(format!("{at}ms kill {queue} for {lasts}ms"));
+            }
+        }
+        faults
     }
 
     /// The run goes on until the last of these messages is due.
@@ -318,7 +344,7 @@ mod tests {
     #[test]
     fn forty_short_plans_have_every_kind_of_request_and_client() {
         let all = String::from_iter((1..=40).map(|seed| draw(seed, Size::Short, Hosts::Simulated, None)));
-        let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe";
+        let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe,down = \"50";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }
 

@@ -7,6 +7,7 @@
 
 mod conduct;
 mod disks;
+mod outage;
 mod removed;
 mod schedule;
 
@@ -45,6 +46,8 @@ pub(crate) enum Check {
     Accepting,
     /// What was deleted or emptied stays away.
     Removed,
+    /// An application that is down costs its messages no attempt.
+    Outage,
     /// No two messages of a channel have one id.
     Ids,
     /// A node stops serving an absent owner that has nothing left.
@@ -82,6 +85,7 @@ impl Check {
             Self::Protected => "protected",
             Self::Accepting => "accepting",
             Self::Removed => "removed",
+            Self::Outage => "outage",
             Self::Ids => "ids",
             Self::Forgotten => "forgotten",
             Self::ToldLost => "told_lost",
@@ -135,6 +139,7 @@ impl Report {
     pub(crate) fn judge_audit(&mut self, plan: &Plan, ledger: &Ledger, mut violations: Violations) {
         let Some(schedule) = Schedule::new(plan, ledger, BTreeSet::new()) else { return };
         conduct::judge(&schedule, &mut violations);
+        outage::judge(&schedule, &mut violations);
         plan.channels.iter().for_each(|queue| removed::judge(&schedule, queue, &mut violations));
 
         self.checks.add(&violations.tally);

@@ -15,6 +15,7 @@ use bruit_policy::{Policies, Policy};
 use bruit_wire::show_duration;
 
 pub(crate) use self::nodes::Binary;
+pub(crate) use self::push::Down;
 pub(crate) use crate::fault::SQS_CHANNEL;
 use crate::{
     fault::{Fault, Kind, Queue},
@@ -125,6 +126,7 @@ pub(crate) struct Consumer {
     /// How many of a hundred deliveries it requeues.
     pub(crate) fails: u64,
     pub(crate) protocol: Protocol,
+    pub(crate) down: Down,
 }
 
 impl Consumer {
@@ -139,6 +141,7 @@ impl Consumer {
             ready: 25,
             reconnect: Duration::from_secs(1),
             fails: 0,
+            down: Down::Refuses,
             protocol: Protocol::Nsq,
         }
     }

@@ -1,4 +1,4 @@
-//! Where the nodes of a plan push to.
+//! Where the nodes of a plan push to, and what they find there.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +6,27 @@ use bruit_access::http_client::Url;
 use bruit_node::PushTarget;
 
 use super::{Consumer, Plan, Protocol};
+
+/// What a node meets while a fault has stopped the consumers that it pushes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Down {
+    Refuses,
+    HangsUp,
+    /// A proxy answers with this status.
+    Answers(u16),
+}
+
+impl Down {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match (text, text.parse()) {
+            ("refuses", _) => Ok(Self::Refuses),
+            ("hangs up", _) => Ok(Self::HangsUp),
+            // With 422 it would reject each message.
+            (_, Ok(status @ 400..600)) if status != 422 => Ok(Self::Answers(status)),
+            _ => Err("write \"refuses\", \"hangs up\", or a status such as 502".to_owned()),
+        }
+    }
+}
 
 impl Plan {
     /// The consumers that are pushed to, each with its port. Nothing listens there: the ports only tell them apart.

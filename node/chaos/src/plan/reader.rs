@@ -364,7 +364,7 @@ impl<'a> Reader<'a> {
     }
 
     fn consumer(&mut self, name: &str, value: &'a Value<'a>) {
-        let table = self.table(Some(value), "channel count takes ready reconnect fails protocol");
+        let table = self.table(Some(value), "channel count takes ready reconnect fails protocol down");
         let queue = table.get("channel").map_or("", |channel| self.text_of(channel)).to_owned();
         if !self.plan.channels.contains(&queue) {
             self.complain(
@@ -393,6 +393,7 @@ impl<'a> Reader<'a> {
             ready: self.field(&table, "ready", number(1..=2500)).unwrap_or(usual.ready),
             reconnect: self.field(&table, "reconnect", time).unwrap_or(usual.reconnect),
             fails: self.field(&table, "fails", share).unwrap_or(usual.fails),
+            down: self.field(&table, "down", super::Down::parse).unwrap_or(usual.down),
             ..usual
         };
         self.plan.consumers.push(consumer);
