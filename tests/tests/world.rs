@@ -13,6 +13,7 @@ fn needs_of(script: &str) -> &'static [Need] {
     match script {
         "certificates.py" => &[Need::Program("openssl")],
         "chaos.py" => &[Need::Python, Need::JavaScript],
+        "frameworks.py" => &[Need::Python, Need::JavaScript, Need::Namespaces, Need::Program("nginx")],
         "names.py" => &[Need::Namespaces],
         "network.py" => &[Need::Namespaces, Need::Program("curl")],
         "nsqadmin.py" => &[Need::Browser],
@@ -135,6 +136,21 @@ fn srv_records_by_the_rules_of_resolv_conf() {
 #[test]
 fn the_hook_of_a_pod_beside_proxies_and_certificates() {
     python(&["pods.py"]);
+}
+
+#[test]
+fn pushes_to_express_through_a_deploy_an_outage_and_a_crash() {
+    python(&["frameworks.py", "Express"]);
+}
+
+#[test]
+fn pushes_to_fastapi_through_a_deploy_an_outage_and_a_crash() {
+    python(&["frameworks.py", "FastApi"]);
+}
+
+#[test]
+fn pushes_to_flask_through_a_deploy_an_outage_and_a_crash() {
+    python(&["frameworks.py", "Flask"]);
 }
 
 #[test]
