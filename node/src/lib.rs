@@ -6,6 +6,7 @@
 //! what this node holds; messages of other nodes come through the [`bruit_relay`].
 
 mod data;
+mod leaving;
 mod nsqd_import;
 
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
@@ -38,7 +39,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use self::data::DataDirectory;
+use self::{data::DataDirectory, leaving::Deliveries};
 
 pub use self::data::DataError;
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard, Optional};
@@ -153,9 +154,7 @@ fn run_boxed<'a>(
 
 /// A running node, with what is needed to stop it.
 struct Running {
-    broker: Arc<Broker>,
-    pulls: Arc<Pulls>,
-    pushes: Arc<Pushes>,
+    deliveries: Deliveries,
     tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
@@ -214,6 +213,15 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let pulls = Pulls::start(&config, &env, &broker, &relays, node_id, &exiting);
     bruit_queues::establish_pulled(&pulls, &mesh);
     let pushes = Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
+    let deliveries = Deliveries {
+        broker: Arc::clone(&broker),
+        relays: Arc::clone(&relays),
+        pulls,
+        pushes,
+        patience: config.stop_timeout,
+    };
+    let leaving = deliveries.clone();
+    replication.before_leaving(Box::new(move |then| leaving.clone().leave(then)));
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {
         env.background.spawn(Box::pin(follow_certificate(acceptor, config.reload.clone(), exiting.clone())));
@@ -223,12 +231,12 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         started: env.wall.now(),
         started_at: Instant::now(),
         env: env.clone(),
-        watch: Watch::start(&env, &config, &broker, &mesh, &replication, &pushes, exiting.clone()),
+        watch: Watch::start(&env, &config, &broker, &mesh, &replication, &deliveries.pushes, exiting.clone()),
         config,
         broker: Arc::clone(&broker),
         mesh: mesh.clone(),
         relays: Arc::clone(&relays),
-        pulls: Arc::clone(&pulls),
+        pulls: Arc::clone(&deliveries.pulls),
         replication,
         auth,
     };
@@ -257,9 +265,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         has_others,
     };
     let node = Running {
-        broker,
-        pulls,
-        pushes,
+        deliveries,
         tasks,
         served,
         parted,
@@ -298,13 +304,11 @@ async fn broker_opening(config: &Config, env: &Env, data: &DataDirectory) -> std
 }
 
 impl Running {
-    /// Stop whatever brings messages in, then the mesh, then the commit loop, so that everything received is written,
+    /// Hand over what consumers have and stop whatever brings messages in, then the mesh, then the commit loop, so that everything received is written,
     /// copied and answered. `died` means that the commit loop has already ended because of a bug.
     async fn stop(self, died: bool) -> Result<(), RunError> {
         let Self {
-            broker,
-            pulls,
-            pushes,
+            deliveries,
             mut tasks,
             served,
             parted,
@@ -315,10 +319,8 @@ impl Running {
             retired: _,
             _peers,
         } = self;
-        pushes.stop(Duration::from_secs(5)).await;
-        pulls.stop();
-        exit.tell();
-        broker.refuse();
+        deliveries.stop(&exit).await;
+        let broker = deliveries.broker;
         broker.close_clients();
         let died = died
             || tokio::select! {

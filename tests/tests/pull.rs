@@ -41,7 +41,7 @@ pub(crate) fn done(count: usize) -> Value {
     json!({ "done": count, "expired": [] })
 }
 
-fn expired(message: &Value) -> Value {
+pub(crate) fn expired(message: &Value) -> Value {
     json!({ "done": 0, "expired": [receipt(message)] })
 }
 
@@ -208,7 +208,7 @@ fn a_stop_ends_waiting_pulls_and_leaves_workers_their_time() {
     node.restart();
     assert_eq!(read_reply(&mut waiting).json(), json!({ "messages": [] }));
     assert_eq!(pull(&node, "wait=0"), [Value::Null; 0]);
-    node.wait_for("t", "c", "deferred_count", 1);
+    node.wait_for("t", "c", "in_flight_count", 1);
     assert_eq!(answer(&node, "/ack", &messages), done(1));
     node.wait_until_done("t", "c");
 }

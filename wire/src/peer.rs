@@ -20,9 +20,12 @@ use std::ops::RangeInclusive;
 /// 1. The first release, which closes a [link](crate::relay) on which it receives anything that it does not know.
 /// 2. The same, but what is not known is skipped.
 /// 3. Messages may have [headers](crate::nsq::Headers), and a link can [reject](crate::relay::GiveBack::Rejected) a message.
-pub const VERSIONS: RangeInclusive<u8> = 1..=3;
+/// 4. A link can [detach](crate::relay::Ask::Detach) deliveries, have requests confirmed, and be asked to close.
+pub const VERSIONS: RangeInclusive<u8> = 1..=4;
 /// The version that brought headers and rejections.
 pub const SIDECAR: u8 = 3;
+/// The version with which deliveries outlast their link.
+pub const LEASES: u8 = 4;
 
 /// Whether the release that gossip names for a node speaks only versions before [`SIDECAR`].
 #[deprecated = "ask `bruit_gossip::View::lacks` for `Capability::Headers`"]

@@ -11,10 +11,14 @@
 //!           3 sequence u64 | delay u64                     requeue
 //!           4 sequence u64 | timeout u32                   touch
 //!           5 sequence u64 | how u8                        give back
+//!           128 12 u16 | sequence u64 | left u32           detach
+//!           129 4 u16 | serial u32                         confirm
 //! tells     1 tag u16                                      opened
 //!           2                                              absent
 //!           3 count u32 | len u32 | len bytes              messages: NSQ frames, as they were journalled
 //!           4 serial u32 | limit u64 | waiting u64 | served u8    state
+//!           128 0 u16                                      closing
+//!           129 4 u16 | serial u32                         confirmed
 //! ```
 //!
 //! Codes from 128 on are followed by a length u16 and that many bytes. A node skips those that it does not know,
@@ -94,6 +98,19 @@ pub enum Ask {
         /// Why.
         how: GiveBack,
     },
+    /// Keep a message in flight after this link has ended. A later link, or a receipt, answers for it. Only from
+    /// [version](crate::peer::LEASES) 4 on.
+    Detach {
+        /// The message's sequence number.
+        sequence: u64,
+        /// Milliseconds until its delivery times out.
+        left: u32,
+    },
+    /// Send [`Tell::Confirmed`] once all requests so far are carried out. Only from version 4 on.
+    Confirm {
+        /// Numbers these requests.
+        serial: u32,
+    },
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -139,6 +156,14 @@ pub enum Tell {
         /// Whether consumers that come first at the owner also take these messages: the caller is not needed if it
         /// has other work.
         served: bool,
+    },
+    /// No more messages come, and another server is about to take over: [detach](Ask::Detach) what consumers have, and end the
+    /// link. Only from [version](crate::peer::LEASES) 4 on.
+    Closing,
+    /// All requests up to an [`Ask::Confirm`] are carried out.
+    Confirmed {
+        /// The serial of that request.
+        serial: u32,
     },
     /// Something that newer nodes send; skip it.
     Later,
@@ -212,6 +237,10 @@ impl Ask {
                 out.extend_from_slice(&sequence.to_le_bytes());
                 out.push(how.code());
             }
+            Self::Detach { sequence, left } => {
+                put_sized(128, &[&sequence.to_le_bytes(), &left.to_le_bytes()], out)
+            }
+            Self::Confirm { serial } => put_sized(129, &[&serial.to_le_bytes()], out),
             // This version sends nothing of this kind.
             Self::Later => {}
         }
@@ -242,7 +271,15 @@ impl Ask {
                     (sequence, Some(how)) => Self::GiveBack { sequence, how },
                     _ => return Ok(None),
                 },
-                LATER.. => skip_unknown(rest).map(|()| Self::Later)?,
+                code @ LATER.. => match (code, sized(rest)?) {
+                    (128, mut content) if content.len() == 12 => {
+                        Self::Detach { sequence: content.try_get_u64_le()?, left: content.try_get_u32_le()? }
+                    }
+                    (129, mut content) if content.len() == 4 => {
+                        Self::Confirm { serial: content.try_get_u32_le()? }
+                    }
+                    _ => Self::Later,
+                },
                 _ => return Ok(None),
             }))
         })
@@ -270,6 +307,8 @@ impl Tell {
                 out.extend_from_slice(&waiting.to_le_bytes());
                 out.push(u8::from(served));
             }
+            Self::Closing => put_sized(128, &[], out),
+            Self::Confirmed { serial } => put_sized(129, &[&serial.to_le_bytes()], out),
             // This version sends nothing of this kind.
             Self::Later => {}
         }
@@ -298,7 +337,13 @@ impl Tell {
                         _ => return Ok(None),
                     },
                 },
-                LATER.. => skip_unknown(rest).map(|()| Self::Later)?,
+                code @ LATER.. => match (code, sized(rest)?) {
+                    (128, []) => Self::Closing,
+                    (129, mut content) if content.len() == 4 => {
+                        Self::Confirmed { serial: content.try_get_u32_le()? }
+                    }
+                    _ => Self::Later,
+                },
                 _ => return Ok(None),
             }))
         })
@@ -336,11 +381,21 @@ fn decode<T>(
     Ok(Some((value.ok_or(InvalidRelay)?, bytes.len() - rest.len())))
 }
 
-/// Skip the content of a code that is not known.
-fn skip_unknown(rest: &mut &[u8]) -> Result<(), TryGetError> {
+/// Append a code from [`LATER`] on, with its length and fields.
+fn put_sized(code: u8, fields: &[&[u8]], out: &mut Vec<u8>) {
+    let len: usize = fields.iter().map(|field| field.len()).sum();
+    out.push(code);
+    out.extend_from_slice(&(len as u16).to_le_bytes());
+    fields.iter().for_each(|field| out.extend_from_slice(field));
+}
+
+/// Take the content of a code from [`LATER`] on.
+fn sized<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], TryGetError> {
     let requested = usize::from(rest.try_get_u16_le()?);
-    *rest = rest.get(requested..).ok_or(TryGetError { requested, available: rest.len() })?;
-    Ok(())
+    let (content, after) =
+        rest.split_at_checked(requested).ok_or(TryGetError { requested, available: rest.len() })?;
+    *rest = after;
+    Ok(content)
 }
 
 #[cfg(test)]
@@ -349,19 +404,23 @@ mod tests {
 
     use super::*;
 
-    const ASKS: [Ask; 6] = [
+    const ASKS: [Ask; 8] = [
         Ask::Credit { serial: 7, limit: 0x0102_0304_0506_0708, timeout: 60_000 },
         Ask::Finish { first: 9, count: 3 },
         Ask::Requeue { sequence: 10, delay: 1_500 },
         Ask::Touch { sequence: 11, timeout: 60_000 },
         Ask::GiveBack { sequence: 12, how: GiveBack::TimedOut },
         Ask::GiveBack { sequence: 13, how: GiveBack::Unseen },
+        Ask::Detach { sequence: 14, left: 60_000 },
+        Ask::Confirm { serial: 15 },
     ];
-    const TELLS: [Tell; 4] = [
+    const TELLS: [Tell; 6] = [
         Tell::Opened { tag: 0xabcd },
         Tell::Absent,
         Tell::Messages { count: 2, len: 70 },
         Tell::State { serial: 7, limit: 100, waiting: 5, served: true },
+        Tell::Closing,
+        Tell::Confirmed { serial: 15 },
     ];
 
     fn open() -> Open {
@@ -381,14 +440,17 @@ mod tests {
             \x03\x0a\0\0\0\0\0\0\0\xdc\x05\0\0\0\0\0\0\
             \x04\x0b\0\0\0\0\0\0\0\x60\xea\0\0\
             \x05\x0c\0\0\0\0\0\0\0\x02\
-            \x05\x0d\0\0\0\0\0\0\0\0";
+            \x05\x0d\0\0\0\0\0\0\0\0\
+            \x80\x0c\0\x0e\0\0\0\0\0\0\0\x60\xea\0\0\
+            \x81\x04\0\x0f\0\0\0";
         assert_eq!(asks, golden);
         let tells: Vec<u8> = TELLS.iter().fold(Vec::new(), |mut out, tell| {
             tell.put(&mut out);
             out
         });
         let golden = b"\x01\xcd\xab\x02\x03\x02\0\0\0\x46\0\0\0\
-            \x04\x07\0\0\0\x64\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01";
+            \x04\x07\0\0\0\x64\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01\
+            \x80\0\0\x81\x04\0\x0f\0\0\0";
         assert_eq!(tells, golden);
         assert_eq!(open().to_bytes(), b"\x03\0\0\0\0\0\0\0\x06orders\x0email#ephemeral\x01a\0\x02z1");
     }

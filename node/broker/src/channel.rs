@@ -42,6 +42,7 @@ pub(super) mod bounds;
 mod failover;
 pub(crate) mod figures;
 pub(crate) mod latency;
+mod leases;
 mod picked;
 mod reading;
 pub(crate) mod unfinished;
@@ -64,6 +65,8 @@ pub struct Channel {
     has_beginning: AtomicBool,
     /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
     ranked: AtomicBool,
+    /// Whether a failover ends, so that another node is about to serve the channel.
+    is_halted: AtomicBool,
     state: Mutex<ChannelCore>,
 }
 
@@ -147,6 +150,7 @@ impl Channel {
             began,
             has_beginning,
             ranked,
+            is_halted: AtomicBool::new(false),
             state,
         })
     }
@@ -237,16 +241,17 @@ impl Channel {
         let (now, before) = (self.shared.clock.now(), out.len());
         let mut state = self.change();
         let ChannelCore { queue, waiters, .. } = &mut *state;
-        if waiters.yield_to_others(client, || queue.has_more(&self.tail.lock())) {
+        let yields = waiters.yield_to_others(client, || queue.has_more(&self.tail.lock()));
+        if yields && queue.offers_for(client.id).next().is_none() {
             return 0;
         }
-        if self.shared.holds_back.load(Ordering::Relaxed) || !self.prepare_delivery(queue) {
+        if self.is_held_back() || !self.prepare_delivery(queue) {
             waiters.wait(client, WaitState::Waiting);
             return 0;
         }
         let (Taken { messages, stop, prefetch }, more) = {
             let tail = self.tail.lock();
-            let taken = state.queue.take(now, &tail, want, out);
+            let taken = state.queue.take_with_offers(now, &tail, (want, yields), out);
             (taken, state.queue.has_more(&tail))
         };
         state.note_delivered(out.range(before..));
@@ -317,6 +322,12 @@ impl Channel {
         let now = self.now();
         let mut state = self.change();
         state.queue.requeue(now, sequence, client.id, delay, &self.tail.lock())?;
+        // NSQ's clients back off by themselves.
+        if (client.gives_receipts.load(Ordering::Relaxed) || client.is_relay())
+            && state.waiters.all().len() > 1
+        {
+            state.queue.note_failure(sequence, client.id);
+        }
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
         self.dispatch_pending(&mut state);
@@ -333,12 +344,13 @@ impl Channel {
         let mut state = self.change();
         let tail = self.tail.lock();
         // A relay would give its consumers' room to messages that do not come, and none to other nodes.
-        let is_held_back = self.shared.holds_back.load(Ordering::Relaxed);
+        let is_held_back = self.is_held_back();
         let waiting = if state.queue.has_more(&tail) && !is_held_back { state.queue.depth(&tail) } else { 0 };
         drop(tail);
+        let offered = if is_held_back { 0 } else { state.queue.offers_for(client.id).count() as u64 };
         let served = state.waiters.watch(client, waiting > 0, now);
         self.schedule(&mut state);
-        (waiting, served)
+        (waiting + offered, served && offered == 0)
     }
 
     /// Whether its messages can become dead letters.
@@ -547,6 +559,9 @@ impl Timed for Channel {
             }
         }
         state.waiters.look_again(now.node);
+        if state.queue.take_news_of_offers() {
+            state.waiters.wake_all();
+        }
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
         state.waiters.wake_next();

@@ -17,6 +17,7 @@ mod dead_letters;
 mod ephemeral;
 mod floors;
 mod full;
+mod leases;
 mod log;
 mod meter;
 mod opening;
@@ -67,6 +68,7 @@ pub use self::{
         Output, RequeueError,
         delivery::Want,
         flight::Flight,
+        leases::{Delivery, Found, Outcome},
         window::{NotYours, Slot, Window},
     },
     registry::{Beginnings, Broker, JournalStats},

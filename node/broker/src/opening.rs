@@ -118,6 +118,7 @@ impl Broker {
             last_ruling: Mutex::default(),
             secret,
             holds_back: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
             has_holders: AtomicBool::new(false),
             kept_for_channels: Mutex::default(),
             out_of_reach: Mutex::default(),

@@ -11,7 +11,7 @@
 //!
 //! | place | comes from | leaves when |
 //! |---|---|---|
-//! | in [`flight`] (`F`) | a delivery | its consumer answers or goes, or its time is up |
+//! | in [`flight`] (`F`) | a delivery | its consumer answers or goes, or its time is up; see [`leases`] for those without one |
 //! | [`requeued`] (`R`) | a failed delivery, or a delay that is over | it is delivered |
 //! | deferred (`D`) | REQ with a delay, a backoff, DPUB, or a [key](key_order) that is busy | it is due, or its key is free |
 //! | [`redeliveries`] | a replay, a redrive, or a copy fetched from another node | it is delivered |
@@ -36,8 +36,10 @@ pub(crate) mod filter;
 pub(crate) mod flight;
 mod in_memory;
 mod key_order;
+pub(crate) mod leases;
 #[cfg(test)]
 mod model;
+mod offers;
 pub(crate) mod ranges;
 mod recovery;
 mod redeliveries;
@@ -57,8 +59,9 @@ use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
 use self::{
-    failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, redeliveries::Redeliveries,
-    requeued::Requeued, source::Source, storage::Storage, turns::Turns, window::Slot,
+    failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, offers::Offers,
+    redeliveries::Redeliveries, requeued::Requeued, source::Source, storage::Storage, turns::Turns,
+    window::Slot,
 };
 use crate::log::{
     pending::Pending,
@@ -96,6 +99,8 @@ pub(crate) struct Queue {
     // What decides which one comes next.
     pub(super) paused: bool,
     turns: Turns,
+    /// `None` until a retry is to go to another consumer first.
+    offers: Option<Box<Offers>>,
     pub(super) max_attempts: MaxAttempts,
     /// Whether a message that `max_attempts` would drop becomes a dead letter for now.
     pub(super) spares_failed: bool,
@@ -109,6 +114,8 @@ pub(crate) struct Queue {
     pub(super) storage: Storage,
     /// What the next commit has to write.
     pub(super) pending: Pending,
+    /// The wall clock minus node time when a lease was last written.
+    wall_lead: u64,
 
     // Figures.
     pub(super) requeue_count: u64,
@@ -131,7 +138,7 @@ pub(crate) struct Moment {
 
 /// A deferred message, ordered by when it is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct DeferredKey {
+pub(crate) struct DeferredKey {
     /// Node time.
     at: u64,
     sequence: u64,
@@ -246,7 +253,11 @@ impl Queue {
     /// The messages in all five places, unsorted: see [`in_order`].
     pub(super) fn held(&self) -> Vec<HeldRange> {
         let one = |first, due, attempts| HeldRange { first, count: 1, due, attempts };
-        let in_flight = self.flight.window.iter().map(|(sequence, slot)| one(sequence, 0, slot.attempts));
+        let in_flight = self
+            .flight
+            .window
+            .iter()
+            .map(|(sequence, slot)| one(sequence, self.due_in_flight(sequence, slot), slot.attempts));
         let deferred = self.deferred.iter().map(|(key, it)| one(key.sequence, it.due, it.attempts));
         let others = self.redeliveries.held().chain(self.failed.held());
         in_flight.chain(self.requeued.iter()).chain(deferred).chain(others).collect()

@@ -11,6 +11,8 @@ const FAILOVER: u64 = 6;
 const FAILOVER_REQUEUED: u64 = 7;
 /// No code is left for the other causes during a failover. They are told by the grain within a period of this many ms.
 const PERIOD: u64 = 1024;
+/// Where in its period the end of a lease lies. No cause is told by that grain.
+const LEASE: u64 = 101 * GRAIN;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct QueuedAt {
@@ -35,7 +37,23 @@ impl QueuedAt {
 
     /// The first time that is not before `wall_ms`.
     pub(crate) const fn after(wall_ms: u64, in_failover: bool) -> Self {
-        Self { ms: wall_ms.saturating_add(GRAIN - 1) / GRAIN * GRAIN, cause: None, in_failover }
+        let ms = wall_ms.saturating_add(GRAIN - 1) / GRAIN * GRAIN;
+        Self { ms: if ms % PERIOD == LEASE { ms + GRAIN } else { ms }, cause: None, in_failover }
+    }
+
+    /// The first time from `wall_ms` on that says "the end of a lease". To earlier releases it is that of a delay.
+    ///
+    /// Those write any grain for a delay, but never a cause, so a channel that `follows` its topic adds one where there is
+    /// room. A delay that is taken for a lease ends at the same time.
+    pub(crate) fn lease(wall_ms: u64, follows: bool, in_failover: bool) -> Self {
+        let ms = wall_ms.saturating_add(PERIOD - 1 - LEASE) / PERIOD * PERIOD + LEASE;
+        Self { ms, cause: (follows && !in_failover).then_some(Cause::TimedOut), in_failover }
+    }
+
+    /// Whether the due time of a delivered message is the end of a [lease](Self::lease).
+    pub(crate) fn is_lease(due: u64, follows: bool) -> bool {
+        let queued = Self::decode(due);
+        queued == Self::lease(queued.ms, follows, queued.in_failover)
     }
 
     /// The due time to journal.
@@ -93,6 +111,19 @@ mod tests {
             }
             let later = QueuedAt::after(wall, false).encode();
             assert!(later >= wall && QueuedAt::decode(later).death().is_none());
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_lease_is_never_early_and_no_delay_looks_like_one() {
+        for wall in (1_800_000_000_000..).take(2 * PERIOD as usize) {
+            for (follows, in_failover) in [(true, false), (true, true), (false, false), (false, true)] {
+                let due = QueuedAt::lease(wall, follows, in_failover).encode();
+                assert!((wall..wall + PERIOD + GRAIN).contains(&due) && QueuedAt::is_lease(due, follows));
+                assert!(follows || QueuedAt::decode(due).death().is_none());
+                assert!(!QueuedAt::is_lease(QueuedAt::after(wall, in_failover).encode(), follows));
+            }
+            assert!(!QueuedAt::is_lease(wall / GRAIN * GRAIN, true), "a delay of 0.2.0");
         }
     }
 

@@ -61,6 +61,8 @@ pub(crate) struct Shared {
     pub(super) secret: [u8; 16],
     /// Whether deliveries wait until other nodes have told what consumers finished while this one was away.
     pub(super) holds_back: AtomicBool,
+    /// Whether the node is about to stop or to leave the mesh.
+    pub(super) is_handing_over: AtomicBool,
     /// Whether other nodes may have copies of this one's messages.
     pub(super) has_holders: AtomicBool,
     /// The finished messages that topics keep for channels that this node has yet to hear of.

@@ -10,7 +10,11 @@ use std::{
 };
 
 use bruit_journal::{
-    Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet, replay::RecoveredTopic,
+    Durability, Op, Run,
+    admission::Refused,
+    checkpoint::{HeldRange, TopicState},
+    ranges::RangeSet,
+    replay::RecoveredTopic,
 };
 use bruit_policy::Policies;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
@@ -26,6 +30,7 @@ use crate::{
         tail::{Committed, Tail},
     },
     queue::{Queue, schedule::Schedule, storage::Storage},
+    queued_at::QueuedAt,
     shared::Shared,
 };
 
@@ -175,7 +180,11 @@ impl Topic {
             // A deferred publish has a due time too.
             let reentries =
                 Reentries::among(channel.held.iter().filter(|it| topic.tail.lock().due(it.first) != it.due));
+            let is_lease =
+                |held: &&HeldRange| held.attempts > 0 && QueuedAt::is_lease(held.due, !is_dead_letters);
+            let leases = channel.held.iter().filter(is_lease).flat_map(HeldRange::each);
             let channel = topic.make_channel(name.clone(), queue);
+            channel.learn(leases, monotonic, true);
             channel.recover_reentries(reentries);
             channel.follow_policies(&shared.policies());
             // The journal does not say which messages it has had.

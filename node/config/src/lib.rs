@@ -109,6 +109,8 @@ pub struct Config {
     pub remember_drain: bool,
     /// Whether a request to stop retires the node first.
     pub drain_on_stop: bool,
+    /// How long a node that stops or retires waits for the answers to its pushes.
+    pub stop_timeout: Duration,
     /// The service manager that watches the node, if there is one.
     pub supervisor: Option<Supervisor>,
 }
@@ -268,6 +270,7 @@ impl Default for Config {
             retire: Reload::default(),
             remember_drain: true,
             drain_on_stop: false,
+            stop_timeout: Duration::from_secs(15),
             supervisor: None,
         }
     }

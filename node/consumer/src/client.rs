@@ -37,6 +37,8 @@ pub struct Client {
     pub ready: AtomicU64,
     /// The client's message timeout, ms.
     pub msg_timeout: AtomicU32,
+    /// Whether workers answer for its messages with receipts, which any node takes.
+    pub gives_receipts: AtomicBool,
     waiter: Waiter,
     /// The state that `/stats` shows: 0 init, 3 subscribed, 4 closing.
     pub state: AtomicU8,
@@ -149,6 +151,7 @@ impl Client {
             in_flight: AtomicU64::new(0),
             ready: AtomicU64::new(0),
             msg_timeout: AtomicU32::new(0),
+            gives_receipts: AtomicBool::new(false),
             waiter: Waiter::default(),
             state: AtomicU8::new(0),
             message_count: AtomicU64::new(0),

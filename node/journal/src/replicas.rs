@@ -267,10 +267,29 @@ pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBu
         // A message that was delivered once, or never, needs no words.
         let told =
             channel.held.iter().filter(|held| (held.due > 0 && held.attempts > 0) || held.attempts > 1);
-        let held: Vec<Held> = told.flat_map(each).collect();
-        for held in held.chunks(ENTRIES_MAX) {
-            NewRecord::Requeued { topic, channel: name, held }.encode(stamp, out);
-        }
+        put_held(topic, name, told, stamp, out);
+    }
+}
+
+/// Append what [`describe`] leaves out of a replica: the messages that were given back after one delivery. An owner that returns
+/// may still take those for leased.
+pub fn describe_given_back(state: &TopicState, stamp: u64, out: &mut AlignedBuf) {
+    for channel in state.channels.iter().filter(|channel| channel.next < u64::MAX) {
+        let given_back = channel.held.iter().filter(|held| held.due == 0 && held.attempts == 1);
+        put_held(&state.name, &channel.name, given_back, stamp, out);
+    }
+}
+
+fn put_held<'a>(
+    topic: &str,
+    channel: &str,
+    ranges: impl Iterator<Item = &'a HeldRange>,
+    stamp: u64,
+    out: &mut AlignedBuf,
+) {
+    let held: Vec<Held> = ranges.flat_map(HeldRange::each).collect();
+    for held in held.chunks(ENTRIES_MAX) {
+        NewRecord::Requeued { topic, channel, held }.encode(stamp, out);
     }
 }
 
@@ -317,9 +336,12 @@ fn finished(channel: &ChannelState) -> RangeSet {
     finished
 }
 
-fn each(range: &HeldRange) -> impl Iterator<Item = Held> + use<> {
-    let HeldRange { first, count, due, attempts } = *range;
-    (first..first.saturating_add(count)).map(move |sequence| Held { sequence, due, attempts })
+impl HeldRange {
+    /// Its messages one by one.
+    pub fn each(&self) -> impl Iterator<Item = Held> + use<> {
+        let Self { first, count, due, attempts } = *self;
+        (first..first.saturating_add(count)).map(move |sequence| Held { sequence, due, attempts })
+    }
 }
 
 #[cfg(test)]

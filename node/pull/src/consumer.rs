@@ -12,7 +12,7 @@ use std::{
 };
 
 use bruit_broker::{Client, LEASE_MAX, Output, Want};
-use bruit_relay::{Prospect, Subscription};
+use bruit_relay::{Confirmation, Prospect, Subscription};
 use bruit_wire::{
     MessageId,
     nsq::{self, MessageView},
@@ -25,7 +25,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::{Issuer, Leased, Outcome, Pull, receipt::Receipt};
+use crate::{Fate, Issuer, Leased, Outcome, Pull, receipt::Receipt};
 
 /// Most messages in flight. Further pulls wait, as they do in Amazon SQS.
 const LEASES_MAX: u64 = 120_000;
@@ -115,16 +115,19 @@ impl PullConsumer {
         }
     }
 
-    /// Leave because the node stops. Each leased message comes back only when its lease would have ended, so that its
-    /// worker can still acknowledge it, at another node or after the restart.
-    pub(crate) fn stop(&self, now: u64) {
+    /// Leave because the node stops. Workers keep their leases, and answer at another node or after the restart.
+    pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         if !state.has_left {
-            for (id, deadline) in self.subscription.deadlines() {
-                self.requeue(id, deadline.saturating_sub(now).max(1));
-            }
+            self.subscription.detach();
         }
         self.leave(&mut state);
+    }
+
+    pub(crate) fn detach(&self) {
+        if !self.state.lock().has_left {
+            self.subscription.detach();
+        }
     }
 
     fn leave(&self, state: &mut State) {
@@ -136,28 +139,50 @@ impl PullConsumer {
         }
     }
 
-    /// Answer for the messages whose leases hold. Return the other receipts.
-    pub(crate) fn settle(&self, receipts: &[Receipt], outcome: Outcome) -> Vec<Receipt> {
+    /// Answer for the messages whose leases hold. Return the fates of all, as far as the consumer knows them.
+    pub(crate) fn settle(&self, receipts: &[Receipt], outcome: Outcome) -> Vec<Fate> {
         let mut state = self.state.lock();
         if state.has_left {
-            return receipts.to_vec();
+            return vec![Fate::Unknown; receipts.len()];
         }
-        let (held, expired): (Vec<&Receipt>, _) = receipts.iter().partition(|receipt| self.holds(receipt));
-        let ids = held.iter().map(|receipt| receipt.id);
-
-        // A lease may still time out in between. The answer is then lost, as it would have been a moment later.
-        match outcome {
-            Outcome::Finish => self.subscription.finish(&Vec::from_iter(ids), |_, _| {}),
-            Outcome::Requeue { delay } => ids.for_each(|id| self.requeue(id, delay)),
-            Outcome::Reject { or_delay } => {
-                ids.filter(|id| !self.subscription.reject(*id)).for_each(|id| self.requeue(id, or_delay));
+        let mut fates = Vec::from_iter(receipts.iter().map(|receipt| match self.holds(receipt) {
+            true if receipt.id.node() == self.issuer.node.tag() => Fate::Done,
+            true => Fate::Sent,
+            // The owner cannot tell two deliveries over the same link apart if a crash has reset their attempts.
+            false
+                if self.subscription.is_relayed(receipt.owner, receipt.id)
+                    && receipt.issuer == self.issuer.node =>
+            {
+                Fate::Over
             }
-            Outcome::Unseen => ids.for_each(|id| self.give_back(id, GiveBack::Unseen)),
-            Outcome::Extend { lease } => ids.for_each(|id| self.extend(id, lease)),
+            false => Fate::Unknown,
+        }));
+        let held = receipts.iter().zip(&fates).filter(|(_, fate)| matches!(fate, Fate::Done | Fate::Sent));
+        let ids = held.map(|(receipt, _)| receipt.id);
+
+        // A lease may still time out in between, or be detached by a link that closes.
+        let mut missed = Vec::new();
+        match outcome {
+            Outcome::Finish => self.subscription.finish(&Vec::from_iter(ids), |id, _| missed.push(id)),
+            Outcome::Requeue { delay } => missed.extend(ids.filter(|id| !self.requeue(*id, delay))),
+            Outcome::Reject { or_delay } => {
+                missed
+                    .extend(ids.filter(|id| !self.subscription.reject(*id) && !self.requeue(*id, or_delay)));
+            }
+            Outcome::Unseen => missed.extend(ids.filter(|id| !self.give_back(*id, GiveBack::Unseen))),
+            Outcome::Extend { lease } => missed.extend(ids.filter(|id| !self.extend(*id, lease))),
+        }
+        for (_, fate) in receipts.iter().zip(&mut fates).filter(|(receipt, _)| missed.contains(&receipt.id)) {
+            *fate = Fate::Unknown;
         }
         state.last_used = Instant::now();
         self.look_again(&state);
-        expired.into_iter().copied().collect()
+        fates
+    }
+
+    /// Ask the owner of a receipt's message to confirm the answers so far.
+    pub(crate) fn confirm(&self, receipt: &Receipt) -> Confirmation {
+        self.subscription.confirm(receipt.id)
     }
 
     pub(crate) fn holds(&self, receipt: &Receipt) -> bool {
@@ -165,19 +190,18 @@ impl PullConsumer {
             && self.subscription.delivery(receipt.id) == Some((receipt.owner, receipt.delivered))
     }
 
-    fn requeue(&self, id: MessageId, delay: u64) {
-        if self.subscription.requeue(id, delay).is_err() {
-            // Too many messages are deferred already: deliver this one again at once.
-            self.give_back(id, GiveBack::Lost);
-        }
+    /// This and the next two return whether the consumer still had the message.
+    fn requeue(&self, id: MessageId, delay: u64) -> bool {
+        // If too many messages are deferred already, this one is delivered again at once.
+        self.subscription.requeue(id, delay).is_ok() || self.give_back(id, GiveBack::Lost)
     }
 
-    fn give_back(&self, id: MessageId, how: GiveBack) {
-        let _ = self.subscription.give_back(id, how);
+    fn give_back(&self, id: MessageId, how: GiveBack) -> bool {
+        self.subscription.give_back(id, how).is_ok()
     }
 
-    fn extend(&self, id: MessageId, lease: u32) {
-        let _ = self.subscription.touch(id, lease, LEASE_MAX as u32);
+    fn extend(&self, id: MessageId, lease: u32) -> bool {
+        self.subscription.touch(id, lease, LEASE_MAX as u32).is_ok()
     }
 
     /// Have the first request look for messages. Without a request, take none: that passes a call of the channel on to

@@ -2,11 +2,12 @@
 //!
 //! A node has one [`consumer`] for each channel that is used this way. To the broker and the relay that is a consumer like
 //! any other, so it gets the messages of the whole mesh and every policy applies. A lease is a message in flight, and its end
-//! an ordinary timeout. HTTP pull and push are thin layers over this crate.
+//! an ordinary timeout. [`answer`] takes a receipt to wherever its lease is. HTTP pull and push are thin layers over this crate.
 //!
 //! **Invariants:** no message is taken before a request wants it. A receipt answers for one delivery, never for a later
 //! one that another worker has. Nothing here is stored but the [`errors`] of dead letters.
 
+mod answer;
 mod consumer;
 mod errors;
 mod receipt;
@@ -19,6 +20,7 @@ use std::{
 };
 
 use bruit_broker::{Broker, LEASE_MAX, Location, Refused, Ticket, millis};
+use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::{BoxFut, Env, exit::Exiting};
 use bruit_gossip::NodeId;
@@ -28,7 +30,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::consumer::{PullConsumer, Request};
+pub use bruit_broker::Outcome;
+
 pub use self::{
+    answer::{Answer, Answered, Fate, PATIENCE, Settled, Unreached},
     errors::{ErrorLog, Failure},
     receipt::{InvalidReceipt, Receipt},
 };
@@ -73,26 +78,6 @@ pub struct Leased {
     pub receipt: Receipt,
 }
 
-/// A worker's answer. Times are in ms.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    Finish,
-    /// Deliver it again after this delay. With 0, the channel's backoff applies.
-    Requeue {
-        delay: u64,
-    },
-    /// Make it a dead letter now. Where that cannot be done, requeue it.
-    Reject {
-        or_delay: u64,
-    },
-    /// No worker has seen it, so this delivery counts as no attempt.
-    Unseen,
-    /// End the lease this long from now.
-    Extend {
-        lease: u32,
-    },
-}
-
 /// Why a pull is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
@@ -128,6 +113,7 @@ pub struct Pulls {
     env: Env,
     issuer: Issuer,
     relays: Arc<Relays>,
+    mesh: MeshHandle,
     host: String,
     place: Location,
     /// `--msg-timeout`, in ms.
@@ -159,6 +145,7 @@ impl Pulls {
             // The lowest bits of the time differ from start to start, even if the data directory was restored.
             issuer: Issuer { broker: Arc::clone(broker), node, start: broker.clock().wall() as u32 },
             relays: Arc::clone(relays),
+            mesh: relays.mesh().clone(),
             host: config.hostname.clone(),
             place: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
             usual_lease: millis(config.limits.msg_timeout).min(LEASE_MAX) as u32,
@@ -232,6 +219,7 @@ impl Pulls {
         client.stands_for(&via.to_string(), &self.host, &self.place.region, &self.place.zone);
         client.locate(&self.place, &self.place.region, &self.place.zone, false);
         client.msg_timeout.store(self.usual_lease, Relaxed);
+        client.gives_receipts.store(true, Relaxed);
         let subscribed = self.relays.subscribe(&client, (&queue.topic, &queue.channel), Reach::Mesh);
         let (subscription, created) = subscribed.map_err(|why| {
             broker.disconnect(&client);
@@ -253,18 +241,12 @@ impl Pulls {
         }
     }
 
-    /// Answer for messages, as far as this node can. Return the receipts for which it could do nothing: their leases are
-    /// over, or at other nodes.
-    ///
-    /// A message whose lease is over is still finished if this node serves it and no consumer has it. Its work is done.
+    /// Answer for messages as far as this node can, without waiting for other nodes. Return the receipts for which it could do
+    /// nothing. Whoever has to know that an answer has counted calls [`answer`](Self::answer) instead.
     pub fn settle(&self, queue: &Queue, via: Via, receipts: &[Receipt], outcome: Outcome) -> Vec<Receipt> {
-        let mut left = self
-            .consumer(queue, via)
-            .map_or_else(|| receipts.to_vec(), |consumer| consumer.settle(receipts, outcome));
-        if outcome == Outcome::Finish && !left.is_empty() {
-            self.finish_late(queue, &mut left);
-        }
-        left
+        let fates = self.act(Answer::new(queue, via, outcome), receipts);
+        let left = receipts.iter().zip(fates).filter(|(_, fate)| !matches!(fate, Fate::Done | Fate::Sent));
+        left.map(|(receipt, _)| *receipt).collect()
     }
 
     /// Whether a receipt's lease holds at this node.
@@ -281,21 +263,17 @@ impl Pulls {
         self.consumers.lock().as_ref()?.get(&(queue.clone(), via)).cloned()
     }
 
-    /// Finish the messages that wait here to be delivered again, and remove their receipts.
-    fn finish_late(&self, queue: &Queue, receipts: &mut Vec<Receipt>) {
-        for topic in self.issuer.broker.topics_named(queue.topic.as_str()) {
-            let Some(channel) = topic.channel(queue.channel.as_str()) else { continue };
-            let owner = topic.key().owner().map_or(self.issuer.node, NodeId::new);
-            let of_owner = receipts.iter().filter(|receipt| receipt.owner == owner);
-            let finished = channel.finish_idle(of_owner.map(|receipt| receipt.id.sequence()));
-            receipts.retain(|receipt| receipt.owner != owner || !finished.contains(receipt.id.sequence()));
-        }
+    /// Leave all leases with the nodes that serve their messages, so that their receipts work without this node.
+    pub fn detach(&self) {
+        let consumers = Vec::from_iter(self.consumers.lock().iter().flat_map(|all| all.values().cloned()));
+        consumers.iter().for_each(|consumer| consumer.detach());
     }
 
-    /// End all waiting pulls without messages, and refuse further ones. Call this while links and journal still work.
+    /// End all waiting pulls without messages, refuse further ones, and [detach](Self::detach) the leases. Call this while
+    /// links and journal still work.
     pub fn stop(&self) {
         let consumers = self.consumers.lock().take().unwrap_or_default();
-        consumers.values().for_each(|consumer| consumer.stop(self.issuer.broker.clock().now()));
+        consumers.values().for_each(|consumer| consumer.stop());
     }
 }
 

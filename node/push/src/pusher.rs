@@ -11,7 +11,7 @@ use std::{
 use bruit_access::http_client::{Bounds, RequestError};
 use bruit_broker::{Backoff, millis};
 use bruit_env::{BoxFut, Rising};
-use bruit_pull::{Leased, Outcome, Queue, Receipt, Via};
+use bruit_pull::{Fate, Leased, Outcome, Queue, Receipt, Via};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -175,13 +175,33 @@ impl Pusher {
     }
 
     /// Answer for messages. `error` is kept beside those that become dead letters.
-    async fn settle(&self, receipts: Vec<Receipt>, outcome: Outcome, error: Option<String>) {
-        let pulls = &self.shared.pulls;
-        // A message whose lease is over comes again anyway.
-        let left = pulls.settle(&self.queue, Via::Push, &receipts, outcome);
-        let Some(error) = error else { return };
-        for receipt in receipts.iter().filter(|receipt| !left.contains(receipt)) {
-            pulls.errors.record(&self.queue, receipt, matches!(outcome, Outcome::Reject { .. }), &error);
+    async fn settle(&self, mut receipts: Vec<Receipt>, outcome: Outcome, error: Option<String>) {
+        let (pulls, began) = (&self.shared.pulls, Instant::now());
+        let answer = bruit_pull::Answer::new(&self.queue, Via::Push, outcome);
+        loop {
+            let fates =
+                Vec::from_iter(receipts.iter().copied().zip(pulls.answer(answer, &receipts).await.fates));
+            if let Some(error) = &error {
+                for (receipt, _) in fates.iter().filter(|(_, fate)| *fate == Fate::Done) {
+                    pulls.errors.record(
+                        &self.queue,
+                        receipt,
+                        matches!(outcome, Outcome::Reject { .. }),
+                        error,
+                    );
+                }
+            }
+
+            // The application cannot answer again, so this waits for an owner that is slow to return. A message whose lease
+            // is over comes again anyway, and a renewal is followed by the next.
+            receipts =
+                fates.into_iter().filter(|(_, fate)| !fate.is_final()).map(|(receipt, _)| receipt).collect();
+            let is_in_time = || {
+                millis(began.elapsed()) < u64::from(pulls.lease(&self.queue)) && self.ends_at.lock().is_none()
+            };
+            if receipts.is_empty() || matches!(outcome, Outcome::Extend { .. }) || !is_in_time() {
+                return;
+            }
         }
     }
 

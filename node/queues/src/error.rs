@@ -3,7 +3,7 @@
 use bruit_broker::Refused;
 use bruit_cluster::ask::NodeName;
 use bruit_gossip::{PAUSES_MAX, POLICIES_MAX, POLICY_MAX};
-use bruit_pull::PullError;
+use bruit_pull::{PullError, Unreached};
 use bruit_wire::human::grouped;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,8 +31,10 @@ pub enum Error {
     TooManyPulls,
     #[error("other clients have yet to read large answers: try again, or raise --max-waiting-output")]
     AnswersUnread,
-    #[error("{at} has handed out some of these messages, and {why}: try again")]
-    IssuerSilent { at: NodeName, why: String },
+    #[error(transparent)]
+    Unreached(#[from] Unreached),
+    #[error("the queue seems empty, but {at} may have messages of it, and is not counted ({why}): try again")]
+    Uncounted { at: NodeName, why: String },
     #[error("the request has come too late, and gossip carries it out")]
     TooLate,
     #[error(transparent)]

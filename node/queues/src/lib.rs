@@ -1,7 +1,7 @@
 //! What clients can do with queues, whichever protocol they speak. The operations are methods of [`Queues`]. They take names and
 //! an [`Author`], and fail with an [`Error`]. A protocol parses, checks rights, calls one of them, and words the answer.
 //!
-//! Messages go through [`publish`], [`pull`] and [`settle`]. Queues begin in [`create`], and are paused, emptied and deleted in
+//! Messages go through [`publish`] and [`pull`], and workers answer through [`bruit_pull`]. Queues begin in [`create`], and are paused, emptied and deleted in
 //! [`change`]. [`exists`], [`survey`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who
 //! changed what.
 //!
@@ -21,7 +21,6 @@ mod publish;
 mod pull;
 mod queues;
 mod recent_changes;
-mod settle;
 mod sums;
 mod survey;
 
@@ -36,7 +35,6 @@ pub use self::{
     policies::PolicyChange,
     publish::{Published, Publisher},
     queues::Queues,
-    settle::Settled,
     sums::Sums,
     survey::{Absent, Survey},
 };

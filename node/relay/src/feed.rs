@@ -4,6 +4,10 @@
 //! channel among them, and serves the messages that arrive. Two bounds hold at any time. First, the messages
 //! that owners may send, those that have arrived and those that consumers hold never total more than the
 //! consumers' RDY when credit was granted. Second, no consumer is given more than its RDY.
+//!
+//! [`parting`] has what happens when a link ends in good order.
+
+mod parting;
 
 use std::{
     collections::BTreeMap,
@@ -17,12 +21,14 @@ use bruit_broker::{Client, NotYours, Output, Signal, Slot, Want};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
-    peer::SIDECAR,
+    peer::{LEASES, SIDECAR},
     relay::{GiveBack, InvalidRelay, Tell},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub use self::parting::Confirmation;
+use self::parting::{Confirmations, Parked};
 use super::{
     credit::{self, Owner},
     inbound::Inbound,
@@ -47,6 +53,8 @@ pub(super) struct Feed {
 struct FeedState {
     consumers: Vec<Arc<Client>>,
     links: BTreeMap<NodeId, Link>,
+    /// What consumers still have of owners that are between two links.
+    parked: BTreeMap<NodeId, Parked>,
     /// What each owner's message ids begin with here. An alias outlives its link: a late FIN must not finish
     /// another owner's message.
     aliases: BTreeMap<NodeId, u16>,
@@ -76,6 +84,9 @@ struct Link {
     signal: Arc<Signal>,
     /// When that task next checks for timeouts, in ms of node time.
     scheduled: u64,
+    confirmations: Confirmations,
+    /// Whether it takes no more messages, and ends once its requests are confirmed.
+    is_closing: bool,
 }
 
 /// A link as `/stats` shows it.
@@ -121,6 +132,7 @@ impl Feed {
         let mut state = self.state.lock();
         state.consumers.retain(|other| other.id != client.id);
         state.links.values_mut().for_each(|link| link.inbound.release(client.id));
+        state.parked.values_mut().for_each(|parked| parked.inbound.release(client.id));
         state.balance();
         state.consumers.is_empty()
     }
@@ -189,13 +201,13 @@ impl Feed {
         let mut state = self.state.lock();
         let mut finished = 0;
         for run in ids.chunk_by(|last, next| last.node() == next.node()) {
-            let Some(link) = state.link_of(run[0]) else {
+            let Some((_, inbound)) = state.link_of(run[0]) else {
                 run.iter().for_each(|id| refused(*id, NotYours::NotInFlight));
                 continue;
             };
             let sequences: Vec<u64> = run.iter().map(|id| id.sequence()).collect();
             let refused = |sequence, why| refused(MessageId::new(run[0].node(), sequence), why);
-            finished += link.inbound.finish(&sequences, client.id, refused);
+            finished += inbound.finish(&sequences, client.id, refused);
         }
         client.in_flight.fetch_sub(finished, Ordering::Relaxed);
         client.finish_count.fetch_add(finished, Ordering::Relaxed);
@@ -207,8 +219,8 @@ impl Feed {
     /// The client does not hold the message.
     pub(super) fn requeue(&self, client: &Client, id: MessageId, delay: u64) -> Result<(), NotYours> {
         let mut state = self.state.lock();
-        let link = state.link_of(id).ok_or(NotYours::NotInFlight)?;
-        link.inbound.requeue(id.sequence(), client.id, delay)?;
+        let (_, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
+        inbound.requeue(id.sequence(), client.id, delay)?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         client.requeue_count.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -220,12 +232,9 @@ impl Feed {
     /// The client does not hold the message.
     pub(super) fn give_back(&self, client: &Client, id: MessageId, how: GiveBack) -> Result<(), NotYours> {
         let mut state = self.state.lock();
-        let link = state.link_of(id).ok_or(NotYours::NotInFlight)?;
-        debug_assert!(
-            how != GiveBack::Rejected || link.far_end.version >= SIDECAR,
-            "it would close the link"
-        );
-        link.inbound.return_held(id.sequence(), client.id, how)?;
+        let (far_end, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
+        debug_assert!(how != GiveBack::Rejected || far_end.version >= SIDECAR, "it would close the link");
+        inbound.return_held(id.sequence(), client.id, how)?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         Ok(())
     }
@@ -233,13 +242,16 @@ impl Feed {
     /// The delivery of a message and the link that has brought it, if the client holds it.
     pub(super) fn delivery(&self, client: &Client, id: MessageId) -> Option<(FarEnd, Slot)> {
         let mut state = self.state.lock();
-        let link = state.link_of(id)?;
-        Some((link.far_end, link.inbound.delivery(id.sequence(), client.id)?))
+        let (far_end, inbound) = state.link_of(id)?;
+        Some((far_end, inbound.delivery(id.sequence(), client.id)?))
     }
 
-    /// The messages that the client holds.
-    pub(super) fn deliveries(&self, client: &Client) -> Vec<(MessageId, Slot)> {
-        self.state.lock().links.values().flat_map(|link| link.inbound.deliveries(client.id)).collect()
+    /// Whether any consumer holds a message of this owner.
+    pub(super) fn is_held(&self, owner: NodeId, id: MessageId) -> bool {
+        let mut state = self.state.lock();
+        state
+            .link_of(id)
+            .is_some_and(|(far_end, inbound)| far_end.owner == owner && inbound.is_held(id.sequence()))
     }
 
     /// The number of open links, and whether an owner has said that messages wait.
@@ -261,15 +273,19 @@ impl Feed {
         max: u32,
     ) -> Result<(), NotYours> {
         let mut state = self.state.lock();
-        let link = state.link_of(id).ok_or(NotYours::NotInFlight)?;
-        link.inbound.touch(now, id.sequence(), client.id, timeout, max)
+        let (_, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
+        inbound.touch(now, id.sequence(), client.id, timeout, max)
     }
 
     /// Add an open link to an owner.
     pub(super) fn open(&self, owner: NodeId, far_end: FarEnd, signal: Arc<Signal>) {
         let mut state = self.state.lock();
-        let inbound = Inbound::new(far_end.tag, state.alias(owner, far_end.tag, self.tag));
-        state.links.insert(owner, Link { far_end, inbound, signal, scheduled: u64::MAX });
+        let alias = state.alias(owner, far_end.tag, self.tag);
+        let mut inbound = state.unpark(owner, far_end).unwrap_or_else(|| Inbound::new(far_end.tag, alias));
+        inbound.can_detach = far_end.version >= LEASES;
+        let confirmations = Confirmations::default();
+        let link = Link { far_end, inbound, signal, scheduled: u64::MAX, confirmations, is_closing: false };
+        state.links.insert(owner, link);
         self.links.store(state.links.len(), Ordering::Relaxed);
         state.balance();
     }
@@ -296,6 +312,10 @@ impl Feed {
         let link = state.links.get_mut(&owner).ok_or(InvalidRelay)?;
         link.inbound.arrive(frames, count)?;
         link.inbound.turn = turn;
+        if link.is_closing {
+            link.refuse_arrived();
+            return Ok(());
+        }
         state.wake_free(u64::from(count));
         Ok(())
     }
@@ -305,13 +325,15 @@ impl Feed {
     /// # Errors
     /// The report is invalid. The link is of no further use.
     pub(super) fn told(&self, owner: NodeId, tell: Tell) -> Result<(), InvalidRelay> {
+        let mut state = self.state.lock();
+        let link = state.links.get_mut(&owner).ok_or(InvalidRelay)?;
         let (serial, limit, waiting, served) = match tell {
+            Tell::State { .. } if link.is_closing => return Ok(()),
             Tell::State { serial, limit, waiting, served } => (serial, limit, waiting, served),
+            Tell::Confirmed { serial } => return link.confirmed(serial),
             Tell::Later => return Ok(()),
             _ => return Err(InvalidRelay),
         };
-        let mut state = self.state.lock();
-        let link = state.links.get_mut(&owner).ok_or(InvalidRelay)?;
         let was_lowering = link.inbound.grant.is_lowering();
         link.inbound.grant.confirm(serial, limit)?;
         (link.inbound.waiting, link.inbound.served) = (waiting, served);
@@ -364,8 +386,8 @@ impl FeedState {
     /// Choose what an owner's message ids begin with here, given that they begin with `tag` there. Never `own`.
     fn alias(&mut self, owner: NodeId, tag: u16, own: u16) -> u16 {
         if self.aliases.len() >= ALIASES_MAX {
-            let links = &self.links;
-            self.aliases.retain(|owner, _| links.contains_key(owner));
+            let (links, parked) = (&self.links, &self.parked);
+            self.aliases.retain(|owner, _| links.contains_key(owner) || parked.contains_key(owner));
         }
         let others = || self.aliases.iter().filter(|(other, _)| **other != owner);
         let is_free = |alias: &u16| *alias != own && others().all(|(_, taken)| taken != alias);
@@ -377,8 +399,11 @@ impl FeedState {
         alias
     }
 
-    fn link_of(&mut self, id: MessageId) -> Option<&mut Link> {
-        self.links.values_mut().find(|link| link.inbound.alias() == id.node())
+    /// Where the answer for a message goes. A link that is closing holds nothing any more.
+    fn link_of(&mut self, id: MessageId) -> Option<(FarEnd, &mut Inbound)> {
+        let parked = self.parked.values_mut().map(|parked| (parked.far_end, &mut parked.inbound));
+        let open = self.links.values_mut().map(|link| (link.far_end, &mut link.inbound));
+        parked.chain(open).find(|(_, inbound)| inbound.alias() == id.node())
     }
 
     /// How many more messages the consumers are ready for.
@@ -416,6 +441,7 @@ impl FeedState {
         let owners: Vec<Owner> = self
             .links
             .values()
+            .filter(|link| !link.is_closing)
             .map(|link| Owner {
                 waiting: link.inbound.waiting,
                 served: link.inbound.served,
@@ -438,7 +464,7 @@ impl FeedState {
         let mut pool = capacity.saturating_sub(outstanding);
         let mut missing = outstanding.saturating_sub(capacity);
         let own = capacity - shares.iter().sum::<u64>();
-        for (link, &share) in self.links.values_mut().zip(shares) {
+        for (link, &share) in self.links.values_mut().filter(|link| !link.is_closing).zip(shares) {
             let now = link.inbound.grant.outstanding();
             // While more than half of the share is outstanding, raising it is not worth a message.
             let raised = if now > share / 2 { now } else { share.min(now + pool) };
@@ -456,7 +482,7 @@ impl FeedState {
         if missing == 0 {
             return;
         }
-        for (link, &share) in self.links.values_mut().zip(shares) {
+        for (link, &share) in self.links.values_mut().filter(|link| !link.is_closing).zip(shares) {
             if let Some(ask) = link.inbound.grant.lower(share, timeout) {
                 link.inbound.put(ask);
             }

@@ -14,6 +14,9 @@ use super::grant::Grant;
 /// While more bytes than this wait to be sent, the owner is not told of TOUCH. Every other request is bounded by
 /// the messages that the owner has sent.
 const ASKS_MAX: usize = 256 * 1024;
+/// The node with the consumer ends a delivery that takes too long. If it fails to, the owner does so this much
+/// later, in ms.
+pub(super) const GRACE: u32 = 2_000;
 
 /// This node's side of a link to an owner.
 #[derive(Debug)]
@@ -37,6 +40,8 @@ pub(super) struct Inbound {
     asks: Vec<u8>,
     /// Messages that consumers here have finished.
     pub(super) finished: u64,
+    /// Whether the owner understands [`Ask::Detach`] and [`Ask::Confirm`].
+    pub(super) can_detach: bool,
 }
 
 /// Messages that have arrived, with consecutive ids.
@@ -62,6 +67,7 @@ impl Inbound {
             finishing: None,
             asks: Vec::new(),
             finished: 0,
+            can_detach: false,
         }
     }
 
@@ -225,12 +231,6 @@ impl Inbound {
         self.flight.window.owned(sequence, client).ok().copied()
     }
 
-    /// The messages that a consumer holds.
-    pub(super) fn deliveries(&self, client: u64) -> impl Iterator<Item = (MessageId, Slot)> {
-        let held = self.flight.window.iter().filter(move |(_, slot)| slot.client == client);
-        held.map(|(sequence, slot)| (MessageId::new(self.alias, sequence), *slot))
-    }
-
     /// Give a consumer more time for a message.
     ///
     /// # Errors
@@ -265,6 +265,40 @@ impl Inbound {
         for (sequence, _) in self.flight.window.extract(0, u64::MAX, |slot| slot.client == client) {
             self.put(Ask::GiveBack { sequence, how: GiveBack::Lost });
         }
+    }
+
+    /// Have the owner keep the deliveries for which `wanted` holds without this link, and return them. Each gets `extra` ms on
+    /// top of what is left of it.
+    pub(super) fn detach(
+        &mut self,
+        now: u64,
+        extra: u32,
+        wanted: impl FnMut(&Slot) -> bool,
+    ) -> Vec<(u64, Slot)> {
+        let detached = self.flight.window.extract(0, u64::MAX, wanted);
+        for (sequence, slot) in &detached {
+            let left =
+                u32::try_from(slot.deadline().saturating_sub(now)).unwrap_or(u32::MAX).saturating_add(extra);
+            self.put(match self.can_detach {
+                true => Ask::Detach { sequence: *sequence, left },
+                // To an earlier release, the message is put off until then. A late ack still finishes it.
+                false => Ask::Requeue { sequence: *sequence, delay: u64::from(left).max(1) },
+            });
+        }
+        detached
+    }
+
+    /// The state of the next link, in which consumers still have these deliveries.
+    pub(super) fn successor(&self, deliveries: &[(u64, Slot)]) -> Self {
+        let mut next = Self::new(self.tag, self.alias);
+        deliveries.iter().for_each(|(sequence, slot)| next.flight.deliver(*sequence, 1, *slot));
+        next
+    }
+
+    /// Whether some consumer holds a message.
+    pub(super) fn is_held(&mut self, sequence: u64) -> bool {
+        // No client has the number 0.
+        self.flight.window.owned(sequence, 0) == Err(NotYours::OtherClient)
     }
 
     /// How many messages of this link each consumer holds.

@@ -40,17 +40,18 @@ use parking_lot::Mutex;
 use tokio::{
     select,
     sync::Notify,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use self::{
     feed::Feed,
     keep_alive::KeepAlives,
-    link::{Ended, Stop},
+    link::{CLOSING, Ended, Stop},
     report::Totals,
 };
 
 pub use self::{
+    feed::Confirmation,
     report::{LinkReport, PeerReport, RelayReport},
     subscription::{NotSubscribed, Prospect, Reach, Subscription},
 };
@@ -59,6 +60,8 @@ pub use self::{
 const BACKOFF: Backoff = Backoff::millis(50, 2_000);
 /// Compare the wanted links with the existing ones at least this often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often to look whether links have closed.
+const STEP: Duration = Duration::from_millis(5);
 
 type QueueName = (TopicName, ChannelName);
 
@@ -87,12 +90,16 @@ struct RemoteConsumer {
     node: NodeId,
     generation: u64,
     client: Arc<Client>,
+    /// Whether it closes its link when it is asked to. Earlier releases do not.
+    can_detach: bool,
 }
 
 /// A channel with consumers here.
 struct Fed {
     feed: Arc<Feed>,
     links: BTreeMap<NodeId, Attempt>,
+    /// Whether deliveries or answers waited for a link at the last look.
+    has_parked: bool,
 }
 
 /// Whose messages a link brings, and the node that serves them: the owner itself, unless it is away.
@@ -179,12 +186,40 @@ impl Relays {
         relays
     }
 
+    /// Wait until all links have detached their deliveries and ended, once the broker [hands over](Broker::set_handing_over). Return
+    /// how many have not done so in time.
+    pub async fn close_links(&self) -> usize {
+        debug_assert!(self.broker.is_handing_over(), "or new links would open");
+        self.woken.notify_one();
+        let until = Instant::now() + CLOSING;
+        loop {
+            let guests = self.guests.lock().values().filter(|guest| guest.can_detach).count();
+            let is_open = |attempt: &&Attempt| attempt.state == LinkState::Open;
+            let open = guests
+                + self.channels.lock().values().flat_map(|fed| fed.links.values()).filter(is_open).count();
+            if open == 0 || Instant::now() >= until {
+                return open;
+            }
+            sleep(STEP).await;
+        }
+    }
+
+    pub const fn mesh(&self) -> &MeshHandle {
+        &self.mesh
+    }
+
+    /// The node that a consumer here stands for, if any.
+    pub fn node_of(&self, client: u64) -> Option<NodeId> {
+        self.guests.lock().get(&client).map(|guest| guest.node)
+    }
+
     /// Add a consumer to the feed of its channel.
     fn join(&self, topic: &TopicName, channel: &ChannelName, client: &Arc<Client>) -> Arc<Feed> {
         let mut channels = self.channels.lock();
         let fed = channels.entry((topic.clone(), channel.clone())).or_insert_with(|| Fed {
             feed: Arc::new(Feed::new(topic.clone(), channel.clone(), self.tag)),
             links: BTreeMap::new(),
+            has_parked: false,
         });
         fed.feed.join(client);
         self.woken.notify_one();
@@ -240,11 +275,16 @@ impl Relays {
             topics.into_iter().map(|topic| (topic.clone(), self.owners(view, &topic))).collect();
         let mut channels = self.channels.lock();
         let mut count: usize = channels.values().map(|fed| fed.links.len()).sum();
-        let mut missing = 0;
+        let (mut missing, hands_over) = (0, self.broker.is_handing_over());
         for (key, fed) in channels.iter_mut() {
             // A channel that was added meanwhile has asked for another look.
-            let known = owners.get(&key.0).filter(|_| !fed.feed.is_idle());
-            let wanted = known.cloned().unwrap_or_default();
+            let mut wanted = owners.get(&key.0).filter(|_| !hands_over).cloned().unwrap_or_default();
+            let parked = fed.feed.tend_parked(self.broker.clock().now());
+            fed.has_parked = !parked.is_empty();
+            if fed.feed.is_idle() {
+                // The last consumer may have left answers.
+                wanted.retain(|owner, _| parked.contains(owner));
+            }
             for (owner, attempt) in &fed.links {
                 if wanted.get(owner).is_none_or(|origin| !origin.is_same(&attempt.origin)) {
                     attempt.stop.stop();
@@ -269,7 +309,7 @@ impl Relays {
                 }
             }
         }
-        channels.retain(|_, fed| !fed.links.is_empty() || !fed.feed.is_idle());
+        channels.retain(|_, fed| !fed.links.is_empty() || !fed.feed.is_idle() || fed.has_parked);
         if missing > 0 && self.missing.swap(missing, Ordering::Relaxed) == 0 {
             let most = self.limits.max_links;
             tracing::warn!(
@@ -335,7 +375,7 @@ impl Relays {
     /// End the links of nodes that are gone or have restarted. Their messages are delivered again.
     fn expel(&self, view: &View) {
         let guests = self.guests.lock();
-        for RemoteConsumer { node, generation, client } in guests.values() {
+        for RemoteConsumer { node, generation, client, .. } in guests.values() {
             let Some(member) = view.member(*node) else { continue };
             let known = member.peer.generation;
             if known > *generation || (known == *generation && !member.is_live()) {

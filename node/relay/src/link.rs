@@ -23,7 +23,7 @@ use bruit_wire::{
 use bytes::{Buf, BytesMut};
 use tokio::{
     select,
-    time::{sleep_until, timeout},
+    time::{sleep, sleep_until, timeout},
 };
 
 use super::{
@@ -37,11 +37,13 @@ pub(super) const STEP: Duration = Duration::from_secs(5);
 /// How long consumers may still answer for a broken trunk's messages, unless gossip reports the owner gone sooner. TCP
 /// reports a killed owner at once, and every busy consumer would get `E_FIN_FAILED`, which some clients treat as fatal.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// How long a link may take to end in good order.
+pub(super) const CLOSING: Duration = Duration::from_secs(1);
 
 /// How a link ended.
 #[derive(Debug)]
 pub(super) enum Ended {
-    /// No consumer here wants the link any more.
+    /// One of its ends does not want the link any more.
     Unwanted,
     /// The owner does not have the channel.
     Absent,
@@ -53,12 +55,14 @@ pub(super) enum Ended {
 #[derive(Debug, Default)]
 pub(super) struct Stop {
     asked: AtomicBool,
+    /// Whether the owner has asked for it, because it hands its messages over.
+    by_owner: AtomicBool,
     /// Wakes the link's task, to stop or to send the feed's requests.
     signal: Arc<Signal>,
 }
 
 impl Stop {
-    /// Stop the link after sending what is pending.
+    /// Stop the link after detaching its deliveries, and sending what is pending.
     pub(super) fn stop(&self) {
         self.asked.store(true, Ordering::Relaxed);
         self.signal.wake();
@@ -98,11 +102,17 @@ pub(super) async fn run(
     };
     feed.open(link, FarEnd { owner: origin.owner, tag, version: send.version() }, Arc::clone(&stop.signal));
     stood();
+    // The next link has the same key only if it leads to the owner or its first replica. A node has none to itself as an owner.
+    let has_successor = link == origin.owner && link != relays.mesh.node_id();
     let outcome = select! {
         biased;
-        outcome = hear(relays, feed, link, recv, input) => outcome,
-        outcome = speak(relays, feed, link, &mut send, stop) => outcome,
+        outcome = hear(relays, feed, link, (recv, input), stop) => outcome,
+        outcome = speak(relays, feed, (link, has_successor), &mut send, stop) => outcome,
+        () = async { stop.asked().await; sleep(CLOSING).await } => Err(io::ErrorKind::TimedOut.into()),
     };
+    if outcome.is_err() && !stop.by_owner.load(Ordering::Relaxed) {
+        feed.drop_parked(link);
+    }
     if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
         let _ = timeout(LAST_ANSWERS, stop.asked()).await;
     }
@@ -151,14 +161,19 @@ async fn hear(
     relays: &Relays,
     feed: &Feed,
     link: NodeId,
-    mut recv: RecvHalf,
-    mut input: BytesMut,
+    (mut recv, mut input): (RecvHalf, BytesMut),
+    stop: &Stop,
 ) -> io::Result<()> {
     loop {
         while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
             let Tell::Messages { count, len } = tell else {
                 input.advance(head);
-                feed.told(link, tell).map_err(io::Error::other)?;
+                if tell == Tell::Closing {
+                    stop.by_owner.store(true, Ordering::Relaxed);
+                    stop.stop();
+                } else {
+                    feed.told(link, tell).map_err(io::Error::other)?;
+                }
                 continue;
             };
             if input.len() < head + len as usize {
@@ -177,18 +192,23 @@ async fn hear(
 async fn speak(
     relays: &Relays,
     feed: &Feed,
-    link: NodeId,
+    (link, has_successor): (NodeId, bool),
     send: &mut SendHalf,
     stop: &Stop,
 ) -> io::Result<()> {
     let clock = relays.broker.clock();
+    let mut is_closing = false;
     loop {
+        if stop.is_asked() && !std::mem::replace(&mut is_closing, true) {
+            // NSQ's consumers go with a node that stops, and get no further link from one that leaves the mesh.
+            feed.begin_closing(clock.now(), link, has_successor && !relays.broker.is_handing_over());
+        }
         let (asks, next) = feed.take_asks(clock.now(), link);
         if let Some(asks) = asks {
             send.write(asks).await?;
             continue;
         }
-        if stop.is_asked() {
+        if is_closing && feed.has_closed(link) {
             return Ok(());
         }
         let mut due = pin!(sleep_until(clock.instant(next.unwrap_or_default())));
@@ -197,7 +217,8 @@ async fn speak(
             let (has_asks, now_next) = feed.pending(link);
             let is_due = next.is_some() && due.as_mut().poll(cx).is_ready();
             let is_earlier = now_next < next.unwrap_or(u64::MAX);
-            let wakes = has_asks || is_due || is_earlier || stop.is_asked();
+            let goes_on_closing = if is_closing { feed.has_closed(link) } else { stop.is_asked() };
+            let wakes = has_asks || is_due || is_earlier || goes_on_closing;
             if wakes { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;

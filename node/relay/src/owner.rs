@@ -8,23 +8,26 @@ use bruit_cluster::{BulkStream, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, nsq,
-    peer::SIDECAR,
+    peer::{LEASES, SIDECAR},
     relay::{Ask, FINISH_MAX, GiveBack, OPEN_MAX, Open, Tell},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
-use tokio::{select, time::timeout};
+use tokio::{
+    select,
+    time::{Instant, sleep, timeout},
+};
 
-use super::{Relays, RemoteConsumer, link::STEP};
+use super::{Relays, RemoteConsumer, inbound::GRACE, link::STEP};
 
 /// Maximum bytes of messages taken from the channel at once.
 const BATCH: usize = 256 * 1024;
-/// The node with the consumer ends a delivery that takes too long. If it fails to, the owner does so this much
-/// later, in ms.
-const GRACE: u32 = 2_000;
 
 /// How long to wait for the last requests of a peer that has stopped reading.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// How long a link waits to open while the node holds its deliveries back, and how often it looks.
+const HELD_BACK_MAX: Duration = Duration::from_secs(3);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// The link's credit, and what the peer was last told.
 #[derive(Debug, Default)]
@@ -38,6 +41,10 @@ struct Account {
     /// How many messages the peer was told are waiting, and whether other consumers take them.
     told: u64,
     told_served: bool,
+    /// The serial of the confirmation that the peer waits for.
+    confirms: Option<u32>,
+    /// Whether the peer has been asked to close the link.
+    is_closing: bool,
 }
 
 /// Another node as a consumer of a channel here.
@@ -57,13 +64,18 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
     let BulkStream { mut send, mut recv, quic } = stream;
     let open = timeout(STEP, read_open(&mut recv)).await??;
     let _watch = quic.map(|connection| relays.keep_alives.watch(&connection));
+    // The link may bring answers for deliveries that a replica has made, and has yet to tell this node of.
+    let until = Instant::now() + HELD_BACK_MAX;
+    while relays.broker.holds_back() && Instant::now() < until {
+        sleep(LOOK_EVERY).await;
+    }
     let Some(guest) = Guest::admit(relays, from, &open) else {
         send.write(bytes_of(Tell::Absent)).await?;
         // Dropping the stream ends it. What was written is still sent.
         return Ok(());
     };
-    let standing =
-        RemoteConsumer { node: from, generation: open.generation, client: Arc::clone(&guest.client) };
+    let (client, can_detach) = (Arc::clone(&guest.client), send.version() >= LEASES);
+    let standing = RemoteConsumer { node: from, generation: open.generation, client, can_detach };
     relays.guests.lock().insert(guest.client.id, standing);
     let owner = guest.topic.key().owner().map(|owner| NodeId::new(owner).tag());
     let opened = bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) });
@@ -118,7 +130,8 @@ impl<'a> Guest<'a> {
         let topic = relays.broker.topic_here(&open.topic)?;
         let mesh_knows = || relays.mesh.view().knows_channel(topic.name().as_str(), &open.channel);
 
-        let channel = topic.channel_for_relay(&name, mesh_knows)?;
+        let channel =
+            topic.channel_for_relay(&name, mesh_knows).filter(|channel| !channel.is_handing_over())?;
         let view = relays.mesh.view();
         let address =
             view.member(from).map_or_else(|| from.to_string(), |member| member.peer.mesh().to_string());
@@ -154,6 +167,10 @@ impl<'a> Guest<'a> {
                             self.finish(&mut finished);
                         }
                     }
+                    Ask::Confirm { .. } => {
+                        self.finish(&mut finished);
+                        self.apply(ask);
+                    }
                     other => self.apply(other),
                 }
             }
@@ -164,13 +181,28 @@ impl<'a> Guest<'a> {
 
     /// Finish messages. A refused one took too long, and has been given to another consumer.
     fn finish(&self, finished: &mut Vec<u64>) {
-        self.channel.finish(&self.client, finished, |_, _| {});
+        let mut refused = Vec::new();
+        self.channel.finish(&self.client, finished, |sequence, _| refused.push(sequence));
         finished.clear();
+
+        // Or an earlier link has detached it.
+        refused.retain(|sequence| self.channel.adopt(&self.client, *sequence));
+        if !refused.is_empty() {
+            self.channel.finish(&self.client, &refused, |_, _| {});
+        }
     }
 
     /// Carry out a request. A late answer for a message that the peer no longer holds is not an error.
     fn apply(&self, ask: Ask) {
         let client = &self.client;
+        if let Ask::Requeue { sequence, .. }
+        | Ask::Touch { sequence, .. }
+        | Ask::GiveBack { sequence, .. }
+        | Ask::Detach { sequence, .. } = ask
+        {
+            // An earlier link may have detached it.
+            self.channel.adopt(client, sequence);
+        }
         match ask {
             Ask::Credit { serial, limit, timeout } => {
                 let mut account = self.account.lock();
@@ -196,6 +228,8 @@ impl<'a> Guest<'a> {
             Ask::GiveBack { sequence, how } => {
                 let _ = self.channel.give_back(client, sequence, how);
             }
+            Ask::Detach { sequence, left } => self.channel.detach(client, &[(sequence, left)]),
+            Ask::Confirm { serial } => self.account.lock().confirms = Some(serial),
             Ask::Finish { .. } | Ask::Later => {}
         }
     }
@@ -210,9 +244,11 @@ impl<'a> Guest<'a> {
                     return Poll::Ready(None);
                 }
                 let (count, state) = self.step(&mut frames);
-                if count > 0 || state.is_some() { Poll::Ready(Some((count, state))) } else { Poll::Pending }
+                let mut tells = Vec::new();
+                state.into_iter().chain(self.notices(send.version())).for_each(|tell| tell.put(&mut tells));
+                if count > 0 || !tells.is_empty() { Poll::Ready(Some((count, tells))) } else { Poll::Pending }
             });
-            let Some((count, state)) = next.await else { return Ok(()) };
+            let Some((count, tells)) = next.await else { return Ok(()) };
             let mut chunks: Vec<Bytes> = Vec::with_capacity(frames.len() + 2);
             if count > 0 {
                 if send.version() < SIDECAR {
@@ -228,9 +264,18 @@ impl<'a> Guest<'a> {
                 chunks.extend(frames.drain(..));
                 self.relays.count_out(from, u64::from(count));
             }
-            chunks.extend(state.map(|state| bytes_of(state).into()));
+            chunks.extend((!tells.is_empty()).then(|| tells.into()));
             send.write_pieces(chunks).await?;
         }
+    }
+
+    /// What the peer has to be told apart from messages and credit.
+    fn notices(&self, version: u8) -> impl Iterator<Item = Tell> {
+        let mut account = self.account.lock();
+        let closes = version >= LEASES && !account.is_closing && self.channel.is_handing_over();
+        account.is_closing |= closes;
+        let confirmed = account.confirms.take().map(|serial| Tell::Confirmed { serial });
+        confirmed.into_iter().chain(closes.then_some(Tell::Closing))
     }
 
     /// Take messages for which there is credit. Return how many, and the state of this end if the peer must be

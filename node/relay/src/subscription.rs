@@ -3,12 +3,16 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bruit_broker::{
-    Channel, Client, NotYours, Output, Refused, RequeueError, SubscribeError, Ticket, Topic, WaitState, Want,
+    Channel, Client, NotYours, Output, Refused, RequeueError, Slot, SubscribeError, Ticket, Topic, WaitState,
+    Want,
 };
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, MessageId, TopicName, peer::SIDECAR, relay::GiveBack};
 
-use super::{Relays, feed::Feed};
+use super::{
+    Relays,
+    feed::{Confirmation, Feed},
+};
 
 /// A consumer's subscription. It lasts until [`leave`](Self::leave).
 pub struct Subscription {
@@ -197,12 +201,26 @@ impl Subscription {
         Some((far_end.owner, slot.delivered))
     }
 
-    /// The messages that the client has, each with the time at which it times out, in ms of node time.
-    pub fn deadlines(&self) -> Vec<(MessageId, u64)> {
-        let own = self.channel.deliveries(&self.client).into_iter();
-        let own = own.map(|(sequence, slot)| (MessageId::new(self.relays.tag, sequence), slot));
-        let others = self.feed.iter().flat_map(|feed| feed.deliveries(&self.client));
-        own.chain(others).map(|(id, slot)| (id, slot.deadline())).collect()
+    /// Whether any consumer of this node has a message that came over a link from `owner`.
+    pub fn is_relayed(&self, owner: NodeId, id: MessageId) -> bool {
+        self.feed.as_ref().is_some_and(|feed| feed.is_held(owner, id))
+    }
+
+    /// Ask the owner of a relayed message to confirm all answers so far.
+    pub fn confirm(&self, id: MessageId) -> Confirmation {
+        self.feed.as_ref().map_or_else(Confirmation::never, |feed| feed.confirm(id))
+    }
+
+    /// Take all deliveries from the client, and leave them in flight at the nodes that serve their messages.
+    pub fn detach(&self) {
+        let now = self.now();
+        let left = |slot: Slot| u32::try_from(slot.deadline().saturating_sub(now)).unwrap_or(u32::MAX);
+        let own =
+            self.channel.deliveries(&self.client).into_iter().map(|(sequence, slot)| (sequence, left(slot)));
+        self.channel.detach(&self.client, &Vec::from_iter(own));
+        if let Some(feed) = &self.feed {
+            feed.detach(now, &self.client);
+        }
     }
 
     /// Whether it is worth waiting a moment, after [`take`](Self::take) has found nothing for a client with room.

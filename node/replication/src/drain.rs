@@ -15,6 +15,7 @@ use tokio::{
 };
 
 use crate::Replication;
+pub use crate::handover::{Leaving, Then};
 
 /// File that exists while the node is being drained.
 const DRAINING: &str = "draining";
@@ -121,6 +122,11 @@ impl Retiring {
             let handover = self.replication.handover().await;
             let is_done = handover.left == 0 || has_retired(&self.env, dir).await.unwrap_or(false);
             if is_done && self.broker.is_draining() {
+                let _leaving = self.replication.prepare_to_leave(Then::Stops).await;
+                // That may have taken long enough for a replica to go.
+                if handover.left == 0 && !self.replication.handover().await.is_safe {
+                    continue;
+                }
                 leave(&self.env, dir, &self.mesh).await;
                 break;
             }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Replication;
 
-/// How long a returning owner waits for answers to what consumers have. Its publishers wait too, for less than a second.
+/// How long a returning owner waits for the links to hand over. Its publishers wait too, for less than a second.
 const LAST_ANSWERS: Duration = Duration::from_millis(600);
 const STEP: Duration = Duration::from_millis(10);
 
@@ -122,7 +122,7 @@ pub(super) struct Ending<'a> {
 
 impl Ending<'_> {
     /// Stop serving the owner, which `server` serves from now on: the owner itself, which is back, or a node that has taken
-    /// it over too. Consumers get a moment to answer for what they have.
+    /// it over too. Links get a moment to detach what their consumers have.
     pub(super) async fn yield_to(self, server: NodeId) {
         let (broker, owner) = (&self.replication.broker, self.owner);
         if broker.served_for(owner.bits()).next().is_none() {
@@ -142,6 +142,8 @@ impl Drop for Ending<'_> {
     fn drop(&mut self) {
         if !self.replication.state.lock().control.is_served(self.owner) {
             self.replication.broker.step_down(self.owner.bits());
+        } else {
+            self.replication.broker.serve_on(self.owner.bits());
         }
     }
 }

@@ -8,12 +8,29 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use bruit_broker::Topic;
 use bruit_control::Safety;
+use bruit_env::BoxFut;
 use bruit_gossip::NodeId;
 use serde::Serialize;
 use tokio::sync::MutexGuard;
 
 use super::Replication;
+
+/// How many of the topics that a drain waits for it names.
+const NAMED_MAX: usize = 3;
+
+/// What becomes of a node once it has left the mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Then {
+    Stops,
+    GoesOn,
+}
+
+/// Keeps a node from delivering until it has left the mesh.
+pub type Leaving = Box<dyn Send>;
+/// Waits for running jobs, and leaves the leases of all others with the nodes that stay.
+pub(super) type PrepareLeaving = Box<dyn Fn(Then) -> BoxFut<'static, Leaving> + Send + Sync>;
 
 /// What is still to be handed over.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -33,6 +50,9 @@ pub struct Handover {
     /// What the drain waits for, if it is not the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<&'static str>,
+    /// The fullest topics whose messages no other node has, each with their number.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub topics: Vec<(String, u64)>,
     /// Whether `left` stands for changes that no other node has, and for no message.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub only_changes: bool,
@@ -52,7 +72,9 @@ impl Display for Handover {
         write!(
             f,
             "{left} messages are left, {history} of them history; {complete} of {wanted} other nodes have everything that is copied"
-        )
+        )?;
+        let topics = Vec::from_iter(self.topics.iter().map(|(topic, count)| format!("{count} of {topic}")));
+        if topics.is_empty() { Ok(()) } else { write!(f, "; only here: {}", topics.join(", ")) }
     }
 }
 
@@ -65,6 +87,8 @@ struct Awaited {
     /// Owners, not messages.
     tombstones: u64,
     reason: Option<&'static str>,
+    /// This node's topics in `backlog`.
+    topics: Vec<(String, u64)>,
 }
 
 impl Replication {
@@ -78,6 +102,16 @@ impl Replication {
     /// between would let a node that has retired take messages.
     pub async fn drain_turn(&self) -> MutexGuard<'_, ()> {
         self.drain_turn.lock().await
+    }
+
+    /// Have `prepare` called whenever the node is about to leave the mesh. A node has one; another is ignored.
+    pub fn before_leaving(&self, prepare: Box<dyn Fn(Then) -> BoxFut<'static, Leaving> + Send + Sync>) {
+        drop(self.prepare_leaving.set(prepare));
+    }
+
+    /// Wait for running jobs, and hand the leases of all others over. Keep the result until the node has left the mesh.
+    pub async fn prepare_to_leave(&self, then: Then) -> Option<Leaving> {
+        Some(self.prepare_leaving.get().filter(|_| !self.mesh.has_left())?(then).await)
     }
 
     /// Find out what is still to be handed over. Looks at every topic.
@@ -119,7 +153,10 @@ impl Replication {
             awaited.reason =
                 Some("another node to hear of the topics, channels and policies that were changed here");
         }
+        awaited.topics.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        awaited.topics.truncate(NAMED_MAX);
         Handover {
+            topics: awaited.topics,
             left: messages + u64::from(only_changes),
             only_changes,
             history,
@@ -144,8 +181,13 @@ impl Replication {
 
     async fn await_own(&self, safety: &Safety, awaited: &mut Awaited) {
         for topic in self.broker.topics() {
+            if self.is_unread_ephemeral(&topic) {
+                continue;
+            }
             if !(safety.has_backlog() && topic.is_replicated()) {
-                awaited.backlog += topic.unfinished();
+                let count = topic.unfinished();
+                awaited.backlog += count;
+                awaited.topics.extend((count > 0).then(|| (topic.name().to_string(), count)));
             }
             if safety.is_sending_history() {
                 awaited.events += self.broker.owed_to_unheard(&topic).await.count();
@@ -156,6 +198,18 @@ impl Replication {
                 awaited.history += topic.history().await.count();
             }
         }
+    }
+
+    /// Whether a topic is kept in memory only, and nobody in the mesh consumes it: a reply whose caller has gone.
+    fn is_unread_ephemeral(&self, topic: &Topic) -> bool {
+        let is_consumed = || {
+            let view = self.mesh.view();
+            let mut stats = topic.channels().into_iter().map(|channel| channel.stats());
+            // An ephemeral channel goes with its last consumer, whose link may still be opening.
+            stats.any(|stats| stats.client_count + stats.relay_client_count > 0)
+                || view.channels(topic.name().as_str()).iter().any(|channel| channel.is_ephemeral())
+        };
+        topic.name().is_ephemeral() && !is_consumed()
     }
 
     /// Await the unfinished copies of an owner until its server has found its own intact.

@@ -71,6 +71,8 @@ pub struct Replication {
     loading: tokio::sync::Mutex<()>,
     /// See [`Self::drain_turn`].
     drain_turn: tokio::sync::Mutex<()>,
+    /// See [`Self::before_leaving`].
+    prepare_leaving: std::sync::OnceLock<handover::PrepareLeaving>,
     /// Bytes of copies that may be stored before the free space is looked at again.
     room: AtomicI64,
 }
@@ -110,6 +112,7 @@ impl Replication {
             saved: holders.into(),
             loading: tokio::sync::Mutex::default(),
             drain_turn: tokio::sync::Mutex::default(),
+            prepare_leaving: std::sync::OnceLock::new(),
             room: AtomicI64::new(0),
         });
 

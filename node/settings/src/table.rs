@@ -197,6 +197,8 @@ pub(super) static SETTINGS: &[Setting] = &[
         effect: Effect::Applied { apply: mesh::apply_join, show: mesh::show_join } },
     applied!("drain-on-stop", "BOOL", Word, Switch, drain_on_stop,
         "Hand over all messages at SIGTERM, as at SIGUSR2: for a node whose disk goes with it"),
+    applied!("stop-timeout", "TIME", GoDuration, Duration, stop_timeout,
+        "How long a node that stops or retires waits for the jobs that it has pushed. Those that take longer run again"),
     applied!("remember-drain", "BOOL", Word, Switch, remember_drain,
         "Stay drained after a restart; false where a node is only started if it is wanted, as in a StatefulSet. \
          False by default with --drain-on-stop"),

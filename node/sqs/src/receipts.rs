@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bruit_cluster::ask::SCAN;
 use bruit_gossip::Member;
-use bruit_pull::{Outcome, Receipt, Via};
+use bruit_pull::{Fate, Outcome, PATIENCE, Receipt, Via};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -38,8 +38,8 @@ pub(crate) async fn one(mut call: Call, action: Action) -> Answer {
     let request: ReceiptRequest = call.read()?;
     let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Receive(name)).await?;
     let (receipt, change) = checked(&name, &request, action)?;
-    let expired = apply(&call.api, &name, &[receipt], change).await?;
-    call.reply(&verdict(&name, &request, change, !expired.is_empty())?)
+    let fates = apply(&call.api, &name, &[receipt], change).await?;
+    call.reply(&verdict(&name, &request, change, fates[&receipt])?)
 }
 
 /// DeleteMessageBatch and ChangeMessageVisibilityBatch
@@ -51,20 +51,16 @@ pub(crate) async fn batch(mut call: Call, action: Action) -> Answer {
 
     let mut groups: BTreeMap<Change, Vec<Receipt>> = BTreeMap::new();
     wishes.iter().flatten().for_each(|(receipt, change)| groups.entry(*change).or_default().push(*receipt));
-    for (change, receipts) in &mut groups {
+    let mut fates = BTreeMap::new();
+    for (change, mut receipts) in groups {
         // Neighbouring messages are finished together.
         receipts.sort_unstable();
         receipts.dedup();
-        *receipts = apply(&call.api, &name, receipts, *change).await?;
+        fates.insert(change, apply(&call.api, &name, &receipts, change).await?);
     }
 
     let outcome = |((id, entry), wish): ((String, ReceiptRequest), Result<(Receipt, Change)>)| {
-        (
-            id,
-            wish.and_then(|(receipt, change)| {
-                verdict(&name, &entry, change, groups[&change].contains(&receipt))
-            }),
-        )
+        (id, wish.and_then(|(receipt, change)| verdict(&name, &entry, change, fates[&change][&receipt])))
     };
     call.reply(&Batch::from_iter(entries.into_iter().zip(wishes).map(outcome)))
 }
@@ -85,12 +81,17 @@ fn checked(name: &QueueName, request: &ReceiptRequest, action: Action) -> Result
     Ok((receipt, Change::Hide(seconds.ok_or_else(|| Error::missing("VisibilityTimeout"))?)))
 }
 
-fn verdict(name: &QueueName, request: &ReceiptRequest, change: Change, has_expired: bool) -> Result<Nothing> {
+fn verdict(name: &QueueName, request: &ReceiptRequest, change: Change, fate: Fate) -> Result<Nothing> {
     let handle = request.receipt_handle.as_deref().unwrap_or_default();
     match change {
-        _ if !has_expired => Ok(Nothing {}),
+        _ if fate == Fate::Done => Ok(Nothing {}),
         _ if name.is_fifo() => Err(Error::invalid("ReceiptHandle", handle, "The receipt handle has expired")),
         Change::Delete => Ok(Nothing {}),
+        Change::Hide(_) if fate == Fate::Finished => Err(Error::invalid(
+            "ReceiptHandle",
+            handle,
+            "Message does not exist or is not available for visibility timeout change",
+        )),
         Change::Hide(_) => Err(Kind::MessageNotInflight
             .because("The message is not in flight: its visibility timeout has ended.")),
     }
@@ -106,12 +107,26 @@ impl Change {
     }
 }
 
-/// Change messages, and return the receipts that have expired.
-async fn apply(api: &Api, name: &QueueName, receipts: &[Receipt], change: Change) -> Result<Vec<Receipt>> {
-    if name.is_fifo() {
-        return Box::pin(apply_at_issuers(api, name, receipts, change)).await;
-    }
-    Ok(api.queues().settle(&name.queue, receipts, change.outcome()).await?)
+/// Change messages, and return what has become of each receipt.
+async fn apply(
+    api: &Api,
+    name: &QueueName,
+    receipts: &[Receipt],
+    change: Change,
+) -> Result<BTreeMap<Receipt, Fate>> {
+    let fates = if name.is_fifo() {
+        Box::pin(apply_at_issuers(api, name, receipts, change)).await?
+    } else {
+        // Amazon takes a late change too, as long as nobody else has received the message.
+        let answer = bruit_pull::Answer {
+            queue: &name.queue,
+            via: Via::Pull,
+            outcome: change.outcome(),
+            takes_late: true,
+        };
+        api.node().pulls.answer(answer, receipts).await.whole().map_err(bruit_queues::Error::from)?
+    };
+    Ok(receipts.iter().copied().zip(fates).collect())
 }
 
 /// In a FIFO queue an expired receipt deletes nothing, and only its issuer can tell whether it has expired.
@@ -120,8 +135,8 @@ async fn apply_at_issuers(
     name: &QueueName,
     receipts: &[Receipt],
     change: Change,
-) -> Result<Vec<Receipt>> {
-    let mut expired = Vec::new();
+) -> Result<Vec<Fate>> {
+    let mut fates = Vec::new();
     for same in receipts.chunk_by(|one, next| one.issuer == next.issuer) {
         let view = api.node().mesh.view();
         let issuer = view
@@ -131,14 +146,11 @@ async fn apply_at_issuers(
         let handles = same.iter().map(|receipt| receipt.to_text(&name.queue)).collect();
         let question = Settle { name: name.to_string(), handles, change };
         let done = peers::ask(api, issuer.unwrap_or(view.me()), &question, Kind::ServiceUnavailable).await?;
-        expired.extend(
-            same.iter()
-                .enumerate()
-                .filter(|(place, _)| done.get(*place) != Some(&true))
-                .map(|(_, receipt)| *receipt),
+        fates.extend(
+            (0..same.len()).map(|place| if done.get(place) == Some(&true) { Fate::Done } else { Fate::Over }),
         );
     }
-    Ok(expired)
+    Ok(fates)
 }
 
 /// Asks the issuer of a FIFO queue's receipts to act on them, or any node if that one is gone.
@@ -153,19 +165,34 @@ impl Question for Settle {
     /// For each receipt, whether it was good.
     type Answer = Vec<bool>;
     const PATH: &str = "/sqs/settle";
-    const TIMEOUT: Duration = SCAN;
+    const TIMEOUT: Duration = PATIENCE.saturating_add(SCAN);
 
     async fn answer(self, api: &Api) -> Result<Vec<bool>> {
         let (node, queue) = (api.node(), QueueName::parse(&self.name).ok_or_else(Error::no_queue)?.queue);
         let receipts =
             Vec::from_iter(self.handles.iter().filter_map(|handle| Receipt::parse(handle, &queue).ok()));
         let deletes = self.change == Change::Delete;
-        // A lease that has ended with its issuer was not the worker's fault, so its delete still counts.
-        let counts =
-            |it: &Receipt| node.pulls.holds(&queue, Via::Pull, it) || (deletes && !node.pulls.has_issued(it));
-        let mut done = Vec::from_iter(receipts.iter().copied().filter(counts));
-        let left = api.queues().settle(&queue, &done, self.change.outcome()).await?;
-        done.retain(|receipt| !left.contains(receipt));
+        let (mut done, mut unreached) = (Vec::new(), None);
+        // A lease that has ended in a crash of its issuer was not the worker's fault, so its delete still counts.
+        let is_excused = |receipt: &Receipt| deletes && !node.pulls.has_issued(receipt);
+        for same in receipts.chunk_by(|one, next| is_excused(one) == is_excused(next)) {
+            let takes_late = is_excused(&same[0]);
+            let answer = bruit_pull::Answer {
+                queue: &queue,
+                via: Via::Pull,
+                outcome: self.change.outcome(),
+                takes_late,
+            };
+            let answered = node.pulls.answer(answer, same).await;
+            let counts = |fate: Fate| fate == Fate::Done || (fate == Fate::Finished && takes_late);
+            done.extend(
+                same.iter()
+                    .zip(answered.fates)
+                    .filter(|(_, fate)| counts(*fate))
+                    .map(|(receipt, _)| *receipt),
+            );
+            unreached = unreached.or(answered.unreached);
+        }
 
         let answer = {
             let mut used = api.used_receipts.lock();
@@ -181,6 +208,6 @@ impl Question for Settle {
         if deletes && done.iter().any(|receipt| receipt.owner == node.mesh.node_id()) {
             node.broker.settled(node.broker.barrier()).await?;
         }
-        Ok(answer)
+        unreached.map_or(Ok(answer), |why| Err(bruit_queues::Error::from(why).into()))
     }
 }

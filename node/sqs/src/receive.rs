@@ -139,7 +139,10 @@ impl Receive {
         let lease = if self.pull.lease == 0 { BRIEF_LEASE } else { self.pull.lease };
         let leased = self.api.queues().pull_existing(&self.name.queue, Pull { lease, ..self.pull }).await?;
         if self.pull.lease == 0 {
-            self.settle(&leased, Outcome::Requeue { delay: 0 });
+            // The owner has to have them back before the worker can delete them. If it cannot be reached, their leases end soon.
+            let receipts = Vec::from_iter(leased.iter().map(|it| it.receipt));
+            let answer = bruit_pull::Answer::new(&self.name.queue, Via::Pull, Outcome::Requeue { delay: 0 });
+            self.api.node().pulls.answer_here(answer, &receipts).await;
         } else if let Some(id) = self.attempt_id.clone().filter(|_| !leased.is_empty()) {
             // A frame is a slice of a larger buffer, which it would keep alive.
             let copies = Vec::from_iter(

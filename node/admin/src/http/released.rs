@@ -7,7 +7,8 @@
 //! |---|---|
 //! | `node`, `guard`, `body`, `output`, `author` | the front's method of that name |
 //! | `run_expensive` | `front.expensive.run` |
-//! | `pull`, `settle` | the same of `front.queues` |
+//! | `pull` | the same of `front.queues` |
+//! | `settle` | `answer` of the node's `pulls` |
 //! | `record` | `front.queues.audit` |
 //! | `is_from_peer` | [`is_from_peer`] |
 //! | `call` | the typed operations of `front.queues` |
@@ -20,7 +21,7 @@ use bruit_http::{
     body::Received, extension::is_from_peer, front::authors_name, guard::Guard, reply::ApiError,
 };
 use bruit_monitor::figures::Sources;
-use bruit_pull::{Leased, Outcome, Pull, Queue, Receipt};
+use bruit_pull::{Answer, Fate, Leased, Outcome, Pull, Queue, Receipt, Via};
 use bytes::Bytes;
 use http::{
     Method, StatusCode,
@@ -89,14 +90,21 @@ impl Endpoints {
     /// Answer for messages as `/ack`, `/nack` and `/extend` do. Return the receipts that have expired.
     ///
     /// # Errors
-    /// A node that has handed out some of them does not answer.
+    /// Nobody serves some of the messages now.
     pub async fn settle(
         &self,
         queue: &Queue,
         receipts: &[Receipt],
         outcome: Outcome,
     ) -> Result<Vec<Receipt>, ApiError> {
-        Ok(self.state.front.queues.settle(queue, receipts, outcome).await?)
+        let answered = self.state.pulls.answer(Answer::new(queue, Via::Pull, outcome), receipts).await;
+        let fates = answered.whole().map_err(bruit_queues::Error::from)?;
+        Ok(receipts
+            .iter()
+            .zip(fates)
+            .filter(|(_, fate)| *fate != Fate::Done)
+            .map(|(receipt, _)| *receipt)
+            .collect())
     }
 
     /// Call an endpoint for a `client` whose rights were checked. A change is audited in its name. Return the answer's body.

@@ -86,26 +86,6 @@ impl Channel {
         count
     }
 
-    /// Finish those of these messages that the channel is not done with and that no consumer has, and return them.
-    pub fn finish_idle(self: &Arc<Self>, sequences: impl Iterator<Item = u64>) -> RangeSet {
-        let mut state = self.change();
-        let ChannelCore { queue, .. } = &mut *state;
-        let is_idle = |sequence: &u64| queue.flight.window.range(*sequence, sequence + 1).next().is_none();
-        let idle: RangeSet = sequences.filter(is_idle).map(|sequence| sequence..sequence + 1).collect();
-        if idle.is_empty() {
-            return idle;
-        }
-        let tail = self.tail.lock();
-        let finished: RangeSet = queue.unfinished_within(&idle, &tail).collect();
-        if !finished.is_empty() {
-            queue.finish_ranges(&finished, None, &tail);
-            queue.done_count += finished.count();
-        }
-        drop(tail);
-        self.dispatch_pending(&mut state);
-        finished
-    }
-
     /// Redeliver the messages in `ranges` that the channel has finished and the topic still has: `rate` per second, or
     /// all at once if that is 0. Return how many there are. With `dry`, only count them.
     ///
@@ -214,7 +194,7 @@ impl Channel {
         drop(state);
         let addresses: BTreeMap<u64, String> =
             clients.iter().map(|client| (client.id, client.stats().remote_address)).collect();
-        let address = |client| addresses.get(&client).cloned().unwrap_or_default();
+        let address = |client| addresses.get(&client).map_or("a worker", String::as_str).to_owned();
         let in_flight = in_flight.into_iter().map(|(sequence, client)| (sequence, address(client))).collect();
         Unfinished { waiting, held: in_order(held), in_flight, since }
     }

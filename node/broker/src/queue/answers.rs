@@ -126,6 +126,9 @@ impl Queue {
 
         while let Some(entry) = self.deferred.first_entry().filter(|entry| entry.key().at <= now.node) {
             let (DeferredKey { sequence, .. }, Deferred { attempts, due }) = entry.remove_entry();
+            if self.offer(now.node, sequence, Deferred { attempts, due }) {
+                continue;
+            }
             self.line_up_behind(sequence, 1, attempts, tail);
             // The journal knows when a message that was published deferred was due. Here nothing else does.
             if self.kept.is_some() && attempts == 0 {
@@ -154,12 +157,17 @@ impl Queue {
     fn retry_after(&mut self, now: Moment, delay: u64, sequence: u64, attempts: u16) {
         // Both clocks round down to whole milliseconds. Add one, so that no delay is cut short.
         let delay = delay.saturating_add(1);
-        let in_failover = self.since().at(sequence).is_some_and(|due| QueuedAt::decode(due).in_failover);
-        let due = QueuedAt::after(now.wall.saturating_add(delay), in_failover).encode();
+        let due =
+            QueuedAt::after(now.wall.saturating_add(delay), self.is_replayed_in_failover(sequence)).encode();
 
         self.keep(sequence);
         self.deferred.insert(DeferredKey { at: now.node + delay, sequence }, Deferred { attempts, due });
         self.journal_held(sequence, due, attempts);
+    }
+
+    /// Whether a message's due times need the mark [`QueuedAt::in_failover`].
+    pub(super) fn is_replayed_in_failover(&self, sequence: u64) -> bool {
+        self.since().at(sequence).is_some_and(|due| QueuedAt::decode(due).in_failover)
     }
 
     /// Make a message available again whose delivery has failed, unless it has failed too often.
@@ -230,7 +238,7 @@ impl Queue {
         self.journal_held(sequence, self.redeliveries.since(sequence).unwrap_or(0), attempts);
     }
 
-    fn journal_held(&mut self, sequence: u64, due: u64, attempts: u16) {
+    pub(super) fn journal_held(&mut self, sequence: u64, due: u64, attempts: u16) {
         if self.storage.journalled {
             self.pending.held.push(Held { sequence, due, attempts });
         }

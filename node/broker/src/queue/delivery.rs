@@ -89,6 +89,7 @@ impl Queue {
                 break Stop::Empty;
             }
             let step = match self.has_only_new() {
+                _ if self.lacks_keys() => self.find_next_key(tail).map(|()| 0),
                 true => self.step(Reader::Cursor, now, tail, &mut want, out),
                 false => self.step_in_turn(now, tail, &mut want, out),
             };

@@ -167,21 +167,47 @@ impl Queue {
         }
     }
 
-    /// Have what waits for a delivery out of line come in the order of its numbers, and now: nobody knows yet what has to wait
-    /// behind it. Redeliveries keep their pace.
+    /// Have what waits for a delivery out of line come in the order of its numbers. What is in flight or put off keeps its time,
+    /// and holds up its key once that is found. Redeliveries keep their pace.
     fn line_up(&mut self) {
         let early = std::mem::take(&mut self.requeued);
         early.iter().for_each(|held| self.requeued.put(FRONT, held.first, held.count, held.attempts));
-        for (key, deferred) in std::mem::take(&mut self.deferred) {
-            if deferred.attempts > 0 {
-                self.requeued.put(FRONT, key.sequence, 1, deferred.attempts);
-            } else {
-                self.deferred.insert(key, deferred);
-            }
-        }
         for (first, end) in self.redeliveries.take_passed() {
             self.requeued.put(FRONT, first, end - first, 0);
         }
+
+        let retries = self.deferred.iter().filter(|(_, it)| it.attempts > 0).map(|(key, _)| key.sequence);
+        let out = Vec::from_iter(self.flight.window.iter().map(|(sequence, _)| sequence).chain(retries));
+        out.into_iter().for_each(|sequence| self.expect_key(sequence));
+    }
+
+    /// Note a message that is in flight or put off, although this queue may not have delivered it. Later ones of its key wait.
+    pub(super) fn expect_key(&mut self, sequence: u64) {
+        if let Some(key_order) = self.key_order_mut() {
+            key_order.expect(sequence);
+        }
+    }
+
+    /// Whether some message is out whose key is not known. Nothing can be delivered until it is.
+    pub(super) fn lacks_keys(&self) -> bool {
+        self.key_order().is_some_and(|key_order| key_order.first_unknown().is_some())
+    }
+
+    /// Read the first message whose key is not known.
+    ///
+    /// # Errors
+    /// It has to be read back first, or others have their turn.
+    pub(super) fn find_next_key(&mut self, tail: &Tail) -> Result<(), Stop> {
+        let Some(sequence) = self.key_order().and_then(KeyOrder::first_unknown) else { return Ok(()) };
+        let record = self.record_of(sequence, tail)?;
+        let frame = record.as_ref().and_then(|record| nsq::message_frames(&record.frames).next());
+        if let Some(key_order) = self.key_order_mut() {
+            key_order.enter_out(
+                sequence,
+                frame.and_then(MessageView::parse_frame).map(|message| message.content()),
+            );
+        }
+        if self.spend_turn(frame.map_or(0, <[u8]>::len)) { Ok(()) } else { Err(Stop::Turn) }
     }
 
     fn key_order(&self) -> Option<&KeyOrder> {
@@ -339,6 +365,12 @@ impl Queue {
         let Some((_, next)) = self.requeued.front() else { return Err(Stop::Empty) };
         let record = self.record_of(next.first, tail)?;
         let frame = record.as_ref().and_then(|record| nsq::message_frames(&record.frames).next());
+        if next.attempts > 0
+            && let Some((message, key_order)) =
+                frame.and_then(MessageView::parse_frame).zip(self.key_order_mut())
+        {
+            key_order.enter_given_back(next.first, message.content());
+        }
         let fate = frame.zip(self.rules.as_mut()).map(|(frame, rules)| rules.decide(next.first, frame, true));
         match fate {
             Some(Fate::Finish) => self.forget_requeued(),

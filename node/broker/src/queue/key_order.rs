@@ -5,6 +5,8 @@
 //!
 //! A consumer that works through a batch in order may ask for whole keys. The next messages of a key then *follow* the one that is
 //! out, but only within the same take. A follower that comes back waits again.
+//!
+//! None of this is stored. After a restart, the messages that are still leased or put off are read again to find their keys.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -25,6 +27,8 @@ pub(super) struct KeyOrder {
     of: BTreeMap<u64, u64>,
     /// Messages whose turn has come, and that still wait.
     next: BTreeSet<u64>,
+    /// Messages that are in flight or put off, and whose keys have yet to be found.
+    unknown: BTreeSet<u64>,
     /// Messages behind others.
     behind: usize,
     /// Whether the cursor waits, because too many messages do.
@@ -37,12 +41,18 @@ pub(super) struct KeyOrder {
 #[derive(Debug)]
 struct KeyQueue {
     out: u64,
+    /// Whether `out` was found in flight or put off. It may have been a follower of one that was given back.
+    is_found: bool,
     /// Later messages that do not wait here: they are in flight, or on their way to a delivery.
     followers: BTreeSet<u64>,
     behind: BTreeSet<u64>,
 }
 
 impl KeyQueue {
+    const fn new(out: u64, is_found: bool) -> Self {
+        Self { out, is_found, followers: BTreeSet::new(), behind: BTreeSet::new() }
+    }
+
     /// The first of the messages behind `out` with a number of at least `from`.
     fn first_from(&self, from: u64) -> Option<u64> {
         [&self.followers, &self.behind]
@@ -66,8 +76,18 @@ pub(super) enum Turn {
 
 impl KeyOrder {
     pub(super) fn new(order: Arc<Order>) -> Self {
-        let (key_order, of, next) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { order, key_order, of, next, behind: 0, is_stuck: false, needs_wakeup: false, last_taken: None }
+        let (key_order, of, next, unknown) = Default::default();
+        Self {
+            order,
+            key_order,
+            of,
+            next,
+            unknown,
+            behind: 0,
+            is_stuck: false,
+            needs_wakeup: false,
+            last_taken: None,
+        }
     }
 
     /// Begin a take, in which later messages of a key may follow the first if it is one of `whole_keys`.
@@ -86,7 +106,7 @@ impl KeyOrder {
         };
         match self.key_order.entry(key_hash) {
             Entry::Vacant(free) => {
-                free.insert(KeyQueue { out: sequence, followers: BTreeSet::new(), behind: BTreeSet::new() });
+                free.insert(KeyQueue::new(sequence, false));
             }
             Entry::Occupied(taken) if taken.get().out == sequence => {}
             Entry::Occupied(mut taken) if follows(taken.get()) => {
@@ -109,6 +129,41 @@ impl KeyOrder {
         Turn::Now
     }
 
+    /// Note a message that is in flight or put off, unless its key is known.
+    pub(super) fn expect(&mut self, sequence: u64) {
+        if !self.of.contains_key(&sequence) {
+            self.unknown.insert(sequence);
+        }
+    }
+
+    /// The oldest message whose key has to be found.
+    pub(super) fn first_unknown(&self) -> Option<u64> {
+        self.unknown.first().copied()
+    }
+
+    /// Tell the key of a message that is in flight or put off. Its `content` is `None` if it cannot be read.
+    pub(super) fn enter_out(&mut self, sequence: u64, content: Option<Content<'_>>) {
+        self.unknown.remove(&sequence);
+        let Some(key_hash) = content.and_then(|content| self.order.key_hash(content)) else { return };
+        let key = self.key_order.entry(key_hash).or_insert_with(|| KeyQueue::new(sequence, true));
+        if key.out != sequence {
+            key.followers.insert(sequence);
+        }
+        self.of.insert(sequence, key_hash);
+    }
+
+    /// Before [`enter`](Self::enter) for a message that was delivered before: if a later one was found out, that one has only
+    /// followed it.
+    pub(super) fn enter_given_back(&mut self, sequence: u64, content: Content<'_>) {
+        let key = self.order.key_hash(content).and_then(|key_hash| self.key_order.get_mut(&key_hash));
+        if let Some(key) =
+            key.filter(|key| key.is_found && sequence < key.out && !self.of.contains_key(&sequence))
+        {
+            key.followers.insert(std::mem::replace(&mut key.out, sequence));
+            key.is_found = false;
+        }
+    }
+
     /// In a take of whole keys, give the turn to the message that waits right behind one that was let out.
     fn call_follower(&mut self, key_hash: u64, sequence: u64) {
         let Some((last_taken, key)) = self.last_taken.as_mut().zip(self.key_order.get_mut(&key_hash)) else {
@@ -124,6 +179,9 @@ impl KeyOrder {
 
     /// The channel is done with these messages: those behind them have their turn.
     pub(super) fn complete(&mut self, first: u64, end: u64) {
+        while let Some(&sequence) = self.unknown.range(first..end).next() {
+            self.unknown.remove(&sequence);
+        }
         while let Some((&sequence, &key_hash)) = self.of.range(first..end).next() {
             self.of.remove(&sequence);
             self.next.remove(&sequence);
@@ -135,7 +193,7 @@ impl KeyOrder {
                 self.behind -= usize::from(key.behind.remove(&sequence));
             } else if let Some(next) = key.first_from(0) {
                 key.out = next;
-                key.followers.remove(&next);
+                key.is_found &= key.followers.remove(&next);
                 if key.behind.remove(&next) {
                     self.behind -= 1;
                     self.next.insert(next);
@@ -202,6 +260,19 @@ mod tests {
         );
         key_order.complete(0, u64::MAX);
         assert_eq!((key_order.waiting(), key_order.key_order.len(), key_order.of.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn after_a_restart_a_follower_that_is_still_leased_does_not_overtake_one_that_was_given_back() {
+        let mut keys = KeyOrder::new(Arc::new(Order::parse("by body").unwrap()));
+        keys.expect(1);
+        assert_eq!(keys.first_unknown(), Some(1));
+        keys.enter_out(1, Some(b"k".into()));
+        keys.enter_given_back(0, b"k".into());
+        let turns = [0, 2, 1].map(|sequence| keys.enter(sequence, b"k".into(), true));
+        assert_eq!((turns, keys.first_unknown()), ([Turn::Now, Turn::Later, Turn::Later], None));
+        keys.complete(0, 1);
+        assert_eq!(keys.take_next(), Some(1));
     }
 
     #[test]

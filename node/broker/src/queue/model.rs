@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_journal::{
-    Run, RunList, Span,
+    Held, Run, RunList, Span,
     checkpoint::{ChannelState, HeldRange},
     ranges::RangeSet,
 };
@@ -13,13 +13,17 @@ use bytes::BytesMut;
 use proptest::prelude::*;
 
 use super::{
-    Output, Queue,
+    Moment, Output, Queue,
     delivery::{Stop, Want},
     filter::Rules,
+    leases::{GRACE, NOBODY, Recorded},
     ranges::Pace,
     storage::Storage,
 };
-use crate::log::tail::{Committed, Tail};
+use crate::{
+    log::tail::{Committed, Tail},
+    queued_at::QueuedAt,
+};
 
 /// Messages that an ephemeral channel keeps for their first delivery.
 const NEWEST: u64 = 25;
@@ -35,17 +39,48 @@ enum Status {
 
 #[derive(Debug, Clone)]
 enum Step {
-    Publish { count: u32, delay: u64 },
-    Take { client: u64, messages: u64, bytes: usize },
-    Finish { nth: usize, client: u64 },
-    Requeue { nth: usize, delay: u64 },
-    Touch { nth: usize },
-    Pass { ms: u64 },
-    Release { client: u64 },
+    Publish {
+        count: u32,
+        delay: u64,
+    },
+    Take {
+        client: u64,
+        messages: u64,
+        bytes: usize,
+    },
+    Finish {
+        nth: usize,
+        client: u64,
+    },
+    Requeue {
+        nth: usize,
+        delay: u64,
+    },
+    Touch {
+        nth: usize,
+    },
+    Pass {
+        ms: u64,
+    },
+    Release {
+        client: u64,
+    },
+    Detach {
+        nth: usize,
+        left: u32,
+    },
+    /// Another node has leased an unfinished message, wherever it is here.
+    Learn {
+        nth: usize,
+    },
     Restart,
     Empty,
     FinishRanges(Vec<(u64, u64)>),
-    Redeliver { back: u64, len: u64, per_second: Option<u64> },
+    Redeliver {
+        back: u64,
+        len: u64,
+        per_second: Option<u64>,
+    },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -59,7 +94,9 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any::<usize>().prop_map(|nth| Step::Touch { nth }),
         2 => (1_u64..1500).prop_map(|ms| Step::Pass { ms }),
         1 => client.prop_map(|client| Step::Release { client }),
-        1 => Just(Step::Restart),
+        2 => (any::<usize>(), 1_u32..9000).prop_map(|(nth, left)| Step::Detach { nth, left }),
+        1 => any::<usize>().prop_map(|nth| Step::Learn { nth }),
+        2 => Just(Step::Restart),
         1 => Just(Step::Empty),
         2 => prop::collection::vec((0_u64..400, prop_oneof![0_u64..30, Just(u64::MAX / 2)]), 1..4)
             .prop_map(Step::FinishRanges),
@@ -241,13 +278,7 @@ impl World {
             Step::Requeue { nth, delay } => {
                 let Some((sequence, owner)) = self.in_flight(nth) else { return };
                 self.queue
-                    .requeue(
-                        super::Moment { node: self.now, wall: self.now },
-                        sequence,
-                        owner,
-                        delay,
-                        &self.tail,
-                    )
+                    .requeue(self.moment(), sequence, owner, delay, &self.tail)
                     .expect("it is in flight");
                 let later = Status::Deferred { due: self.now + delay + 1 };
                 self.places.insert(sequence, if delay > 0 { later } else { Status::Ready });
@@ -269,6 +300,17 @@ impl World {
                     }
                 }
             }
+            Step::Detach { nth, left } => {
+                let Some((sequence, client)) = self.in_flight(nth) else { return };
+                self.queue.detach(self.moment(), sequence, client, left).expect("it is in flight");
+                self.places.insert(
+                    sequence,
+                    Status::InFlight { client: NOBODY, deadline: self.now + u64::from(left) },
+                );
+            }
+            // Another node keeps the order of keys by itself.
+            Step::Learn { .. } if self.queue.storage.in_memory || self.is_ordered => {}
+            Step::Learn { nth } => self.learn(nth),
             Step::Restart if self.queue.storage.in_memory => {}
             Step::Restart => self.restart(),
             Step::Empty => {
@@ -280,6 +322,24 @@ impl World {
             // A topic in memory has nothing to redeliver.
             Step::Redeliver { .. } if self.queue.storage.in_memory => {}
             Step::Redeliver { back, len, per_second } => self.redeliver(back, len, per_second),
+        }
+    }
+
+    const fn moment(&self) -> Moment {
+        Moment { node: self.now, wall: self.now }
+    }
+
+    fn learn(&mut self, nth: usize) {
+        let Some((&sequence, &place)) = self.places.iter().nth(nth % self.places.len().max(1)) else {
+            return;
+        };
+        let (attempts, deadline) = (self.attempts.get(&sequence).unwrap_or(&0) + 1, self.now + 6_000);
+        let held = Held { sequence, due: QueuedAt::lease(deadline, true, false).encode(), attempts };
+        self.queue.learn(self.moment(), &[Recorded { held, at: Some(deadline) }], false, &self.tail);
+        if !matches!(place, Status::InFlight { client: 1..=CLIENTS, .. }) {
+            self.places.insert(sequence, Status::InFlight { client: NOBODY, deadline });
+            self.attempts.insert(sequence, attempts);
+            self.line.retain(|sequence| *sequence >= self.queue.cursor.next);
         }
     }
 
@@ -328,7 +388,7 @@ impl World {
 
     fn pass(&mut self, ms: u64) {
         self.now += ms;
-        self.queue.expire(super::Moment { node: self.now, wall: self.now }, &self.tail);
+        self.queue.expire(self.moment(), &self.tail);
         let (queue, now) = (&self.queue, self.now);
         for (sequence, place) in &mut self.places {
             match *place {
@@ -359,13 +419,27 @@ impl World {
         let now = self.now;
         let monotonic = |due| (due > now).then_some(due);
         self.queue = Queue::recovered(&state, &self.tail, self.queue.storage, monotonic);
+        let held = BTreeMap::from_iter(
+            state.held.iter().flat_map(HeldRange::each).map(|held| (held.sequence, held)),
+        );
+        let leases = held.values().filter(|held| QueuedAt::is_lease(held.due, true));
+        let leases = Vec::from_iter(leases.map(|held| Recorded { held: *held, at: monotonic(held.due) }));
+        self.queue.learn(self.moment(), &leases, true, &self.tail);
         self.follow();
+
+        // Leases and delays go on, and hold up their keys. The journal rounds their ends up.
         self.delivered.clear();
-        let is_out = |sequence| self.attempts.get(sequence).is_some_and(|attempts| *attempts > 0);
         for (sequence, place) in &mut self.places {
-            if matches!(place, Status::InFlight { .. }) || (self.is_ordered && is_out(sequence)) {
-                *place = Status::Ready;
-            }
+            let Some(Held { due, attempts: 1.., .. }) = held.get(sequence).copied() else { continue };
+            *place = match *place {
+                Status::InFlight { client: NOBODY, deadline } => {
+                    assert!(due >= deadline, "the lease of {sequence} was cut short");
+                    Status::InFlight { client: NOBODY, deadline: due.max(now + GRACE) }
+                }
+                Status::Deferred { .. } => Status::Deferred { due },
+                _ => Status::Ready,
+            };
+            self.delivered.extend((*place != Status::Ready).then_some(*sequence));
         }
     }
 

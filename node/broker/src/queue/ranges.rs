@@ -54,7 +54,13 @@ impl Queue {
         for held in self.failed.take(ranges) {
             self.complete_range(held.first, held.first + held.count, held.attempts, cause);
         }
-        self.finish_waiting(ranges, cause, tail);
+        for Range { start: first, end } in self.take_waiting(ranges, tail) {
+            if cause.is_some() {
+                self.complete_range(first, end, 0, cause);
+            } else if self.storage.journalled {
+                self.pending.finish(first, end - first);
+            }
+        }
         lost
     }
 
@@ -67,23 +73,21 @@ impl Queue {
         taken.iter().map(|held| held.count).sum()
     }
 
-    /// Move the cursor behind the last range that it has still to reach. What waits before or between the ranges is
-    /// put aside, for the cursor never goes back.
-    fn finish_waiting(&mut self, ranges: &RangeSet, cause: Option<Cause>, tail: &Tail) {
+    /// Move the cursor behind the last range that it has still to reach, and return the messages in the ranges that it has
+    /// passed. What waits before or between the ranges is put aside, for the cursor never goes back.
+    pub(super) fn take_waiting(&mut self, ranges: &RangeSet, tail: &Tail) -> Vec<Range<u64>> {
         let parts = ranges.parts(self.cursor.next, tail.mark());
         // Deferred messages are finished ahead of the cursor. For their sake, a backlog would be put behind a replay.
         let is_ahead = |(first, end, finished): &&(u64, u64, Option<()>)| {
             finished.is_some() && !tail.waiting(*first..*end).is_empty()
         };
-        let Some(to) = parts.iter().rev().find(is_ahead).map(|part| part.1) else { return };
-        let mut aside = Vec::new();
+        let Some(to) = parts.iter().rev().find(is_ahead).map(|part| part.1) else { return Vec::new() };
+        let (mut taken, mut aside) = (Vec::new(), Vec::new());
         for (first, end, finished) in parts.into_iter().filter(|part| part.0 < to) {
             for Range { start: first, end } in tail.waiting(first..end) {
                 self.cursor.passed += end - first;
                 match finished {
-                    Some(()) if cause.is_some() => self.complete_range(first, end, 0, cause),
-                    Some(()) if self.storage.journalled => self.pending.finish(first, end - first),
-                    Some(()) => {}
+                    Some(()) => taken.push(first..end),
                     None if self.kept.is_some() => self.keep_aside(first, end, tail),
                     None => aside.push((first, end, 0)),
                 }
@@ -95,6 +99,7 @@ impl Queue {
         if self.storage.journalled {
             self.pending.redeliver(&aside);
         }
+        taken
     }
 
     /// Keep messages of a topic in memory that wait for the cursor, and have them delivered without it. They are in one

@@ -6,6 +6,7 @@
 //! |---|---|---|---|
 //! | above 0 | 0 or past | in flight, requeued or failed | requeued |
 //! | above 0 | to come | requeued with a delay | deferred |
+//! | above 0 | marked as a [lease](super::leases) | in flight for nobody | one of those two, until [`Queue::learn`] is told |
 //! | 0 | 0 or past | a redelivery, or a deferred publish that is due | a redelivery |
 //! | 0 | to come | a deferred publish, or part of a paced replay | deferred; a whole range stays a redelivery |
 //!
@@ -36,7 +37,7 @@ impl Queue {
 
         for held in &state.held {
             let at = monotonic(held.due);
-            if begins_its_age(held, at, tail) {
+            if begins_its_age(held, at.is_some() || QueuedAt::is_lease(held.due, queue.follows()), tail) {
                 queue.redeliveries.begin(held.first, held.first + held.count, held.due);
             }
             queue.hold(held, at);
@@ -81,10 +82,10 @@ impl Queue {
 }
 
 /// Whether `due` says when these messages were queued for redelivery. Their age, which `expire` looks at, begins then.
-fn begins_its_age(held: &HeldRange, at: Option<u64>, tail: &Tail) -> bool {
+fn begins_its_age(held: &HeldRange, is_put_off: bool, tail: &Tail) -> bool {
     // The topic itself knows when a deferred publish was due.
     let is_deferred_publish = tail.due(held.first) == held.due;
     // A message that a consumer has requeued with a delay is as old as before. The mark of a failover must not be lost, though.
-    let is_delayed_retry = at.is_some() && held.attempts > 0 && !QueuedAt::decode(held.due).in_failover;
+    let is_delayed_retry = is_put_off && held.attempts > 0 && !QueuedAt::decode(held.due).in_failover;
     held.due > 0 && !is_deferred_publish && !is_delayed_retry
 }

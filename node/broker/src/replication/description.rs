@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{
-    NewRecord, Op,
+    Held, NewRecord, Op,
     checkpoint::{ChannelState, HeldRange, TopicState},
     ranges::{RangeMap, RangeSet},
     record::Record,
@@ -53,6 +53,8 @@ pub struct ChannelDescription {
     pub(crate) redeliveries: RangeMap<u64>,
     /// What is left of the replays and redrives that the owner began.
     pub(crate) inherited: RangeMap<u64>,
+    /// The attempts, leases and delays of delivered messages.
+    pub(crate) delivered: Vec<Held>,
 }
 
 impl Description {
@@ -136,6 +138,7 @@ impl ChannelDescription {
                 }
             }
             Record::Requeued { held, .. } => {
+                self.delivered.extend(held.iter());
                 held.iter().for_each(|one| {
                     self.hold(one.sequence, one.sequence.saturating_add(1), one.due, holds_dead)
                 });
@@ -198,6 +201,7 @@ impl Broker {
         let (stamp, mut records) = (1, AlignedBuf::default());
         let state = self.replica_state(name)?;
         replicas::describe(&state, state.control, stamp, &mut records);
+        replicas::describe_given_back(&state, stamp, &mut records);
         inventory::put(name, &self.replicas.lock().present(name), stamp, &mut records);
         Some(Chunk { stamp, records: records.freeze() })
     }

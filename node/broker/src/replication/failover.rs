@@ -91,15 +91,20 @@ impl Broker {
         }
     }
 
-    /// Serve nothing more of an owner's messages, but let consumers answer for what they have. Return how many
-    /// messages that are.
+    /// Serve nothing more of an owner's messages, and have the links detach what their consumers have. Return how many
+    /// messages are still attached.
     pub fn halt(&self, owner: u64) -> u64 {
         let channels = self.served_for(owner).flat_map(|topic| topic.channels());
         let left = channels.map(|channel| {
-            channel.set_paused(true);
-            channel.stats().in_flight_count
+            channel.halt(true);
+            channel.attached()
         });
         left.sum()
+    }
+
+    /// Undo [`halt`](Self::halt).
+    pub fn serve_on(&self, owner: u64) {
+        self.served_for(owner).flat_map(|topic| topic.channels()).for_each(|channel| channel.halt(false));
     }
 
     /// The topics of an owner that this node has taken over.

@@ -3,13 +3,16 @@
 //! Finished messages are merged by union, with three exceptions. A dead letter is not finished until it is a dead letter here
 //! too. A redrive takes a dead letter only while the message is in its channel here. And a replay or redrive wins over a node
 //! that has not heard of it. When in doubt, a message is delivered again.
+//!
+//! Leases and delays are merged by their attempts: see [`Queue::learn`](crate::queue::Queue::learn).
 
 use std::sync::Arc;
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{
-    NewRecord, Op, Span,
+    Held, NewRecord, Op, Span,
     admission::Refused,
+    checkpoint::HeldRange,
     ranges::{RangeMap, RangeSet},
     record::{Found, Record, Walk},
 };
@@ -20,6 +23,7 @@ use crate::{
     channel::Channel,
     dead_letters::{DeadLetters, dead_letter_channel, is_dead_letter_channel, without},
     log::chunk::Chunk,
+    queue::schedule::Schedule,
     queued_at::QueuedAt,
     registry::Broker,
     topic::Topic,
@@ -46,6 +50,10 @@ impl Broker {
             let finished = channel.finished.difference(&channel.redeliveries.iter().collect());
             topic.finish_elsewhere(name, &finished, &theirs.dead_letters(topic.name(), name), theirs.change);
         }
+        // After a replay that they have not heard of, their attempts are those of an earlier round.
+        if is_current {
+            self.learn_leases(topic, theirs);
+        }
         if let Some(channel) = resumed {
             topic.note_redeliveries(&channel);
             // A redriven message must be safe in its channel before it leaves the dead letters.
@@ -69,6 +77,25 @@ impl Broker {
             );
         }
         Ok(())
+    }
+
+    /// Go on with the leases and delays that another node has served.
+    fn learn_leases(&self, topic: &Topic, theirs: &Description) {
+        let clock = self.clock();
+        let (wall, lead) = (clock.wall(), self.shared().lead_of(topic.key()));
+        let is_returning = !topic.key().is_replica() && self.holds_back();
+        for (name, described) in &theirs.channels {
+            let Some(channel) = topic.channel(name.as_str()) else { continue };
+            let held = described.delivered.iter().map(|&Held { sequence, due, attempts }| HeldRange {
+                first: sequence,
+                count: 1,
+                due,
+                attempts,
+            });
+            let schedule = topic.with_tail(|tail| Schedule::of(held, !channel.follows(), tail, wall, lead));
+            let at = |due| schedule.due(due).map(|due| clock.monotonic(due));
+            channel.learn(described.delivered.iter().copied(), at, is_returning);
+        }
     }
 
     /// Turn the descriptions in `chunk` into records for this node's replicas: topics and channels that it lacks, and

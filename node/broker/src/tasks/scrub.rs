@@ -92,6 +92,11 @@ impl Broker {
         self.shared().has_holders.store(has_holders, Ordering::Relaxed);
     }
 
+    /// Whether other nodes may have copies of this one's messages.
+    pub fn has_holders(&self) -> bool {
+        self.shared().has_holders.load(Ordering::Relaxed)
+    }
+
     /// Read an owner's unfinished messages back now; `None` is this node. Return whether all of them are intact.
     pub async fn read_back(&self, owner: Option<u64>) -> bool {
         let mut reader = Reader::new(self, Part::Backlog, AWAITED_RATE);

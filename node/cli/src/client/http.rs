@@ -165,7 +165,12 @@ impl Http {
 
     async fn request(&self, method: Method, target: &str, body: Bytes) -> anyhow::Result<Answer> {
         let request = Request::builder().method(method).uri(target).body(body)?;
-        let answer = self.ask(request, CHOSEN_BOUNDS.get().copied().unwrap_or(NODE_BOUNDS)).await?;
+        let mut bounds = CHOSEN_BOUNDS.get().copied().unwrap_or(NODE_BOUNDS);
+        if target.starts_with("/mesh/leave") {
+            // The node first waits for running jobs, for as long as its `--stop-timeout` says.
+            bounds.answer = Duration::from_millis(bruit_broker::LEASE_MAX);
+        }
+        let answer = self.ask(request, bounds).await?;
         let hint = answer.headers().get(HINT).and_then(|hint| hint.to_str().ok());
         Ok(Answer {
             status: answer.status().as_u16(),

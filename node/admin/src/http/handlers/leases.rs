@@ -7,8 +7,8 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_pull::{Outcome, Queue, Receipt, Via};
-use bruit_queues::Settled;
+use bruit_pull::{Fate, Outcome, Queue, Receipt, Settled, Via};
+use bruit_queues::Error;
 
 use super::pull::{BATCH_MAX, lease, queue};
 use crate::http::call::Call;
@@ -26,6 +26,9 @@ pub(crate) async fn nack(call: Call) -> Answer {
     let delay = delay.map_err(|error| error.because("--max-req-timeout sets the longest delay"))?;
     // A delay of 0 wins over the backoff, like any other that a worker names.
     let delay = delay.map_or(0, |delay| millis(delay).max(1));
+    if call.is_from_peer() && call.query.flag("unseen", false) {
+        return settle(call, Outcome::Unseen).await;
+    }
     let is_dead = call.query.flag("dead", false);
     settle(call, if is_dead { Outcome::Reject { or_delay: delay } } else { Outcome::Requeue { delay } }).await
 }
@@ -41,19 +44,23 @@ async fn settle(call: Call, outcome: Outcome) -> Answer {
     let queue = queue(&call.query)?;
     let receipts = receipts(&call.query, &queue)?;
     call.refuse_body().await?;
-    let left = match call.is_local() {
-        true => call.state.pulls.settle(&queue, Via::Pull, &receipts, outcome),
-        false => call.queues().settle(&queue, &receipts, outcome).await?,
+    let (pulls, mut answer) = (&call.state.pulls, bruit_pull::Answer::new(&queue, Via::Pull, outcome));
+    if call.is_from_peer() {
+        answer.takes_late = call.query.flag("late", answer.takes_late);
+        return Ok(reply::json(&Settled::of(&queue, &receipts, &pulls.answer_here(answer, &receipts).await)));
+    }
+
+    let fates = match call.is_local() {
+        true => pulls.answer_here(answer, &receipts).await,
+        false => pulls.answer(answer, &receipts).await.whole().map_err(Error::from)?,
     };
-    // Peers do not get the text, so it is recorded once.
     if let Some(error) = call.query.text("error") {
         let rejects = matches!(outcome, Outcome::Reject { .. });
-        for receipt in receipts.iter().filter(|receipt| !left.contains(receipt)) {
-            call.state.pulls.errors.record(&queue, receipt, rejects, &error);
+        for (receipt, _) in receipts.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Done) {
+            pulls.errors.record(&queue, receipt, rejects, &error);
         }
     }
-    let expired = left.iter().map(|receipt| receipt.to_text(&queue)).collect();
-    Ok(reply::json(&Settled { done: receipts.len() - left.len(), expired }))
+    Ok(reply::json(&Settled { fates: Vec::new(), ..Settled::of(&queue, &receipts, &fates) }))
 }
 
 /// The receipts of a request, each once, in an order in which neighbouring messages are finished together.

@@ -76,13 +76,20 @@ pub(crate) async fn join(Call { state, query, .. }: Call) -> Answer {
 /// `POST /mesh/leave?for_good=&if_safe=`: announces that this node is leaving. It keeps serving its clients, alone.
 pub(crate) async fn leave(Call { state, query, .. }: Call) -> Answer {
     if !query.flag("for_good", false) {
+        let _leaving = state.replication.prepare_to_leave(drain::Then::GoesOn).await;
         state.mesh.leave(false);
         return Ok(reply::empty());
     }
 
     let _turn = state.replication.drain_turn().await;
-    let is_safe = state.replication.handover().await.is_safe;
-    match query.flag("if_safe", false) {
+    let (mut is_safe, if_safe) = (state.replication.handover().await.is_safe, query.flag("if_safe", false));
+    let mut _leaving = None;
+    if !if_safe || (is_safe && state.broker.is_draining()) {
+        _leaving = state.replication.prepare_to_leave(drain::Then::GoesOn).await;
+        // That may have taken long enough for a replica to go.
+        is_safe = state.replication.handover().await.is_safe;
+    }
+    match if_safe {
         true if !state.broker.is_draining() => {
             let why = "this node takes publishes: its drain was cancelled, or has not begun".to_owned();
             return Err(ApiError::sentence(StatusCode::PRECONDITION_FAILED, why));
