@@ -7,15 +7,16 @@
 //! |---|---|---|
 //! | answers | yes | no |
 //! | is live, but does not answer | no | yes |
-//! | is down, and a replica has taken over all its messages | through that replica | no |
-//! | is down, and has left messages *stranded*: no replica has them | as far as a replica has the others | yes |
+//! | is away, and a replica has taken over all its messages | through that replica | no |
+//! | is away, and a replica has messages that it has yet to take over | no | yes |
+//! | is away, and has left messages *stranded*: no replica has them | as far as a replica has the others | yes |
 //!
 //! A missing node is listed with the stranded backlog that its neighbours remember, if they do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Question, Who};
+use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Question, Who};
 use bruit_gossip::{MemberState, NodeId, View};
 use bruit_monitor::{
     figures::Sources,
@@ -42,18 +43,24 @@ pub struct Survey {
 #[derive(Serialize)]
 pub struct Absent {
     #[serde(flatten)]
-    missing: Missing,
+    pub(crate) missing: Missing,
+    /// Whether it has messages that are about to be counted again, by itself or by a replica.
+    #[serde(skip)]
+    pub(crate) is_awaited: bool,
     /// How old that backlog is.
     as_of_ms: Option<u64>,
     pub(crate) topics: Vec<TopicRow>,
 }
 
 impl Absent {
-    fn new(missing: Missing, remembered: &mut Remembered, view: &View) -> Self {
+    fn new(missing: Missing, is_awaited: bool, remembered: &mut Remembered, view: &View) -> Self {
         // What a replica serves is in the sums already, and must not be counted twice.
-        match remembered.remove(&missing.at.node).map(|known| known.stranded(view)) {
-            Some(known) => Self { missing, as_of_ms: Some(known.as_of_ms), topics: known.topics },
-            None => Self { missing, as_of_ms: None, topics: Vec::new() },
+        match remembered
+            .remove(&missing.at.node)
+            .map(|known| if is_awaited { known } else { known.stranded(view) })
+        {
+            Some(known) => Self { missing, is_awaited, as_of_ms: Some(known.as_of_ms), topics: known.topics },
+            None => Self { missing, is_awaited, as_of_ms: None, topics: Vec::new() },
         }
     }
 }
@@ -75,10 +82,20 @@ impl Queues {
             own = OwnRows::default();
         }
         let mut remembered = take_remembered(&mut reports);
+        let mut awaited = awaited_owners(&reports);
         let sums = Sums::new(watch, mesh.name(), own, reports);
 
-        let mut missing = self.down_with_gaps(topic.as_deref(), &mut remembered, &view);
-        missing.extend(late.into_iter().map(|late| Absent::new(late, &mut remembered, &view)));
+        let mut missing = self.away_with_gaps(topic.as_deref(), &awaited, &mut remembered, &view);
+        for late in late {
+            let is_awaited = awaited.contains(&late.at.node);
+            missing.push(Absent::new(late, is_awaited, &mut remembered, &view));
+        }
+        // Those that have just retired are no members.
+        awaited.retain(|owner| view.member(*owner).is_none());
+        missing.extend(awaited.into_iter().map(|node| {
+            let retired = Missing { at: NodeName { node, host: String::new() }, why: "gone".to_owned() };
+            Absent::new(retired, true, &mut remembered, &view)
+        }));
 
         // Figures prove that a topic exists, even if gossip has not brought its name yet.
         let has_figures = !sums.is_empty() || missing.iter().any(|absent| !absent.topics.is_empty());
@@ -100,27 +117,52 @@ impl Queues {
         answers
     }
 
-    /// The members that are down and may have stranded messages, of `topic` or of any.
-    fn down_with_gaps(&self, topic: Option<&str>, remembered: &mut Remembered, view: &View) -> Vec<Absent> {
+    /// The members that are away and may have messages that no sum has, of `topic` or of any.
+    fn away_with_gaps(
+        &self,
+        topic: Option<&str>,
+        awaited: &BTreeSet<NodeId>,
+        remembered: &mut Remembered,
+        view: &View,
+    ) -> Vec<Absent> {
         let Sources { broker, env, .. } = &self.node;
         let leaves_gap = |absent: &Absent| {
             let owner = absent.missing.at.node;
-            let has_no_replica = view.orphaned_replicas(owner).next().is_none();
+            // One that has stopped in good order has sent its replicas everything, and they would say so.
+            let is_down = view.member(owner).is_some_and(|member| member.state == MemberState::Down);
+            let has_no_replica = is_down && view.orphaned_replicas(owner).next().is_none();
             // Neighbours remember only the largest backlogs, and late. So a topic without copies counts even without figures.
             let held_without_copies = |name: &str| {
                 topic.is_none_or(|topic| topic == name)
                     && view.missed(owner, name)
                     && !broker.replicates(name)
             };
-            !absent.topics.is_empty()
+            absent.is_awaited
+                || !absent.topics.iter().all(|row| row.copied && !is_down)
                 || has_no_replica
                 || view.topics().iter().any(|name| held_without_copies(name.as_str()))
         };
 
-        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
-        let down = down.map(|member| Absent::new(Missing::away(member, env.wall_ms()), remembered, view));
-        down.filter(leaves_gap).collect()
+        let away = view.members().iter().filter(|member| !member.is_live() && member.peer.id != view.me());
+        let away = away.map(|member| {
+            Absent::new(
+                Missing::away(member, env.wall_ms()),
+                awaited.contains(&member.peer.id),
+                remembered,
+                view,
+            )
+        });
+        away.filter(leaves_gap).collect()
     }
+}
+
+/// The owners of which some node has unfinished copies, although neither they nor a replica have counted those.
+fn awaited_owners(reports: &[At<QueueReport>]) -> BTreeSet<NodeId> {
+    let counted =
+        reports.iter().flat_map(|report| report.value.counted.iter().copied().chain([report.at.node]));
+    let counted: BTreeSet<NodeId> = counted.collect();
+    let stored = reports.iter().flat_map(|report| report.value.uncounted.iter().copied());
+    stored.filter(|owner| !counted.contains(owner) && !is_served_by_replica(*owner, reports)).collect()
 }
 
 /// Whether some node reports that it hands out the messages of `owner`.

@@ -186,8 +186,12 @@ impl Watch {
 
     /// The same without the topics.
     pub fn outline(&self, only: Option<&String>) -> QueueReport {
-        let serves_others = self.taken_over().next().is_some();
+        let owners = self.taken_over().filter_map(|topic| topic.key().owner());
+        let counted: BTreeSet<_> = owners.map(NodeId::new).collect();
+        let serves_others = !counted.is_empty();
         QueueReport {
+            uncounted: self.owners_with_backlog(only).filter(|owner| !counted.contains(owner)).collect(),
+            counted,
             remembered: self.last_known(only.map(String::as_str)),
             owners: if serves_others { self.active().copies.owners.clone() } else { Vec::new() },
             now_ms: self.now_ms(),

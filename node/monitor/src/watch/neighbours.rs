@@ -1,11 +1,15 @@
 //! When a node dies, its unread messages must stay in view. So each node remembers the backlog of the two live nodes whose ids
 //! follow its own.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bruit_cluster::ask::{At, NORMAL, Question, Who};
 use bruit_gossip::{Member, MemberState, NodeId, View};
 use bruit_replication::Owner;
+use bruit_wire::{TopicKey, TopicName};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -37,6 +41,12 @@ pub struct QueueReport {
     pub now_ms: u64,
     /// The nodes whose messages it keeps.
     pub owners: Vec<Owner>,
+    /// The absent owners whose messages are in its rows.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub counted: BTreeSet<NodeId>,
+    /// Owners of which it has unfinished copies that are not in its rows. If all topics were asked for: only absent ones.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub uncounted: BTreeSet<NodeId>,
     /// How many of the messages that it serves for absent owners may lack a copy.
     pub exposed: u64,
     /// Whether no replica has all of the topics that are replicated.
@@ -114,6 +124,23 @@ impl Watch {
             guards: Some(self.guards()),
             ..QueueReport::default()
         }
+    }
+
+    /// The owners whose copies here have unfinished messages: of `only` one topic, or of any if the owner is absent.
+    pub(super) fn owners_with_backlog(&self, only: Option<&String>) -> impl Iterator<Item = NodeId> {
+        let (view, only) = (self.mesh.view(), only.map(|topic| TopicName::new(topic).ok()));
+        self.broker.replica_owners().into_iter().map(NodeId::new).filter(move |owner| {
+            let has_backlog = |key: TopicKey| {
+                !self.broker.is_replica_hidden(&key) && self.broker.replica_unfinished(&key) > 0
+            };
+            match &only {
+                Some(topic) => topic
+                    .as_ref()
+                    .and_then(|topic| TopicKey::replica(owner.bits(), topic))
+                    .is_some_and(has_backlog),
+                None => !view.serves_itself(*owner) && self.broker.replicas_of(owner.bits()).any(has_backlog),
+            }
+        })
     }
 
     pub(super) async fn follow_neighbours(&self) {
