@@ -73,6 +73,7 @@ mod relay_shown;
 mod releases;
 mod requests;
 mod retirement;
+mod rollout;
 mod routing;
 mod statsd;
 mod story;

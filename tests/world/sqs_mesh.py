@@ -155,6 +155,54 @@ class Failures(SqsCase):
         self.assertEqual(Queue(client(home, attempts=5), "q.fifo").send("11", "g")["SequenceNumber"], numbers[11])
         self.assert_drains_in_order(here, 12)
 
+    def test_messages_stay_hidden_and_their_receipts_work_while_all_nodes_restart_in_turn(self):
+        nodes = self.mesh(3)
+        names = {"here": 0, "there": 1, "here.fifo": 0, "there.fifo": 1}
+        held = {}
+        for name, place in names.items():
+            is_fifo = name.endswith(".fifo")
+            queue = Queue(client(nodes[0]), name, {"VisibilityTimeout": "600"} | (FIFO if is_fifo else {}))
+            queue.send("job", "g" if is_fifo else None)
+            [held[name]] = Queue(client(nodes[place]), name).receive()
+        for place in range(3):
+            nodes[0].wait_for_copies()
+            nodes[place].stop()
+            nodes[place] = self.again(nodes[place])
+            nodes[place].post(f"/mesh/join?peer={nodes[place - 1].gossip}")
+            until("it is back", lambda: all(node.alive() == 3 for node in nodes))
+        for name in names:
+            queue = Queue(client(nodes[2], attempts=5), name)
+            queue.hide(held[name], 900)
+            self.assertEqual((queue.receive(0), queue.counts()), ([], [0, 1, 0]), name)
+            queue.delete(held[name])
+            self.assertEqual(queue.counts(), [0, 0, 0], name)
+
+    def test_counts_and_deletes_are_true_just_after_the_owner_has_stopped(self):
+        owner, other, _ = self.mesh(3)
+        Queue(client(owner), "q", {"VisibilityTimeout": "600"}).send("job")
+        queue = Queue(client(other, attempts=5))
+        [message] = queue.receive()
+        owner.wait_for_copies()
+        owner.stop()
+        with ThreadPoolExecutor() as pool:
+            extended = pool.submit(queue.hide, message, 900)
+            self.assertEqual(queue.counts(), [0, 1, 0])
+            extended.result()
+        queue.delete(message)
+        self.assertEqual(queue.counts(), [0, 0, 0])
+
+    def test_a_late_change_or_delete_counts_while_nobody_else_has_the_message(self):
+        here, there = (Queue(client(node), "q", {"VisibilityTimeout": "0"}) for node in self.mesh(2))
+        for number in range(50):
+            here.send(str(number))
+            [message] = there.receive()
+            self.assertEqual(message["Body"], str(number), "the one before was deleted")
+            there.delete(message)
+        self.refused(INVALID, there.hide, message, 60, says="Message does not exist")
+        here.send("late")
+        there.hide(*there.receive(), 600)
+        self.assertEqual(here.counts(), [0, 1, 0])
+
     def assert_drains_in_order(self, queue, end):
         """A message may come again after a failure, but none before all that were sent earlier."""
         seen = []
