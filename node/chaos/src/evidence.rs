@@ -27,6 +27,7 @@ pub(crate) struct Evidence {
     /// By server and owner: from when until when an absent owner without messages was served.
     pub(crate) idle_owners: BTreeMap<(usize, String), (u64, u64)>,
     pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) answers: Vec<WorkerAnswer>,
     /// What has become of the pushes to the plan's consumers, by `topic/channel`, in the order in which they ended.
     pub(crate) pushes: BTreeMap<String, Vec<Pushed>>,
 }
@@ -40,6 +41,22 @@ pub(crate) struct Pushed {
     pub(crate) attempts: u16,
     /// Whether the application's work has succeeded. `None` if it was down.
     pub(crate) has_succeeded: Option<bool>,
+}
+
+/// What one of the plan's workers was told about a receipt.
+pub(crate) struct WorkerAnswer {
+    pub(crate) consumer: String,
+    pub(crate) queue: String,
+    pub(crate) id: [u8; 16],
+    /// When it got the message.
+    pub(crate) received: u64,
+    pub(crate) told: u64,
+    /// Whether it has finished the message, or given it back.
+    pub(crate) is_ack: bool,
+    /// Whether the node has said that this counts.
+    pub(crate) is_done: bool,
+    /// Whether it had sent the same before, without a clear answer.
+    pub(crate) is_repeated: bool,
 }
 
 /// What `bruit doctor` has said at a node.

@@ -100,6 +100,8 @@ pub enum Excuse {
     FinInFlight,
     /// A node is back that was away at the FIN, and one that may know of the FIN is down.
     WitnessDown,
+    /// A node has stopped while another that keeps copies was away, or had only just come back.
+    TwoAway,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -17,6 +17,7 @@
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
 
+mod answering;
 mod application;
 mod attempts;
 mod audit;

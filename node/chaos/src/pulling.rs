@@ -8,7 +8,9 @@ use http::Method;
 use tokio::time::timeout;
 
 use crate::{
+    answering::{self, Batch},
     board::Board,
+    json::list,
     leased::Leased,
     ledger::Party,
     message::{Message, REQUEUE_MS, TIMEOUT},
@@ -31,15 +33,17 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
     let queue = format!("topic={}&channel={}", escaped(topic), escaped(channel));
     let party = Arc::new(Party { client: consumer.name.clone(), node: board.plan.nodes[node].0.clone() });
     let observer = Observer::new(board);
-    let post = async |path: &str, parameters: String| {
+    let post = &async |node: usize, path: &str, parameters: String, patience| {
         let address = board.now.lock().running.get(&node).context("the node is down")?.http;
-        timeout(TIMEOUT, observer.ask(Method::POST, address, &format!("{path}?{queue}&{parameters}"))).await?
+        timeout(patience, observer.ask(Method::POST, address, &format!("{path}?{queue}&{parameters}")))
+            .await?
     };
     board.ledger.lock().channel(&consumer.queue);
 
     loop {
         let sent = board.clock();
-        let pulled = post("/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX))).await?;
+        let pulled =
+            post(node, "/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX)), TIMEOUT).await?;
         let messages = Leased::pulled(&pulled).context("/pull answers something else")?;
         let now = board.clock();
         board.ledger.lock().subscribed(
@@ -49,6 +53,7 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
         );
         messages.iter().for_each(|it| it.record(&mut board.ledger.lock(), &consumer.queue, &party, now));
 
+        let received = now;
         let (mut done, mut failed) = (Vec::new(), Vec::new());
         for leased in &messages {
             let (message, receipt) = (Message::of(&leased.view()), leased.receipt.as_str());
@@ -64,10 +69,16 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
         let delay = format!("&delay={REQUEUE_MS}ms");
         for (path, answered, more) in [("/ack", done, ""), ("/nack", failed, &delay)] {
             let receipts = Vec::from_iter(answered.iter().map(|(_, receipt)| *receipt)).join(",");
-            if !receipts.is_empty() {
-                let answer = post(path, format!("receipt={receipts}{more}")).await?;
+            let (answered, receipts) = (&answered, &receipts);
+            let ask = |node| async move {
+                let answer =
+                    post(node, path, format!("receipt={receipts}{more}"), answering::TIMEOUT).await?;
                 ensure!(answer["done"].is_u64(), "{path} answers {answer}");
-            }
+                let expired = list(&answer["expired"]);
+                Ok(Vec::from_iter(answered.iter().map(|(_, receipt)| expired.iter().all(|it| it != receipt))))
+            };
+            let ids = answered.iter().map(|(id, _)| *id).collect();
+            Batch { consumer, ids, received, is_ack: path == "/ack" }.answer(board, node, ask).await?;
         }
     }
 }

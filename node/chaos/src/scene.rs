@@ -50,6 +50,11 @@ impl Scene {
         self.ledger.evidence.as_mut().unwrap()
     }
 
+    /// Go on as the client of this name.
+    pub(crate) fn act_as(&mut self, client: &str) {
+        self.party = Arc::new(Party { client: client.to_owned(), node: self.party.node.clone() });
+    }
+
     fn attempt(&self, body: &str) -> Publish {
         let (party, bodies) = (Arc::clone(&self.party), vec![fingerprint(body.as_bytes())]);
         Publish { party, sent: self.now, answered: self.now, defer: self.defer, bodies }

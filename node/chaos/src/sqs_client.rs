@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::{
+    answering::{self, Batch},
     board::Board,
     json::list,
     message::{Message, TIMEOUT},
@@ -119,6 +120,7 @@ pub(crate) async fn receive_at<F: Future<Output = ()>>(
     });
     loop {
         let answer = client.call("ReceiveMessage", receive.clone()).await?;
+        let received = board.clock();
         let mut done = Vec::new();
         let mut failed = Vec::new();
         for (place, received) in list(&answer["Messages"]).iter().filter_map(Received::of).enumerate() {
@@ -126,9 +128,9 @@ pub(crate) async fn receive_at<F: Future<Output = ()>>(
             let mut entry = json!({ "Id": place.to_string(), "ReceiptHandle": received.receipt });
             if message.fails(consumer) {
                 entry["VisibilityTimeout"] = 0.into();
-                failed.push(entry);
+                failed.push((message.id, entry));
             } else {
-                done.push(entry);
+                done.push((message.id, entry));
             }
 
             let now = board.clock();
@@ -137,9 +139,20 @@ pub(crate) async fn receive_at<F: Future<Output = ()>>(
         }
 
         for (action, entries) in [("DeleteMessageBatch", done), ("ChangeMessageVisibilityBatch", failed)] {
-            if !entries.is_empty() {
-                client.call(action, json!({ "Entries": entries })).await?;
-            }
+            let (ids, entries): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+            let entries = &entries;
+            let ask = |node| async move {
+                let conn = Valve::connect_http(board, node, &consumer.name)?;
+                let mut client = Client::new(conn, &consumer.queue, answering::TIMEOUT);
+                let answer = client.call(action, json!({ "Entries": entries })).await?;
+                let successes = list(&answer["Successful"]);
+                Ok(Vec::from_iter(
+                    entries.iter().map(|entry| successes.iter().any(|it| it["Id"] == entry["Id"])),
+                ))
+            };
+            Batch { consumer, ids, received, is_ack: action == "DeleteMessageBatch" }
+                .answer(board, node, ask)
+                .await?;
         }
     }
 }

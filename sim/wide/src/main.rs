@@ -11,6 +11,8 @@ mod faults;
 mod kept;
 mod mesh;
 mod paths;
+#[cfg(test)]
+mod rollout;
 mod single;
 mod sweep;
 

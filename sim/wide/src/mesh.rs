@@ -74,6 +74,7 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     if !is_mixed {
         draft.over_http();
         draft.over_sqs();
+        draft.long_jobs(&mut dice.fork(5));
     }
 
     let mut faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));
@@ -303,6 +304,19 @@ impl Draft {
             }
         }
         faults
+    }
+
+    /// A topic whose jobs take half of their leases, so that faults meet some.
+    fn long_jobs(&mut self, dice: &mut Dice) {
+        if self.is_large() || !dice.chance(300) {
+            return;
+        }
+        let protocol = ["nsq", "http", "push", "sqs"][dice.index(4)];
+        self.set("topics.jobs.channels", [protocol]);
+        self.lines.push("producers.jobs-web = { topic = \"jobs\", rate = \"20/m\" }".to_owned());
+        self.lines.push(format!(
+            "consumers.jobs-worker = {{ channel = \"jobs/{protocol}\", protocol = {protocol:?}, count = 3, takes = \"5s\", ready = 1 }}"
+        ));
     }
 
     /// The run goes on until the last of these messages is due.

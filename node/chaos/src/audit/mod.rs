@@ -1,12 +1,13 @@
 //! Checks the mesh itself, in plans that say `audit = true`. Pure.
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
-//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`] and
+//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`], [`leases`] and
 //! [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`], for which they
 //! ask the [`schedule`] of faults.
 
 mod conduct;
 mod disks;
+mod leases;
 mod outage;
 mod removed;
 mod schedule;
@@ -70,6 +71,10 @@ pub(crate) enum Check {
     CalmAnswers,
     /// A calm mesh repeats only what was in flight.
     CalmRepeats,
+    /// In a calm mesh a message stays hidden until its lease ends, and its receipt works.
+    CalmLeases,
+    /// It does not come again after its ack has succeeded.
+    CalmAcks,
 }
 
 impl Check {
@@ -97,6 +102,8 @@ impl Check {
             Self::CalmTakeovers => "calm_takeovers",
             Self::CalmAnswers => "calm_answers",
             Self::CalmRepeats => "calm_repeats",
+            Self::CalmLeases => "calm_leases",
+            Self::CalmAcks => "calm_acks",
         }
     }
 }
@@ -141,6 +148,7 @@ impl Report {
         conduct::judge(&schedule, &mut violations);
         outage::judge(&schedule, &mut violations);
         plan.channels.iter().for_each(|queue| removed::judge(&schedule, queue, &mut violations));
+        plan.channels.iter().for_each(|queue| leases::judge(&schedule, queue, &mut violations));
 
         self.checks.add(&violations.tally);
         for (check, Event { at_ms, text }) in violations.first {

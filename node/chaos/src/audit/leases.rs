@@ -1,0 +1,230 @@
+//! Holds a calm mesh to its leases and to what it has said of acks, through restarts and drains.
+
+use bruit_policy::Policies;
+use bruit_wire::human::span;
+
+use super::{
+    Check, Violations,
+    schedule::{Period, Schedule},
+};
+use crate::{
+    evidence::WorkerAnswer,
+    excuse::{Excuse, first_excuse},
+    fault::Kind,
+    ledger::{Delivered, Outage, Step},
+    operations::Verb,
+    plan::{Consumer, Protocol},
+    report::clock,
+};
+
+/// How much earlier a lease may have begun than its consumer has got the message, and how long a delivery may be on its way.
+const TRANSIT_MS: u64 = 1000;
+/// How long after a node's return the others may still lack what it has, or it what they have.
+const CATCH_UP_MS: u64 = 5000;
+
+pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
+    let consumers = Vec::from_iter(schedule.plan.consumers.iter().filter(|it| it.queue == queue));
+    for message in schedule.ledger.messages(queue) {
+        let deliveries = Vec::from_iter(message.steps.iter().filter(|step| step.attempt.is_some()));
+        for (place, delivery) in deliveries.iter().enumerate() {
+            // The ledger does not know when a consumer has given a message back.
+            let consumer = consumers.iter().find(|it| is_one_of(it, &delivery.party.client) && it.fails == 0);
+            let Some(consumer) = consumer else { continue };
+            found.judge(Check::CalmLeases, 1);
+            if let Some(again) = deliveries.get(place + 1) {
+                hidden(schedule, consumer, message, (delivery, again.at), found);
+            }
+        }
+    }
+
+    for answer in schedule.evidence.answers.iter().filter(|it| it.queue == queue) {
+        let message = schedule.ledger.channels.get(queue).and_then(|all| all.get(&answer.id));
+        if let Some((message, consumer)) =
+            message.zip(consumers.iter().find(|it| is_one_of(it, &answer.consumer)))
+        {
+            found.judge(Check::CalmAcks, 1);
+            answered(schedule, consumer, message, answer, found);
+        }
+    }
+}
+
+/// Whether a client belongs to a group of consumers. Each has a number behind the group's name, except an application.
+fn is_one_of(group: &Consumer, client: &str) -> bool {
+    client == group.name || client.rsplit_once(' ').is_some_and(|(name, _)| name == group.name)
+}
+
+/// A message does not come `again` before its lease has ended.
+fn hidden(
+    schedule: &Schedule<'_>,
+    consumer: &Consumer,
+    message: &Delivered,
+    (delivery, again): (&Step, u64),
+    found: &mut Violations,
+) {
+    let lease_ms = lease_ms(schedule, consumer);
+    if again + TRANSIT_MS >= delivery.at + lease_ms {
+        return;
+    }
+
+    let (period, node) = (delivery.at..=again, delivery.party.position(schedule.plan));
+    // NSQ has no receipts, and a node that stops cuts off the pushes that take too long.
+    let ends_with_node = match consumer.protocol {
+        Protocol::Nsq => true,
+        Protocol::Push => u128::from(lease_ms) > schedule.plan.config_of(node).stop_timeout.as_millis(),
+        Protocol::Http | Protocol::Sqs => false,
+    };
+    let has_connection = matches!(consumer.protocol, Protocol::Nsq | Protocol::Push);
+    let excuse = excuse(schedule, &consumer.queue, &period).or(first_excuse! {
+        ends_with_node && !schedule.is_well(node, &period) => NodeUnwell,
+        has_connection && schedule.any(&period, |fault| fault.hits_consumers_of(&consumer.queue)) => ConsumersAway,
+    });
+    found.accuse(Check::CalmLeases, again, excuse, || {
+        let (id, lease) = (String::from_utf8_lossy(&message.id), span(lease_ms));
+        format!(
+            "{} delivers {id} again, which was leased for {lease} at {}",
+            consumer.queue,
+            clock(delivery.at)
+        )
+    });
+}
+
+/// A receipt works while its lease holds, and a message does not come again after its ack has succeeded.
+fn answered(
+    schedule: &Schedule<'_>,
+    consumer: &Consumer,
+    message: &Delivered,
+    answer: &WorkerAnswer,
+    found: &mut Violations,
+) {
+    let (queue, id) = (&consumer.queue, String::from_utf8_lossy(&message.id));
+    let is_in_time = answer.told + TRANSIT_MS < answer.received + lease_ms(schedule, consumer);
+    // An earlier try may have counted, although its worker has not heard so.
+    if !answer.is_done && is_in_time && !answer.is_repeated {
+        let period = answer.received..=answer.told;
+        let removals =
+            schedule.ledger.operations.iter().filter(|it| matches!(it.verb, Verb::Empty | Verb::Delete));
+        let is_removed = removals
+            .filter(|it| it.is_about(queue))
+            .any(|it| it.sent <= answer.told && it.ended() + TRANSIT_MS >= answer.received);
+        let excuse = excuse(schedule, queue, &period).or(first_excuse! { is_removed => Removed });
+        found.accuse(Check::CalmLeases, answer.told, excuse, || {
+            format!("{queue} refuses the receipt for {id}, which was leased at {}", clock(answer.received))
+        });
+    }
+
+    // SQS says success to any delete that comes too late.
+    let is_promised = answer.is_ack && answer.is_done && (is_in_time || consumer.protocol != Protocol::Sqs);
+    let again =
+        message.steps.iter().find(|step| step.attempt.is_some() && step.at > answer.told + TRANSIT_MS);
+    if let Some(again) = again.filter(|_| is_promised) {
+        found.accuse(
+            Check::CalmAcks,
+            again.at,
+            excuse(schedule, queue, &(answer.received..=again.at)),
+            || {
+                format!(
+                    "{queue} delivers {id} again, although its ack has succeeded at {}",
+                    clock(answer.told)
+                )
+            },
+        );
+    }
+}
+
+fn lease_ms(schedule: &Schedule<'_>, consumer: &Consumer) -> u64 {
+    let usual = schedule.plan.config.limits.msg_timeout.as_millis() as u64;
+    let (topic, channel) = consumer.queue.split_once('/').unwrap_or_default();
+    let policies = &schedule.plan.policies;
+    if matches!(consumer.protocol, Protocol::Nsq | Protocol::Sqs)
+        || policies.iter().all(|it| it.key != "lease")
+    {
+        return usual;
+    }
+    Policies::new(policies.iter().cloned()).lease(topic, channel).map_or(usual, u64::from)
+}
+
+/// Why a message may come again in `period`, whoever has it.
+fn excuse(schedule: &Schedule<'_>, queue: &str, period: &Period) -> Option<Excuse> {
+    let mut replays =
+        schedule.ledger.operations.iter().filter(|it| it.verb == Verb::Replay && it.is_about(queue));
+    first_excuse! {
+        !schedule.is_calm(*period.end()) => NotCalm,
+        replays.any(|it| it.sent <= *period.end() && it.ended() + TRANSIT_MS >= *period.start()) => Replayed,
+        has_two_away(schedule, period) => TwoAway,
+    }
+}
+
+/// Whether a node stopped while another that keeps copies was away or had only just come back, and both matter in `period`.
+fn has_two_away(schedule: &Schedule<'_>, period: &Period) -> bool {
+    let end = |it: &Outage| it.until_ms.map_or(u64::MAX, |until| until + CATCH_UP_MS);
+    let outages = || {
+        schedule.ledger.outages.iter().filter(|it| it.from_ms <= *period.end() && end(it) >= *period.start())
+    };
+    // A node that has retired has handed everything on.
+    let keeps_copies = |it: &&Outage| {
+        it.kind != Kind::Drain
+            && schedule.position(&it.node).is_some_and(|node| schedule.plan.config_of(node).copies.hold)
+    };
+    outages().filter(keeps_copies).any(|replica| {
+        outages().any(|other| {
+            other.node != replica.node && other.from_ms <= end(replica) && replica.from_ms <= end(other)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::scene::Scene;
+
+    const BILLING: &str = "orders/billing";
+
+    /// The checks that fail if a message is delivered at 10 s and `again`, after an ack that `is_done` at 12 s, if there is one.
+    fn judged(protocol: &str, faults: &str, is_done: Option<bool>, again: Option<u64>) -> Vec<Check> {
+        let consumer = format!("consumers.worker = {{ channel = '{BILLING}', protocol = '{protocol}' }}");
+        let mut scene = Scene::audited(&format!("{consumer}\nfaults = [{faults}]"));
+        scene.act_as("worker 1");
+        for at in [10_000].into_iter().chain(again) {
+            scene.now = at;
+            scene.deliver(BILLING, "a");
+        }
+        let id = scene.ledger.messages(BILLING).next().unwrap().id;
+        scene.evidence().answers.extend(is_done.map(|is_done| WorkerAnswer {
+            consumer: "worker 1".to_owned(),
+            queue: BILLING.to_owned(),
+            id,
+            received: 10_000,
+            told: 12_000,
+            is_ack: true,
+            is_done,
+            is_repeated: false,
+        }));
+
+        let mut found = Violations::default();
+        judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
+        found.checks()
+    }
+
+    #[test]
+    fn a_lease_ends_early_only_with_an_nsq_consumers_node_or_with_two_nodes() {
+        let early = |protocol, faults| judged(protocol, faults, None, Some(20_000));
+        assert_eq!(early("http", "'12s restart n1 for 1s'"), [Check::CalmLeases]);
+        assert_eq!(early("nsq", "'12s restart n2 for 1s'"), [Check::CalmLeases]);
+        assert_eq!(early("nsq", "'12s restart n1 for 1s'"), []);
+        assert_eq!(early("http", "'12s kill n1 for 1s'"), []);
+        assert_eq!(early("http", "'12s restart n1 for 1s', '14s restart n2 for 1s'"), []);
+        assert_eq!(early("http", "'11s restart n1 for 1s', '19s restart n2 for 1s'"), [Check::CalmLeases]);
+        assert_eq!(judged("http", "", None, Some(70_000)), []);
+    }
+
+    #[test]
+    fn an_ack_counts_while_its_lease_holds_and_is_for_good() {
+        let restart = "'11s restart n1 for 1s'";
+        assert_eq!(judged("http", restart, Some(false), None), [Check::CalmLeases]);
+        assert_eq!(judged("http", restart, Some(true), None), []);
+        assert_eq!(judged("http", restart, Some(true), Some(90_000)), [Check::CalmAcks]);
+        assert_eq!(judged("http", "'11s kill n1 for 1s'", Some(true), Some(90_000)), []);
+    }
+}
