@@ -113,10 +113,11 @@ class Manual(unittest.TestCase):
         self.assertLessEqual(fields | {"fsGroup"}, set(re.findall(r"`(\w+)`", section)))
 
     def test_only_sidecars_push(self) -> None:
-        push = {"orders/billing": {"url": "http://127.0.0.1:8080/orders", "concurrency": 4}}
+        options = {"concurrency": 4, "health": "/ready", "content-type": "text/csv; charset=utf-8"}
+        push = {"orders/billing": {"url": "http://127.0.0.1:8080/orders", **options}}
         app = {"podSpec": {"containers": [{"name": "app", "image": "app"}]}, "push": push}
         specs = pods(render({"mode": "sidecar", "app": app}))
-        flag = "--push=orders/billing=http://127.0.0.1:8080/orders concurrency=4"
+        flag = "--push=orders/billing=http://127.0.0.1:8080/orders concurrency=4 health=/ready content-type=text/csv;charset=utf-8"
         self.assertIn(flag, specs["Deployment"]["spec"]["initContainers"][0]["args"])
         self.assertNotIn(flag, specs["StatefulSet"]["spec"]["containers"][0]["args"])
 
