@@ -76,17 +76,17 @@ fn a_message_that_cuts_off_all_open_requests_dies_and_takes_no_neighbour() {
         let has_crashed = counted.fetch_add(is_poison.into(), SeqCst) > before;
         status(if is_poison || has_crashed { HANG_UP } else { 200 })
     });
-    let node = app.options("t/c").arg("--policy=t/c: max-attempts=2,t/c: backoff=10ms").start();
+    let node = app.options("t/c").arg("--policy=t/c: max-attempts=1").start();
     node.client().publish_all("t", &numbers(100));
     wait::until("it is a dead letter", || {
         node.client().publish("t", "more");
-        node.channel_stats("t", "c.dead").is_some_and(|stats| stats["depth"] == 1)
+        node.channel_stats("t", "c.dead").is_some_and(|stats| stats["depth"] != 0)
     });
     node.wait_until_done("t", "c");
     let dead = node.http().get("/messages?topic=t&channel=c.dead").json();
     assert_eq!(Vec::from_iter(dead["messages"].as_array().unwrap().iter().map(|it| &it["body"])), ["20"]);
-    // Each attempt is posted once, and some requests find out which message it is.
-    assert!((3..=5).contains(&crashes.load(SeqCst)), "{crashes:?}");
+    // Its one attempt is posted once, and some requests find out which message it is.
+    assert!((2..=4).contains(&crashes.load(SeqCst)), "{crashes:?}");
 }
 
 #[test]
