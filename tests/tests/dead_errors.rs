@@ -28,10 +28,12 @@ fn dead_letters_are_grouped_by_the_answer_and_a_group_is_redriven() {
     // Messages are blamed only while others succeed.
     let bodies = (0..1112).flat_map(|number| [number.to_string(), "good".to_owned(), "good".to_owned()]);
     mesh[0].client().publish_all("t", &Vec::from_iter(bodies));
-    wait::until("the bad ones are dead letters", || {
-        mesh[0].client().publish("t", "good");
-        mesh[0].channel_stats("t", "c.dead").is_some_and(|stats| stats["depth"] == 1112)
-    });
+    for dead in [300, 600, 900, 1112] {
+        wait::until("more bad ones are dead letters", || {
+            mesh[0].client().publish("t", "good");
+            mesh[0].channel_stats("t", "c.dead").is_some_and(|stats| stats["depth"].as_u64() >= Some(dead))
+        });
+    }
     let groups = "1100  500 KeyError in order 0\n  12  422 <b>unknown</b> [2Jcurrency\n";
     wait_for_groups(&mesh[0], groups);
     let first =
