@@ -40,7 +40,6 @@ class Story:
         self.published, self.application = [], None
         (self.dir / "jobs").touch()
         self.bruit = self.node(f"--push=jobs/work=http://127.0.0.1:{port}/jobs", f"--policy=jobs/work: max-attempts={MAX_ATTEMPTS}")
-        self.addCleanup(lambda: self.application and self.application.stop())
         self.supervise()
 
         # The old version stops amid a stream of jobs, which must not keep it alive.
@@ -69,6 +68,8 @@ class Story:
         if not self.application or self.application.poll() is not None:
             paths = {"PYTHONPATH": APPLICATIONS, "NODE_PATH": WEB / "node_modules"}
             self.application = self.start(*self.command(), PYTHONDONTWRITEBYTECODE="1", HOME=self.dir, **paths)
+            # SIGKILL would leave gunicorn's worker behind.
+            self.addCleanup(self.application.stop)
 
     def until(self, what, condition):
         """Wait while the application is kept running, and jobs keep coming."""
