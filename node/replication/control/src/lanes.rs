@@ -353,7 +353,12 @@ impl Control {
             let (_, stream) = self.stream_to(owner, node)?;
             (stream.cargo[&owner] <= planned && stream.standing == Standing::Stays).then_some(stream)
         });
-        streams.collect::<Option<Vec<_>>>().filter(|_| plan.len() >= self.wanted(owner))
+        // A drain wants one replica more only if a node could be it. Otherwise two nodes that are drained at once would keep each
+        // other for that.
+        let wanted = self.wanted(owner);
+        let needed = wanted
+            .min(self.facts.keepers().filter(|node| node.peer.id != owner).count().max(self.wishes.others));
+        streams.collect::<Option<Vec<_>>>().filter(|_| plan.len() >= needed)
     }
 
     fn keepers_lack_nothing(&self, owner: NodeId, share: Share) -> bool {

@@ -383,6 +383,19 @@ fn a_drain_wants_one_replica_more_and_tries_three_others_for_its_history() {
 }
 
 #[test]
+fn a_node_that_is_drained_releases_a_drained_replica_once_the_only_other_node_has_everything() {
+    let [drained, last] = ranked(ME);
+    let mut scene = Scene::new(&[drained, last]);
+    scene.complete(ME, drained);
+    scene.drain(ME);
+    scene.drain(drained);
+    assert_eq!(scene.standing(ME, drained), Standing::Stays);
+    scene.complete(ME, last);
+    scene.compare(ME, last, 0, 0);
+    assert_eq!(scene.standing(ME, drained), Standing::Released);
+}
+
+#[test]
 fn a_replica_that_is_drained_does_not_push_out_one_that_lacks_history() {
     let [planned, other, drained] = ranked(ME);
     let mut scene = Scene::new(&[drained]);
