@@ -253,6 +253,14 @@ pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBu
             }
             put_finished(topic, name, channel.finished.iter().copied(), stamp, out);
             put_redeliveries(topic, name, &redeliveries, stamp, out);
+            // Without its attempts, a due time is no lease and no delay.
+            put_held(
+                topic,
+                name,
+                channel.held.iter().filter(|held| held.due > 0 && held.attempts > 0),
+                stamp,
+                out,
+            );
             continue;
         }
         let finished = finished(channel);
@@ -271,11 +279,13 @@ pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBu
     }
 }
 
-/// Append what [`describe`] leaves out of a replica: the messages that were given back after one delivery. An owner that returns
+/// Append what [`describe`] leaves out of a replica: the messages that were given back without a delay. An owner that returns
 /// may still take those for leased.
 pub fn describe_given_back(state: &TopicState, stamp: u64, out: &mut AlignedBuf) {
-    for channel in state.channels.iter().filter(|channel| channel.next < u64::MAX) {
-        let given_back = channel.held.iter().filter(|held| held.due == 0 && held.attempts == 1);
+    for channel in &state.channels {
+        let told_from = if channel.next == u64::MAX { u16::MAX } else { 2 };
+        let given_back =
+            channel.held.iter().filter(|held| held.due == 0 && (1..told_from).contains(&held.attempts));
         put_held(&state.name, &channel.name, given_back, stamp, out);
     }
 }
