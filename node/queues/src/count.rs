@@ -30,6 +30,14 @@ pub struct Counts {
     pub is_partial: bool,
 }
 
+/// Why a queue that seems empty may not be.
+enum Doubt {
+    /// Nodes are asked one after the other, so messages that change hands meanwhile can be in no answer.
+    Failover,
+    /// Some messages are certainly not counted, for this reason.
+    Lacks(String),
+}
+
 impl Queues {
     /// Ask all nodes anew about one channel. The work is done on the query thread.
     ///
@@ -53,18 +61,28 @@ impl Queues {
         counts.await.map_err(|_| Refused::Exiting)?
     }
 
+    /// Count until the result can be believed.
     async fn add_up(&self, queue: &Queue) -> Result<Counts, Error> {
-        let until = Instant::now() + PATIENCE;
+        let (until, mut was_empty) = (Instant::now() + PATIENCE, false);
         loop {
-            match self.add_up_once(queue).await {
-                Err(Error::Uncounted { .. }) if Instant::now() + RETRY < until => sleep(RETRY).await,
-                counts => return counts,
+            let (counts, doubt) = self.add_up_once(queue).await?;
+            let is_stopping = self.node.broker.is_handing_over();
+            match doubt.filter(|_| counts.waiting + counts.in_flight + counts.deferred == 0) {
+                None => return Ok(counts),
+                Some(Doubt::Failover) if was_empty => return Ok(counts),
+                Some(Doubt::Failover) => was_empty = true,
+                Some(Doubt::Lacks(why)) if is_stopping || Instant::now() + RETRY >= until => {
+                    return Err(Error::Uncounted(why));
+                }
+                Some(Doubt::Lacks(_)) => was_empty = false,
             }
+            sleep(RETRY).await;
         }
     }
 
-    async fn add_up_once(&self, queue: &Queue) -> Result<Counts, Error> {
-        let Survey { mut sums, missing } = self.survey(Some(queue.topic.to_string())).await?;
+    async fn add_up_once(&self, queue: &Queue) -> Result<(Counts, Option<Doubt>), Error> {
+        let has_settled = self.node.mesh.has_settled();
+        let Survey { mut sums, missing, has_failover } = self.survey(Some(queue.topic.to_string())).await?;
         // One topic has one row at most.
         let present = sums.next().await;
 
@@ -77,11 +95,19 @@ impl Queues {
                 counts.deferred += channel.deferred;
             }
         }
-        match missing.into_iter().find(|absent| absent.is_awaited).map(|absent| absent.missing) {
-            Some(Missing { at, why }) if counts.waiting + counts.in_flight + counts.deferred == 0 => {
-                Err(Error::Uncounted { at, why })
+
+        let doubt = match missing.iter().find(|absent| absent.is_awaited).map(|absent| &absent.missing) {
+            // Such a node knows of no others, and so misses none.
+            _ if self.node.broker.is_handing_over() => {
+                Some(Doubt::Lacks("this node is leaving the mesh".to_owned()))
             }
-            _ => Ok(counts),
-        }
+            _ if !has_settled => Some(Doubt::Lacks("this node has yet to reach its mesh".to_owned())),
+            Some(Missing { at, why }) => {
+                Some(Doubt::Lacks(format!("the messages of {at} are not counted ({why})")))
+            }
+            None => has_failover.then_some(Doubt::Failover),
+        };
+        counts.is_partial |= matches!(doubt, Some(Doubt::Lacks(_)));
+        Ok((counts, doubt))
     }
 }

@@ -1,7 +1,6 @@
 //! Why an operation fails. Each protocol has its own codes for these.
 
 use bruit_broker::Refused;
-use bruit_cluster::ask::NodeName;
 use bruit_gossip::{PAUSES_MAX, POLICIES_MAX, POLICY_MAX};
 use bruit_pull::{PullError, Unreached};
 use bruit_wire::human::grouped;
@@ -33,8 +32,8 @@ pub enum Error {
     AnswersUnread,
     #[error(transparent)]
     Unreached(#[from] Unreached),
-    #[error("the queue seems empty, but {at} may have messages of it, and is not counted ({why}): try again")]
-    Uncounted { at: NodeName, why: String },
+    #[error("the queue seems empty, but {0}: try again")]
+    Uncounted(String),
     #[error("the request has come too late, and gossip carries it out")]
     TooLate,
     #[error(transparent)]

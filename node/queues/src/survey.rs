@@ -37,6 +37,8 @@ type Remembered = BTreeMap<NodeId, LastKnown>;
 pub struct Survey {
     pub sums: Sums,
     pub missing: Vec<Absent>,
+    /// Whether some owner's messages are counted through a replica. If that hands them back just now, no sum may have them.
+    pub(crate) has_failover: bool,
 }
 
 /// A node whose figures are missing, with its last known backlog.
@@ -82,7 +84,9 @@ impl Queues {
             own = OwnRows::default();
         }
         let mut remembered = take_remembered(&mut reports);
-        let mut awaited = awaited_owners(&reports);
+        let mut awaited = silent_owners(&reports);
+        let has_failover = !awaited.is_empty();
+        awaited.retain(|owner| reports.iter().all(|report| !report.value.counted.contains(owner)));
         let sums = Sums::new(watch, mesh.name(), own, reports);
 
         let mut missing = self.away_with_gaps(topic.as_deref(), &awaited, &mut remembered, &view);
@@ -90,11 +94,11 @@ impl Queues {
             let is_awaited = awaited.contains(&late.at.node);
             missing.push(Absent::new(late, is_awaited, &mut remembered, &view));
         }
-        // Those that have just retired are no members.
-        awaited.retain(|owner| view.member(*owner).is_none());
+        // One that has just retired is no member, and another may have gone or come while the others were asked.
+        awaited.retain(|owner| missing.iter().all(|absent| absent.missing.at.node != *owner));
         missing.extend(awaited.into_iter().map(|node| {
-            let retired = Missing { at: NodeName { node, host: String::new() }, why: "gone".to_owned() };
-            Absent::new(retired, true, &mut remembered, &view)
+            let at = view.member(node).map_or(NodeName { node, host: String::new() }, NodeName::of);
+            Absent::new(Missing { at, why: "away".to_owned() }, true, &mut remembered, &view)
         }));
 
         // Figures prove that a topic exists, even if gossip has not brought its name yet.
@@ -102,7 +106,7 @@ impl Queues {
         if topic.is_some_and(|topic| !has_figures && !view.knows(&topic)) {
             return Err(Error::NoTopic);
         }
-        Ok(Survey { sums, missing })
+        Ok(Survey { sums, missing, has_failover })
     }
 
     /// The reports of all live nodes. This node's comes first, and has no rows: [`Sums`] makes those one at a time.
@@ -156,13 +160,14 @@ impl Queues {
     }
 }
 
-/// The owners of which some node has unfinished copies, although neither they nor a replica have counted those.
-fn awaited_owners(reports: &[At<QueueReport>]) -> BTreeSet<NodeId> {
-    let counted =
-        reports.iter().flat_map(|report| report.value.counted.iter().copied().chain([report.at.node]));
-    let counted: BTreeSet<NodeId> = counted.collect();
-    let stored = reports.iter().flat_map(|report| report.value.uncounted.iter().copied());
-    stored.filter(|owner| !counted.contains(owner) && !is_served_by_replica(*owner, reports)).collect()
+/// The owners that have not answered, and of which some node has unfinished copies.
+fn silent_owners(reports: &[At<QueueReport>]) -> BTreeSet<NodeId> {
+    let mut owners: BTreeSet<NodeId> =
+        reports.iter().flat_map(|report| report.value.stored.iter().copied()).collect();
+    for report in reports {
+        owners.remove(&report.at.node);
+    }
+    owners
 }
 
 /// Whether some node reports that it hands out the messages of `owner`.

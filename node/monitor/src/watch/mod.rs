@@ -190,7 +190,7 @@ impl Watch {
         let counted: BTreeSet<_> = owners.map(NodeId::new).collect();
         let serves_others = !counted.is_empty();
         QueueReport {
-            uncounted: self.owners_with_backlog(only).filter(|owner| !counted.contains(owner)).collect(),
+            stored: self.owners_with_backlog(only).collect(),
             counted,
             remembered: self.last_known(only.map(String::as_str)),
             owners: if serves_others { self.active().copies.owners.clone() } else { Vec::new() },

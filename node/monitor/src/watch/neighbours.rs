@@ -44,9 +44,9 @@ pub struct QueueReport {
     /// The absent owners whose messages are in its rows.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub counted: BTreeSet<NodeId>,
-    /// Owners of which it has unfinished copies that are not in its rows. If all topics were asked for: only absent ones.
+    /// Owners of which it has unfinished copies. If all topics were asked for: only absent ones.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub uncounted: BTreeSet<NodeId>,
+    pub stored: BTreeSet<NodeId>,
     /// How many of the messages that it serves for absent owners may lack a copy.
     pub exposed: u64,
     /// Whether no replica has all of the topics that are replicated.

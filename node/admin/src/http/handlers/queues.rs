@@ -73,7 +73,7 @@ async fn own_queues(call: &Call, topic: Option<&String>) -> Response {
 
 /// The queues of the mesh, and what the nodes that are away were last known to hold.
 async fn all_queues(call: &Call, topic: Option<String>) -> Answer {
-    let Survey { sums, missing } = call.queues().survey(topic).await?;
+    let Survey { sums, missing, .. } = call.queues().survey(topic).await?;
     // The rows of other nodes stay in memory until a slow client has read their sums.
     let holds = Holds(Holds::topics(sums.own_topics()).0 + sums.bytes_of_others());
 
