@@ -8,7 +8,7 @@ use bruit_http::{body::Received, reply::naming_late_nodes, serve::scheme};
 use bruit_queues::Author;
 use http::{
     HeaderValue, StatusCode,
-    header::{CONTENT_TYPE, HOST},
+    header::{CONNECTION, CONTENT_TYPE, HOST},
     request::Parts,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -173,6 +173,10 @@ impl Writer {
         let spelling = error.kind.spelling();
         let mut response = self.response(self.protocol.write_error(error, &self.request_id).into());
         *response.status_mut() = StatusCode::from_u16(spelling.status).unwrap_or(StatusCode::BAD_REQUEST);
+        // A worker that is turned away must not keep its connection from others. A balancer may then find it a better node.
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
         // SDKs take the code that programs compare from here.
         if let Ok(code) = HeaderValue::try_from(format!("{};{}", spelling.code, fault(error))) {
             response.headers_mut().insert("x-amzn-query-error", code);

@@ -145,7 +145,12 @@ async fn apply_at_issuers(
             .map(|member: &Member| member.peer.id);
         let handles = same.iter().map(|receipt| receipt.to_text(&name.queue)).collect();
         let question = Settle { name: name.to_string(), handles, change };
-        let done = peers::ask(api, issuer.unwrap_or(view.me()), &question, Kind::ServiceUnavailable).await?;
+        let asked = issuer.unwrap_or(view.me());
+        let done = match peers::ask(api, asked, &question, Kind::ServiceUnavailable).await {
+            // It may be stopping, and then its leases are with the nodes that serve the messages.
+            Err(_) if asked != view.me() => question.answer(api).await?,
+            done => done?,
+        };
         fates.extend(
             (0..same.len()).map(|place| if done.get(place) == Some(&true) { Fate::Done } else { Fate::Over }),
         );
