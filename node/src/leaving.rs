@@ -1,13 +1,21 @@
-//! What a node does for running jobs before it stops, or leaves the mesh. See "Stopping" in the manual's `concepts.md`.
+//! The parts that deliver, and what they do for running jobs before the node stops or leaves the mesh. See "Stopping" in the manual's `concepts.md`.
 
 use std::{sync::Arc, time::Duration};
 
 use bruit_broker::Broker;
-use bruit_env::{BoxFut, exit::Exit};
+use bruit_cluster::MeshHandle;
+use bruit_config::Config;
+use bruit_env::{
+    BoxFut, Env,
+    exit::{Exit, Exiting},
+};
 use bruit_pull::Pulls;
 use bruit_push::Pushes;
 use bruit_relay::Relays;
-use bruit_replication::drain::{self, Leaving, Then};
+use bruit_replication::{
+    Replication,
+    drain::{self, Leaving, Then},
+};
 
 /// The parts of a node through which consumers have messages.
 #[derive(Clone)]
@@ -17,7 +25,7 @@ pub(crate) struct Deliveries {
     pub(crate) pulls: Arc<Pulls>,
     pub(crate) pushes: Arc<Pushes>,
     /// `--stop-timeout`.
-    pub(crate) patience: Duration,
+    patience: Duration,
 }
 
 /// Lets a node that has left the mesh deliver again when it is dropped.
@@ -30,6 +38,27 @@ impl Drop for Resume {
 }
 
 impl Deliveries {
+    /// Begin to deliver, and have `replication` hand the deliveries over before the node leaves the mesh.
+    pub(crate) fn start(
+        config: &Config,
+        env: &Env,
+        broker: &Arc<Broker>,
+        mesh: &MeshHandle,
+        replication: &Replication,
+        exiting: &Exiting,
+    ) -> Self {
+        let relays = Relays::start(config, env, broker, mesh, exiting.clone());
+        let pulls = Pulls::start(config, env, broker, &relays, mesh.node_id(), exiting);
+        bruit_queues::establish_pulled(&pulls, mesh);
+        let pushes = Pushes::start(config, env, broker, mesh, &pulls, exiting);
+        let deliveries =
+            Self { broker: Arc::clone(broker), relays, pulls, pushes, patience: config.stop_timeout };
+
+        let leaving = deliveries.clone();
+        replication.before_leaving(Box::new(move |then| leaving.clone().leave(then)));
+        deliveries
+    }
+
     /// End all deliveries, tell the node's tasks to `exit`, and refuse whatever comes after.
     pub(crate) async fn stop(&self, exit: &Exit) {
         // Everything else goes on meanwhile: a running job may publish its result.
@@ -43,7 +72,7 @@ impl Deliveries {
     }
 
     /// The same for a node that leaves the mesh. If it goes on alone, it delivers again once the result is dropped.
-    pub(crate) fn leave(self, then: Then) -> BoxFut<'static, Leaving> {
+    fn leave(self, then: Then) -> BoxFut<'static, Leaving> {
         Box::pin(async move {
             if then == Then::Stops {
                 self.pushes.stop(self.patience).await;

@@ -27,9 +27,6 @@ use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
 use bruit_lookupd::Registry;
 use bruit_monitor::{figures::Sources, health, statsd, watch::Watch};
-use bruit_pull::Pulls;
-use bruit_push::Pushes;
-use bruit_relay::Relays;
 use bruit_replication::{
     Replication,
     drain::{self, Retiring},
@@ -209,19 +206,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let replication = Replication::start(&config, &env, &broker, &mesh, mesh_exiting).await;
     let replication = replication.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
-    let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
-    let pulls = Pulls::start(&config, &env, &broker, &relays, node_id, &exiting);
-    bruit_queues::establish_pulled(&pulls, &mesh);
-    let pushes = Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
-    let deliveries = Deliveries {
-        broker: Arc::clone(&broker),
-        relays: Arc::clone(&relays),
-        pulls,
-        pushes,
-        patience: config.stop_timeout,
-    };
-    let leaving = deliveries.clone();
-    replication.before_leaving(Box::new(move |then| leaving.clone().leave(then)));
+    let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {
         env.background.spawn(Box::pin(follow_certificate(acceptor, config.reload.clone(), exiting.clone())));
@@ -235,7 +220,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         config,
         broker: Arc::clone(&broker),
         mesh: mesh.clone(),
-        relays: Arc::clone(&relays),
+        relays: Arc::clone(&deliveries.relays),
         pulls: Arc::clone(&deliveries.pulls),
         replication,
         auth,
@@ -248,6 +233,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     statsd::start(&figures, ports.http, &exiting);
     let (peers, served) = serve_http(http, &HttpState::new(figures, lookups, ports), &exiting);
     if let Some(tcp) = tcp {
+        let relays = Arc::clone(&deliveries.relays);
         let clients =
             bruit_clients::serve(tcp, Arc::clone(&broker), relays, mesh, facts, env.clone(), exiting);
         env.spawn.spawn(Box::pin(clients));
