@@ -143,6 +143,42 @@ fn an_owner_that_returns_goes_on_with_the_leases_of_its_replica() {
 }
 
 #[test]
+fn the_leases_of_dead_letters_go_to_the_replica_and_back() {
+    let mut mesh = copying(2, &Options::new());
+    let leased = lease(&mesh, 0, 0, 2);
+    assert_eq!(answer(&mesh[0], "/nack?dead=true", &leased), done(2));
+    mesh[0].wait_for("t", "c.dead", "depth", 2);
+    let post =
+        |node: &Node, target: &str| node.http().post(&format!("{target}&topic=t&channel=c.dead"), "").json();
+    let letters = [(); 2].map(|()| post(&mesh[0], "/pull?lease=1h")["messages"][0]["receipt"].clone());
+    let [kept, given_back] = letters.each_ref().map(|receipt| receipt.as_str().unwrap());
+
+    // The new process describes the channel to its replica anew.
+    mesh[0].restart();
+    mesh.wait_until_whole();
+    wait_until_safe(&mesh[0]);
+    mesh[0].terminate();
+    wait::until("the replica takes the nack", || {
+        post(&mesh[1], &format!("/nack?receipt={given_back}")) == done(1)
+    });
+    mesh[0].start_again();
+    mesh[0].wait_for("t", "c.dead", "depth", 1);
+    wait::until("the owner takes the ack", || post(&mesh[0], &format!("/ack?receipt={kept}")) == done(1));
+    mesh[0].wait_for("t", "c.dead", "in_flight_count", 0);
+}
+
+#[test]
+fn two_of_three_nodes_can_retire_at_the_same_moment() {
+    let mut mesh = copying(3, &Options::new());
+    let leased = lease(&mesh, 0, 1, 2);
+    mesh[1].client().publish("t", "of the other");
+    let other = [pull_one(&mesh[0], "lease=1h")];
+    [0, 1].into_iter().for_each(|place| mesh[place].signal("USR2"));
+    [0, 1].into_iter().for_each(|place| assert_eq!(mesh[place].wait_for_exit().code(), Some(0)));
+    assert_eq!(insist(&mesh[2], "/ack", &[&leased[..], &other].concat()), done(3));
+}
+
+#[test]
 fn a_lease_that_nobody_answers_still_ends_after_a_restart() {
     let mut node = one_attempt().start();
     node.client().publish("t", "x");
