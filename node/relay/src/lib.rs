@@ -60,7 +60,7 @@ pub use self::{
 const BACKOFF: Backoff = Backoff::millis(50, 2_000);
 /// Compare the wanted links with the existing ones at least this often.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often to look whether links have closed.
+/// How often to look whether links have closed. A comparison that takes longer than this is followed by as long a pause.
 const STEP: Duration = Duration::from_millis(5);
 
 type QueueName = (TopicName, ChannelName);
@@ -247,11 +247,15 @@ impl Relays {
         loop {
             // Read the count before the view, so that no newer view is missed.
             let shown = self.mesh.views_shown();
-            let view = self.mesh.view();
+            let (view, began) = (self.mesh.view(), Instant::now());
             let next = self.reconcile(&view);
             self.expel(&view);
             self.check_keep_alives(Instant::now());
             self.forget_strangers(&view);
+            // Each new consumer asks for a look. With thousands of channels, looks alone would fill the thread.
+            if began.elapsed() >= STEP {
+                sleep(began.elapsed()).await;
+            }
             select! {
                 biased;
                 () = exit.told() => break,
@@ -267,7 +271,7 @@ impl Relays {
     /// Open missing links and end unwanted ones. Return when to look again.
     fn reconcile(self: &Arc<Self>, view: &View) -> Instant {
         let now = Instant::now();
-        let mut next = now + LOOK_EVERY;
+        let (mut next, now_ms) = (now + LOOK_EVERY, self.broker.clock().now());
         // Look up the owners without the lock: consumers that come and go wait for it.
         let topics: BTreeSet<TopicName> =
             self.channels.lock().keys().map(|(topic, _)| topic.clone()).collect();
@@ -279,7 +283,7 @@ impl Relays {
         for (key, fed) in channels.iter_mut() {
             // A channel that was added meanwhile has asked for another look.
             let mut wanted = owners.get(&key.0).filter(|_| !hands_over).cloned().unwrap_or_default();
-            let parked = fed.feed.tend_parked(self.broker.clock().now());
+            let parked = fed.feed.tend_parked(now_ms);
             fed.has_parked = !parked.is_empty();
             if fed.feed.is_idle() {
                 // The last consumer may have left answers.

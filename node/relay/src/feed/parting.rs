@@ -160,6 +160,9 @@ impl Feed {
     /// End the parked deliveries whose time is up. Return the owners for which answers wait or may come.
     pub(crate) fn tend_parked(&self, now: u64) -> Vec<NodeId> {
         let mut state = self.state.lock();
+        if state.parked.is_empty() {
+            return Vec::new();
+        }
         let expired = Vec::from_iter(state.parked.values_mut().map(|parked| parked.inbound.expire(now)));
         expired.iter().for_each(|lost| state.lose(lost));
         state.parked.retain(|_, Parked { inbound, since, .. }| {
