@@ -200,6 +200,14 @@ fn compressed_noise_ends_the_connection_and_nothing_else() {
 
 #[test]
 fn a_bomb_costs_no_more_memory_than_other_bytes() {
+    // 256 MiB without a line end, compressed to about 256 KiB. That takes a while, so no connection waits for it.
+    let mut bomb = flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::best());
+    for _ in 0..256 {
+        bomb.write_all(&vec![b'x'; 1 << 20]).expect("memory takes all");
+    }
+    let bomb = bomb.finish().expect("memory takes all");
+    assert!(bomb.len() < 1 << 20, "{}", bomb.len());
+
     let node = Node::start();
     let mut served = node.client();
     served.negotiate(None, Packing::Deflate);
@@ -208,13 +216,6 @@ fn a_bomb_costs_no_more_memory_than_other_bytes() {
     for _ in 0..4 {
         let mut client = node.client();
         client.negotiate(None, Packing::Deflate);
-        let mut bomb = flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::best());
-        // 256 MiB without a line end, compressed to about 256 KiB.
-        for _ in 0..256 {
-            bomb.write_all(&vec![b'x'; 1 << 20]).expect("memory takes all");
-        }
-        let bomb = bomb.finish().expect("memory takes all");
-        assert!(bomb.len() < 1 << 20, "{}", bomb.len());
         let _ = client.try_send_packed(&bomb);
         client.expect_end();
     }

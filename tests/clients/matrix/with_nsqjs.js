@@ -50,7 +50,7 @@ reader.on('message', (message) => {
   }
   message.finish()
   finished.add(body)
-  if (finished.size === wanted.size) setTimeout(check, 200)
+  if (finished.size === wanted.size) setTimeout(check, 1000)
 })
 
 function check() {

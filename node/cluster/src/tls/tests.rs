@@ -107,10 +107,13 @@ fn the_highest_version_that_both_ends_speak_holds() {
     const FIRST: &[u8] = b"bruit/1/2e7d2c03a9507ae2";
     const SECOND: &[u8] = b"bruit/2/2e7d2c03a9507ae2";
     const THIRD: &[u8] = b"bruit/3/2e7d2c03a9507ae2";
-    for (ours, theirs, agreed) in [(3_usize, 3_usize, THIRD), (3, 2, SECOND), (3, 1, FIRST), (1, 3, FIRST)] {
+    const FOURTH: &[u8] = b"bruit/4/2e7d2c03a9507ae2";
+    for (ours, theirs, agreed) in
+        [(4_usize, 4_usize, FOURTH), (4, 3, THIRD), (4, 2, SECOND), (4, 1, FIRST), (1, 4, FIRST)]
+    {
         let (mut server, mut client) = node_of("c", &keyring(&[1]), A);
         // The first release offers only version 1.
-        let cut = |protocols: &mut Vec<Vec<u8>>, version| drop(protocols.drain(..3 - version));
+        let cut = |protocols: &mut Vec<Vec<u8>>, version| drop(protocols.drain(..4 - version));
         cut(&mut client.alpn_protocols, ours);
         cut(&mut server.alpn_protocols, theirs);
         for end in connect(client, server, &server_name(A)).unwrap() {
