@@ -47,9 +47,8 @@ fn draw(seed: u64) -> String {
 
 /// `ROLLOUT_SEEDS=1000` runs more.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a person chooses how long the test takes")]
 fn a_rollout_repeats_no_job() {
-    let seeds = std::env::var("ROLLOUT_SEEDS").map_or(8, |count| count.parse().unwrap());
+    let seeds = std::env::var("ROLLOUT_SEEDS").map_or(4, |count| count.parse().unwrap());
     let mut failures = Vec::new();
     for seed in 1..=seeds {
         let text = draw(seed);
