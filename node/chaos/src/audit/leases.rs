@@ -67,6 +67,14 @@ fn hidden(
     }
 
     let (period, node) = (delivery.at..=again, delivery.party.position(schedule.plan));
+    // A push that has failed has no lease any more.
+    let mut pushes = schedule.evidence.pushes.get(&consumer.queue).into_iter().flatten();
+    if pushes.any(|it| {
+        it.id == message.id && it.node == node && period.contains(&it.at) && it.has_succeeded != Some(true)
+    }) {
+        return;
+    }
+
     // NSQ has no receipts, and a node that stops cuts off the pushes that take too long.
     let ends_with_node = match consumer.protocol {
         Protocol::Nsq => true,
@@ -177,7 +185,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::scene::Scene;
+    use crate::{evidence::Pushed, scene::Scene};
 
     const BILLING: &str = "orders/billing";
 
@@ -217,6 +225,25 @@ mod tests {
         assert_eq!(early("http", "'12s restart n1 for 1s', '14s restart n2 for 1s'"), []);
         assert_eq!(early("http", "'11s restart n1 for 1s', '19s restart n2 for 1s'"), [Check::CalmLeases]);
         assert_eq!(judged("http", "", None, Some(70_000)), []);
+    }
+
+    #[test]
+    fn a_push_comes_again_early_only_after_it_has_failed() {
+        for (has_succeeded, expected) in [(None, vec![]), (Some(true), vec![Check::CalmLeases])] {
+            let mut scene =
+                Scene::audited(&format!("consumers.worker = {{ channel = '{BILLING}', protocol = 'push' }}"));
+            scene.act_as("worker");
+            let [(id, _), _] = [10_000, 11_000].map(|at| {
+                scene.now = at;
+                scene.deliver(BILLING, "a")
+            });
+            let pushed = Pushed { at: 10_000, node: 0, id, attempts: 1, has_succeeded };
+            scene.evidence().pushes.insert(BILLING.to_owned(), vec![pushed]);
+
+            let mut found = Violations::default();
+            judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
+            assert_eq!(found.checks(), expected);
+        }
     }
 
     #[test]
