@@ -342,11 +342,16 @@ await step('many', 'ten thousand channels with the longest names are found', asy
   const name = (i) => `${'c'.repeat(59)}${String(i).padStart(5, '0')}`
   await put(`topic/create?topic=${topic}`)
   const every = Array.from({ length: 50 }, async (_, first) => {
-    for (let i = first; i < 10_000; i += 50) await put(`channel/create?topic=${topic}&channel=${name(i)}`)
+    for (let i = first; i < 10_000; i += 50) {
+      await put(`channel/create?topic=${topic}&channel=${name(i)}`)
+      // The time limit applies from one line to the next.
+      if (i % 250 === 0) console.log(`channel ${i} is created`)
+    }
   })
   await Promise.all(every)
   const page = await open(`topics/${topic}`)
   await page.getByText('200 of 10.0 k channels').waitFor()
+  console.log('the channels are listed')
   await page.getByLabel('Find a channel').fill('c07321')
   await page.getByRole('link', { name: name(7321) }).click()
   await page.getByRole('heading', { name: name(7321) }).waitFor()
@@ -358,6 +363,7 @@ await step('many', 'ten thousand channels with the longest names are found', asy
       const wide = await page.evaluate(() => document.documentElement.scrollWidth)
       assert.ok(wide <= width, `${place} is ${wide} pixels wide where there are ${width}`)
     }
+    console.log(`${place} fits`)
   }
   await page.close()
 })
