@@ -88,7 +88,7 @@ impl Contact {
         let all = (is_new || lateness.is_mending(now)).then(Keep::default);
         let latest = lateness.doubted_ms(now).map(|age| Keep { age: Some(age), bytes: None });
         let is_provisional = lateness.is_provisional(now);
-        let is_seeking = !joining.has_settled();
+        let is_seeking = joining.is_seeking();
         drop(joining);
 
         let out_of_reach = self.review_reach(core, &view, now, is_seeking);

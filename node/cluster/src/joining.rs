@@ -103,6 +103,11 @@ impl Joining {
         self.state != State::In(Stage::Seeking)
     }
 
+    /// Whether the node has been told of a mesh, or remembers one, and has yet to get its names.
+    pub(crate) fn is_seeking(&self) -> bool {
+        !self.has_settled() && self.at_start.is_some()
+    }
+
     /// Note that every seed has answered. Return whether that is news.
     pub(crate) const fn hear_seeds(&mut self) -> bool {
         !std::mem::replace(&mut self.has_heard_seeds, true)

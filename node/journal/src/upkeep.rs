@@ -37,7 +37,7 @@ pub async fn keep(
         let free = store.disk().free_bytes(&store.dir).await.unwrap_or(u64::MAX);
         let mut full = (free < min_free_bytes).then(|| too_little(&store, free, min_free_bytes));
         while full.is_none() && store.spares.are_too_few() {
-            match store.spares.prepare().await {
+            match store.spares.prepare(false).await {
                 // The writer may have failed for want of it.
                 Ok(()) => changed.notify_one(),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {

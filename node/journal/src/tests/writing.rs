@@ -242,18 +242,37 @@ async fn messages_far_apart_are_read_together() {
 }
 
 #[tokio::test]
-async fn spares_are_zeroed_only_while_syncs_are_frequent() {
+async fn a_spare_is_zeroed_only_until_the_next_commit() {
+    let disk = MemoryDisk::default();
+    let config = JournalConfig { segment_size: 2 << 20, ..JournalConfig::default() };
+    let mut journal = open(&config, "data".into(), disk.env()).await.unwrap();
+    journal.writer.roll().await.unwrap();
+    let (spares, writes) = (&journal.store.spares, || 100 - disk.faults.lock().writes_left.unwrap());
+
+    disk.faults.lock().writes_left = Some(100);
+    spares.prepare(true).await.unwrap();
+    assert_eq!(writes(), 0, "a commit waits for it");
+    append(&mut journal.writer, 1, 1).unwrap();
+    let (prepared, committed) = tokio::join!(biased; spares.prepare(false), journal.writer.commit(true));
+    prepared.and(committed).unwrap();
+    assert_eq!(writes(), 1, "that of the commit");
+    spares.prepare(false).await.unwrap();
+    assert_eq!(writes(), 1 + 8);
+}
+
+#[tokio::test]
+async fn a_used_segment_is_a_spare_again_even_if_it_has_grown() {
     let disk = MemoryDisk::default();
     let mut journal = writing(&disk).await;
-    for (first, sync) in [(1, true), (101, false), (201, true)] {
-        append(&mut journal.writer, first, 100).unwrap();
-        journal.writer.commit(sync).await.unwrap();
-        disk.faults.lock().writes_left = Some(100);
-        journal.store.spares.prepare().await.unwrap();
-        assert_eq!(disk.faults.lock().writes_left < Some(100), sync, "whether zeroes were written");
-        journal.writer.roll().await.unwrap();
-    }
-    assert_eq!(found(&disk).await, ((1..=300).collect(), Vec::new()));
+    append(&mut journal.writer, 1, 1000).unwrap();
+    journal.writer.commit(true).await.unwrap();
+    journal.writer.roll().await.unwrap();
+    assert!(journal.store.size_of(1) > SEGMENT);
+    journal.store.release(&journal.store.retire(1).unwrap()).await.unwrap();
+    assert_eq!(spares(&disk), 1);
+    assert!(!journal.store.spares.are_too_few(), "no new file is made beside it");
+    journal.writer.roll().await.unwrap();
+    assert_eq!((journal.store.size_of(3), spares(&disk)), (SEGMENT, 0));
 }
 
 #[tokio::test]
@@ -266,7 +285,7 @@ async fn segments_grow_with_use_also_over_a_restart_and_small_spares_are_kept() 
         let mut journal = open(&config, "data".into(), disk.env()).await.unwrap();
         journal.writer.roll().await.unwrap();
         sizes.push(journal.store.size_of(journal.writer.segment()) as usize / MIB);
-        journal.store.spares.prepare().await.unwrap();
+        journal.store.spares.prepare(false).await.unwrap();
         journal
             .writer
             .append_messages(&topic, Span { first, count: 1 }, 0, &vec![b'x'; 3 * MIB / 2])
