@@ -1,4 +1,4 @@
-//! Small files: read whole, and replaced whole or not at all.
+//! Small files: read whole, and replaced whole or not at all, or extended.
 
 use std::{io, path::Path};
 
@@ -33,5 +33,17 @@ impl dyn Disk {
         file.write_at(0, bytes, true).await.1?;
         self.rename(&unfinished, &dir.join(name)).await?;
         self.sync_dir(dir).await
+    }
+
+    /// Write `content` behind the first `len` bytes of a file that [`replace_small`](Self::replace_small) has made, and sync it. A
+    /// crash may leave any part of it.
+    ///
+    /// # Errors
+    /// Disk errors.
+    pub async fn extend_small(&self, dir: &Path, name: &str, len: usize, content: &[u8]) -> io::Result<()> {
+        let file = self.open(&dir.join(name), Open::Write).await?;
+        let mut bytes = AlignedBuf::with_capacity(content.len());
+        bytes.extend_from_slice(content);
+        file.write_at(len as u64, bytes, true).await.1
     }
 }

@@ -55,7 +55,7 @@ pub struct Env {
     pub wall: Arc<dyn WallClock>,
     /// Tasks of the data plane: client connections and the commit loop. One thread in production.
     pub spawn: Arc<dyn Spawn>,
-    /// Tasks that may be slow without slowing messages: most of HTTP, segment preparation, reclaim.
+    /// Tasks that may be slow without slowing messages: gossip, changes to names, segment preparation, reclaim.
     pub background: Arc<dyn Spawn>,
     /// A thread for HTTP requests whose work grows with what the node holds, so that they hold up neither gossip nor probes.
     /// Without it, they run in the background.
@@ -76,6 +76,11 @@ impl Env {
         let mut bytes = [0; N];
         self.entropy.fill(&mut bytes);
         bytes
+    }
+
+    /// Where HTTP connections are served. That is the background, unless it has a [neighbour](Spawn::for_requests).
+    pub fn requests(&self) -> Arc<dyn Spawn> {
+        self.background.for_requests().unwrap_or_else(|| Arc::clone(&self.background))
     }
 
     /// Run `task` in the background, and cancel it when `exit` is told.
@@ -282,4 +287,10 @@ pub trait WallClock: Send + Sync + 'static {
 pub trait Spawn: Debug + Send + Sync + 'static {
     /// Run `task` until it ends or the node does.
     fn spawn(&self, task: BoxFut<'static, ()>);
+
+    /// A thread beside this one for the requests of publishers and workers, so that they do not compete with gossip. It is no
+    /// field of [`Env`], because programs list all of those.
+    fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
+        None
+    }
 }

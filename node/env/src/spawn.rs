@@ -5,7 +5,7 @@ use std::{future::poll_fn, io, sync::Arc, task::Poll};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::Spawn;
+use super::{BoxFut, Spawn};
 
 /// Drops the future in the shared slot when the caller is dropped, without waiting for the other runtime.
 struct Cancel<F>(Arc<Mutex<Option<F>>>);
@@ -36,6 +36,22 @@ impl dyn Spawn {
                 biased;
                 outcome = work => drop(done.send(outcome)),
                 () = done.closed() => {}
+            }
+        }));
+        result.await.map_err(|_| io::Error::other("the node is stopping"))
+    }
+
+    /// Like [`run`](Self::run), but cancelling the call never blocks: `work` ends when this runtime next gets to it.
+    ///
+    /// # Errors
+    /// The runtime has shut down.
+    pub async fn hand_over<T: Send + 'static>(&self, work: BoxFut<'static, T>) -> io::Result<T> {
+        let (mut done, result) = oneshot::channel();
+        self.spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = done.closed() => {}
+                outcome = work => drop(done.send(outcome)),
             }
         }));
         result.await.map_err(|_| io::Error::other("the node is stopping"))

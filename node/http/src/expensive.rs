@@ -13,7 +13,7 @@ use bruit_env::{BoxFut, Spawn};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::reply::ApiError;
 
@@ -66,16 +66,8 @@ impl Expensive {
     /// Run a handler, and make the pieces of its answer. Both end if the client goes.
     pub async fn run(&self, handler: BoxFut<'static, Response>) -> Response {
         let Some(thread) = &self.thread else { return handler.await };
-        // Not `Spawn::run`: cancelling that blocks this thread until the handler yields.
-        let (mut done, answer) = oneshot::channel();
-        thread.spawn(Box::pin(async move {
-            tokio::select! {
-                biased;
-                () = done.closed() => {}
-                response = handler => drop(done.send(response)),
-            }
-        }));
-        let response = answer.await.unwrap_or_else(|_| ApiError::internal().into_response());
+        let response =
+            thread.hand_over(handler).await.unwrap_or_else(|_| ApiError::internal().into_response());
         response.map(|body| if body.size_hint().exact().is_some() { body } else { made_on(&**thread, body) })
     }
 

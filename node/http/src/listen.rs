@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use bruit_env::{Env, Listener};
+use bruit_env::{Env, Listener, Spawn};
 
 /// Where to listen.
 #[derive(Debug, Clone)]
@@ -67,14 +67,24 @@ pub async fn listen(
     listener.map_err(|error| ListenError { address, flag, error })
 }
 
-/// Listen on the background runtime, if there is an address: a socket belongs to the runtime that opened it.
+/// Listen on the background runtime, if there is an address.
 pub async fn listen_in_background(
+    env: &Env,
+    address: Option<impl Into<Address>>,
+    flag: &'static str,
+) -> Result<Option<Box<dyn Listener>>, ListenError> {
+    listen_on(&*env.background, env, address, flag).await
+}
+
+/// Listen on `runtime`, if there is an address: a socket belongs to the runtime that opened it.
+pub async fn listen_on(
+    runtime: &dyn Spawn,
     env: &Env,
     address: Option<impl Into<Address>>,
     flag: &'static str,
 ) -> Result<Option<Box<dyn Listener>>, ListenError> {
     let Some(address) = address.map(Into::into) else { return Ok(None) };
     let (there, wanted) = (env.clone(), address.clone());
-    let listening = env.background.run(async move { listen(&there, wanted, flag).await });
+    let listening = runtime.run(async move { listen(&there, wanted, flag).await });
     listening.await.map_err(|error| ListenError { address, flag, error })?.map(Some)
 }

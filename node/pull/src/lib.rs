@@ -206,7 +206,8 @@ impl Pulls {
 
         let (pulls, running) = (Arc::clone(self), Arc::clone(&consumer));
         // On the thread of the requests, so that passing a call on to them wakes no other thread.
-        self.env.background.spawn(Box::pin(async move {
+        let thread = if key.1 == Via::Pull { self.env.requests() } else { Arc::clone(&self.env.background) };
+        thread.spawn(Box::pin(async move {
             running.run().await;
             pulls.forget(&key, &running);
         }));

@@ -19,7 +19,7 @@ use crate::{
     name::QueueName,
     requests::{BatchRequest, SendRequest, required, within},
     settings::{DELAY, MESSAGE_MAX, Options},
-    store::{Accepted, Outgoing, store},
+    store::{Accepted, Outgoing, store_sent},
 };
 
 /// Longest group, deduplication id or attempt id.
@@ -54,7 +54,7 @@ pub(crate) async fn one(mut call: Call) -> Answer {
     let rules = Rules::of(&call, &name);
     rules.check_fifo(&request)?;
     let (message, sent) = rules.prepare(request)?;
-    let Accepted { stored, too_few_copies } = store(&call.api, &name, vec![message]).await?;
+    let Accepted { stored, too_few_copies } = store_sent(&call.api, &name, vec![message]).await?;
     Ok(with_copies(call.reply(&sent.at(&name, stored.first())?)?, too_few_copies))
 }
 
@@ -80,7 +80,7 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
         messages.extend(message);
         outcomes.push((id, sent));
     }
-    let Accepted { stored, too_few_copies } = store(&call.api, &name, messages).await?;
+    let Accepted { stored, too_few_copies } = store_sent(&call.api, &name, messages).await?;
     let mut stored = stored.iter();
     let batch = Batch::from_iter(
         outcomes.into_iter().map(|(id, sent)| (id, sent.and_then(|sent| sent.at(&name, stored.next())))),

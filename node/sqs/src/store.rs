@@ -62,6 +62,21 @@ pub(crate) async fn store(api: &Api, name: &QueueName, messages: Vec<Outgoing>) 
     Ok(publish(api, publisher, name, 1, &messages).await?)
 }
 
+/// The same on the thread of requests. Terms change in the background, so only there can none begin between the check of a FIFO
+/// queue's home and its staging.
+pub(crate) async fn store_sent(
+    api: &Arc<Api>,
+    name: &QueueName,
+    messages: Vec<Outgoing>,
+) -> Result<Accepted> {
+    if !name.is_fifo() {
+        return store(api, name, messages).await;
+    }
+    let (there, name) = (Arc::clone(api), name.clone());
+    let storing = Box::pin(async move { store(&there, &name, messages).await });
+    api.node().env.background.hand_over(storing).await.unwrap_or_else(|_| Err(between_homes()))
+}
+
 /// The home recognises repeats, so the messages can be sent again and again.
 async fn store_at_home(api: &Api, name: &QueueName, question: Accept) -> Result<Accepted> {
     let deadline = Instant::now() + HOME_WAIT;

@@ -6,7 +6,7 @@ use bruit_config::Config;
 use bruit_env::{Env, Listener, exit::Exiting};
 use bruit_http::{
     extension::Extension,
-    listen::{Address, ListenError, listen_in_background},
+    listen::{Address, ListenError, listen_on},
     serve::{Prelude, Service, serve_with},
 };
 use bruit_layers::{TlsAcceptor, TlsRequired};
@@ -37,10 +37,11 @@ impl Listeners {
         acceptor: Option<&Arc<TlsAcceptor>>,
     ) -> Result<Self, ListenError> {
         let http = config.http_address.map(|address| Address::either(config.sockets.http.clone(), address));
-        let http = listen_in_background(env, http, "http").await?;
+        let runtime = &*env.requests();
+        let http = listen_on(runtime, env, http, "http").await?;
         let https_address = config.https_address.filter(|_| acceptor.is_some());
-        let https = listen_in_background(env, https_address, "https").await?;
-        let lookup_http = listen_in_background(env, config.mesh.lookupd_http_address, "lookupd-http").await?;
+        let https = listen_on(runtime, env, https_address, "https").await?;
+        let lookup_http = listen_on(runtime, env, config.mesh.lookupd_http_address, "lookupd-http").await?;
         Ok(Self { http, https: https.zip(acceptor.cloned()), lookup_http })
     }
 
@@ -80,12 +81,9 @@ impl Listeners {
         let https = self.https.map(|(listener, tls)| (listener, Prelude::Tls(tls), Arc::new(full())));
         let lookup_http = self.lookup_http.map(|listener| (listener, Prelude::None, Arc::new(lookups())));
         let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, prelude, app)| {
-            let service: Service = Arc::new(move |request| {
-                let app = Arc::clone(&app);
-                Box::pin(async move { app.answer(request).await })
-            });
+            let service: Service = Arc::new(move |request| Arc::clone(&app).answer_client(request));
             let max = state.config.limits.max_http_connections;
-            serve_with(listener, prelude, service, Arc::clone(&state.env.background), exiting.clone(), max)
+            serve_with(listener, prelude, service, state.env.requests(), exiting.clone(), max)
         });
         served.collect()
     }

@@ -129,6 +129,21 @@ impl App {
         }
     }
 
+    /// Answer a request on the thread that suits it. Publishers and workers stay on that of their connection. All else may read
+    /// or change what the background follows, and relies on taking turns with it.
+    pub(super) fn answer_client(self: Arc<Self>, request: Request) -> BoxFut<'static, Response> {
+        let moves_messages = self.table.route(request.method(), request.uri().path()).is_none_or(|route| {
+            route.method == Method::POST && matches!(route.right, Right::Publish | Right::Consume)
+        });
+        let background = &self.state.env.background;
+        let away = (!moves_messages && background.for_requests().is_some()).then(|| Arc::clone(background));
+        let answer = Box::pin(async move { self.answer(request).await });
+        let Some(background) = away else { return answer };
+        Box::pin(async move {
+            background.hand_over(answer).await.unwrap_or_else(|_| ApiError::internal().into_response())
+        })
+    }
+
     pub(super) async fn answer(&self, request: Request) -> Response {
         let refusing = self.refusing.filter(|(which, _)| match which {
             Refusing::AllButProbes => !super::handlers::probes::is_probe(request.uri().path()),

@@ -89,6 +89,8 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
 
     let mut env = real::env(data_plane.handle().clone(), background.handle().clone());
     env.net = net;
+    let requests = one_thread("bruit-requests").context("cannot start the thread for HTTP")?;
+    env.background = real::spawn_beside(background.handle().clone(), requests.handle().clone());
     let queries = one_thread("bruit-queries").context("cannot start the thread for queries")?;
     env.queries = Some(real::spawn(queries.handle().clone()));
     let client_threads = client_threads(settings.config.client_threads)?;
@@ -122,6 +124,7 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     };
     let outcome = data_plane.block_on(bruit_node::run(settings.config, env, shutdown, greet));
     queries.shutdown_background();
+    requests.shutdown_background();
     drop((client_threads, data_plane));
     background.shutdown_timeout(LAST_OPERATIONS);
     outcome?;

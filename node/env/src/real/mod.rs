@@ -59,7 +59,13 @@ pub fn net(accepted_max: Option<usize>) -> Arc<dyn Net> {
 /// Starts tasks on `runtime`.
 #[must_use]
 pub fn spawn(runtime: Handle) -> Arc<dyn Spawn> {
-    Arc::new(TokioSpawn(runtime))
+    Arc::new(TokioSpawn { runtime, requests: None })
+}
+
+/// Starts tasks on `runtime`, and those [for requests](Spawn::for_requests) on another one.
+#[must_use]
+pub fn spawn_beside(runtime: Handle, requests: Handle) -> Arc<dyn Spawn> {
+    Arc::new(TokioSpawn { runtime, requests: Some(spawn(requests)) })
 }
 
 struct SystemEntropy(Platform);
@@ -79,11 +85,18 @@ impl WallClock for SystemClock {
 }
 
 #[derive(Debug)]
-struct TokioSpawn(Handle);
+struct TokioSpawn {
+    runtime: Handle,
+    requests: Option<Arc<dyn Spawn>>,
+}
 
 impl Spawn for TokioSpawn {
     fn spawn(&self, task: BoxFut<'static, ()>) {
-        self.0.spawn(task);
+        self.runtime.spawn(task);
+    }
+
+    fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
+        self.requests.clone()
     }
 }
 
