@@ -196,7 +196,8 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
         }
     }
     let (mut mine, mut gone): (Option<Picked>, _) = (None, None);
-    for queue in wanted.local_queues(verb)? {
+    let queues = wanted.local_queues(verb)?;
+    for queue in queues.iter().cloned() {
         if verb == Verb::Redeliver && wanted.out_of.is_none() {
             gone = gone.max(wanted.gone(&queue.0).await);
         }
@@ -207,6 +208,7 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
         sum.deferred += if counts && verb == Verb::Skip { picked.deferred } else { 0 };
         sum.next_ms = sum.next_ms.into_iter().chain(picked.next_ms).min();
     }
+    commit(&wanted, &queues).await?;
     let mine = mine.map(|Picked { messages, deferred, next_ms }| Outcome {
         deferred,
         report: Report::here(&wanted.call.state.mesh, messages),
@@ -227,6 +229,23 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
     Ok(response)
 }
 
+/// Store the changes to all `queues` with one commit. A node may serve thousands of owners.
+async fn commit(wanted: &Wanted, queues: &[Queue]) -> Result<(), ApiError> {
+    let state = &wanted.call.state;
+    if !wanted.dry && !queues.is_empty() {
+        state.front.queues.commit().await?;
+    }
+    let served = || queues.iter().map(|(topic, _)| topic).filter(|topic| topic.key().is_replica());
+    if served().next().is_some() {
+        state.replication.announce_backlog();
+    }
+    if served().any(|topic| topic.is_closed()) {
+        let why = "another node has just taken over some of these messages: try again";
+        return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
+    }
+    Ok(())
+}
+
 async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Result<Picked, ApiError> {
     let Call { state, query, .. } = &wanted.call;
     let (selector, rate, dry) = (&wanted.selector(&topic), query.number("rate").unwrap_or(0), wanted.dry);
@@ -243,16 +262,6 @@ async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Re
         (None, Some(channel)) if verb == Verb::Skip => topic.skip(channel, selector, dry).await,
         (None, Some(channel)) => topic.replay(channel, selector, rate, dry).await,
     };
-    if !dry {
-        state.front.queues.commit().await?;
-    }
-    if topic.key().is_replica() {
-        if topic.is_closed() {
-            let why = "another node has just taken over some of these messages: try again";
-            return Err(ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
-        }
-        state.replication.announce_backlog();
-    }
     let picked = picked.map_err(|error| unreadable(&topic, &error))?;
     if !dry && picked.messages > 0 {
         let done = if verb == Verb::Skip { "skipped" } else { "redelivering" };
