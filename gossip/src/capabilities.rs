@@ -19,6 +19,8 @@ pub enum Capability {
     Positions = 4,
     /// It tells its time, and whether it has the mesh's policies, on a stream for that purpose.
     Clock = 5,
+    /// It tells which channels it consumes, opens links when it is invited, and invites others.
+    Invitations = 6,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -35,7 +37,8 @@ impl Capabilities {
         .with(Capability::Lanes)
         .with(Capability::Dismissals);
     /// What every release can do that announces its capabilities.
-    const OF_0_3: Self = Self::OF_0_2.with(Capability::Positions).with(Capability::Clock);
+    const OF_0_3: Self =
+        Self::OF_0_2.with(Capability::Positions).with(Capability::Clock).with(Capability::Invitations);
     /// What this node announces. New capabilities are added here, and not above.
     pub const OWN: Self = Self::OF_0_3;
 

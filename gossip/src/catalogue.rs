@@ -69,7 +69,9 @@ pub use policies::{POLICIES_MAX, POLICY_MAX, Policy};
 pub(crate) use policies::{differing, naming};
 use registrants::Registrants;
 pub use removals::Removal;
-pub use save::saved_notes;
+use save::Additions;
+pub use save::{Unsaved, saved_notes};
+pub(crate) use storage::Statement;
 pub use storage::{Seniority, Storage};
 
 /// How long a deleted name is remembered. A node that was away for longer may bring it back.
@@ -121,8 +123,8 @@ pub struct Catalogue {
     policies: Arc<Policies>,
     /// By node: of whose messages it has copies.
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
-    /// By node: a generation, and what the node has said about its disk in that one.
-    storages: BTreeMap<NodeId, (u64, Storage, crate::Capabilities)>,
+    /// What each node has last said about its disk and itself.
+    storages: BTreeMap<NodeId, Statement>,
     lags: BTreeMap<NodeId, Lag>,
     /// Each with when it was heard of, oldest first.
     removals: VecDeque<(Duration, Removal)>,
@@ -132,6 +134,8 @@ pub struct Catalogue {
     own_orders: VecDeque<(Name, crate::Order)>,
     changed: u64,
     changed_names: u64,
+    /// What has changed since the last save. `None` if records cannot express it, so that all has to be written.
+    additions: Option<Additions>,
     left_out: u64,
     /// Bucket and place where the last truncated answer stopped.
     cursor: (usize, usize),
@@ -166,6 +170,7 @@ impl Catalogue {
             own_orders: VecDeque::new(),
             changed: 1,
             changed_names: 1,
+            additions: None,
             left_out: 0,
             cursor: (0, 0),
             started: None,
@@ -300,11 +305,8 @@ impl Catalogue {
             self.names_changed();
         }
         self.notes.forget_until(week_ago);
-        let known = self.doomed.len();
-        self.doomed.retain(|_, until| *until > now.elapsed);
-        if self.doomed.len() != known {
-            self.names_changed();
-        }
+        let spared = Vec::from_iter(self.doomed.extract_if(.., |_, until| *until <= now.elapsed));
+        spared.iter().for_each(|(name, _)| self.name_changed(name));
         if self.clock.reset_if_run_away(now) {
             self.calm(now);
         }
@@ -427,9 +429,11 @@ impl Catalogue {
         handle
     }
 
+    /// Note a change after which all names have to be saved anew.
     fn names_changed(&mut self) {
         self.changed += 1;
         self.changed_names += 1;
+        self.additions = None;
     }
 }
 

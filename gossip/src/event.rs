@@ -6,7 +6,7 @@ use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, Peer, Storage};
+use crate::{Interest, NodeId, Peer, Storage};
 
 /// Both clocks, as the shell has just read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +159,8 @@ pub enum Input<'a> {
     About(About),
     /// What the node says about its disk.
     Storage(Storage),
+    /// Which channels the node consumes. It counts only after [`Storage`](Self::Storage).
+    Interest(Interest),
     /// A classic nsqd has registered here. Every node shows it until [`Deregister`](Self::Deregister), or until
     /// this node is gone.
     Register {

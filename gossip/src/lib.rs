@@ -28,6 +28,7 @@ mod golden;
 mod health;
 pub mod hex;
 mod identity;
+mod interest;
 mod keyring;
 mod mesh;
 mod names;
@@ -47,8 +48,8 @@ mod view;
 pub use capabilities::{Capabilities, Capability};
 pub use catalogue::{
     Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Lag, Merged,
-    NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy, Removal, Seniority, Storage, Verb, rank,
-    saved_notes,
+    NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy, Removal, Seniority, Storage, Unsaved,
+    Verb, rank, saved_notes,
 };
 pub use digest::{Digest, Payload};
 pub use event::{
@@ -56,6 +57,7 @@ pub use event::{
     Order, Output, REGISTRANTS_MAX, TEXT_MAX,
 };
 pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
+pub use interest::{ChannelHash, Interest};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
 pub use mesh::{Excerpt, ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity};
 pub use peer::Peer;

@@ -207,6 +207,7 @@ impl Mesh {
             Input::Local(change) => self.catalogue.local(now, &change),
             Input::About(about) => self.catalogue.set_about(about),
             Input::Storage(storage) => self.announce_storage(now, storage),
+            Input::Interest(interest) => self.announce_interest(now, interest),
             Input::Register { id, about } => self.catalogue.register(id, about),
             Input::Registered { id, name, held } => self.catalogue.registered(now, id, &name, held),
             Input::Deregister(id) => self.catalogue.deregister(id),
@@ -331,11 +332,14 @@ impl Mesh {
 
     /// Return what to keep on disk for [`Setup::saved`], if it has changed since the last call.
     pub fn names_to_save(&mut self) -> Option<Vec<u8>> {
+        self.take_unsaved(true).map(|unsaved| unsaved.bytes)
+    }
+
+    /// Like [`names_to_save`](Self::names_to_save), but only the changes, unless the caller `wants_whole` or they do not suffice.
+    pub fn take_unsaved(&mut self, wants_whole: bool) -> Option<crate::Unsaved> {
         let version = self.catalogue.changed_names();
-        if std::mem::replace(&mut self.saved_names, version) == version {
-            return None;
-        }
-        Some(self.catalogue.saved())
+        let has_changed = std::mem::replace(&mut self.saved_names, version) != version;
+        has_changed.then(|| self.catalogue.take_unsaved(wants_whole))
     }
 
     /// Return the counters and sizes of the mesh.

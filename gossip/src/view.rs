@@ -13,8 +13,8 @@ use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    About, Capabilities, Capability, Name, NodeId, Peer,
-    catalogue::{FailoverNodes, Hide, Policies, Policy, Storage, differing, naming},
+    About, Capabilities, Capability, ChannelHash, Interest, Name, NodeId, Peer,
+    catalogue::{FailoverNodes, Hide, Policies, Policy, Statement, Storage, differing, naming},
     fact::{Items, holds},
     names::{Handle, Mark, Table},
     stamp::Stamp,
@@ -95,7 +95,7 @@ pub struct View {
     hidden: Arc<Hidden>,
     policies: Arc<Policies>,
     failover_nodes: FailoverNodes,
-    storages: BTreeMap<NodeId, (Storage, Capabilities)>,
+    storages: BTreeMap<NodeId, Statement>,
 }
 
 impl View {
@@ -150,18 +150,14 @@ impl View {
         Self { me, members, held, missed, registrants, names, hidden, failover_nodes, policies, storages }
     }
 
-    pub(crate) fn with_notes(
-        self,
-        policies: &Arc<Policies>,
-        storages: BTreeMap<NodeId, (Storage, Capabilities)>,
-    ) -> Self {
+    pub(crate) fn with_notes(self, policies: &Arc<Policies>, storages: BTreeMap<NodeId, Statement>) -> Self {
         Self { policies: Arc::clone(policies), storages, ..self }
     }
 
     /// Return what a member says about its disk. `None` until that has arrived, and for earlier releases.
     #[must_use]
     pub fn storage(&self, id: NodeId) -> Option<Storage> {
-        self.storages.get(&id).map(|(storage, _)| *storage)
+        self.storages.get(&id).map(|said| said.storage)
     }
 
     /// Return what a member can do, or could when it last ran. `None` until it has said anything about itself.
@@ -170,7 +166,7 @@ impl View {
         if node == self.me {
             return Some(Capabilities::OWN);
         }
-        let announced = self.storages.get(&node).map(|(_, capabilities)| *capabilities);
+        let announced = self.storages.get(&node).map(|said| said.capabilities);
         announced.or_else(|| Some(Capabilities::of_release(&self.member(node)?.about.as_ref()?.version)))
     }
 
@@ -339,6 +335,32 @@ impl View {
         holders
             .map(|(member, _)| Producer { member, tombstoned: self.is_tombstoned(topic, member.peer.id) })
             .collect()
+    }
+
+    /// Return which channels a member consumes. `None` until it has said so.
+    #[must_use]
+    pub fn interest(&self, id: NodeId) -> Option<&Interest> {
+        self.storages.get(&id).map(|said| &said.interest)
+    }
+
+    /// Return the live nodes that may have consumers of a channel, by id. Earlier releases are not among them.
+    #[must_use]
+    pub fn consumers(&self, topic: &str, channel: &str) -> Vec<&Member> {
+        let hash = ChannelHash::of(topic, channel);
+        let holders = self.producers(topic).into_iter().map(|producer| producer.member);
+        holders.filter(|member| self.interest(member.peer.id).is_some_and(|it| it.covers(hash))).collect()
+    }
+
+    /// Return the nodes that may be among the [consumers](Self::consumers) of more channels than in an `earlier` view, or want to
+    /// be invited again.
+    pub fn new_consumers<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (NodeId, &'a Interest)> {
+        self.members.iter().zip(&self.held).filter_map(move |(member, held)| {
+            let id = member.peer.id;
+            let interest = self.interest(id).filter(|interest| member.is_live() && !interest.is_empty())?;
+            let is_known = earlier.interest(id) == Some(interest)
+                && earlier.held_by(id).is_some_and(|before| Arc::ptr_eq(before, held));
+            (!is_known).then_some((id, interest))
+        })
     }
 
     /// Return the nodes that are not live and were last known to hold the topic, or the channel, by id.

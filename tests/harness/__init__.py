@@ -6,6 +6,7 @@ Each folder whose scripts import this package has a symbolic link to it, so noth
 from .cases import Case, main_in_namespaces
 from .clients import Connection, request
 from .environment import BRUIT, ENV, LIBRARIES, ROOT, TARGET
+from .machine import telling_withheld_cpu
 from .nodes import Mesh, Node, bench
 from .processes import Process, child, die_with_parent, free_ports, sh
 from .waiting import TIMEOUT, WORK_TIMEOUT, Failed, quantiles, until
@@ -13,5 +14,6 @@ from .waiting import TIMEOUT, WORK_TIMEOUT, Failed, quantiles, until
 __all__ = [
     "BRUIT", "ENV", "LIBRARIES", "ROOT", "TARGET", "TIMEOUT", "WORK_TIMEOUT",
     "Case", "Connection", "Failed", "Mesh", "Node", "Process",
-    "bench", "child", "die_with_parent", "free_ports", "main_in_namespaces", "quantiles", "request", "sh", "until",
+    "bench", "child", "die_with_parent", "free_ports", "main_in_namespaces", "quantiles", "request", "sh",
+    "telling_withheld_cpu", "until",
 ]

@@ -59,6 +59,12 @@ impl Mesh {
         }
     }
 
+    /// Give every node an empty topic that has had a message there. Links to such a node stay open while they are idle.
+    pub fn publish_once(&self, topic: &str) {
+        self.nodes.iter().for_each(|node| node.client().publish(topic, "gone"));
+        self[0].http().post_ok(&format!("/topic/empty?topic={topic}"), "");
+    }
+
     /// Wait until all nodes give the same answer to a GET, and return it.
     pub fn agreement(&self, target: &str) -> Reply {
         let mut answer = None;

@@ -6,8 +6,8 @@ use bruit_tests::{Client, Mesh, Node, texts, wait};
 
 /// Give all nodes the topic and its channel, and start a consumer on the first, linked to all others.
 fn linked(mesh: Mesh, ready: u64) -> (Mesh, Client) {
+    mesh.publish_once("t");
     for node in mesh.iter() {
-        node.http().post_ok("/topic/create?topic=t", "");
         node.http().post_ok("/channel/create?topic=t&channel=c", "");
     }
     let consumer = mesh[0].consumer("t", "c", ready);

@@ -8,8 +8,8 @@ const MOMENT: Duration = Duration::from_millis(50);
 
 /// Make the topic with its channel on all nodes, so that every node with a consumer links to the others.
 fn shared(mesh: &Mesh) {
+    mesh.publish_once("t");
     for node in mesh.iter() {
-        node.http().post_ok("/topic/create?topic=t", "");
         node.http().post_ok("/channel/create?topic=t&channel=c", "");
     }
 }

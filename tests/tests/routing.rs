@@ -65,6 +65,7 @@ fn what_a_channel_left_out_stays_finished_over_a_crash_and_can_be_replayed_when_
 fn messages_of_one_key_come_one_after_the_other_wherever_the_consumers_are() {
     let mut mesh = Mesh::start(2);
     set(&mesh, "t*/c", "order=by upto:|");
+    mesh.publish_once("t");
     for topic in ["t", "t#ephemeral"] {
         let (mut here, mut there) = (mesh[0].consumer(topic, "c", 10), mesh[1].consumer(topic, "c", 10));
         mesh[0].wait_for_relay_clients(topic, "c", 1);

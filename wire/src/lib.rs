@@ -13,10 +13,11 @@
 //! - [`human`]: counts, rates, durations and sizes, formatted for people.
 //! - [`decode_text`]: the content of a text file, however it was saved.
 //! - [`go_quote`]: Go's `%q`, which NSQ's error texts use.
+//! - [`SharedMap`]: a map of names of which snapshots are cheap.
 //! - [`nsq`]: the V2 protocol between a node and its clients.
 //! - [`compress`]: snappy and deflate around that protocol.
 //! - [`peer`]: how a stream between two nodes begins.
-//! - [`relay`]: how one node consumes a channel of another.
+//! - [`relay`], [`invitation`]: how one node consumes a channel of another, and is asked to.
 //! - [`replication`]: how one node keeps copies of another's messages.
 //! - [`auth`]: what a secret allows, according to an authorisation server.
 //! - [`TlsSession`]: the result of a handshake, as `/stats` shows it.
@@ -35,6 +36,7 @@ mod endpoint;
 mod go_json;
 pub mod human;
 mod id;
+pub mod invitation;
 pub mod lookup;
 mod name;
 pub mod nsq;
@@ -44,6 +46,7 @@ mod quote;
 pub mod registration;
 pub mod relay;
 pub mod replication;
+mod shared_map;
 mod size;
 mod text;
 mod tls;
@@ -55,6 +58,7 @@ pub use endpoint::{Endpoint, InvalidEndpoint, InvalidListening, Listening};
 pub use id::MessageId;
 pub use name::{ChannelName, InvalidName, TopicName, is_valid_name};
 pub use quote::go_quote;
+pub use shared_map::SharedMap;
 pub use size::{InvalidSize, parse_size, show_size};
 pub use text::{Encoding, NotText, Utf16, decode_text};
 pub use tls::TlsSession;

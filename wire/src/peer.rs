@@ -20,7 +20,8 @@ use std::ops::RangeInclusive;
 /// 1. The first release, which closes a [link](crate::relay) on which it receives anything that it does not know.
 /// 2. The same, but what is not known is skipped.
 /// 3. Messages may have [headers](crate::nsq::Headers), and a link can [reject](crate::relay::GiveBack::Rejected) a message.
-/// 4. A link can [detach](crate::relay::Ask::Detach) deliveries, have requests confirmed, and be asked to close.
+/// 4. A link can [detach](crate::relay::Ask::Detach) deliveries, have requests confirmed, pass on messages, and be asked to
+///    close.
 pub const VERSIONS: RangeInclusive<u8> = 1..=4;
 /// The version that brought headers and rejections.
 pub const SIDECAR: u8 = 3;
@@ -67,6 +68,8 @@ pub enum Purpose {
     /// Compare clocks. The caller gets a blob: the node's time in milliseconds since 1970 (u64 LE), and 1 if the node is sure
     /// to have the mesh's policies, or else 0. More may follow.
     Clock = 11,
+    /// Ask a node to open links; see [`invitation`](crate::invitation).
+    Invite = 12,
 }
 
 /// The caller's first message.
@@ -151,6 +154,7 @@ impl Purpose {
             Self::News,
             Self::Barrier,
             Self::Clock,
+            Self::Invite,
         ];
         all.into_iter().find(|purpose| *purpose as u8 == code)
     }

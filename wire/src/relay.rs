@@ -13,12 +13,14 @@
 //!           5 sequence u64 | how u8                        give back
 //!           128 12 u16 | sequence u64 | left u32           detach
 //!           129 4 u16 | serial u32                         confirm
+//!           130 0 u16                                      pass
 //! tells     1 tag u16                                      opened
 //!           2                                              absent
 //!           3 count u32 | len u32 | len bytes              messages: NSQ frames, as they were journalled
 //!           4 serial u32 | limit u64 | waiting u64 | served u8    state
 //!           128 0 u16                                      closing
 //!           129 4 u16 | serial u32                         confirmed
+//!           130 0 u16                                      idle
 //! ```
 //!
 //! Codes from 128 on are followed by a length u16 and that many bytes. A node skips those that it does not know,
@@ -111,6 +113,8 @@ pub enum Ask {
         /// Numbers these requests.
         serial: u32,
     },
+    /// No consumer has room for the messages that wait: tell another node of them. Only from version 4 on.
+    Pass,
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -165,6 +169,8 @@ pub enum Tell {
         /// The serial of that request.
         serial: u32,
     },
+    /// Nothing flows: end the link, and open the next one when [invited](crate::invitation). Only from version 4 on.
+    Idle,
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -241,6 +247,7 @@ impl Ask {
                 put_sized(128, &[&sequence.to_le_bytes(), &left.to_le_bytes()], out)
             }
             Self::Confirm { serial } => put_sized(129, &[&serial.to_le_bytes()], out),
+            Self::Pass => put_sized(130, &[], out),
             // This version sends nothing of this kind.
             Self::Later => {}
         }
@@ -278,6 +285,7 @@ impl Ask {
                     (129, mut content) if content.len() == 4 => {
                         Self::Confirm { serial: content.try_get_u32_le()? }
                     }
+                    (130, []) => Self::Pass,
                     _ => Self::Later,
                 },
                 _ => return Ok(None),
@@ -309,6 +317,7 @@ impl Tell {
             }
             Self::Closing => put_sized(128, &[], out),
             Self::Confirmed { serial } => put_sized(129, &[&serial.to_le_bytes()], out),
+            Self::Idle => put_sized(130, &[], out),
             // This version sends nothing of this kind.
             Self::Later => {}
         }
@@ -342,6 +351,7 @@ impl Tell {
                     (129, mut content) if content.len() == 4 => {
                         Self::Confirmed { serial: content.try_get_u32_le()? }
                     }
+                    (130, []) => Self::Idle,
                     _ => Self::Later,
                 },
                 _ => return Ok(None),

@@ -36,7 +36,7 @@ impl Catalogue {
         let since = if joins { mark.made } else { self.clock.next(now) };
         self.local.insert(handle, Instance { number: change.number, since });
         if self.doomed.remove(&change.name).is_some() {
-            self.names_changed();
+            self.name_changed(&change.name);
         }
         // Announce a topic for each node that creates it, so that a later delete gets a later stamp even if the
         // deleting node's clock is slow.
@@ -148,7 +148,7 @@ impl Catalogue {
                 );
             }
             self.clock.observe(mark.latest());
-            self.names_changed();
+            self.name_changed(name);
             if was_live && deleted == deleted_before {
                 // Each new channel confirms its topic, which changes nothing for the topic's other channels.
                 self.settle_one(now, handle, name);
@@ -196,7 +196,7 @@ impl Catalogue {
             }
         } else if mark.is_dead() || (!mark.is_live() && gone > Stamp::NEVER && !name.is_ephemeral()) {
             self.names.apply(handle, Mark { made: instance.since, gone: Stamp::NEVER });
-            self.names_changed();
+            self.name_changed(name);
             self.announce(handle, name);
         } else if !(instance.since.is_positioned() && mark.made.is_positioned()) {
             self.note_second_creation(name, instance.since, mark.made);
@@ -238,7 +238,7 @@ impl Catalogue {
     fn doom(&mut self, name: &Name, until: Duration) {
         if self.doomed.len() < DOOMED_MAX || self.doomed.contains_key(name) {
             self.doomed.insert(name.clone(), until);
-            self.names_changed();
+            self.name_changed(name);
         }
     }
 

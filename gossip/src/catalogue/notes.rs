@@ -112,6 +112,8 @@ pub(super) struct Notes {
     /// The notes that are entries of boundaries, and the names that have got some since the shell last asked.
     pub(super) boundaries: BTreeSet<boundaries::Keyed>,
     pub(super) with_new_boundaries: BTreeSet<Name>,
+    /// Whether a note that may be on disk was dropped since the last save, without another one in its place.
+    pub(super) has_dropped_saved: bool,
 }
 
 impl Notes {
@@ -130,7 +132,7 @@ impl Notes {
         let rank = (note.worth(), note.stamp, place.clone());
         if self.notes.len() >= NOTES_MAX {
             match self.ranks.first().cloned().filter(|first| first.0 != Worth::InForce && *first < rank) {
-                Some((.., first)) => self.remove(&first),
+                Some((.., first)) => self.discard(&first),
                 None => return false,
             }
         }
@@ -155,7 +157,7 @@ impl Notes {
     pub(super) fn forget(&mut self, key: &[u8], limit: Stamp) {
         let known = self.get(key);
         if known.and_then(|bytes| Some(Note::parse(&bytes)?.stamp)).is_some_and(|stamp| stamp <= limit) {
-            self.remove(&place(key));
+            self.discard(&place(key));
         }
     }
 
@@ -169,7 +171,7 @@ impl Notes {
         while let Some((Worth::Expiring, stamp, place)) = self.ranks.first().cloned()
             && stamp <= limit
         {
-            self.remove(&place);
+            self.discard(&place);
         }
     }
 
@@ -177,8 +179,14 @@ impl Notes {
     pub(super) fn forget_beyond(&mut self, limit: Stamp) {
         let wild = self.ranks.iter().filter(|(_, stamp, _)| *stamp > limit).map(|(.., place)| place.clone());
         for place in wild.collect::<Vec<_>>() {
-            self.remove(&place);
+            self.discard(&place);
         }
+    }
+
+    fn discard(&mut self, place: &NotePlace) {
+        let note = self.notes.get(place).and_then(|bytes| Note::parse(bytes));
+        self.has_dropped_saved |= note.is_some_and(|note| note.is_saved());
+        self.remove(place);
     }
 
     fn remove(&mut self, place: &NotePlace) {
@@ -236,7 +244,7 @@ impl Catalogue {
             return None;
         }
         if note.is_saved() {
-            self.names_changed();
+            self.note_changed(bytes);
         }
         self.note_policy(&note);
         self.note_failover(&note);

@@ -10,8 +10,9 @@
 //!
 //! What pattern, key and value mean is for the broker to say: a node passes on what it does not understand.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
+use bruit_wire::SharedMap;
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
@@ -42,33 +43,26 @@ pub struct Policy {
 }
 
 /// Policies by the key of their note. Each view shares them, and so does the next map for all that have not changed.
-pub(crate) type Policies = BTreeMap<Bytes, Arc<Policy>>;
+pub(crate) type Policies = SharedMap<Bytes, Arc<Policy>>;
 
 /// The policies whose pattern is this topic, with or without a channel.
 pub(crate) fn naming<'a>(policies: &'a Policies, topic: &str) -> impl Iterator<Item = &'a Policy> + use<'a> {
     let beginnings = [b'/', 0xff].map(|end| Bytes::from([&[POLICY][..], topic.as_bytes(), &[end]].concat()));
     beginnings.into_iter().flat_map(|beginning| {
-        let later = policies.range(beginning.clone()..);
+        let later = policies.starting_at(&beginning);
         later.take_while(move |(key, _)| key.starts_with(&beginning)).map(|(_, policy)| &**policy)
     })
 }
 
 /// The policies that only one of two maps has, or that they have with different values.
 pub(crate) fn differing<'a>(one: &'a Policies, other: &'a Policies) -> Vec<&'a Policy> {
-    let (mut one, mut other, mut found) = (one.iter().peekable(), other.iter().peekable(), Vec::new());
-    loop {
-        let next = match (one.peek(), other.peek()) {
-            (Some((_, a)), Some((_, b))) if Arc::ptr_eq(a, b) => {
-                one.next();
-                other.next();
-                continue;
-            }
-            (Some((a, _)), Some((b, _))) if a > b => other.next(),
-            _ => one.next().or_else(|| other.next()),
+    let only = |one: &'a Policies, other: &'a Policies| {
+        let is_same = move |(key, policy): &(Bytes, _)| {
+            other.get(key).is_some_and(|theirs| Arc::ptr_eq(policy, theirs))
         };
-        let Some((_, policy)) = next else { return found };
-        found.push(&**policy);
-    }
+        one.unshared(other).filter(move |entry| !is_same(entry)).map(|(_, policy)| &**policy)
+    };
+    only(one, other).chain(only(other, one)).collect()
 }
 
 impl Catalogue {
@@ -96,7 +90,7 @@ impl Catalogue {
         (pattern, key): (&str, &str),
     ) -> Option<(NewsKey, Bytes)> {
         let key = note_key(pattern, key);
-        self.policies.contains_key(&key[..]).then(|| self.write_policy(now, &key, &[])).flatten()
+        self.policies.get(&key[..]).is_some().then(|| self.write_policy(now, &key, &[])).flatten()
     }
 
     /// The note that has last set or unset a policy.
@@ -113,7 +107,7 @@ impl Catalogue {
 
     /// Whether a user may set this policy without exceeding [`POLICIES_MAX`].
     pub(crate) fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
-        self.policies.len() < POLICIES_MAX || self.policies.contains_key(&note_key(pattern, key)[..])
+        self.policies.len() < POLICIES_MAX || self.policies.get(&note_key(pattern, key)[..]).is_some()
     }
 
     /// Show a policy to readers, or hide one that was unset.
@@ -122,11 +116,7 @@ impl Catalogue {
             return;
         }
         let key = Bytes::copy_from_slice(note.key);
-        let policies = Arc::make_mut(&mut self.policies);
-        match parse(note) {
-            Some(policy) => drop(policies.insert(key, Arc::new(policy))),
-            None => drop(policies.remove(&key)),
-        }
+        Arc::make_mut(&mut self.policies).set(key, parse(note).map(Arc::new));
         self.changed += 1;
     }
 }

@@ -3,20 +3,40 @@
 //! A line of text is followed by records: length (u16), CRC-32 (u32), both little-endian, and a postcard value.
 //! After a damaged record the next one is searched for byte by byte.
 //!
+//! Changes are appended. Marks and notes merge in any order, so only `doomed` needs a rule: the last record of a name decides.
+//!
 //! The format can grow. Older versions skip fields that are added at the end of a record. They also skip a record
 //! that begins with a zero, where others have the length of a topic's name.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use bruit_wire::ChannelName;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, DOOMED_MAX, RECOVERED_BY, news::check_name};
-use crate::{names::Mark, stamp::Stamp};
+use crate::{Name, names::Mark, stamp::Stamp};
 
 const HEADER: &[u8] = b"bruit-names 1\n";
 /// Maximum size of a record: two names, two stamps, and a flag.
 const RECORD_MAX: usize = 256;
+/// Most changes that are kept apart until the next save.
+const ADDITIONS_MAX: usize = 10_000;
+
+/// What has to be written to bring the saved names up to date.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Unsaved {
+    /// Whether `bytes` replace the file. Otherwise they are appended to it.
+    pub is_whole: bool,
+    /// The records.
+    pub bytes: Vec<u8>,
+}
+
+/// The names and notes that have changed since the last save.
+#[derive(Debug, Default)]
+pub(super) struct Additions {
+    names: BTreeSet<Name>,
+    notes: Vec<Vec<u8>>,
+}
 
 #[derive(Serialize, Deserialize)]
 struct Record<'a> {
@@ -53,6 +73,43 @@ impl Catalogue {
         bytes
     }
 
+    /// Return what has changed since the last call, or everything if that is wanted or needed.
+    pub(crate) fn take_unsaved(&mut self, wants_whole: bool) -> Unsaved {
+        let has_dropped = std::mem::take(&mut self.notes.has_dropped_saved);
+        let additions = self.additions.replace(Additions::default());
+        let Some(Additions { names, notes }) = additions.filter(|_| !wants_whole && !has_dropped) else {
+            return Unsaved { is_whole: true, bytes: self.saved() };
+        };
+
+        let mut bytes = Vec::new();
+        for name in &names {
+            let (topic, channel) = (name.topic.as_str(), name.channel.as_ref().map(ChannelName::as_str));
+            let Mark { made, gone } = self.names.mark_of(topic, channel);
+            push(&mut bytes, &Record { topic, channel, made, gone, doomed: self.doomed.contains_key(name) });
+        }
+        notes.iter().for_each(|note| push_raw(&mut bytes, &[&[0], &note[..]].concat()));
+        Unsaved { is_whole: false, bytes }
+    }
+
+    /// Note that a name has a later mark, or is doomed or no longer so.
+    pub(super) fn name_changed(&mut self, name: &Name) {
+        self.add(|additions| additions.names.extend([name.clone()]));
+    }
+
+    /// Note a new note of a kind that is saved.
+    pub(super) fn note_changed(&mut self, note: &[u8]) {
+        self.add(|additions| additions.notes.push(note.to_vec()));
+    }
+
+    fn add(&mut self, change: impl FnOnce(&mut Additions)) {
+        let additions = self.additions.take().filter(|it| it.names.len() + it.notes.len() < ADDITIONS_MAX);
+        self.names_changed();
+        self.additions = additions;
+        if let Some(additions) = &mut self.additions {
+            change(additions);
+        }
+    }
+
     /// Restore what [`saved`](Self::saved) returned, before any other call. Damaged records are skipped: the mesh
     /// knows the names as well.
     pub fn restore(&mut self, saved: &[u8]) {
@@ -85,11 +142,12 @@ impl Catalogue {
             self.clock.observe(mark.latest());
             self.names_changed();
         }
-        if let Some(name) =
-            self.names.name(handle).filter(|_| record.doomed && self.doomed.len() < DOOMED_MAX)
-        {
-            let until: Duration = RECOVERED_BY;
-            self.doomed.insert(name.clone(), until);
+        if let Some(name) = self.names.name(handle) {
+            if !record.doomed {
+                self.doomed.remove(name);
+            } else if self.doomed.len() < DOOMED_MAX {
+                self.doomed.insert(name.clone(), RECOVERED_BY);
+            }
         }
         self.names.release(handle);
     }

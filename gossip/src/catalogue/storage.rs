@@ -1,12 +1,13 @@
 //! What a node says about its disk: whether it keeps copies for others, whether it still works, and whether it is new.
 //!
 //! This is a [note](super::notes), because [`About`](crate::About) cannot grow. It also lists the node's
-//! [capabilities](Capabilities). 0.1.0 writes no such note, and 0.2.0 stops writing and reading before them.
+//! [capabilities](Capabilities) and its [interest](Interest). 0.1.0 writes no such note, and 0.2.0 stops writing and reading before
+//! those two.
 //!
 //! ```text
 //! key   1 | the node's id
 //! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed
-//!       | capabilities (u64 LE)
+//!       | capabilities (u64 LE) | interest
 //! ```
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
-use crate::{Capabilities, Member, NodeId, Now};
+use crate::{Capabilities, Interest, Member, NodeId, Now};
 
 const STORAGE: u8 = 1;
 const HOLDS_COPIES: u8 = 1;
@@ -45,6 +46,15 @@ pub enum Seniority {
     MissesSeed,
 }
 
+/// All that a node says in its note.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Statement {
+    generation: u64,
+    pub(crate) storage: Storage,
+    pub(crate) capabilities: Capabilities,
+    pub(crate) interest: Interest,
+}
+
 impl Catalogue {
     /// Say how this node's disk is. Return the note to broadcast.
     pub(crate) fn announce_storage(
@@ -53,9 +63,29 @@ impl Catalogue {
         generation: u64,
         storage: Storage,
     ) -> Option<(NewsKey, Bytes)> {
-        if self.storages.get(&self.me) == Some(&(generation, storage, Capabilities::OWN)) {
+        let interest = self.storages.get(&self.me).map(|said| said.interest.clone()).unwrap_or_default();
+        self.announce_statement(
+            now,
+            &Statement { generation, storage, capabilities: Capabilities::OWN, interest },
+        )
+    }
+
+    /// Say which channels this node consumes, once it has spoken of its disk. Return the note to broadcast.
+    pub(crate) fn announce_interest(
+        &mut self,
+        now: Now,
+        generation: u64,
+        interest: Interest,
+    ) -> Option<(NewsKey, Bytes)> {
+        let said = self.storages.get(&self.me).filter(|said| said.generation == generation)?;
+        self.announce_statement(now, &Statement { interest, ..said.clone() })
+    }
+
+    fn announce_statement(&mut self, now: Now, statement: &Statement) -> Option<(NewsKey, Bytes)> {
+        if self.storages.get(&self.me) == Some(statement) {
             return None;
         }
+        let Statement { generation, storage, capabilities, interest } = statement;
         let seniority = match storage.seniority {
             Seniority::Established => 0,
             Seniority::New => IS_NEW,
@@ -64,7 +94,8 @@ impl Catalogue {
         let flags = (u8::from(storage.holds_copies) * HOLDS_COPIES)
             | (u8::from(storage.has_failed) * HAS_FAILED)
             | seniority;
-        let value = [&generation.to_le_bytes()[..], &[flags], &Capabilities::OWN.to_bytes()].concat();
+        let value = [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
+            .concat();
         self.write_storage(now, self.me, &value)
     }
 
@@ -97,15 +128,19 @@ impl Catalogue {
             (true, true) => Seniority::MissesSeed,
         };
         let storage = Storage { holds_copies: has(HOLDS_COPIES), has_failed: has(HAS_FAILED), seniority };
-        let capabilities = rest.first_chunk().copied().map_or(Capabilities::OF_0_2, Capabilities::from_bytes);
-        self.storages.insert(node, (u64::from_le_bytes(*generation), storage, capabilities));
+        let (capabilities, interest) = match rest.split_first_chunk() {
+            Some((capabilities, rest)) => (Capabilities::from_bytes(*capabilities), Interest::parse(rest)),
+            None => (Capabilities::OF_0_2, Interest::default()),
+        };
+        let generation = u64::from_le_bytes(*generation);
+        self.storages.insert(node, Statement { generation, storage, capabilities, interest });
     }
 
     /// What these members have said since they last started.
-    pub(super) fn storages_of(&self, members: &[Member]) -> BTreeMap<NodeId, (Storage, Capabilities)> {
+    pub(super) fn storages_of(&self, members: &[Member]) -> BTreeMap<NodeId, Statement> {
         let current = |Member { peer, .. }: &Member| {
-            let (generation, storage, capabilities) = self.storages.get(&peer.id)?;
-            (*generation == peer.generation).then_some((peer.id, (*storage, *capabilities)))
+            let said = self.storages.get(&peer.id)?;
+            (said.generation == peer.generation).then(|| (peer.id, said.clone()))
         };
         members.iter().filter_map(current).collect()
     }
@@ -158,6 +193,22 @@ mod tests {
         assert_eq!(seen(&hearer, 5, None), [true, false, true], "the note of 0.2.0");
         hearer.write_storage(NOW, node, b"\x06\0\0\0\0\0\0\0\x01\x10\0\0\0\0\0\0\xffmore");
         assert_eq!(seen(&hearer, 6, Some("9.0.0")), [false, true, false], "the note of a later release");
+    }
+
+    #[test]
+    fn an_interest_waits_for_the_first_note_and_outlasts_news_of_the_disk() {
+        let node = NodeId::new(1);
+        let channels = (0..150).map(|number| crate::ChannelHash::of("orders", &format!("c{number}")));
+        let interest = Interest::new(1, channels);
+        let storage = |has_failed| Storage { holds_copies: true, has_failed, seniority: Seniority::New };
+        let mut teller = Catalogue::new(node, 3, About::default());
+        assert_eq!(teller.announce_interest(NOW, 3, interest.clone()), None);
+        teller.announce_storage(NOW, 3, storage(false)).unwrap();
+        teller.announce_interest(NOW, 3, interest.clone()).unwrap();
+
+        let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
+        hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage(true)).unwrap().1);
+        assert_eq!(hearer.storages[&node].interest, interest);
     }
 
     #[test]

@@ -168,6 +168,13 @@ impl Mesh {
         }
     }
 
+    /// Say which channels this node consumes, and tell the others.
+    pub(super) fn announce_interest(&mut self, now: Now, interest: crate::Interest) {
+        if let Some((key, note)) = self.catalogue.announce_interest(now, self.me.generation, interest) {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+        }
+    }
+
     /// Return the nodes whose clocks were behind.
     #[must_use]
     pub const fn lags(&self) -> &std::collections::BTreeMap<NodeId, crate::Lag> {

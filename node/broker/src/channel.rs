@@ -46,6 +46,7 @@ mod leases;
 mod picked;
 mod reading;
 pub(crate) mod unfinished;
+mod watchers;
 
 /// A channel of a topic.
 #[derive(Debug)]
@@ -168,6 +169,11 @@ impl Channel {
     /// The channel's number, unique over the node's life.
     pub const fn number(&self) -> u64 {
         self.number
+    }
+
+    /// Its topic's name and owner.
+    pub const fn topic_key(&self) -> &TopicKey {
+        &self.topic
     }
 
     /// The channel's name.
@@ -297,23 +303,6 @@ impl Channel {
             self.dispatch_pending(&mut state);
         }
         messages
-    }
-
-    /// Return how many messages wait for a client without room, and whether preferred consumers are taking them.
-    /// If no messages wait, the client is woken when there are some that no other consumer takes. If others take
-    /// them, it is woken when they may have stopped.
-    pub fn await_more(self: &Arc<Self>, client: &Arc<Client>) -> (u64, bool) {
-        let now = self.shared.clock.now();
-        let mut state = self.change();
-        let tail = self.tail.lock();
-        // A relay would give its consumers' room to messages that do not come, and none to other nodes.
-        let is_held_back = self.is_held_back();
-        let waiting = if state.queue.has_more(&tail) && !is_held_back { state.queue.depth(&tail) } else { 0 };
-        drop(tail);
-        let offered = if is_held_back { 0 } else { state.queue.offers_for(client.id).count() as u64 };
-        let served = state.waiters.watch(client, waiting > 0, now);
-        self.schedule(&mut state);
-        (waiting + offered, served && offered == 0)
     }
 
     /// Whether its messages can become dead letters.

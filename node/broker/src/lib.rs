@@ -33,6 +33,7 @@ mod tasks;
 mod tests;
 mod timer;
 mod topic;
+mod unclaimed;
 mod unheard;
 
 pub use bruit_consumer::{

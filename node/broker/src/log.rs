@@ -5,6 +5,7 @@
 pub(crate) mod chunk;
 pub(crate) mod commits;
 pub(crate) mod dedupe;
+pub(crate) mod gathering;
 pub(crate) mod outbox;
 pub(crate) mod pending;
 pub(crate) mod retention;

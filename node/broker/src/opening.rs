@@ -109,6 +109,7 @@ impl Broker {
             changes: Changes::default(),
             failing: Worklist::default(),
             over_bounds: Worklist::default(),
+            unclaimed: Arc::default(),
             full: Full::default(),
             ephemeral: Meters::default(),
             policies: Mutex::default(),

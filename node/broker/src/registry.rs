@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use crate::{
     changes::Changes,
+    channel::Channel,
     clock::Clock,
     floors::{Floors, Reach},
     log::commits::{Commits, Ticket},
@@ -162,6 +163,17 @@ impl Broker {
     /// Have `beginnings` name the channels of new topics from now on. Only the first call has an effect.
     pub fn begin_topics_by(&self, beginnings: Box<dyn Beginnings>) {
         drop(self.beginnings.set(beginnings));
+    }
+
+    /// Take the channels that are new, or that may have [unclaimed](Channel::unclaimed) messages again. Ephemeral ones are never
+    /// among them.
+    pub fn unclaimed_channels(&self) -> Vec<Arc<Channel>> {
+        self.shared.unclaimed.take()
+    }
+
+    /// Wait until there may be [more of them](Self::unclaimed_channels).
+    pub async fn has_unclaimed_channels(&self) {
+        self.shared.unclaimed.has_grown.notified().await;
     }
 
     /// The 16 bits with which the ids of this node's messages begin.

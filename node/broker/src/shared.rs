@@ -26,6 +26,7 @@ use crate::{
     queue::bounds::Lowest,
     standing::{Ruling, Standing},
     timer::Timer,
+    unclaimed::Unclaimed,
 };
 
 pub(crate) struct Shared {
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     pub(super) failing: Worklist,
     /// Channels with messages that are too old or too many.
     pub(super) over_bounds: Worklist,
+    pub(super) unclaimed: Arc<Unclaimed>,
     pub(super) full: Full,
     /// The memory of ephemeral topics.
     pub(super) ephemeral: Meters,

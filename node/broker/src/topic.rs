@@ -306,7 +306,12 @@ impl Topic {
     fn make_channel(&self, name: ChannelName, queue: Queue) -> Arc<Channel> {
         let number = self.shared.numbers.fetch_add(1, Ordering::Relaxed);
         let shown = (Arc::clone(&self.tail), Arc::clone(&self.moves));
-        Channel::new(number, self.key.clone(), name, Arc::clone(&self.shared), shown, queue)
+        let channel = Channel::new(number, self.key.clone(), name, Arc::clone(&self.shared), shown, queue);
+        // It may begin with a backlog. Ephemeral channels exist only where they have a consumer or a link.
+        if self.storage(channel.name()).journalled {
+            self.shared.unclaimed.bell(&channel).wake();
+        }
+        channel
     }
 
     /// Delete a channel with all its messages, and close its consumers' connections. Return `None` if the channel

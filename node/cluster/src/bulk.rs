@@ -10,7 +10,7 @@ use quinn::{Connection, RecvStream, SendStream};
 
 use crate::{
     MeshHandle,
-    quic::PeerStream,
+    quic::{PeerStream, Tally},
     tls,
     trunk::{self, mux},
 };
@@ -36,7 +36,7 @@ pub struct SendHalf {
 }
 
 /// The receiving half of a stream.
-pub struct RecvHalf(Over<mux::Incoming, RecvStream>);
+pub struct RecvHalf(Over<mux::Incoming, (RecvStream, Tally)>);
 
 enum Over<T, Q> {
     Trunk(T),
@@ -55,9 +55,9 @@ impl BulkStream {
 }
 
 impl From<PeerStream> for BulkStream {
-    fn from(PeerStream { connection, send, recv }: PeerStream) -> Self {
+    fn from(PeerStream { connection, send, recv, tally }: PeerStream) -> Self {
         let send = SendHalf { over: Over::Quic(send), version: tls::version(&connection) };
-        Self { send, recv: RecvHalf(Over::Quic(recv)), quic: Some(connection) }
+        Self { send, recv: RecvHalf(Over::Quic((recv, tally))), quic: Some(connection) }
     }
 }
 
@@ -102,7 +102,7 @@ impl RecvHalf {
                 // This copies nothing if `input` is empty, or holds the start of the same write.
                 input.unsplit(recv.read().await?);
             }
-            Over::Quic(recv) => {
+            Over::Quic((recv, _)) => {
                 let chunk = recv.read_chunk(READ, true).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
                 if input.capacity() - input.len() < chunk.bytes.len() {
                     input.reserve(READ);

@@ -34,6 +34,7 @@ use bruit_broker::Broker;
 use bruit_config::{Config, MeshConfig};
 use bruit_env::{BoxFut, Env};
 use bruit_gossip::{Input, Keyring, Mesh, Name, NodeId, Now, Peer, Sealer, Verb, View};
+use bruit_wire::invitation::Invitation;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
@@ -47,6 +48,7 @@ use super::{
     agenda::Agenda,
     joining::{Joining, PreviousLife, Stage},
     lateness::Lateness,
+    limits::Refusals,
     quic::Pool,
     report::MeshReport,
     subscriptions::Subscriptions,
@@ -60,6 +62,9 @@ pub(crate) type Answerer = Arc<dyn Fn(String, String, Bytes) -> BoxFut<'static, 
 
 /// Is told of each queue that a barrier empties or deletes here.
 type RemovalObserver = Box<dyn Fn(&Name, Verb) + Send + Sync>;
+
+/// Is told of the invitations of a peer.
+type Invitee = Box<dyn Fn(NodeId, Vec<Invitation>) + Send + Sync>;
 
 /// When the node has started, and what it knew then.
 pub(super) struct Start {
@@ -101,10 +106,12 @@ pub(super) struct Core {
     pub(super) changing_keys: tokio::sync::Mutex<()>,
     /// Counters of the gossip socket. A report adds the other figures.
     pub(super) traffic: Mutex<MeshReport>,
+    pub(super) refusals: Mutex<Refusals>,
 
     // Set later, by parts of the node that need the mesh in order to start.
     pub(super) answerer: OnceLock<Answerer>,
     pub(super) removal_observer: OnceLock<RemovalObserver>,
+    pub(super) invitee: OnceLock<Invitee>,
 }
 
 /// Gossip's state, with the keys that its packets pass through. Locked only briefly, never across an await.
@@ -148,9 +155,11 @@ impl Core {
             silent: Mutex::default(),
             changing_keys: tokio::sync::Mutex::default(),
             traffic: Mutex::default(),
+            refusals: Mutex::default(),
 
             answerer: OnceLock::new(),
             removal_observer: OnceLock::new(),
+            invitee: OnceLock::new(),
         }
     }
 

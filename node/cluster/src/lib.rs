@@ -5,7 +5,8 @@
 //! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, which has to [`follow`] what it has missed;
 //! [`joining`] says how far the node has got; [`subscriptions`] outlive deletions that come late; [`older`] adapts to earlier releases;
 //! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
-//! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`].
+//! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`]; [`invitations`] ask for links;
+//! [`limits`] remembers what was refused.
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
@@ -21,9 +22,12 @@ mod discovery;
 mod exchange;
 mod follow;
 mod gossip;
+mod handle;
+mod invitations;
 mod joining;
 pub mod keys;
 mod lateness;
+mod limits;
 mod local;
 mod names;
 mod older;
@@ -48,20 +52,17 @@ use std::{
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
 };
 
 use bruit_broker::Broker;
 use bruit_config::{Config, Role, Sockets};
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{About, Identity, Input, Keyring, Mesh, Name, NodeId, Peer, Sealer, Setup, Storage, View};
+use bruit_gossip::{About, Identity, Keyring, Mesh, NodeId, Peer, Sealer, Setup};
 use bruit_layers::certificates::TlsError;
-use bruit_wire::{Endpoint, TopicName, peer::Purpose};
+use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
-use tokio::{
-    sync::{oneshot, watch},
-    time::Instant,
-};
+use tokio::{sync::oneshot, time::Instant};
 
 pub use self::address::{choose_address, serves_own_host_only};
 pub use self::barrier::commands::{Creation, Removed};
@@ -80,7 +81,7 @@ use self::{
     socket::Datagrams,
     trunk::Trunks,
 };
-pub use self::{reach::Vantage, report::MeshReport, seeds::JoinError};
+pub use self::{limits::MeshLimit, reach::Vantage, report::MeshReport, seeds::JoinError};
 
 /// The rest of the node's interface to the mesh. Cheap to clone.
 #[derive(Clone)]
@@ -353,6 +354,7 @@ async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::News => older::deletions::serve(core, from, stream).await,
         Purpose::Ask => ask::serve(core, stream).await,
         Purpose::Clock => standing::serve(core, stream).await,
+        Purpose::Invite => invitations::serve(core, from, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh, from, stream).await,
         Purpose::Relay | Purpose::Copy => {
@@ -448,151 +450,5 @@ fn about(opening: &Opening<'_>, peer: Peer) -> About {
             && (tcp.ip().is_unspecified() || tcp.ip() == ip),
         registrants: Vec::new(),
         registered_from: None,
-    }
-}
-
-impl std::fmt::Debug for MeshHandle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("MeshHandle").field(&self.core.me).finish()
-    }
-}
-
-impl MeshHandle {
-    /// The mesh as this node knows it.
-    pub fn view(&self) -> Arc<View> {
-        self.core.view()
-    }
-
-    /// Follow the mesh as this node knows it.
-    pub fn views(&self) -> watch::Receiver<Arc<View>> {
-        self.core.view.subscribe()
-    }
-
-    /// The mesh, including everything that this node has done so far.
-    pub async fn current_view(&self) -> Arc<View> {
-        self.core.progress.shown_changes.reaches(self.core.broker.changes().latest()).await;
-        self.core.view()
-    }
-
-    /// The number of views shown so far.
-    pub fn views_shown(&self) -> u64 {
-        self.core.progress.views_shown.now()
-    }
-
-    /// Wait until more than `shown` views have been shown.
-    pub async fn view_after(&self, shown: u64) {
-        self.core.progress.views_shown.reaches(shown + 1).await;
-    }
-
-    /// How many changes of this node's own topics and channels the mesh has noticed.
-    pub fn own_changes(&self) -> u64 {
-        self.core.progress.own_changes.now()
-    }
-
-    /// Wait until the mesh has noticed more than `seen` own changes.
-    pub async fn own_change_after(&self, seen: u64) {
-        self.core.progress.own_changes.reaches(seen + 1).await;
-    }
-
-    /// Register a classic producer under an id drawn for this registration.
-    pub fn register(&self, id: NodeId, about: About) {
-        self.core.input(Input::Register { id, about });
-    }
-
-    /// Record that a registered producer now holds a name, or no longer does.
-    pub fn registered(&self, id: NodeId, name: Name, held: bool) {
-        self.core.input(Input::Registered { id, name, held });
-    }
-
-    /// Remove a registered producer.
-    pub fn deregister(&self, id: NodeId) {
-        self.core.input(Input::Deregister(id));
-        self.core.show();
-    }
-
-    /// Show readers the current view at once.
-    pub fn show(&self) {
-        self.core.show();
-    }
-
-    /// Announce the absent owners that this node is a replica of: those whose messages it serves, and the others.
-    pub fn announce_failovers(&self, served: Vec<NodeId>, others: Vec<NodeId>) {
-        self.core.input(Input::FailedOver { served, others });
-    }
-
-    /// Say whether this node keeps copies, and whether its disk works.
-    pub fn announce_storage(&self, storage: Storage) {
-        self.core.input(Input::Storage(storage));
-    }
-
-    /// Whether this life of a node has said that it has handed over its messages. Earlier releases never do.
-    pub fn has_retired(&self, peer: &Peer) -> bool {
-        self.core.state.lock().mesh.has_retired(peer)
-    }
-
-    /// Whether a node that is no member has retired, or was forgotten at a user's request.
-    pub fn was_written_off(&self, node: NodeId) -> bool {
-        self.core.state.lock().mesh.was_written_off(node)
-    }
-
-    /// Whether any node has retired, or was forgotten at a user's request, within the last week.
-    pub fn remembers_departures(&self) -> bool {
-        self.core.state.lock().mesh.remembers_departures()
-    }
-
-    pub fn node_id(&self) -> NodeId {
-        self.core.id()
-    }
-
-    pub fn stats(&self) -> MeshReport {
-        self.core.report(self.trunks.open.load(Relaxed))
-    }
-
-    /// Hide a producer of a topic from lookups for a while. Return once the producer knows too, or cannot be told
-    /// within a few seconds.
-    pub async fn tombstone(&self, topic: TopicName, node: NodeId) {
-        self.core.input(Input::Tombstone { topic: topic.clone(), node });
-        self.core.show();
-        if node != self.core.id() {
-            tombstone::tell(&self.core, node, &topic).await;
-        }
-    }
-
-    /// Join every address of `peer`, now and for as long as the node runs.
-    ///
-    /// # Errors
-    /// The mesh is off, or the name has no address.
-    pub async fn join(&self, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
-        self.seeds.join(&self.core, peer).await
-    }
-
-    /// Tell the others whether this node is being drained. The view shows it when this returns.
-    pub fn set_draining(&self, draining: bool) {
-        if let Some(about) = self.view().member(self.core.id()).and_then(|me| me.about.as_deref()) {
-            self.core.input(Input::About(About { draining, ..about.clone() }));
-            self.core.show();
-        }
-    }
-
-    /// Have every node forget a node that is down.
-    pub fn forget(&self, node: NodeId) {
-        self.core.input(Input::Forget(node));
-    }
-
-    /// Leave the mesh for good, having handed over all messages.
-    pub fn retire(&self) {
-        self.core.input(Input::Retire);
-        self.leave(false);
-    }
-
-    /// Leave the mesh. The node goes on serving its clients, alone. If it leaves `for_good`, the others do not wait for
-    /// it.
-    pub fn leave(&self, for_good: bool) {
-        if for_good {
-            self.forget(self.core.id());
-        }
-        self.core.joining.lock().leave();
-        self.core.input(Input::Leave);
-        self.core.show();
     }
 }

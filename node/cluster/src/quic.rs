@@ -40,6 +40,8 @@ use super::tls::{self, Certificates, TcpTls};
 pub(super) const IDLE: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of streams that a peer may have open, nearly all of them links. More wait at the peer.
 pub(super) const STREAMS_MAX: u32 = 4_096;
+/// How many it may have at first. quinn sets 84 bytes aside for each, so the limit rises only with use.
+const STREAMS_AT_FIRST: u32 = 32;
 /// Maximum number of peers with connections. Further incoming connections are refused.
 const CONNECTIONS_MAX: usize = 8_192;
 /// Maximum number of dialled connections waiting to be served. Further ones are used in one direction only.
@@ -83,7 +85,11 @@ pub(crate) struct PeerStream {
     pub(super) connection: Connection,
     pub(super) send: SendStream,
     pub(super) recv: RecvStream,
+    pub(super) tally: Tally,
 }
+
+/// Each stream that a peer has opened has a clone of its connection's, whose count of references is thus the number of them.
+pub(super) type Tally = Option<Arc<()>>;
 
 /// Serves a stream that a peer has opened.
 pub(super) type Serve = Arc<dyn Fn(Incoming) -> BoxFut<'static, ()> + Send + Sync>;
@@ -287,7 +293,7 @@ impl Pool {
             let mut answer = [0];
             recv.read_exact(&mut answer).await.map_err(lost)?;
             match Answer::of(answer[0]) {
-                Answer::Welcome => Ok(PeerStream { connection: connection.clone(), send, recv }),
+                Answer::Welcome => Ok(PeerStream { connection: connection.clone(), send, recv, tally: None }),
                 Answer::OtherCluster => Err(io::Error::other("it belongs to another cluster")),
                 Answer::Busy => Err(io::Error::other("it is busy")),
                 Answer::Unknown => Err(io::Error::new(Unsupported, "it does not know what it is asked for")),
@@ -334,7 +340,7 @@ impl Pool {
     }
 
     async fn serve_connection(self: Arc<Self>, connection: Connection, trust: u64, serve: Serve) {
-        let proven = tls::peer_id(&connection);
+        let (proven, tally, mut allowed) = (tls::peer_id(&connection), Arc::new(()), STREAMS_AT_FIRST);
         loop {
             let accepted = select! {
                 biased;
@@ -342,9 +348,15 @@ impl Pool {
                 accepted = connection.accept_bi() => accepted,
             };
             let Ok((send, recv)) = accepted else { break };
+            // Early, because QUIC returns the places of ended streams only now and then.
+            if allowed < STREAMS_MAX && Arc::strong_count(&tally) > allowed as usize / 2 {
+                allowed = STREAMS_MAX.min(4 * allowed);
+                connection.set_max_concurrent_bi_streams(VarInt::from_u32(allowed));
+            }
             let (pool, serve, connection) = (Arc::clone(&self), serve.clone(), connection.clone());
+            let tally = Some(Arc::clone(&tally));
             self.env.background.spawn(Box::pin(async move {
-                let stream = PeerStream { connection, send, recv };
+                let stream = PeerStream { connection, send, recv, tally };
                 if let Ok(Some(incoming)) = timeout(STEP, pool.welcome(stream, proven)).await {
                     serve(incoming).await;
                 }
@@ -474,7 +486,7 @@ fn transport() -> Arc<TransportConfig> {
     transport
         .ack_frequency_config(Some(acks))
         .max_idle_timeout(quinn::IdleTimeout::try_from(IDLE).ok())
-        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
+        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_AT_FIRST))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None);
     Arc::new(transport)

@@ -1,5 +1,7 @@
 //! What the mesh keeps on disk: the names it knows, its members' addresses, and the nodes that it is still to join.
 
+mod names;
+
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
@@ -10,13 +12,15 @@ use std::{
 
 use bruit_config::MeshConfig;
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Identity, MemberState, Now, Seniority, saved_notes};
+use bruit_gossip::{Identity, MemberState, Now, Seniority};
 use bruit_wire::Endpoint;
 use tokio::{
     select,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
+use self::names::NameFiles;
+pub(super) use self::names::{CATALOGUE, NOTES};
 use super::{
     core::{Core, SAVE_TIMEOUT},
     joining::{Joining, LastContact, PreviousLife, Stage},
@@ -25,10 +29,6 @@ use super::{
     seeds::{Remembered, Seeds},
 };
 
-/// The names of topics and channels, and which were deleted.
-pub(super) const CATALOGUE: &str = "catalogue";
-/// Policies and orders once more: the first release leaves them out when it saves the names.
-pub(super) const NOTES: &str = "notes";
 /// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`,
 /// `self 10.0.0.1:4160`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`] come last.
 pub(super) const PEERS: &str = "peers";
@@ -49,9 +49,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// What is on disk, and what could not be written.
 #[derive(Default)]
 struct OnDisk {
-    unsaved: Option<Vec<u8>>,
-    /// The content of [`NOTES`], once it was written.
-    notes: Option<Vec<u8>>,
+    names: NameFiles,
     peers: Peers,
     /// The members from before the start, until it is time to miss them.
     to_recall: Vec<Known>,
@@ -85,7 +83,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: 
             biased;
             () = exit.told() => true,
             () = core.saves.woken.notified() => false,
-            () = sleep(RETRY), if kept.unsaved.is_some() => false,
+            () = sleep(RETRY), if kept.names.has_unsaved() => false,
             () = sleep_until(core.instant(recall::PATIENCE)), if !kept.to_recall.is_empty() => false,
             () = sleep(recall::REFRESH), if !kept.peers.known.is_empty() => false,
         };
@@ -108,7 +106,7 @@ pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: 
     }
 }
 
-/// Write what has changed. Names that could not be written stay in [`OnDisk::unsaved`].
+/// Write what has changed. Names that could not be written are tried again.
 async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     let asked = core.saves.asked.load(Relaxed);
     if core.now().elapsed >= recall::PATIENCE {
@@ -116,32 +114,19 @@ async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     }
     save_peers(core, seeds, &kept.to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;
-    let changed = core.state.lock().mesh.names_to_save();
-    kept.unsaved = changed.or(kept.unsaved.take());
+    kept.names.gather(core);
     // An order is obeyed once, so what it has changed here has to be on disk before it counts as obeyed.
-    if kept.unsaved.is_some() {
+    if kept.names.has_unsaved() {
         let journal = core.broker.settled(core.broker.barrier());
         if !matches!(timeout(SAVE_TIMEOUT, journal).await, Ok(Ok(()))) {
             return;
         }
     }
-    if let Some(names) = &kept.unsaved
-        && let Err(error) = save_names(core, names, &mut kept.notes).await
-    {
+    if let Err(error) = kept.names.write(core).await {
         tracing::warn!("cannot save what is known of the mesh in {}: {error}", core.dir.display());
         return;
     }
-    kept.unsaved = None;
     core.saves.saved.raise(asked);
-}
-
-async fn save_names(core: &Core, names: &[u8], written: &mut Option<Vec<u8>>) -> std::io::Result<()> {
-    let notes = saved_notes(names);
-    if written.as_ref() != Some(&notes) {
-        core.env.disk.replace_small(&core.dir, NOTES, &notes).await?;
-        *written = Some(notes);
-    }
-    core.env.disk.replace_small(&core.dir, CATALOGUE, names).await
 }
 
 /// If the node had to outlive a later life of its own, its next start has to count on from there.

@@ -58,6 +58,9 @@ pub(super) struct Trunks {
     passes: Mutex<BTreeMap<[u8; 16], Granted>>,
     /// One permit for each socket.
     places: Arc<Semaphore>,
+    are_wanted: bool,
+    /// Since when a place has been lacking, and none was free.
+    lacking_since: Mutex<Option<Instant>>,
     pub(super) open: AtomicU64,
 }
 
@@ -88,11 +91,20 @@ struct Granted {
 impl Trunks {
     pub(super) fn new(config: &MeshConfig) -> Self {
         let places = Arc::new(Semaphore::new(if config.tcp { config.max_trunks } else { 0 }));
-        Self { routes: Mutex::default(), passes: Mutex::default(), places, open: AtomicU64::new(0) }
+        let (routes, passes, lacking_since, open) = Default::default();
+        Self { routes, passes, places, are_wanted: config.tcp, lacking_since, open }
     }
 
     fn place(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.places).try_acquire_owned().ok()
+        let place = Arc::clone(&self.places).try_acquire_owned().ok();
+        let mut since = self.lacking_since.lock();
+        *since = (place.is_none() && self.are_wanted).then(|| since.unwrap_or_else(Instant::now));
+        place
+    }
+
+    /// Since when streams have had to use QUIC for lack of a place.
+    pub(super) fn lacking_since(&self) -> Option<Instant> {
+        self.lacking_since.lock().filter(|_| self.places.available_permits() == 0)
     }
 
     fn route(&self, peer: &Peer) -> SharedRoute {

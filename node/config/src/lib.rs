@@ -326,7 +326,7 @@ impl Default for MeshConfig {
             any_port: false,
             mesh_address: SocketAddr::from(([127, 0, 0, 1], 4161)),
             tcp: true,
-            max_trunks: 1_024,
+            max_trunks: 4_096,
             cluster_name: "bruit".to_owned(),
             secret: None,
             join: Vec::new(),

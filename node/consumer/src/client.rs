@@ -235,6 +235,16 @@ impl Client {
         self.waiter.wait_state()
     }
 
+    /// For a relay: say whether its node believes that messages wait.
+    pub fn set_informed(&self, is_informed: bool) {
+        self.waiter.set_informed(is_informed);
+    }
+
+    /// For a relay: say how long its node may take to answer that, in ms.
+    pub fn set_patience(&self, patience: u32) {
+        self.waiter.set_patience(patience);
+    }
+
     /// How many more messages the client is ready for.
     pub fn free(&self) -> u64 {
         self.ready.load(Ordering::Relaxed).saturating_sub(self.in_flight.load(Ordering::Relaxed))

@@ -10,20 +10,27 @@
 //! | `Free` | `Watching` | the consumer has no room, and wants to hear of messages that no other consumer takes |
 //! | `Free` | `Parked` | the same, but preferred consumers are taking the messages now |
 //! | `Waiting`, `Reading` | `Woken` | there are messages, and it is the consumer's turn |
-//! | `Watching` | `Free` | there are messages, and no consumer waits for them |
+//! | `Watching` | `Free` | there are messages, no consumer waits for them, and it is the watcher's turn |
 //! | `Parked` | `Free` | it is time to check whether preferred consumers still take the messages |
 //! | any | `Free` | the consumer looks for messages, passes on a call for lack of room, or leaves |
 //!
+//! Watchers stand for other nodes, so telling one costs packets. [`turns`] decides which of them are told.
+//!
 //! **Invariants:** a consumer is in the list of its state and in no other. A state with a list changes only under
 //! the channel's lock. While messages wait, no consumer with room sleeps.
+
+mod turns;
 
 use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
+    task::Waker,
 };
+
+use self::turns::Told;
 
 /// A ready consumer that has taken nothing for this long is stuck, ms.
 const STALLED: u64 = 1_000;
@@ -81,6 +88,12 @@ pub struct Waiter {
     took: AtomicU64,
     /// Consumers of a lower rank are preferred.
     rank: AtomicU8,
+    /// When a watcher was last told of messages, by its channel's count of turns.
+    turn: AtomicU64,
+    /// Whether a watcher's node believes that messages wait.
+    is_informed: AtomicBool,
+    /// How long that node may take to answer, ms.
+    patience: AtomicU32,
 }
 
 /// What a consumer must do when its task runs.
@@ -157,6 +170,9 @@ pub struct WaitQueue<C> {
     woken: Option<Arc<C>>,
     watching: Vec<Arc<C>>,
     parked: Vec<Arc<C>>,
+    told: Told<C>,
+    /// Woken once, when there may be messages and no consumer is left to wake.
+    last_resort: Option<Waker>,
     /// When the parked consumers must check again, node time in ms.
     look_at: Option<u64>,
     /// Whether the ranks of consumers differ, or once did.
@@ -171,6 +187,8 @@ impl<C> Default for WaitQueue<C> {
             woken: None,
             watching: Vec::new(),
             parked: Vec::new(),
+            told: Told::default(),
+            last_resort: None,
             look_at: None,
             ranked: false,
         }
@@ -189,7 +207,10 @@ impl<C: Consumer> WaitQueue<C> {
 
     /// When to call [`Self::look_again`], node time in ms.
     pub const fn look_at(&self) -> Option<u64> {
-        self.look_at
+        match (self.look_at, self.told.due()) {
+            (Some(parked), Some(told)) if told < parked => Some(told),
+            (None, at) | (at, _) => at,
+        }
     }
 
     pub fn join(&mut self, consumer: &Arc<C>) {
@@ -200,6 +221,7 @@ impl<C: Consumer> WaitQueue<C> {
 
     pub fn leave(&mut self, consumer: &Arc<C>) {
         self.unlink(consumer);
+        self.told.remove(consumer);
         self.all.retain(|other| !Arc::ptr_eq(other, consumer));
         self.woken.take_if(|woken| Arc::ptr_eq(woken, consumer));
         // The consumer may have been woken, so pass the call on.
@@ -208,13 +230,13 @@ impl<C: Consumer> WaitQueue<C> {
 
     /// Empty the lists, because there will be no more messages.
     pub fn dissolve(&mut self) {
-        self.woken = None;
+        (self.woken, self.last_resort, self.told) = (None, None, Told::default());
         let lists = self.queue.drain(..).chain(self.watching.drain(..)).chain(self.parked.drain(..));
         lists.for_each(|consumer| consumer.waiter().set(WaitState::Free));
     }
 
     /// Wake the preferred consumer that has waited longest, and return whether there was one. If not, wake the
-    /// watching consumers.
+    /// next watcher.
     pub fn wake_next(&mut self) -> bool {
         let first = match self.ranked {
             false => 0,
@@ -224,7 +246,7 @@ impl<C: Consumer> WaitQueue<C> {
             }
         };
         let Some(consumer) = self.queue.remove(first) else {
-            free(&mut self.watching);
+            self.wake_watcher();
             return false;
         };
         consumer.waiter().set(WaitState::Woken);
@@ -236,6 +258,7 @@ impl<C: Consumer> WaitQueue<C> {
     /// Wake all waiting consumers, and wake the watching ones.
     pub fn wake_all(&mut self) {
         while self.wake_next() {}
+        free(&mut self.watching);
     }
 
     /// Whether a consumer must leave the messages to preferred ones that have room, or to others that have waited longer. If
@@ -264,12 +287,14 @@ impl<C: Consumer> WaitQueue<C> {
     /// Note that a consumer has filled its room, or has taken as much as it may at once.
     pub fn served(&mut self, consumer: &Arc<C>, has_room: bool) {
         self.unlink(consumer);
+        self.told.remove(consumer);
         consumer.waiter().has_room.store(has_room, Relaxed);
     }
 
     /// Queue a consumer that has found nothing. `wait_state` is `Waiting` or `Reading`.
     pub fn wait(&mut self, consumer: &Arc<C>, wait_state: WaitState) {
         self.unlink(consumer);
+        self.told.remove(consumer);
         consumer.waiter().set(wait_state);
         self.queue.push_back(Arc::clone(consumer));
     }
@@ -306,8 +331,12 @@ impl<C: Consumer> WaitQueue<C> {
         taken
     }
 
-    /// If it is time, wake the parked consumers to check whether preferred ones still take the messages.
+    /// If it is time, wake the parked consumers to check whether preferred ones still take the messages. Wake another
+    /// watcher if one that was told has not answered.
     pub fn look_again(&mut self, now: u64) {
+        if self.told.expire(now) {
+            self.wake_next();
+        }
         if self.look_at.is_some_and(|at| at <= now) {
             self.look_at = None;
             free(&mut self.parked);
@@ -343,236 +372,4 @@ fn free<C: Consumer>(list: &mut Vec<Arc<C>>) {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Messages that fit a consumer's output at once.
-    const BATCH: u64 = 2;
-
-    /// A consumer, and what its task remembers.
-    #[derive(Debug, Default)]
-    struct Sitter {
-        waiter: Waiter,
-        room: AtomicU64,
-        woken: AtomicBool,
-        /// Whether the consumer stands for another node, which wants to know how many messages wait.
-        watches: bool,
-        /// Whether the other node was told that messages wait.
-        told: AtomicBool,
-    }
-
-    impl Consumer for Sitter {
-        fn waiter(&self) -> &Waiter {
-            &self.waiter
-        }
-
-        fn is_ready(&self) -> bool {
-            self.room.load(Relaxed) > 0
-        }
-
-        fn wake(&self) {
-            self.woken.store(true, Relaxed);
-        }
-    }
-
-    /// A channel reduced to its consumers and a number of messages.
-    #[derive(Default)]
-    struct Hall {
-        waiters: WaitQueue<Sitter>,
-        messages: u64,
-        now: u64,
-    }
-
-    impl Hall {
-        fn join(&mut self, rank: u8, watches: bool) {
-            let sitter = Arc::new(Sitter { watches, ..Sitter::default() });
-            sitter.waiter.set_rank(rank);
-            sitter.wake();
-            self.waiters.join(&sitter);
-        }
-
-        /// Run a consumer's task once.
-        fn run(&mut self, sitter: &Arc<Sitter>) {
-            let room = sitter.room.load(Relaxed);
-            match sitter.waiter.poll(room > 0) {
-                Action::Look => self.look(sitter, room),
-                Action::Sleep => {}
-                Action::WakeNext | Action::MakeWay => drop(self.waiters.wake_next()),
-            }
-            let is_full = sitter.room.load(Relaxed) == 0;
-            if sitter.watches && is_full && !sitter.waiter.wait_state().is_watching() {
-                let taken = self.waiters.watch(sitter, self.messages > 0, self.now);
-                sitter.told.store(self.messages > 0 && !taken, Relaxed);
-            }
-        }
-
-        fn look(&mut self, sitter: &Arc<Sitter>, room: u64) {
-            if self.waiters.yield_to_others(sitter, || self.messages > 0) {
-                return;
-            }
-            let taken = room.min(self.messages).min(BATCH);
-            self.messages -= taken;
-            sitter.room.store(room - taken, Relaxed);
-            if taken > 0 {
-                self.waiters.took(sitter, self.now);
-            }
-            if taken < room.min(BATCH) {
-                return self.waiters.wait(sitter, WaitState::Waiting);
-            }
-            self.waiters.served(sitter, taken < room);
-            if taken < room {
-                // The consumer continues once its output is written.
-                sitter.wake();
-            }
-            if self.messages > 0 {
-                self.waiters.wake_next();
-            }
-        }
-
-        /// Run woken consumers, one per step, chosen by `picks`. Return whether all sleep within `steps` steps.
-        fn settle(&mut self, steps: usize, picks: &mut impl Iterator<Item = usize>) -> bool {
-            for _ in 0..steps {
-                let woken = self.waiters.all().iter().filter(|sitter| sitter.woken.load(Relaxed));
-                let woken: Vec<_> = woken.cloned().collect();
-                let Some(sitter) = picks.next().and_then(|pick| woken.get(pick % woken.len().max(1))) else {
-                    return true;
-                };
-                sitter.woken.store(false, Relaxed);
-                self.run(sitter);
-                self.assert_listed();
-            }
-            false
-        }
-
-        fn assert_listed(&self) {
-            for sitter in self.waiters.all() {
-                let is_in = |list: &mut dyn Iterator<Item = &Arc<Sitter>>| {
-                    list.filter(|other| Arc::ptr_eq(other, sitter)).count()
-                };
-                let WaitQueue { queue, watching, parked, .. } = &self.waiters;
-                let places = [
-                    &mut queue.iter() as &mut dyn Iterator<Item = _>,
-                    &mut watching.iter(),
-                    &mut parked.iter(),
-                ];
-                let expected = match sitter.waiter.wait_state() {
-                    WaitState::Free | WaitState::Woken => [0, 0, 0],
-                    WaitState::Waiting | WaitState::Reading => [1, 0, 0],
-                    WaitState::Watching => [0, 1, 0],
-                    WaitState::Parked => [0, 0, 1],
-                };
-                assert_eq!(places.map(is_in), expected, "{sitter:?}");
-            }
-        }
-    }
-
-    #[derive(Debug, Clone)]
-    enum Event {
-        Join {
-            rank: u8,
-            watches: bool,
-        },
-        Leave(usize),
-        Publish(u64),
-        /// A consumer's room becomes this, through RDY, a FIN or credit.
-        Room(usize, u64),
-        Pass(u64),
-    }
-
-    fn events() -> impl Strategy<Value = Event> {
-        prop_oneof![
-            2 => (0..3_u8).prop_map(|rank| Event::Join { rank, watches: false }),
-            1 => (3..5_u8).prop_map(|rank| Event::Join { rank, watches: true }),
-            1 => any::<usize>().prop_map(Event::Leave),
-            4 => (1..5_u64).prop_map(Event::Publish),
-            6 => (any::<usize>(), 0..4_u64).prop_map(|(who, room)| Event::Room(who, room)),
-            2 => (1..2 * STALLED).prop_map(Event::Pass),
-        ]
-    }
-
-    proptest! {
-        #[test]
-        fn no_message_waits_beside_a_consumer_with_room(
-            // After each event, the consumers run for the given number of steps, or until all sleep.
-            events in prop::collection::vec((events(), prop::option::of(0..3_usize)), 1..60),
-            picks in prop::collection::vec(any::<usize>(), 1..20),
-        ) {
-            let (mut hall, mut picks) = (Hall::default(), picks.into_iter().cycle());
-            for (event, steps) in events {
-                let count = hall.waiters.all().len().max(1);
-                let sitter = |who: usize| hall.waiters.all().get(who % count).cloned();
-                match event {
-                    Event::Join { rank, watches } => hall.join(rank, watches),
-                    Event::Leave(who) => if let Some(sitter) = sitter(who) { hall.waiters.leave(&sitter) },
-                    Event::Publish(count) => {
-                        hall.messages += count;
-                        hall.waiters.wake_next();
-                    }
-                    Event::Room(who, room) => if let Some(sitter) = sitter(who) {
-                        sitter.room.store(room, Relaxed);
-                        sitter.wake();
-                    },
-                    Event::Pass(time) => {
-                        hall.now += time;
-                        hall.waiters.look_again(hall.now);
-                    }
-                }
-                let all_sleep = hall.settle(steps.unwrap_or(1_000), &mut picks);
-                if steps.is_some() {
-                    continue;
-                }
-                prop_assert!(all_sleep, "consumers wake each other for ever");
-                for sitter in hall.waiters.all().iter().filter(|_| hall.messages > 0) {
-                    prop_assert_eq!(sitter.room.load(Relaxed), 0, "{:?}", sitter);
-                    let hears = sitter.told.load(Relaxed) || hall.waiters.look_at().is_some();
-                    prop_assert!(!sitter.watches || hears, "nobody tells that messages wait: {:?}", sitter);
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn idle_consumers_are_served_in_turn_however_fast_the_first_ones_are() {
-        let mut hall = Hall::default();
-        (0..30).for_each(|_| hall.join(0, false));
-        let sitters: Vec<Arc<Sitter>> = hall.waiters.all().to_vec();
-        sitters.iter().for_each(|sitter| sitter.room.store(1, Relaxed));
-        assert!(hall.settle(100, &mut std::iter::repeat(0)));
-        hall.messages = 30;
-        hall.waiters.wake_next();
-        let mut taken = [0; 30];
-        // Whoever has finished its message runs again before the others.
-        while let Some(at) = sitters.iter().position(|sitter| sitter.woken.swap(false, Relaxed)) {
-            hall.run(&sitters[at]);
-            if sitters[at].room.swap(1, Relaxed) == 0 {
-                taken[at] += 1;
-                sitters[at].wake();
-            }
-        }
-        assert_eq!((hall.messages, taken), (0, [1; 30]));
-    }
-
-    #[test]
-    fn a_consumer_that_comes_first_keeps_its_place_while_it_takes_messages() {
-        let mut hall = Hall::default();
-        hall.join(0, false);
-        hall.join(3, true);
-        let [first, relay] = [0, 1].map(|at| Arc::clone(&hall.waiters.all()[at]));
-        hall.messages = 5;
-        first.room.store(2, Relaxed);
-        hall.run(&first);
-        assert_eq!((hall.messages, first.waiter.wait_state()), (3, WaitState::Free));
-        // The first consumer has room again as soon as it has answered.
-        first.room.store(1, Relaxed);
-        hall.run(&relay);
-        assert_eq!(relay.waiter.wait_state(), WaitState::Parked);
-        assert_eq!(hall.waiters.look_at(), Some(STALLED));
-        hall.now = STALLED;
-        hall.waiters.look_again(hall.now);
-        hall.run(&relay);
-        assert_eq!(relay.waiter.wait_state(), WaitState::Free, "the first one is stuck");
-        assert!(relay.told.load(Relaxed), "so the messages are for the relay");
-    }
-}
+mod tests;

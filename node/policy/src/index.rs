@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
-use super::{Policy, Value};
+use bruit_wire::SharedMap;
+
+use super::{COPIES_MAX, Policy, Value};
 
 /// A policy and its parsed value.
 pub(super) type Entry = (Policy, Value);
@@ -11,9 +13,12 @@ pub(super) type Entry = (Policy, Value);
 #[derive(Debug, Default, Clone)]
 pub(super) struct Index {
     /// Those whose pattern names one topic, by that topic.
-    named: BTreeMap<Arc<str>, Arc<[Entry]>>,
+    named: SharedMap<Arc<str>, Arc<[Entry]>>,
     /// Those with a `*` in their topic.
     general: Arc<[Entry]>,
+    /// How many ask for each number of copies, and how many bound a channel. That would take a look at every policy.
+    copies: [isize; COPIES_MAX + 1],
+    bounds: isize,
 }
 
 impl Index {
@@ -25,17 +30,40 @@ impl Index {
                 None => general.push(policy),
             }
         }
-        let named = named.into_iter().map(|(topic, policies)| (topic, ranked(policies))).collect();
-        Self { named, general: ranked(general) }
+        let general = ranked(general);
+        let mut index = Self { general: Arc::clone(&general), ..Self::default() };
+        index.count(&general, 1);
+        named.into_iter().for_each(|(topic, policies)| index.replace(&topic, policies));
+        index
     }
 
     /// Replace the policies that name a topic.
     pub(super) fn replace(&mut self, topic: &str, policies: Vec<Policy>) {
         debug_assert!(policies.iter().all(|policy| named_topic(&policy.pattern) == Some(topic)));
-        match policies.is_empty() {
-            true => drop(self.named.remove(topic)),
-            false => drop(self.named.insert(topic.into(), ranked(policies))),
+        let entries = ranked(policies);
+        self.count(&entries, 1);
+        let before = self.named.set(topic.into(), Some(entries).filter(|entries| !entries.is_empty()));
+        self.count(&before.unwrap_or_default(), -1);
+    }
+
+    fn count(&mut self, entries: &[Entry], step: isize) {
+        for (_, value) in entries {
+            match value {
+                Value::Copies(Some(copies)) => self.copies[*copies] += step,
+                Value::Expire(..) | Value::MaxDepth(..) => self.bounds += step,
+                _ => {}
+            }
         }
+    }
+
+    /// The most copies that any of them asks for.
+    pub(super) fn most_copies(&self) -> usize {
+        self.copies.iter().rposition(|count| *count > 0).unwrap_or(0)
+    }
+
+    /// Whether any of them is `expire` or `max-depth`.
+    pub(super) const fn has_bounds(&self) -> bool {
+        self.bounds > 0
     }
 
     /// The policies that name a topic.
@@ -51,10 +79,6 @@ impl Index {
             (Some((one, _)), Some((many, _))) if many.rank() < one.rank() => general.next(),
             _ => named.next().or_else(|| general.next()),
         })
-    }
-
-    pub(super) fn all(&self) -> impl Iterator<Item = &Entry> {
-        self.named.values().chain([&self.general]).flat_map(|entries| entries.iter())
     }
 }
 

@@ -142,7 +142,6 @@ enum Value {
 pub struct Policies {
     index: Index,
     keeps_all: bool,
-    /// Two things that would take a look at every policy.
     most_copies: usize,
     have_bounds: bool,
     /// Shared with the policies that these were [made from](Self::with_topics), unless `keep` or `copies` has changed.
@@ -273,14 +272,7 @@ impl Policies {
     }
 
     fn summed_up(index: Index, keeps_all: bool, copying: Arc<()>) -> Self {
-        let (mut most_copies, mut have_bounds) = (0, false);
-        for (_, value) in index.all() {
-            match value {
-                Value::Copies(Some(copies)) => most_copies = most_copies.max(*copies),
-                Value::Expire(..) | Value::MaxDepth(..) => have_bounds = true,
-                _ => {}
-            }
-        }
+        let (most_copies, have_bounds) = (index.most_copies(), index.has_bounds());
         Self { index, keeps_all, most_copies, have_bounds, copying }
     }
 

@@ -13,7 +13,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -22,7 +22,7 @@ use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
     peer::{LEASES, SIDECAR},
-    relay::{GiveBack, InvalidRelay, Tell},
+    relay::{Ask, GiveBack, InvalidRelay, Tell},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -46,6 +46,8 @@ pub(super) struct Feed {
     tag: u16,
     /// The number of open links, readable without the lock.
     links: AtomicUsize,
+    /// One more than the count of views by which it has all the links that it wants; 0 if it has not.
+    settled: AtomicU64,
     state: Mutex<FeedState>,
 }
 
@@ -87,6 +89,8 @@ struct Link {
     confirmations: Confirmations,
     /// Whether it takes no more messages, and ends once its requests are confirmed.
     is_closing: bool,
+    /// Whether the owner has said that messages wait, and has had neither credit nor a pass since.
+    owes_answer: bool,
 }
 
 /// A link as `/stats` shows it.
@@ -115,7 +119,23 @@ pub(super) struct Handed {
 
 impl Feed {
     pub(super) fn new(topic: TopicName, channel: ChannelName, tag: u16) -> Self {
-        Self { topic, channel, tag, links: AtomicUsize::new(0), state: Mutex::default() }
+        Self {
+            topic,
+            channel,
+            tag,
+            links: AtomicUsize::new(0),
+            settled: AtomicU64::new(0),
+            state: Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_ephemeral(&self) -> bool {
+        self.topic.is_ephemeral() || self.channel.is_ephemeral()
+    }
+
+    /// Say by which count of views it has all the links that it wants, if it has.
+    pub(super) fn set_settled(&self, shown: Option<u64>) {
+        self.settled.store(shown.map_or(0, |shown| shown + 1), Ordering::Relaxed);
     }
 
     /// Whether any link is open. If none is, there is no need to ask the feed.
@@ -254,10 +274,17 @@ impl Feed {
             .is_some_and(|(far_end, inbound)| far_end.owner == owner && inbound.is_held(id.sequence()))
     }
 
-    /// The number of open links, and whether an owner has said that messages wait.
-    pub(super) fn supply(&self) -> (usize, bool) {
-        let state = self.state.lock();
-        (state.links.len(), state.links.values().any(|link| link.inbound.waiting > 0))
+    /// Whether an owner has said that messages wait, or a link may be about to open. `shown` counts the views so far.
+    pub(super) fn expects_messages(&self, shown: u64) -> bool {
+        self.settled.load(Ordering::Relaxed) <= shown
+            || self.state.lock().links.values().any(|link| link.inbound.waiting > 0)
+    }
+
+    /// Whether a link has no message here, and none at its owner.
+    pub(super) fn is_link_idle(&self, owner: NodeId) -> bool {
+        let is_idle =
+            |Link { inbound, .. }: &Link| inbound.waiting + inbound.in_flight() + inbound.arrived() == 0;
+        self.state.lock().links.get(&owner).is_some_and(is_idle)
     }
 
     /// Give the client more time for a message.
@@ -284,7 +311,8 @@ impl Feed {
         let mut inbound = state.unpark(owner, far_end).unwrap_or_else(|| Inbound::new(far_end.tag, alias));
         inbound.can_detach = far_end.version >= LEASES;
         let confirmations = Confirmations::default();
-        let link = Link { far_end, inbound, signal, scheduled: u64::MAX, confirmations, is_closing: false };
+        let (scheduled, is_closing, owes_answer) = (u64::MAX, false, false);
+        let link = Link { far_end, inbound, signal, scheduled, confirmations, is_closing, owes_answer };
         state.links.insert(owner, link);
         self.links.store(state.links.len(), Ordering::Relaxed);
         state.balance();
@@ -336,6 +364,7 @@ impl Feed {
         };
         let was_lowering = link.inbound.grant.is_lowering();
         link.inbound.grant.confirm(serial, limit)?;
+        link.owes_answer = waiting > 0 && (link.owes_answer || link.inbound.waiting == 0);
         (link.inbound.waiting, link.inbound.served) = (waiting, served);
         let freed = was_lowering && !link.inbound.grant.is_lowering();
         state.balance();
@@ -475,6 +504,11 @@ impl FeedState {
             if let Some(ask) = link.inbound.grant.raise(raised, timeout) {
                 link.inbound.put(ask);
             }
+            let has_credit = link.inbound.grant.outstanding() > 0;
+            if link.owes_answer && share == 0 && !has_credit && link.far_end.version >= LEASES {
+                link.inbound.put(Ask::Pass);
+            }
+            link.owes_answer &= share > 0 && !has_credit;
         }
         if self.own_waits {
             missing += own.saturating_sub(pool);

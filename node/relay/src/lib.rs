@@ -1,11 +1,11 @@
 //! Subscribe anywhere: a consumer connected here gets its channel's messages from every node of the mesh.
 //!
-//! A consumer has a [`subscription`]. A [`feed`] is one channel with consumers here. It has a [`link`] to every other
-//! node that holds the topic. At the other end of a link, the [`owner`] treats this node as one more consumer.
-//! [`inbound`] is what a link has brought, [`grant`] the credit that it has, [`credit`] how credit is divided,
-//! [`keep_alive`] whether its connection still works, [`report`] what is shown of all this. This module keeps the
-//! wanted links: it compares them with the existing ones whenever the view of the mesh changes, a consumer comes or
-//! goes, or a backoff is over.
+//! A consumer has a [`subscription`]. A [`feed`] is one channel with consumers here. It has a [`link`] to each node whose
+//! messages flow here, and [`reconcile`] decides which those are. [`inbound`] is what a link has brought, [`grant`] the credit that
+//! it has, [`credit`] how credit is divided, and [`keep_alive`] whether its connection still works.
+//!
+//! At the other end of a link, the [`owner`] treats this node as one more consumer. [`inviter`] asks for more links while messages
+//! wait, and [`guests`] ends those that are idle. [`report`] is what is shown of all this.
 //!
 //! **Invariants:** a message stays with its owner until the consumer's FIN has reached it. A relay creates no
 //! topic, and creates a channel on another node only if the channel or its topic is `#ephemeral`. Consumers of
@@ -14,28 +14,28 @@
 mod credit;
 mod feed;
 mod grant;
+mod guests;
 mod inbound;
+mod inviter;
 mod keep_alive;
 mod link;
 mod owner;
+mod reconcile;
 mod report;
 mod subscription;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    collections::BTreeMap,
+    sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
 
-use bruit_broker::{Broker, Client, Limits, Location};
+use bruit_broker::{Broker, Limits, Location};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Relay};
-use bruit_env::{Backoff, Env, exit::Exiting};
+use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{NodeId, Peer, View, rank};
-use bruit_wire::{ChannelName, TopicKey, TopicName, peer::Purpose};
+use bruit_wire::{TopicKey, TopicName, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -44,9 +44,11 @@ use tokio::{
 };
 
 use self::{
-    feed::Feed,
+    guests::Guests,
+    inviter::Inviter,
     keep_alive::KeepAlives,
-    link::{CLOSING, Ended, Stop},
+    link::CLOSING,
+    reconcile::{Feeds, LinkState},
     report::Totals,
 };
 
@@ -56,14 +58,13 @@ pub use self::{
     subscription::{NotSubscribed, Prospect, Reach, Subscription},
 };
 
-/// Shortest and longest delay before a failed or lost link is tried again.
-const BACKOFF: Backoff = Backoff::millis(50, 2_000);
-/// Compare the wanted links with the existing ones at least this often.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often to look whether links have closed. A comparison that takes longer than this is followed by as long a pause.
+/// How many links a new feed opens without an invitation, and how many a channel keeps while nothing flows. Where so few nodes
+/// share a channel, no message ever waits for a link.
+const FEW: usize = 8;
+/// How often guests and connections are looked at.
+const TICK: Duration = Duration::from_secs(1);
+/// How often to look whether links have closed. A look that takes longer than this is followed by as long a pause.
 const STEP: Duration = Duration::from_millis(5);
-
-type QueueName = (TopicName, ChannelName);
 
 /// All relaying of a node, in both directions.
 pub struct Relays {
@@ -75,31 +76,14 @@ pub struct Relays {
     host: String,
     tag: u16,
     opens_links: bool,
-    channels: Mutex<BTreeMap<QueueName, Fed>>,
+    feeds: Mutex<Feeds>,
+    /// Wakes the task that opens and ends links.
     woken: Notify,
-    /// Consumers here that stand for other nodes, by client id.
-    guests: Mutex<BTreeMap<u64, RemoteConsumer>>,
+    guests: Mutex<Guests>,
+    /// Channels, by number, and nodes that may be invited to them once more.
+    to_invite_again: Mutex<Vec<(u64, NodeId)>>,
     keep_alives: KeepAlives,
-    /// Missing links for which there was no room at the last look.
-    missing: AtomicUsize,
     totals: Mutex<BTreeMap<NodeId, Totals>>,
-}
-
-/// A consumer that stands for another node.
-struct RemoteConsumer {
-    node: NodeId,
-    generation: u64,
-    client: Arc<Client>,
-    /// Whether it closes its link when it is asked to. Earlier releases do not.
-    can_detach: bool,
-}
-
-/// A channel with consumers here.
-struct Fed {
-    feed: Arc<Feed>,
-    links: BTreeMap<NodeId, Attempt>,
-    /// Whether deliveries or answers waited for a link at the last look.
-    has_parked: bool,
 }
 
 /// Whose messages a link brings, and the node that serves them: the owner itself, unless it is away.
@@ -122,22 +106,6 @@ impl Origin {
     }
 }
 
-/// A link to an owner, or an attempt to open one.
-struct Attempt {
-    origin: Origin,
-    stop: Arc<Stop>,
-    state: LinkState,
-    backoff: Duration,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LinkState {
-    Opening,
-    Open,
-    /// To be tried again at this time.
-    Waiting(Instant),
-}
-
 impl Relays {
     /// Begin to serve the links of other nodes, and to open links for consumers here unless that is off.
     pub fn start(
@@ -157,11 +125,11 @@ impl Relays {
             host: config.hostname.clone(),
             tag: broker.tag(),
             opens_links: config.relay == Relay::Auto,
-            channels: Mutex::default(),
+            feeds: Mutex::default(),
             woken: Notify::new(),
             guests: Mutex::default(),
+            to_invite_again: Mutex::default(),
             keep_alives: KeepAlives::default(),
-            missing: AtomicUsize::new(0),
             totals: Mutex::default(),
         });
         // The relays keep the mesh alive, so the mesh must not keep them alive: a node that has ended releases its
@@ -181,6 +149,12 @@ impl Relays {
                 }));
             }),
         );
+        let invited = Arc::downgrade(&relays);
+        relays.mesh.accept_invitations(move |from, invitations| {
+            if let Some(relays) = Weak::upgrade(&invited) {
+                relays.accept(from, invitations);
+            }
+        });
         // In the background, because a look takes a while with many channels in a large mesh.
         relays.env.background.spawn(Box::pin(Arc::clone(&relays).run(exit)));
         relays
@@ -193,10 +167,9 @@ impl Relays {
         self.woken.notify_one();
         let until = Instant::now() + CLOSING;
         loop {
-            let guests = self.guests.lock().values().filter(|guest| guest.can_detach).count();
-            let is_open = |attempt: &&Attempt| attempt.state == LinkState::Open;
-            let open = guests
-                + self.channels.lock().values().flat_map(|fed| fed.links.values()).filter(is_open).count();
+            let guests = self.guests.lock().detaching();
+            let open =
+                guests + self.feeds.lock().links().filter(|(.., it)| it.state == LinkState::Open).count();
             if open == 0 || Instant::now() >= until {
                 return open;
             }
@@ -210,27 +183,7 @@ impl Relays {
 
     /// The node that a consumer here stands for, if any.
     pub fn node_of(&self, client: u64) -> Option<NodeId> {
-        self.guests.lock().get(&client).map(|guest| guest.node)
-    }
-
-    /// Add a consumer to the feed of its channel.
-    fn join(&self, topic: &TopicName, channel: &ChannelName, client: &Arc<Client>) -> Arc<Feed> {
-        let mut channels = self.channels.lock();
-        let fed = channels.entry((topic.clone(), channel.clone())).or_insert_with(|| Fed {
-            feed: Arc::new(Feed::new(topic.clone(), channel.clone(), self.tag)),
-            links: BTreeMap::new(),
-            has_parked: false,
-        });
-        fed.feed.join(client);
-        self.woken.notify_one();
-        Arc::clone(&fed.feed)
-    }
-
-    /// Remove a consumer from its feed.
-    fn leave(&self, feed: &Feed, client: &Client) {
-        if feed.leave(client) {
-            self.woken.notify_one();
-        }
+        self.guests.lock().node_of(client)
     }
 
     fn wall_now(&self) -> SystemTime {
@@ -243,15 +196,25 @@ impl Relays {
         view.member(view.me()).map_or(0, |member| member.peer.generation)
     }
 
+    /// Look at both ends of links whenever the mesh changes, a consumer or a link comes or goes, or messages are unclaimed.
     async fn run(self: Arc<Self>, exit: Exiting) {
+        let (mut inviter, mut tick, mut seen) = (Inviter::new(&self), Instant::now(), 0);
         loop {
             // Read the count before the view, so that no newer view is missed.
             let shown = self.mesh.views_shown();
             let (view, began) = (self.mesh.view(), Instant::now());
-            let next = self.reconcile(&view);
-            self.expel(&view);
-            self.check_keep_alives(Instant::now());
-            self.forget_strangers(&view);
+            if std::mem::replace(&mut seen, shown) != shown || began >= tick {
+                self.guests.lock().expel(&view);
+            }
+            if began >= tick {
+                tick = began + TICK;
+                let busy = self.guests.lock().tend(&view, began, self.limits.max_links);
+                inviter.widen(&self, &view, busy);
+                self.check_keep_alives(began);
+                self.forget_strangers(&view);
+            }
+            let next = [self.reconcile(&view, shown), inviter.look(&self, &view)];
+
             // Each new consumer asks for a look. With thousands of channels, looks alone would fill the thread.
             if began.elapsed() >= STEP {
                 sleep(began.elapsed()).await;
@@ -261,103 +224,20 @@ impl Relays {
                 () = exit.told() => break,
                 () = self.mesh.view_after(shown) => {}
                 () = self.woken.notified() => {}
-                () = sleep_until(next) => {}
+                () = self.broker.has_unclaimed_channels() => {}
+                () = sleep_until(next.into_iter().flatten().fold(tick, Instant::min)) => {}
             }
         }
-        let channels = self.channels.lock();
-        channels.values().flat_map(|fed| fed.links.values()).for_each(|attempt| attempt.stop.stop());
+        self.feeds.lock().links().for_each(|(.., attempt)| attempt.stop.stop());
     }
 
-    /// Open missing links and end unwanted ones. Return when to look again.
-    fn reconcile(self: &Arc<Self>, view: &View) -> Instant {
-        let now = Instant::now();
-        let (mut next, now_ms) = (now + LOOK_EVERY, self.broker.clock().now());
-        // Look up the owners without the lock: consumers that come and go wait for it.
-        let topics: BTreeSet<TopicName> =
-            self.channels.lock().keys().map(|(topic, _)| topic.clone()).collect();
-        let owners: BTreeMap<TopicName, BTreeMap<NodeId, Origin>> =
-            topics.into_iter().map(|topic| (topic.clone(), self.owners(view, &topic))).collect();
-        let mut channels = self.channels.lock();
-        let mut count: usize = channels.values().map(|fed| fed.links.len()).sum();
-        let (mut missing, hands_over) = (0, self.broker.is_handing_over());
-        for (key, fed) in channels.iter_mut() {
-            // A channel that was added meanwhile has asked for another look.
-            let mut wanted = owners.get(&key.0).filter(|_| !hands_over).cloned().unwrap_or_default();
-            let parked = fed.feed.tend_parked(now_ms);
-            fed.has_parked = !parked.is_empty();
-            if fed.feed.is_idle() {
-                // The last consumer may have left answers.
-                wanted.retain(|owner, _| parked.contains(owner));
-            }
-            for (owner, attempt) in &fed.links {
-                if wanted.get(owner).is_none_or(|origin| !origin.is_same(&attempt.origin)) {
-                    attempt.stop.stop();
-                }
-            }
-            fed.links.retain(|owner, attempt| {
-                !matches!(attempt.state, LinkState::Waiting(_)) || wanted.contains_key(owner)
-            });
-            for (owner, origin) in wanted {
-                match fed.links.get(&owner).map(|attempt| attempt.state) {
-                    Some(LinkState::Waiting(until)) if until > now => next = next.min(until),
-                    Some(LinkState::Opening | LinkState::Open) => {}
-                    None if count >= self.limits.max_links => missing += 1,
-                    known => {
-                        count += usize::from(known.is_none());
-                        let backoff = fed.links.get(&owner).map_or(BACKOFF.first, |attempt| attempt.backoff);
-                        let attempt =
-                            Attempt { origin, stop: Arc::default(), state: LinkState::Opening, backoff };
-                        self.open(key.clone(), owner, Arc::clone(&fed.feed), &attempt);
-                        fed.links.insert(owner, attempt);
-                    }
-                }
-            }
-        }
-        channels.retain(|_, fed| !fed.links.is_empty() || !fed.feed.is_idle() || fed.has_parked);
-        if missing > 0 && self.missing.swap(missing, Ordering::Relaxed) == 0 {
-            let most = self.limits.max_links;
-            tracing::warn!(
-                "there are {most} links to other nodes, and no more are opened: {missing} are missing"
-            );
-        } else if missing == 0 {
-            self.missing.store(0, Ordering::Relaxed);
-        }
-        next
+    /// Have a node invited to a channel once more if messages wait, because it has no link to it after all.
+    fn invite_again(&self, channel: u64, node: NodeId) {
+        self.to_invite_again.lock().push((channel, node));
+        self.woken.notify_one();
     }
 
-    /// Start the task of a link.
-    fn open(self: &Arc<Self>, key: QueueName, link: NodeId, feed: Arc<Feed>, attempt: &Attempt) {
-        let (relays, origin, stop) = (Arc::clone(self), attempt.origin, Arc::clone(&attempt.stop));
-        // Run the link on the consumers' thread.
-        self.env.spawn.spawn(Box::pin(async move {
-            let stood = || {
-                relays.with_attempt(&key, &stop, |attempt| {
-                    attempt.state = LinkState::Open;
-                    attempt.backoff = BACKOFF.first;
-                })
-            };
-            let ended = link::run(&relays, &feed, (link, &origin), &stop, stood).await;
-            if let Ended::Lost(error) = &ended {
-                tracing::debug!("the link to {} for {}/{} is lost: {error}", origin.at.id, key.0, key.1);
-            }
-            relays.with_attempt(&key, &stop, |attempt| {
-                attempt.state = LinkState::Waiting(Instant::now() + attempt.backoff);
-                attempt.backoff = BACKOFF.after(attempt.backoff);
-            });
-            relays.woken.notify_one();
-        }));
-    }
-
-    /// Change the attempt with this `stop`, if it still exists.
-    fn with_attempt(&self, key: &QueueName, stop: &Arc<Stop>, change: impl FnOnce(&mut Attempt)) {
-        let mut channels = self.channels.lock();
-        let attempts = channels.get_mut(key).into_iter().flat_map(|fed| fed.links.values_mut());
-        if let Some(attempt) = attempts.into_iter().find(|attempt| Arc::ptr_eq(&attempt.stop, stop)) {
-            change(attempt);
-        }
-    }
-
-    /// The owners whose messages of a topic consumers here are to get, each with the node that serves them.
+    /// The owners whose messages of a topic consumers here may get, each with the node that serves them.
     fn owners(&self, view: &View, topic: &TopicName) -> BTreeMap<NodeId, Origin> {
         let producers = view.producers(topic.as_str());
         let others =
@@ -374,18 +254,6 @@ impl Relays {
         // What this node has taken over belongs to its own messages.
         let wanted = live.chain(failed_over);
         wanted.filter(|(_, origin)| self.opens_links || origin.at.id == view.me()).collect()
-    }
-
-    /// End the links of nodes that are gone or have restarted. Their messages are delivered again.
-    fn expel(&self, view: &View) {
-        let guests = self.guests.lock();
-        for RemoteConsumer { node, generation, client, .. } in guests.values() {
-            let Some(member) = view.member(*node) else { continue };
-            let known = member.peer.generation;
-            if known > *generation || (known == *generation && !member.is_live()) {
-                client.close();
-            }
-        }
     }
 }
 

@@ -57,6 +57,8 @@ pub(super) struct Stop {
     asked: AtomicBool,
     /// Whether the owner has asked for it, because it hands its messages over.
     by_owner: AtomicBool,
+    /// Whether the owner has asked for it because nothing flows.
+    is_idle: AtomicBool,
     /// Wakes the link's task, to stop or to send the feed's requests.
     signal: Arc<Signal>,
 }
@@ -68,7 +70,11 @@ impl Stop {
         self.signal.wake();
     }
 
-    fn is_asked(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_idle.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_asked(&self) -> bool {
         self.asked.load(Ordering::Relaxed)
     }
 
@@ -168,12 +174,15 @@ async fn hear(
         while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
             let Tell::Messages { count, len } = tell else {
                 input.advance(head);
-                if tell == Tell::Closing {
-                    stop.by_owner.store(true, Ordering::Relaxed);
-                    stop.stop();
-                } else {
-                    feed.told(link, tell).map_err(io::Error::other)?;
+                match tell {
+                    Tell::Closing => stop.by_owner.store(true, Ordering::Relaxed),
+                    Tell::Idle => stop.is_idle.store(true, Ordering::Relaxed),
+                    _ => {
+                        feed.told(link, tell).map_err(io::Error::other)?;
+                        continue;
+                    }
                 }
+                stop.stop();
                 continue;
             };
             if input.len() < head + len as usize {

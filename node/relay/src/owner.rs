@@ -1,10 +1,17 @@
 //! The task at the owner's end of a link. To the channel, the link is one more consumer, with credit instead of
 //! RDY.
 
-use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
+use std::{
+    future::poll_fn,
+    io,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::Poll,
+    time::Duration,
+};
 
-use bruit_broker::{Channel, Client, LEASE_MAX, Output, SubscribeError, Topic, Want, millis};
-use bruit_cluster::{BulkStream, RecvHalf, SendHalf};
+use bruit_broker::{LEASE_MAX, Output, SubscribeError, Want, millis};
+use bruit_cluster::{BulkStream, MeshLimit, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, nsq,
@@ -18,7 +25,12 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Relays, RemoteConsumer, inbound::GRACE, link::STEP};
+use super::{
+    Relays,
+    guests::{Guest, Visit},
+    inbound::GRACE,
+    link::STEP,
+};
 
 /// Maximum bytes of messages taken from the channel at once.
 const BATCH: usize = 256 * 1024;
@@ -28,6 +40,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a link waits to open while the node holds its deliveries back, and how often it looks.
 const HELD_BACK_MAX: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How long a peer may take to answer that messages wait, beyond two round trips. Then others are told too.
+const PATIENCE: Duration = Duration::from_millis(25);
 
 /// The link's credit, and what the peer was last told.
 #[derive(Debug, Default)]
@@ -47,12 +61,10 @@ struct Account {
     is_closing: bool,
 }
 
-/// Another node as a consumer of a channel here.
-struct Guest<'a> {
+/// This end of a link.
+struct Host<'a> {
     relays: &'a Relays,
-    topic: Arc<Topic>,
-    channel: Arc<Channel>,
-    client: Arc<Client>,
+    visit: Arc<Visit>,
     account: Mutex<Account>,
 }
 
@@ -69,23 +81,23 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
     while relays.broker.holds_back() && Instant::now() < until {
         sleep(LOOK_EVERY).await;
     }
-    let Some(guest) = Guest::admit(relays, from, &open) else {
+    let Some(host) = Host::admit(relays, from, &open) else {
         send.write(bytes_of(Tell::Absent)).await?;
         // Dropping the stream ends it. What was written is still sent.
         return Ok(());
     };
-    let (client, can_detach) = (Arc::clone(&guest.client), send.version() >= LEASES);
-    let standing = RemoteConsumer { node: from, generation: open.generation, client, can_detach };
-    relays.guests.lock().insert(guest.client.id, standing);
-    let owner = guest.topic.key().owner().map(|owner| NodeId::new(owner).tag());
+    let (visit, can_detach) = (Arc::clone(&host.visit), send.version() >= LEASES);
+    let used = (0, Instant::now());
+    relays.guests.lock().add(Guest { node: from, generation: open.generation, visit, can_detach, used });
+    let owner = host.visit.topic.key().owner().map(|owner| NodeId::new(owner).tag());
     let opened = bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) });
     let outcome = async {
         send.write(opened).await?;
-        let mut hearing = pin!(guest.hear(recv));
+        let mut hearing = pin!(host.hear(recv));
         let spoken = select! {
             biased;
             outcome = &mut hearing => return outcome,
-            outcome = guest.speak(from, &mut send) => outcome,
+            outcome = host.speak(from, &mut send) => outcome,
         };
         // The peer wants no more messages. Its last answers may still be on their way.
         match spoken {
@@ -94,8 +106,7 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
         }
     };
     let outcome = outcome.await;
-    relays.guests.lock().remove(&guest.client.id);
-    guest.leave();
+    host.leave(from);
     outcome
 }
 
@@ -119,11 +130,17 @@ fn bytes_of(tell: Tell) -> Vec<u8> {
     bytes
 }
 
-impl<'a> Guest<'a> {
+impl<'a> Host<'a> {
     /// Make the peer a consumer of a channel, without creating a topic. `None` if there is no such channel, or no
     /// room.
     fn admit(relays: &'a Relays, from: NodeId, open: &Open) -> Option<Self> {
-        if relays.guests.lock().len() >= relays.limits.max_links {
+        let most = relays.limits.max_links;
+        if !relays.guests.lock().has_room(most) {
+            if relays.mesh.note_refusal(MeshLimit::Guests) {
+                tracing::warn!(
+                    "there are {most} links from other nodes: more are refused until some are idle"
+                );
+            }
             return None;
         }
         let name = ChannelName::new(&open.channel).ok()?;
@@ -138,8 +155,13 @@ impl<'a> Guest<'a> {
         let client = relays.broker.connect(address, open.host.clone(), relays.wall_now());
         client.stands_for("relay", &open.host, &open.region, &open.zone);
         client.locate(&relays.place, &open.region, &open.zone, true);
+        let round_trip = view.member(from).and_then(|member| member.rtt).unwrap_or_default();
+        client.set_patience(u32::try_from(millis(PATIENCE + 2 * round_trip)).unwrap_or(u32::MAX));
         match channel.subscribe(&client) {
-            Ok(()) => Some(Self { relays, topic, channel, client, account: Mutex::default() }),
+            Ok(()) => {
+                let visit = Arc::new(Visit { topic, channel, client, is_dismissed: false.into() });
+                Some(Self { relays, visit, account: Mutex::default() })
+            }
             Err(SubscribeError::Deleted | SubscribeError::TooManyConsumers) => {
                 relays.broker.disconnect(&client);
                 None
@@ -147,9 +169,12 @@ impl<'a> Guest<'a> {
         }
     }
 
-    fn leave(&self) {
-        self.relays.broker.leave(&self.topic, &self.channel, &self.client);
-        self.relays.broker.disconnect(&self.client);
+    fn leave(&self, node: NodeId) {
+        let Visit { topic, channel, client, .. } = &*self.visit;
+        self.relays.guests.lock().remove(&self.visit);
+        self.relays.broker.leave(topic, channel, client);
+        self.relays.broker.disconnect(client);
+        self.relays.invite_again(channel.number(), node);
     }
 
     /// Receive and carry out the peer's requests.
@@ -175,33 +200,33 @@ impl<'a> Guest<'a> {
                 }
             }
             self.finish(&mut finished);
-            self.client.signal.wake();
+            self.visit.client.signal.wake();
         }
     }
 
     /// Finish messages. A refused one took too long, and has been given to another consumer.
     fn finish(&self, finished: &mut Vec<u64>) {
         let mut refused = Vec::new();
-        self.channel.finish(&self.client, finished, |sequence, _| refused.push(sequence));
+        self.visit.channel.finish(&self.visit.client, finished, |sequence, _| refused.push(sequence));
         finished.clear();
 
         // Or an earlier link has detached it.
-        refused.retain(|sequence| self.channel.adopt(&self.client, *sequence));
+        refused.retain(|sequence| self.visit.channel.adopt(&self.visit.client, *sequence));
         if !refused.is_empty() {
-            self.channel.finish(&self.client, &refused, |_, _| {});
+            self.visit.channel.finish(&self.visit.client, &refused, |_, _| {});
         }
     }
 
     /// Carry out a request. A late answer for a message that the peer no longer holds is not an error.
     fn apply(&self, ask: Ask) {
-        let client = &self.client;
+        let client = &self.visit.client;
         if let Ask::Requeue { sequence, .. }
         | Ask::Touch { sequence, .. }
         | Ask::GiveBack { sequence, .. }
         | Ask::Detach { sequence, .. } = ask
         {
             // An earlier link may have detached it.
-            self.channel.adopt(client, sequence);
+            self.visit.channel.adopt(client, sequence);
         }
         match ask {
             Ask::Credit { serial, limit, timeout } => {
@@ -213,9 +238,9 @@ impl<'a> Guest<'a> {
             }
             Ask::Requeue { sequence, delay } => {
                 let delay = delay.min(millis(self.relays.limits.max_req_timeout));
-                if self.channel.requeue(client, sequence, delay).is_err() {
+                if self.visit.channel.requeue(client, sequence, delay).is_err() {
                     // Too many messages are deferred already: deliver this one again at once.
-                    let _ = self.channel.give_back(client, sequence, GiveBack::Lost);
+                    let _ = self.visit.channel.give_back(client, sequence, GiveBack::Lost);
                 }
             }
             Ask::Touch { sequence, timeout } => {
@@ -223,13 +248,14 @@ impl<'a> Guest<'a> {
                 let max = millis(self.relays.limits.max_msg_timeout).max(LEASE_MAX);
                 let max = u32::try_from(max).unwrap_or(u32::MAX);
                 let (timeout, max) = (timeout.saturating_add(GRACE), max.saturating_add(GRACE));
-                let _ = self.channel.touch(client, sequence, timeout, max);
+                let _ = self.visit.channel.touch(client, sequence, timeout, max);
             }
             Ask::GiveBack { sequence, how } => {
-                let _ = self.channel.give_back(client, sequence, how);
+                let _ = self.visit.channel.give_back(client, sequence, how);
             }
-            Ask::Detach { sequence, left } => self.channel.detach(client, &[(sequence, left)]),
+            Ask::Detach { sequence, left } => self.visit.channel.detach(client, &[(sequence, left)]),
             Ask::Confirm { serial } => self.account.lock().confirms = Some(serial),
+            Ask::Pass => self.visit.channel.pass(client),
             Ask::Finish { .. } | Ask::Later => {}
         }
     }
@@ -239,8 +265,8 @@ impl<'a> Guest<'a> {
         let mut frames = Output::new();
         loop {
             let next = poll_fn(|cx| {
-                self.client.signal.register(cx);
-                if self.client.is_closing() {
+                self.visit.client.signal.register(cx);
+                if self.visit.client.is_closing() {
                     return Poll::Ready(None);
                 }
                 let (count, state) = self.step(&mut frames);
@@ -272,36 +298,41 @@ impl<'a> Guest<'a> {
     /// What the peer has to be told apart from messages and credit.
     fn notices(&self, version: u8) -> impl Iterator<Item = Tell> {
         let mut account = self.account.lock();
-        let closes = version >= LEASES && !account.is_closing && self.channel.is_handing_over();
-        account.is_closing |= closes;
+        let farewell = match version >= LEASES && !account.is_closing {
+            true if self.visit.channel.is_handing_over() => Some(Tell::Closing),
+            true if self.visit.is_dismissed.load(Relaxed) => Some(Tell::Idle),
+            _ => None,
+        };
+        account.is_closing |= farewell.is_some();
         let confirmed = account.confirms.take().map(|serial| Tell::Confirmed { serial });
-        confirmed.into_iter().chain(closes.then_some(Tell::Closing))
+        confirmed.into_iter().chain(farewell)
     }
 
     /// Take messages for which there is credit. Return how many, and the state of this end if the peer must be
     /// told.
     fn step(&self, frames: &mut Output) -> (u64, Option<Tell>) {
-        let client = &self.client;
+        let client = &self.visit.client;
         let mut account = self.account.lock();
         let account = &mut *account;
         let timeout = account.timeout.saturating_add(GRACE);
         let messages = account.limit - account.sent;
         let want =
             Want { client: client.id, messages, bytes: BATCH, timeout, sample: None, whole_keys: false };
-        let taken = self.channel.take(client, want, frames);
+        let taken = self.visit.channel.take(client, want, frames);
         let credit = messages - taken;
         account.sent += taken;
         // Count down as the peer does. Otherwise a new backlog of the same length would not be reported, although
         // the peer believes that the old one is gone.
         account.told = account.told.saturating_sub(taken);
+        client.set_informed(account.told > 0);
         let (waiting, served) = match client.wait_state() {
-            wait_state if credit == 0 && !wait_state.is_watching() => self.channel.await_more(client),
+            wait_state if credit == 0 && !wait_state.is_watching() => self.visit.channel.await_more(client),
             // With credit left, either nothing waits, or the next batch takes it.
             wait_state if wait_state.is_queued() => (0, account.told_served),
             _ => (account.told, account.told_served),
         };
-        let in_flight = client.in_flight.load(std::sync::atomic::Ordering::Relaxed);
-        client.ready.store(in_flight + credit, std::sync::atomic::Ordering::Relaxed);
+        let in_flight = client.in_flight.load(Relaxed);
+        client.ready.store(in_flight + credit, Relaxed);
         // Report a backlog that has more than doubled or halved, and one that appears or disappears.
         let differs =
             (waiting == 0) != (account.told == 0) || waiting / 2 > account.told || waiting < account.told / 2;

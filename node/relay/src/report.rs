@@ -6,7 +6,11 @@ use bruit_gossip::{NodeId, View};
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Serialize, Serializer};
 
-use super::{Attempt, LinkState, Relays};
+use super::{
+    Relays,
+    feed::Feed,
+    reconcile::{Attempt, LinkState},
+};
 
 /// Messages relayed from and to another node since the start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -72,12 +76,10 @@ impl Relays {
     /// The links of a channel, by owner.
     pub fn links_of(&self, topic: &TopicName, channel: &ChannelName) -> Vec<LinkReport> {
         let view = self.mesh.view();
-        let channels = self.channels.lock();
-        let Some(fed) = channels.get(&(topic.clone(), channel.clone())) else { return Vec::new() };
-        let report = |(owner, attempt): (&NodeId, &Attempt)| {
-            let stats = fed.feed.link_stats(*owner).unwrap_or_default();
+        let report = |(feed, owner, attempt): (&Feed, NodeId, &Attempt)| {
+            let stats = feed.link_stats(owner).unwrap_or_default();
             LinkReport {
-                node: *owner,
+                node: owner,
                 address: attempt.origin.at.mesh(),
                 state: attempt.state.as_str(),
                 credit: stats.credit,
@@ -85,10 +87,10 @@ impl Relays {
                 received: stats.received,
                 finished: stats.finished,
                 waiting: stats.waiting,
-                rtt: rtt(&view, *owner),
+                rtt: rtt(&view, owner),
             }
         };
-        fed.links.iter().map(report).collect()
+        self.feeds.lock().links_of(&(topic.clone(), channel.clone())).map(report).collect()
     }
 
     /// All figures on relaying.
@@ -110,14 +112,12 @@ impl Relays {
         for (node, totals) in &*self.totals.lock() {
             peers.insert(*node, peer(*node, *totals));
         }
-        for fed in self.channels.lock().values() {
-            for (owner, attempt) in &fed.links {
-                *links.entry(attempt.state.as_str()).or_default() += 1;
-                let stats = fed.feed.link_stats(*owner).unwrap_or_default();
-                peers.entry(*owner).or_insert_with(|| peer(*owner, Totals::default())).credit += stats.credit;
-            }
+        for (feed, owner, attempt) in self.feeds.lock().links() {
+            *links.entry(attempt.state.as_str()).or_default() += 1;
+            let stats = feed.link_stats(owner).unwrap_or_default();
+            peers.entry(owner).or_insert_with(|| peer(owner, Totals::default())).credit += stats.credit;
         }
-        let guests = self.guests.lock().len() as u64;
+        let guests = self.guests.lock().count() as u64;
         RelayReport { links, guests, peers: peers.into_values().collect() }
     }
 

@@ -225,11 +225,12 @@ impl Subscription {
 
     /// Whether it is worth waiting a moment, after [`take`](Self::take) has found nothing for a client with room.
     pub fn prospect(&self) -> Prospect {
-        let owners = self.relays.owners(&self.relays.mesh.view(), self.topic.name()).len();
-        let (links, is_waiting) = self.feed.as_ref().map_or((owners, false), |feed| feed.supply());
-        if is_waiting || links < owners || self.client.wait_state() != WaitState::Waiting {
+        let (shown, view) = (self.relays.mesh.views_shown(), self.relays.mesh.view());
+        let has_others = !self.relays.owners(&view, self.topic.name()).is_empty();
+        let is_expected = has_others && self.feed.as_ref().is_some_and(|feed| feed.expects_messages(shown));
+        if is_expected || self.client.wait_state() != WaitState::Waiting {
             Prospect::Coming
-        } else if links > 0 {
+        } else if has_others {
             Prospect::Elsewhere
         } else {
             Prospect::Nothing

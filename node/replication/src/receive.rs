@@ -88,7 +88,10 @@ pub(super) async fn serve(
     let (id, owners, stop) = match replication.begin_inbound(offer) {
         Ok(accepted) => accepted,
         Err(Refusal::Outranked) => return put(&mut send, &[Frame::Decline]).await,
-        Err(refusal) => return put(&mut send, &[Frame::Refuse(refusal.to_string())]).await,
+        Err(refusal @ Refusal::TooMany) => {
+            replication.mesh.note_refusal(bruit_cluster::MeshLimit::Owners);
+            return put(&mut send, &[Frame::Refuse(refusal.to_string())]).await;
+        }
     };
     // The control has stopped serving them, however soon the stream ends.
     let endings: Vec<Ending<'_>> = owners.iter().map(|owner| Ending { replication, owner: *owner }).collect();

@@ -95,3 +95,45 @@ fn a_channel_of_a_topic_that_was_made_again_outlives_a_crash_before_its_name_is_
     node.restart(now(0));
     assert!(!node.holds("t/c.dead"), "its own deletion had not reached the journal");
 }
+
+proptest::proptest! {
+    #[test]
+    fn appended_changes_restore_what_the_whole_file_does(
+        steps in proptest::collection::vec((0_u8..6, 0_usize..5, 0_u64..4_000), 1..40),
+    ) {
+        let (mut node, mut file, mut ms) = (Node::new(1), Vec::new(), 0);
+        for (what, which, pause) in steps {
+            ms += pause;
+            let (now, text) = (now(ms), ["t", "t/a", "t/b", "u", "u/a"][which]);
+            match what {
+                0 | 1 => node.make(now, &name(text)),
+                2 => node.delete(now, &name(text)),
+                3 => drop(node.catalogue.order(now, &name(text), crate::Order::Pause)),
+                4 => drop(node.catalogue.set_policy(now, (text, "keep"), Some("1d").filter(|_| pause % 2 == 0), "")),
+                _ => node.catalogue.tick(now),
+            }
+            let unsaved = node.catalogue.take_unsaved(false);
+            if unsaved.is_whole {
+                file.clear();
+            }
+            file.extend(unsaved.bytes);
+
+            let mut restored = Node::new(1).catalogue;
+            restored.restore(&file);
+            proptest::prop_assert_eq!(restored.saved(), node.catalogue.saved());
+        }
+    }
+}
+
+#[test]
+fn one_more_queue_takes_as_many_bytes_however_many_there_are() {
+    let mut node = Node::new(1);
+    node.catalogue.take_unsaved(false);
+    let sizes = Vec::from_iter((100..400).map(|number| {
+        let topic = format!("t{number}");
+        node.make(now(0), &name(&format!("{topic}/c")));
+        node.catalogue.set_policy(now(0), (&topic, "keep"), Some("1d"), "");
+        node.catalogue.take_unsaved(false).bytes.len()
+    }));
+    assert!(sizes.iter().all(|size| (50..200).contains(size)), "{sizes:?}");
+}

@@ -19,7 +19,9 @@ use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use super::{chunk::Chunk, outbox::Outbox, pending::Pending, stage::Staged, tail::Committed};
+use super::{
+    chunk::Chunk, gathering::Awaited, outbox::Outbox, pending::Pending, stage::Staged, tail::Committed,
+};
 use crate::config::{Limits, ReplicationConfig};
 
 /// A node whose disk owes one write for this long is not healthy.
@@ -158,6 +160,7 @@ pub struct Commits {
     changes: AtomicU64,
     /// The write that the disk owes, and since when.
     awaited_write: Mutex<Option<(u64, Instant)>>,
+    pub(crate) awaited: Awaited,
     /// What other nodes keep of the batches.
     pub outbox: Outbox,
 }
@@ -184,6 +187,7 @@ impl Commits {
             changes: AtomicU64::new(changes),
             outbox: Outbox::new(copies, limits),
             awaited_write: Mutex::default(),
+            awaited: Awaited::default(),
         }
     }
 
@@ -278,6 +282,11 @@ impl Commits {
     pub(crate) fn waiting(&self) -> (bool, Option<u64>) {
         let dirty = self.dirty.lock();
         (dirty.urgent, dirty.finished_since)
+    }
+
+    /// Whether the next batch has records of other nodes, whose publishers must not wait for those of this one.
+    pub(crate) fn has_incoming(&self) -> bool {
+        !self.dirty.lock().batch.incoming.is_empty()
     }
 
     /// Take everything that waits. Later additions belong to the next batch.

@@ -1,7 +1,7 @@
 //! The commit loop: writes everything that waits to the journal, with one write and one sync.
 //!
-//! While one batch is written, the next one fills. Publishes wait for no timer and no minimum size. Only this loop
-//! holds the journal's writer.
+//! While one batch is written, the next one fills. Publishes wait for no minimum size, and
+//! [briefly](crate::log::gathering) for each other. Only this loop holds the journal's writer.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,6 +28,7 @@ use crate::{
     log::{
         chunk::RecordBuffer,
         commits::{Batch, Change, ChannelProgress, CommitSource, Move, ReplicaRecords, Stored},
+        gathering::Gathering,
         outbox::Posting,
         pending::Pending,
         stage::Staged,
@@ -60,6 +61,7 @@ pub(crate) struct Committer {
     /// Whether the last write has failed, and not for lack of space.
     is_failing: bool,
     trimmed: LogThrottle,
+    gathering: Gathering,
 }
 
 /// The records of a batch that other nodes should keep.
@@ -118,6 +120,7 @@ impl Committer {
             outgoing: None,
             is_failing: false,
             trimmed: LogThrottle::default(),
+            gathering: Gathering::default(),
         }
     }
 
@@ -127,6 +130,9 @@ impl Committer {
         while self.wait().await {
             // Let every ready connection stage its messages first.
             tokio::task::yield_now().await;
+            if !self.broker.commits().has_incoming() {
+                self.gathering.wait(&self.broker.commits().awaited).await;
+            }
             self.commit_batch().await;
         }
         self.commit_batch().await;
@@ -194,7 +200,14 @@ impl Committer {
         shared.commits.unstaged(incoming.iter().map(|incoming| incoming.chunk.records.len()).sum());
         let mut kept = Vec::new();
         self.await_write(number);
+        let began = Instant::now();
         let (mut written, outcome) = self.write(batch, &incoming, &mut kept).await;
+        if written.syncs {
+            let staged = || written.topics.iter().map(|publishes| &publishes.staged);
+            let (bytes, publishers) =
+                (staged().map(Staged::bytes).sum(), staged().flat_map(|it| &it.waiters));
+            self.gathering.answered(&shared.commits.awaited, (began, bytes), publishers);
+        }
         match &outcome {
             Ok(()) => {
                 self.publish(&mut written);

@@ -132,6 +132,7 @@ impl<'a> Stager<'a> {
         }
         if let Some(signal) = signal {
             self.stage.wait(signal);
+            self.topic.shared().commits.awaited.arrive(signal);
         }
         self.topic.shared().commits.staged(self.stage.bytes() - self.before);
         self.topic.ticket(batch)

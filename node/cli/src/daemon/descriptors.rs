@@ -74,7 +74,7 @@ mod tests {
             (60, 1, (27, 27, Some(30), 3)),
             (1024, 1, (768, 768, Some(896), 16)),
             (1024, 3, (768, 768, Some(896), 16)),
-            (524_288, 3, (10_000, 1024, None, 1024)),
+            (524_288, 3, (10_000, 1024, None, 4096)),
         ] {
             let mut config = Config::default();
             let together = divide(descriptors, listeners, &mut config);

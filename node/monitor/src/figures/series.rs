@@ -105,11 +105,11 @@ impl Series {
         if !shows_policies {
             omitted += more;
         }
-        let (active, mut troubles) = (sources.watch.active(), Vec::new());
-        for row in active.topics.iter().filter(|row| topic.as_ref().is_none_or(|one| *one == row.topic)) {
-            troubles.extend(
-                row.troubles().map(|(channel, trouble)| (row.topic.clone(), channel.to_owned(), trouble)),
-            );
+        let (mut troubles, mut is_unsettled) = (Vec::new(), sources.watch.is_young());
+        for row in sources.watch.active_rows() {
+            is_unsettled |= row.channels.iter().any(|channel| channel.unsettled);
+            let found = row.troubles().filter(|_| topic.as_ref().is_none_or(|one| *one == row.topic));
+            troubles.extend(found.map(|(channel, trouble)| (row.topic.clone(), channel.to_owned(), trouble)));
         }
         let room = if shows_policies { room - more } else { room };
         omitted += troubles.len().saturating_sub(room);
@@ -123,7 +123,7 @@ impl Series {
             shows_policies,
             policies: shows_zeros.then_some(policies),
             troubles,
-            is_unsettled: sources.watch.is_unsettled(),
+            is_unsettled,
             percentiles,
             omitted,
         }

@@ -1,23 +1,20 @@
 //! Builds this node's report: totals over all queues, the top topics, and the rows of the topics that a screen shows.
 
-use std::{
-    cmp::Reverse,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{cmp::Reverse, sync::Arc, time::UNIX_EPOCH};
 
 use bruit_access::auth::{HttpGuard, Optional};
-use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis, source_channel};
+use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis};
 use bruit_config::Role;
-use bruit_replication::ReplicationReport;
 use bruit_wire::{ChannelName, compress::Compression};
-use tokio::time::Instant;
 
+pub(super) use super::active::DEAD_LETTER_QUEUES_MAX;
+pub use super::active::TROUBLED_MAX;
 use super::{
     Watch,
+    active::Tally,
     charts::{Measure, STEP_MS},
     queues::WINDOW,
-    report::{Activity, DeadLetters, Guards, HostFigures, Lapses, NodeReport, ReportQuery, Sums},
+    report::{Activity, Guards, HostFigures, LimitReached, NodeReport, ReportQuery, Sums},
     rows::{ChannelDetail, ChannelRow, ClientRow, TopicRow},
     rules::trouble,
 };
@@ -29,62 +26,8 @@ const CHANNELS_AMONG_MANY: usize = 20;
 const CLIENTS_MAX: usize = 1000;
 /// Most consumers per channel in a report of several.
 const SLOWEST: usize = 3;
-/// Dead letters count as new for this long.
-const NEW: Duration = Duration::from_secs(3600 - 10);
-pub(super) const DEAD_LETTER_QUEUES_MAX: usize = 200;
-/// Most topics that a report names as having trouble.
-pub const TROUBLED_MAX: usize = 200;
-/// How long an [`Active`] is reused.
-const FRESH: Duration = Duration::from_secs(1);
-
-/// The queues of this node that have unfinished messages or traffic, diagnosed. One walk serves screens, `/metrics` and neighbours.
-pub(crate) struct Active {
-    made: Instant,
-    pub(super) own: Vec<TopicRow>,
-    /// `own` plus what this node serves for absent owners.
-    pub(crate) topics: Vec<TopicRow>,
-    pub(super) dead_letters: Vec<DeadLetters>,
-    pub(super) copies: ReplicationReport,
-    pub(super) lapses: Lapses,
-}
 
 impl Watch {
-    pub(crate) fn active(&self) -> Arc<Active> {
-        let mut last = self.active.lock();
-        if let Some(active) = last.as_ref().filter(|active| active.made.elapsed() < FRESH) {
-            return Arc::clone(active);
-        }
-        let rates = Arc::clone(&self.rates.lock());
-        let is_idle = |topic: &Topic| {
-            let sample = rates.samples.get(&topic.number());
-            sample.is_some_and(|last| last.is_empty && last.is_settled && last.moves == topic.moves())
-        };
-        let mut dead_letters = Vec::new();
-        let mut row = |topic: Arc<Topic>| {
-            let channels = topic.unfinished_channels();
-            let row = self.row(&topic, &channels);
-            dead_letters.extend(self.dead_letters(&topic, &row, &channels));
-            ((row.unfinished() > 0 || row.in_per_s > 0.0) && !topic.is_hidden()).then_some(row)
-        };
-        let own = self.broker.topics().filter(|topic| !is_idle(topic));
-        let own: Vec<TopicRow> = own.filter_map(&mut row).collect();
-        let topics = TopicRow::merge(own.iter().cloned().chain(self.taken_over().filter_map(row)));
-        let mut topics: Vec<TopicRow> = topics.into_values().collect();
-        topics.iter_mut().for_each(|topic| topic.diagnose(&self.config.alarms));
-        let copied = own.iter().filter(|row| row.copied).filter_map(|row| self.broker.topic(&row.topic));
-        let copies = self.replication.report_with(|| copied.map(|topic| topic.backlog_count()).sum());
-        let dead_letters = DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX);
-        let lapses = self.lapses(&own, &topics, &copies);
-        let active = Active { made: Instant::now(), own, topics, dead_letters, copies, lapses };
-        Arc::clone(last.insert(Arc::new(active)))
-    }
-
-    /// Whether this node or some consumers are too new to rule out trouble.
-    pub(crate) fn is_unsettled(&self) -> bool {
-        self.started.elapsed() < self.config.alarms.settled
-            || self.active().topics.iter().flat_map(|topic| &topic.channels).any(|row| row.unsettled)
-    }
-
     /// This node's part of a screen.
     pub async fn report(&self, wanted: &ReportQuery) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
@@ -143,6 +86,7 @@ impl Watch {
             has_headers: self.broker.has_headers(),
             paused_pushes: self.pushes.paused(),
             failing_pushes: self.pushes.failing(),
+            limits: self.mesh.limits_reached().into_iter().map(LimitReached::of).collect(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             guards: Some(self.guards()),
             now_ms: self.now_ms(),
@@ -166,24 +110,20 @@ impl Watch {
     fn add_totals(&self, wanted: &ReportQuery, report: &mut NodeReport) {
         let (active, rates) = (self.active(), Arc::clone(&self.rates.lock()));
         if wanted.leaders > 0 {
-            report.busiest = self.top(&active, wanted, |row| row.in_per_s);
-            report.fullest = self.top(&active, wanted, |row| row.waiting as f64);
-            let troubled = active.topics.iter().filter(|row| row.troubles().next().is_some());
-            report.troubled = troubled.take(TROUBLED_MAX).map(|row| row.topic.clone()).collect();
+            self.add_leaders(wanted, report);
         }
         (report.letters, report.copies) = (active.dead_letters.clone(), active.copies.clone());
         (report.lapses, report.holdings) = (Some(active.lapses.clone()), self.holdings());
-        let channels = || active.topics.iter().flat_map(|topic| &topic.channels);
         let charts = self.charts.lock();
         let read = |measure| charts.read(0, measure, wanted.range, wanted.until);
         let measured = charts.at(0, Measure::Waiting, self.now_ms() / STEP_MS).unwrap_or_default();
-        let waiting = active.topics.iter().map(|topic| topic.waiting).sum();
+        let Tally { waiting, in_flight, deferred, .. } = active.sums;
         report.sums = Sums {
             published_per_s: rates.published_per_s,
             finished_per_s: rates.finished_per_s,
             waiting,
-            in_flight: channels().map(|channel| channel.in_flight).sum(),
-            deferred: channels().map(|channel| channel.deferred).sum(),
+            in_flight,
+            deferred,
             connections: self.broker.connections() as u64,
             change_per_s: self.growth(&charts, 0, f64::from(measured), None),
             published: read(Measure::Published),
@@ -192,38 +132,24 @@ impl Watch {
         };
     }
 
-    /// The matching topics with the largest values above 0.
-    fn top(&self, active: &Active, wanted: &ReportQuery, value: fn(&TopicRow) -> f64) -> Vec<(String, f64)> {
+    /// Add the matching topics that are busiest and fullest, and all that have trouble.
+    fn add_leaders(&self, wanted: &ReportQuery, report: &mut NodeReport) {
         let view = self.mesh.view();
-        let matching = active.topics.iter().filter(|row| value(row) > 0.0 && wanted.finds(&view, &row.topic));
-        let mut top: Vec<&TopicRow> = matching.collect();
-        top.sort_by(|one, other| value(other).total_cmp(&value(one)));
-        top.iter().take(wanted.leaders).map(|row| (row.topic.clone(), value(row))).collect()
-    }
-
-    /// The dead-letter queues among `channels`, which are those of `row`.
-    fn dead_letters(&self, topic: &Topic, row: &TopicRow, channels: &[Arc<Channel>]) -> Vec<DeadLetters> {
-        let all = topic.channels();
-        let queues = channels.iter().zip(&row.channels).filter_map(|(channel, figures)| {
-            Some(DeadLetters {
-                channel: source_channel(channel.name(), all.iter().map(|channel| channel.name()))?.to_owned(),
-                topic: row.topic.clone(),
-                held_in: figures.channel.clone(),
-                count: figures.unfinished(),
-                before: self.old_dead_letters(channel.number(), figures),
-                oldest_ms: figures.oldest_ms,
-            })
-        });
-        queues.collect()
-    }
-
-    /// How many dead letters a queue had an hour ago.
-    fn old_dead_letters(&self, number: u64, row: &ChannelRow) -> u64 {
-        let (charts, now_ms) = (self.charts.lock(), self.now_ms());
-        // Those that were there when the node started are old, unless something says otherwise.
-        let were_old = row.dead_ms > Some(millis(NEW)) && !self.inherited.lock().contains(&number);
-        let ago = if were_old { charts.age_ms(now_ms).min(millis(NEW)) } else { millis(NEW) };
-        charts.depth_at(number, now_ms.saturating_sub(ago) / STEP_MS, row.unfinished()).unwrap_or(0)
+        for row in self.active_rows() {
+            if row.troubles().next().is_some() {
+                report.troubled.push(row.topic.clone());
+            }
+            let values = [(&mut report.busiest, row.in_per_s), (&mut report.fullest, row.waiting as f64)];
+            for (top, value) in values {
+                let place = top.partition_point(|(_, other)| *other >= value);
+                if value > 0.0 && place < wanted.leaders && wanted.finds(&view, &row.topic) {
+                    top.insert(place, (row.topic.clone(), value));
+                    top.truncate(wanted.leaders);
+                }
+            }
+        }
+        report.troubled.sort_unstable();
+        report.troubled.truncate(TROUBLED_MAX);
     }
 
     async fn detailed_row(&self, topic: &Topic, wanted: &ReportQuery) -> TopicRow {

@@ -18,7 +18,7 @@ use super::{
 type Check = fn(&Snapshot, &mut Outcome);
 
 /// Each condition's name, what it promises, and its check. The names are in metrics and JSON, so they stay.
-const CONDITIONS: [(&str, &str, Check); 13] = [
+const CONDITIONS: [(&str, &str, Check); 14] = [
     ("nodes", "every node is there and answers", nodes::present),
     ("accounted", "every node that has held messages is accounted for", messages::accounted),
     ("served", "every unfinished message is served by a node", messages::served),
@@ -27,6 +27,7 @@ const CONDITIONS: [(&str, &str, Check); 13] = [
     ("disks", "every disk carries out its writes", nodes::disks),
     ("records", "no node has found damaged records", messages::intact),
     ("publishes", "every node takes publishes and has room for more", nodes::accepting),
+    ("limits", "no node has run out of links, connections or room for owners", nodes::limits),
     ("consumers", "every queue is read in time", queues::consumed),
     ("dead_letters", "there are no new dead letters", queues::dead_letters),
     ("clocks", "the nodes' clocks agree", nodes::clocks),

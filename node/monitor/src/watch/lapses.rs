@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, mem};
 
-use bruit_broker::{EVENTS, millis};
+use bruit_broker::millis;
 use bruit_gossip::{Member, NodeId, View};
 use bruit_replication::ReplicationReport;
 use tokio::time::Instant;
@@ -11,7 +11,6 @@ use super::{
     Watch,
     members::keeps_copies,
     report::{Lapse, Lapses, Unserved},
-    rows::TopicRow,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +24,9 @@ pub(super) enum Kind {
 pub(super) type Onsets = BTreeMap<Kind, Instant>;
 
 impl Watch {
-    /// The lapses that follow from this node's `own` topics, all `topics` that it serves, and its `copies`.
-    pub(super) fn lapses(&self, own: &[TopicRow], topics: &[TopicRow], copies: &ReplicationReport) -> Lapses {
+    /// The lapses that follow from this node's `copies`, given how many of its own messages are `copied` and unfinished, and how many
+    /// `events` are.
+    pub(super) fn lapses(&self, copied: u64, events: u64, copies: &ReplicationReport) -> Lapses {
         let (view, mut onsets) = (self.mesh.view(), self.onsets.lock());
         let before = mem::take(&mut *onsets);
         let mut lapse = |kind, messages: u64| {
@@ -37,13 +37,11 @@ impl Watch {
             })
         };
 
-        // The event about a lapse would keep it up.
-        let events = topics.iter().find(|row| row.topic == EVENTS).map_or(0, TopicRow::unfinished);
         // A node that has retired has given its messages away.
         let is_exempt = self.replication.is_standalone() || self.has_retired(&view);
+        // The event about a lapse would keep it up.
         let at_risk = if is_exempt { 0 } else { copies.at_risk.saturating_sub(events) };
-        let copied = own.iter().filter(|row| row.copied && row.topic != EVENTS).map(TopicRow::unfinished);
-        let in_one_zone = if at_risk == 0 && is_in_one_zone(&view, copies) { copied.sum() } else { 0 };
+        let in_one_zone = if at_risk == 0 && is_in_one_zone(&view, copies) { copied } else { 0 };
 
         let is_orphan = |owner| !view.serves_itself(owner) && view.failover_nodes(owner).next().is_none();
         let idle = copies.owners.iter().filter(|owner| !owner.handed_out && is_orphan(owner.node));

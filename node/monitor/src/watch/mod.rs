@@ -1,12 +1,13 @@
 //! The figures that operators see, and what is wrong with them.
 //!
 //! `measure` samples every queue into `rates` and `charts`. `queues` turns queues into [`rows`], which `rules` diagnose.
-//! `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
+//! `active` keeps sums and the worst rows. `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
 //! `neighbours` keeps the backlog of a dead node in view, `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events.
 
+mod active;
 pub mod charts;
 pub mod collect;
 mod conditions;
@@ -47,8 +48,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 pub use self::incidents::RESTORED;
 use self::{
+    active::Active,
     charts::{Charts, STEP_MS},
-    collect::Active,
     incidents::Incidents,
     lapses::Onsets,
     membership::Membership,
@@ -74,6 +75,8 @@ pub struct Watch {
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,
+    /// The topics that had trouble in the last one.
+    troubled: Mutex<BTreeSet<String>>,
     pub events: Arc<EventLog>,
     /// Channels that were unread or had new dead letters before the restart, by number.
     inherited: Mutex<BTreeSet<u64>>,
@@ -108,6 +111,7 @@ impl Watch {
             rates: Mutex::default(),
             charts: Mutex::default(),
             active: Mutex::default(),
+            troubled: Mutex::default(),
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
             inherited: Mutex::default(),
             neighbours: Mutex::default(),

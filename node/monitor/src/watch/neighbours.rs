@@ -17,14 +17,12 @@ use super::{
     Watch,
     members::keeps_copies,
     report::{Guards, Holding, HostFigures},
-    rows::{ChannelRow, TopicRow},
+    rows::TopicRow,
 };
 
 const NEIGHBOURS: usize = 2;
 /// Clocks further apart than this get a warning. It allows for the time that an answer takes.
 const SKEW_MAX: Duration = Duration::from_secs(5);
-/// How many of a neighbour's fullest channels are remembered.
-const REMEMBERED_MAX: usize = 100;
 /// How often a neighbour is asked, and how often if that costs it little. What it takes later is not known when it dies.
 const SELDOM: Duration = Duration::from_secs(10);
 const OFTEN: Duration = Duration::from_secs(2);
@@ -95,19 +93,8 @@ impl Watch {
     /// This node's backlog, for a neighbour to remember.
     pub fn backlog(&self) -> QueueReport {
         let (active, is_replicated) = (self.active(), self.replication.is_fully_replicated());
-        let mut topics = active.own.clone();
-        let lacks_replica =
-            !is_replicated && topics.iter().any(|topic| topic.copied && topic.unfinished() > 0);
-        let mut sizes: Vec<u64> =
-            topics.iter().flat_map(|topic| &topic.channels).map(ChannelRow::unfinished).collect();
-        sizes.sort_unstable_by(|one, other| other.cmp(one));
-        let least = sizes.get(REMEMBERED_MAX).map_or(1, |size| size + 1);
-        for topic in &mut topics {
-            topic.copied &= is_replicated;
-            topic.channels.retain(|channel| channel.unfinished() >= least);
-        }
-        topics.retain(|topic| topic.unfinished() > 0);
-        topics.truncate(REMEMBERED_MAX);
+        let (mut topics, lacks_replica) = (active.fullest.clone(), !is_replicated && active.has_copied);
+        topics.iter_mut().for_each(|topic| topic.copied &= is_replicated);
         let owners = Vec::from_iter(active.copies.owners.iter().filter(|owner| owner.messages > 0).cloned());
         let served: u64 = owners.iter().filter(|owner| owner.handed_out).map(|owner| owner.messages).sum();
         let promised = topics.iter().map(|row| &row.topic).filter(|name| self.is_promised(name));

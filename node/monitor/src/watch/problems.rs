@@ -114,7 +114,7 @@ impl Watch {
             now_ms,
             stopped: nodes.extract_if(.., |node| node.is_absent() && node.state == "left").collect(),
             nodes,
-            topics: active.topics.iter().filter(|row| row.troubles().next().is_some()).cloned().collect(),
+            topics: active.troubled.clone(),
             letters: active.dead_letters.clone(),
             ..Snapshot::default()
         };
@@ -127,12 +127,16 @@ fn key(event: &Event) -> [String; 4] {
     [&event.finding, &event.topic, &event.channel, &event.subject].map(String::clone)
 }
 
-/// Whether a channel that was behind or failing has only escaped the rule: messages still wait, and its consumers are gone,
-/// paused, too new to judge or in other trouble.
+/// Whether a queue's trouble was only left out of the last look. Or whether a channel that was behind or failing has only escaped
+/// the rule: messages still wait, and its consumers are gone, paused, too new to judge or in other trouble.
 fn is_undecided(watch: &Watch, [kind, topic, channel, _]: &[String; 4]) -> bool {
-    let active = watch.active();
-    let topic = active.topics.iter().find(|row| row.topic == *topic);
-    let Some(topic) = topic.filter(|_| matches!(kind.as_str(), "behind" | "failing")) else { return false };
+    let Some(topic) = watch.active_row(topic) else { return false };
+    if topic.troubles().any(|(name, trouble)| name == channel && trouble.name() == kind) {
+        return true;
+    }
+    if !matches!(kind.as_str(), "behind" | "failing") {
+        return false;
+    }
     topic.channels.iter().find(|row| row.channel == *channel && row.depth > 0).is_some_and(|row| {
         let is_judged = row.served_ms.is_some() && !row.unsettled && !row.paused && !topic.paused;
         !is_judged || (kind == "behind" && row.trouble.is_some())
@@ -174,6 +178,9 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "disk_low" => format!("{node} no longer warns about its disk"),
         "clock" | "version" => format!("{node} no longer has an odd {finding}"),
         "unguarded" => format!("{node} is no longer more open than others"),
+        "link_limit" | "guest_limit" | "tcp_limit" | "owner_limit" => {
+            format!("{node} is below its limit again")
+        }
         "dead_letters" => format!("{queue} has no new dead letters"),
         trouble => format!("{queue} is no longer {trouble}"),
     };

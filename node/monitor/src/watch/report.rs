@@ -1,8 +1,10 @@
 //! What the web UI and `bruit doctor` ask each node, and the report that it returns. Field names are part of the protocol
 //! between versions.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
+use bruit_broker::millis;
+use bruit_cluster::MeshLimit;
 use bruit_gossip::{NodeId, View};
 use bruit_push::TroubledPush;
 use bruit_replication::{Owner, ReplicationReport};
@@ -158,10 +160,48 @@ pub struct HostFigures {
     /// Those that go on, although their last request has failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) failing_pushes: Vec<TroubledPush>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) limits: Vec<LimitReached>,
     /// `None` for earlier releases.
     pub(crate) guards: Option<Guards>,
     /// The node's clock, in milliseconds since 1970.
     pub(crate) now_ms: u64,
+}
+
+/// A limit that a node has run into in its dealings with others. It words that itself, so a later release can add more.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LimitReached {
+    pub(crate) kind: String,
+    pub(crate) says: String,
+    pub(crate) for_ms: u64,
+}
+
+impl LimitReached {
+    pub(super) fn of((limit, lasted): (MeshLimit, Duration)) -> Self {
+        let (kind, says) = match limit {
+            MeshLimit::Links => (
+                "link_limit",
+                "has reached its limit of links to other nodes, so its consumers miss some messages until links are idle. \
+                 Spread its channels over more nodes.",
+            ),
+            MeshLimit::Guests => (
+                "guest_limit",
+                "has reached its limit of links from other nodes, so some of its messages wait until links are idle. \
+                 Spread its topics over more nodes.",
+            ),
+            MeshLimit::Trunks => (
+                "tcp_limit",
+                "has reached its limit of TCP connections with other nodes. Further ones use QUIC, which takes more CPU. \
+                 Raise `ulimit -n`.",
+            ),
+            MeshLimit::Owners => (
+                "owner_limit",
+                "has reached its limit of nodes that it keeps copies for. Let more nodes keep copies.",
+            ),
+        };
+        Self { kind: kind.to_owned(), says: says.to_owned(), for_ms: millis(lasted) }
+    }
 }
 
 /// Whether a node asks for a token on each way in. `None` where it has no such way.

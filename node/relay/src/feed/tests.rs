@@ -265,3 +265,20 @@ proptest! {
 fn far_end(owner: u64, tag: u16) -> FarEnd {
     FarEnd { owner: id(owner), tag, version: SIDECAR }
 }
+
+#[test]
+fn news_of_messages_gets_credit_or_else_one_pass() {
+    let (feed, client) = (feed(0), client(1, 1));
+    feed.join(&client);
+    let answer = |owner: u64, waiting| {
+        feed.told(id(owner), Tell::State { serial: 0, limit: 0, waiting, served: false }).unwrap();
+        feed.take_asks(0, id(owner)).0.map(|asks| Ask::decode(&asks).unwrap().unwrap().0)
+    };
+    for (owner, version) in [(1, LEASES), (2, LEASES), (3, SIDECAR)] {
+        feed.open(id(owner), FarEnd { version, ..far_end(owner, owner as u16) }, Arc::default());
+        feed.take_asks(0, id(owner));
+    }
+    assert!(matches!(answer(1, 1), Some(Ask::Credit { limit: 1, .. })));
+    assert_eq!([answer(2, 1), answer(2, 9)], [Some(Ask::Pass), None]);
+    assert_eq!(answer(3, 1), None, "an earlier release");
+}

@@ -19,7 +19,7 @@ use bruit_gossip::{MemberState, NodeId, rank};
 use crate::{Action, Control, Facts, InboundId, Lane, Node, Time};
 
 /// Most servers whose messages a node keeps.
-const INBOUND_MAX: usize = 256;
+const INBOUND_MAX: usize = 2_048;
 
 /// How long an owner is away before its messages are served by another node. Most restarts are faster.
 const FAILOVER_DELAY: Duration = Duration::from_secs(5);
@@ -225,9 +225,9 @@ impl Control {
         if !self.facts.is_draining() {
             self.inbound.values_mut().for_each(|stream| stream.read_back = ReadBack::Unasked);
         }
-        let mut actions = Vec::new();
+        let (mut actions, fed) = (Vec::new(), self.fed());
         for id in self.owners.keys().copied().collect::<Vec<_>>() {
-            self.note_silence(id);
+            self.note_silence(id, !fed.contains(&id));
             match self.owners[&id].role {
                 Role::Following => actions.extend(self.tend_followed(id)),
                 Role::TakingOver | Role::Serving if self.should_step_down(id) => {
@@ -262,8 +262,13 @@ impl Control {
         self.inbound.values().find(|stream| stream.owners.contains(&owner))
     }
 
-    fn note_silence(&mut self, id: NodeId) {
-        let (is_silent, Self { facts, owners, .. }) = (self.feeder(id).is_none(), &mut *self);
+    /// The owners that have a [feeder](Self::feeder).
+    fn fed(&self) -> BTreeSet<NodeId> {
+        self.inbound.values().flat_map(|stream| stream.owners.iter().copied()).collect()
+    }
+
+    fn note_silence(&mut self, id: NodeId, is_silent: bool) {
+        let Self { facts, owners, .. } = self;
         let Some(owner) = owners.get_mut(&id) else { return };
         owner.was_member |= facts.nodes.contains_key(&id);
         owner.silent_since = is_silent.then(|| owner.silent_since.unwrap_or(facts.now));
@@ -360,8 +365,7 @@ impl Control {
     /// Find out what is left of the silent owners, as far as that may have changed. `look` also says whether the mesh has
     /// written the owner off.
     pub fn survey(&mut self, now: Time, mut look: impl FnMut(NodeId) -> (Left, bool)) {
-        let fed: BTreeSet<NodeId> =
-            self.inbound.values().flat_map(|stream| stream.owners.iter().copied()).collect();
+        let fed = self.fed();
         for (id, owner) in self.owners.iter_mut().filter(|(id, _)| !fed.contains(id)) {
             if owner.left > Left::Events
                 || owner.is_due_soon(now)
@@ -390,8 +394,11 @@ impl Control {
     /// # Errors
     /// It takes none.
     pub fn accept(&mut self, offer: Offer) -> Result<(InboundId, Vec<NodeId>), Refusal> {
-        let servers: BTreeSet<NodeId> = self.inbound.values().map(|stream| stream.offer.server).collect();
-        if servers.len() >= INBOUND_MAX && !servers.contains(&offer.server) {
+        let is_one_too_many = || {
+            let servers: BTreeSet<NodeId> = self.inbound.values().map(|stream| stream.offer.server).collect();
+            servers.len() >= INBOUND_MAX && !servers.contains(&offer.server)
+        };
+        if self.inbound.len() >= INBOUND_MAX && is_one_too_many() {
             return Err(Refusal::TooMany);
         }
 

@@ -184,9 +184,14 @@ pub(super) fn on_loopback(base: Config, data_path: PathBuf, seed: Option<SocketA
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::time::Duration;
 
+    use bruit_env::Rising;
     use bruit_wire::nsq;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        time::{sleep, timeout},
+    };
 
     use super::{super::super::serve, *};
     use crate::client::{Client, Introduction, Reply};
@@ -195,21 +200,31 @@ mod tests {
         Client::connect(&node.tcp_address.into(), &Introduction::new("test")).await.unwrap()
     }
 
-    /// Consume one message of the first node through a link, then leave.
-    async fn visit(node: &Ready, topic: &str, visitors: &AtomicU32) {
+    /// Take one message of the first node through a link, finish it when `may_finish` says so, and stay connected.
+    async fn consume(node: &Ready, topic: &str, may_finish: &Rising) -> Client {
         let mut client = connect(node).await;
         nsq::put_subscribe(client.out(), topic, "c");
         nsq::put_ready(client.out(), 1);
         assert_eq!(client.next().await.unwrap(), Reply::Ok);
-        assert!(matches!(client.next().await.unwrap(), Reply::Message(_)));
-        assert_eq!(visitors.fetch_add(1, Ordering::Relaxed), 0, "more links were open than may be");
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        visitors.fetch_sub(1, Ordering::Relaxed);
+        let Reply::Message(message) = client.next().await.unwrap() else { panic!("no message") };
+        may_finish.reaches(1).await;
+        nsq::put_finish(client.out(), &message.id);
+        client.progress().await.unwrap();
+        client
+    }
+
+    /// What `bruit doctor` would go by.
+    async fn findings(node: &Ready) -> String {
+        let mut conn = real::net(None).connect(node.http_address.unwrap()).await.unwrap();
+        conn.writer.write_all(b"GET /ui/data HTTP/1.0\r\n\r\n").await.unwrap();
+        let mut answer = String::new();
+        conn.reader.read_to_string(&mut answer).await.unwrap();
+        answer
     }
 
     /// With one link allowed, one node needs two links, and the owner is asked for three.
     #[test]
-    fn links_beyond_the_limit_are_opened_when_others_are_gone() {
+    fn limits_on_links_are_named_and_idle_links_give_way() {
         let background = serve::background().unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -219,17 +234,27 @@ mod tests {
             let nodes = Nodes::start(3, &root, limits, &real::net(None), &log, background.handle().clone())
                 .await
                 .unwrap();
-            let mut producer = connect(&nodes.ready()[0]).await;
+            let (ready, may_finish) = (nodes.ready(), Rising::default());
+            let mut producer = connect(&ready[0]).await;
             for topic in ["a", "b", "c"] {
                 nsq::put_publish(producer.out(), topic, b"x");
                 assert_eq!(producer.next().await.unwrap(), Reply::Ok);
             }
-            let (visitors, ready) = (AtomicU32::new(0), nodes.ready());
-            tokio::join!(
-                visit(&ready[1], "a", &visitors),
-                visit(&ready[1], "b", &visitors),
-                visit(&ready[2], "c", &visitors),
-            );
+
+            let watching = async {
+                for kind in ["link_limit", "guest_limit"] {
+                    while !findings(&ready[0]).await.contains(kind) {
+                        sleep(Duration::from_millis(200)).await;
+                    }
+                }
+                may_finish.raise(1);
+            };
+            let consuming = async {
+                let [a, b, c] =
+                    [(1, "a"), (1, "b"), (2, "c")].map(|(at, topic)| consume(&ready[at], topic, &may_finish));
+                tokio::join!(biased; watching, a, b, c)
+            };
+            timeout(Duration::from_secs(120), consuming).await.expect("all messages arrive");
             nodes.stop().await;
         });
     }

@@ -7,7 +7,7 @@ use bruit_wire::human::{bytes, count, span};
 use super::Outcome;
 use crate::watch::{
     findings::Severity,
-    report::Guards,
+    report::{Guards, LimitReached},
     snapshot::{NodeRow, Snapshot},
 };
 
@@ -82,6 +82,14 @@ pub(super) fn accepting(mesh: &Snapshot, outcome: &mut Outcome) {
             let least = bytes(figures.min_free_bytes);
             let says = format!("has {} left on its disk. It refuses publishes below {least}.", bytes(free));
             outcome.findings.push(node.finding(Severity::Warn, "disk_low", says, None));
+        }
+    }
+}
+
+pub(super) fn limits(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.answering() {
+        for LimitReached { kind, says, for_ms } in &node.figures.limits {
+            outcome.lapse(node.finding(Severity::Warn, kind, says.clone(), Some(*for_ms)));
         }
     }
 }

@@ -111,11 +111,11 @@ fn a_server_that_cannot_store_what_another_replica_has_leaves_that_one_time_to_s
 fn a_server_too_many_finds_room_once_another_has_gone() {
     let mut scene = Scene::new(&[]);
     let mut offer = |server| scene.offer(NodeId::new(server), NodeId::new(server));
-    let streams: Vec<InboundId> = (1000..1256).map(|server| offer(server).unwrap()).collect();
+    let streams: Vec<InboundId> = (1000..3048).map(|server| offer(server).unwrap()).collect();
     assert!(offer(1007).is_ok(), "it opens its stream again");
-    assert_eq!(offer(2000), Err(Refusal::TooMany));
+    assert_eq!(offer(4000), Err(Refusal::TooMany));
     scene.control.inbound_ended(streams[0]);
-    assert!(scene.offer(NodeId::new(2000), NodeId::new(2000)).is_ok());
+    assert!(scene.offer(NodeId::new(4000), NodeId::new(4000)).is_ok());
 }
 
 /// A node whose stream from [`OWNER`], a member, has just ended.

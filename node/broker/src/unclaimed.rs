@@ -1,0 +1,45 @@
+//! The list of channels that may have messages which none of their consumers takes.
+
+use std::{
+    any::Any,
+    sync::{Arc, Weak},
+    task::{Wake, Waker},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Channels use this module, so it cannot name their type.
+type AnyChannel = dyn Any + Send + Sync;
+
+#[derive(Debug, Default)]
+pub(crate) struct Unclaimed {
+    listed: Mutex<Vec<Weak<AnyChannel>>>,
+    pub(crate) has_grown: Notify,
+}
+
+/// Puts a channel on the list.
+struct Bell {
+    list: Arc<Unclaimed>,
+    channel: Weak<AnyChannel>,
+}
+
+impl Unclaimed {
+    /// A waker that lists a channel, and does not keep it alive.
+    pub(crate) fn bell(self: &Arc<Self>, channel: &Arc<impl Any + Send + Sync>) -> Waker {
+        Arc::new(Bell { list: Arc::clone(self), channel: Arc::downgrade(channel) as Weak<AnyChannel> }).into()
+    }
+
+    /// Empty the list.
+    pub(crate) fn take<C: Any + Send + Sync>(&self) -> Vec<Arc<C>> {
+        let listed = std::mem::take(&mut *self.listed.lock());
+        listed.iter().filter_map(|channel| channel.upgrade()?.downcast().ok()).collect()
+    }
+}
+
+impl Wake for Bell {
+    fn wake(self: Arc<Self>) {
+        self.list.listed.lock().push(self.channel.clone());
+        self.list.has_grown.notify_one();
+    }
+}

@@ -1,0 +1,175 @@
+//! The consumers here that stand for other nodes, and when their links are ended.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_broker::{Channel, Client, Topic};
+use bruit_gossip::{Capability, NodeId, View};
+use tokio::time::Instant;
+
+use super::FEW;
+
+/// A link is idle once it has carried nothing for this long.
+const IDLE: Duration = Duration::from_secs(10);
+/// For so many messages that a channel relays, one more node is invited to take its share. A new link costs about as many packets.
+const MESSAGES_PER_INVITATION: u64 = 16;
+/// One in so many links gives way at a time when there is no room for another.
+const GIVING_WAY: usize = 16;
+
+/// By the number of their channel and their client id.
+#[derive(Default)]
+pub(super) struct Guests {
+    all: BTreeMap<(u64, u64), Guest>,
+    /// Whether a link was refused for lack of room since the last look.
+    is_crowded: bool,
+}
+
+/// A consumer that stands for another node.
+pub(super) struct Guest {
+    pub(super) node: NodeId,
+    pub(super) generation: u64,
+    pub(super) visit: Arc<Visit>,
+    /// Whether it closes its link when it is asked to. Earlier releases do not.
+    pub(super) can_detach: bool,
+    /// How many messages it had got at the last look, and when it last had any.
+    pub(super) used: (u64, Instant),
+}
+
+/// What the task of a link shares with this module.
+pub(super) struct Visit {
+    pub(super) topic: Arc<Topic>,
+    pub(super) channel: Arc<Channel>,
+    pub(super) client: Arc<Client>,
+    /// Whether the other node is to end the link as idle.
+    pub(super) is_dismissed: AtomicBool,
+}
+
+/// A channel whose messages flow to other nodes, so that more of them are due a share.
+pub(super) struct Busy {
+    pub(super) channel: Arc<Channel>,
+    pub(super) invitations: usize,
+    /// The proximity of the farthest node that has got any. Those beyond would get none.
+    pub(super) farthest: u8,
+}
+
+impl Guest {
+    /// Whether an invitation would bring it back, and it has had no message for this `long`.
+    fn may_go(&self, view: &View, now: Instant, long: Duration) -> bool {
+        let Visit { topic, channel, is_dismissed, .. } = &*self.visit;
+        now >= self.used.1 + long
+            && !is_dismissed.load(Relaxed)
+            && !(topic.name().is_ephemeral() || channel.name().is_ephemeral())
+            && self.can_detach
+            && view.can(self.node, Capability::Invitations)
+    }
+
+    fn dismiss(&self) {
+        self.visit.is_dismissed.store(true, Relaxed);
+        self.visit.client.signal.wake();
+    }
+}
+
+impl Guests {
+    /// Whether there is room for one more. If not, idle ones give way soon.
+    pub(super) fn has_room(&mut self, most: usize) -> bool {
+        self.is_crowded |= self.all.len() >= most;
+        self.all.len() < most
+    }
+
+    pub(super) fn add(&mut self, guest: Guest) {
+        self.all.insert((guest.visit.channel.number(), guest.visit.client.id), guest);
+    }
+
+    pub(super) fn remove(&mut self, visit: &Visit) {
+        self.all.remove(&(visit.channel.number(), visit.client.id));
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// How many would detach their deliveries if they were asked to close.
+    pub(super) fn detaching(&self) -> usize {
+        self.all.values().filter(|guest| guest.can_detach).count()
+    }
+
+    pub(super) fn node_of(&self, client: u64) -> Option<NodeId> {
+        self.all.iter().find(|((_, id), _)| *id == client).map(|(_, guest)| guest.node)
+    }
+
+    /// The nodes that have a link to a channel, each in its generation.
+    pub(super) fn nodes_of(&self, channel: u64) -> impl Iterator<Item = (NodeId, u64)> {
+        self.all.range((channel, 0)..=(channel, u64::MAX)).map(|(_, guest)| (guest.node, guest.generation))
+    }
+
+    /// End the links of nodes that are gone or have restarted. Their messages are delivered again.
+    pub(super) fn expel(&self, view: &View) {
+        for Guest { node, generation, visit, .. } in self.all.values() {
+            let Some(member) = view.member(*node) else { continue };
+            let known = member.peer.generation;
+            if known > *generation || (known == *generation && !member.is_live()) {
+                visit.client.close();
+            }
+        }
+    }
+
+    /// End the links that are idle, and return the channels whose links are not.
+    pub(super) fn tend(&mut self, view: &View, now: Instant, most: usize) -> Vec<Busy> {
+        let mut guests = Vec::from_iter(self.all.values_mut());
+        let mut busy = Vec::new();
+        for guests in guests.chunk_by_mut(|one, next| Arc::ptr_eq(&one.visit.channel, &next.visit.channel)) {
+            busy.extend(note_use(guests, now));
+            dismiss_surplus(guests, view, now);
+        }
+
+        if std::mem::take(&mut self.is_crowded) {
+            guests.retain(|guest| {
+                guest.may_go(view, now, super::TICK) && !guest.visit.channel.has_deliverable()
+            });
+            guests.sort_by_key(|guest| guest.used.1);
+            guests.iter().take(most.div_ceil(GIVING_WAY)).for_each(|guest| guest.dismiss());
+        }
+        busy
+    }
+}
+
+/// Note which of a channel's guests have had messages since the last look.
+fn note_use(guests: &mut [&mut Guest], now: Instant) -> Option<Busy> {
+    let (mut before, mut after, mut farthest) = (0, 0, 0);
+    for Guest { visit, used, .. } in guests.iter_mut().map(|guest| &mut **guest) {
+        let count = visit.client.message_count.load(Relaxed);
+        (before, after) = (before + used.0, after + count);
+        if count > used.0 || visit.client.in_flight.load(Relaxed) > 0 {
+            *used = (count, now);
+            farthest = farthest.max(visit.client.proximity() as u8);
+        }
+    }
+    let invitations = (after / MESSAGES_PER_INVITATION - before / MESSAGES_PER_INVITATION) as usize;
+    let channel = &guests.first().filter(|_| invitations > 0)?.visit.channel;
+    Some(Busy { channel: Arc::clone(channel), invitations, farthest })
+}
+
+/// End the idle links of a channel, beyond those that it keeps for its next message.
+fn dismiss_surplus(guests: &[&mut Guest], view: &View, now: Instant) {
+    let Some(Visit { topic, channel, .. }) = guests.first().map(|guest| &*guest.visit) else { return };
+    // An owner that is away expects no further message, and a node that only consumes not even a first one.
+    let has_published = topic.stats().message_count > 0;
+    let is_source = has_published && !topic.key().is_replica();
+    let long = if !has_published && channel.stats().client_count > 0 { super::TICK } else { IDLE };
+
+    let mut idle = Vec::from_iter(guests.iter().filter(|guest| guest.may_go(view, now, long)));
+    let staying = guests.iter().filter(|guest| !guest.visit.is_dismissed.load(Relaxed)).count();
+    let surplus = staying.saturating_sub(if is_source { FEW } else { 0 }).min(idle.len());
+    if surplus > 0 && !channel.has_deliverable() {
+        // The oldest go first, so that in the long run every node has its turn.
+        idle.sort_by_key(|guest| (Reverse(guest.visit.client.proximity()), guest.visit.client.id));
+        idle.iter().take(surplus).for_each(|guest| guest.dismiss());
+    }
+}
