@@ -108,8 +108,9 @@ pub(super) async fn run(
     };
     feed.open(link, FarEnd { owner: origin.owner, tag, version: send.version() }, Arc::clone(&stop.signal));
     stood();
-    // The next link has the same key only if it leads to the owner or its first replica. A node has none to itself as an owner.
-    let has_successor = link == origin.owner && link != relays.mesh.node_id();
+    // The next link has the same key only if it leads to the owner or its first replica. A node has none to itself as an owner,
+    // and none to others if relaying is off.
+    let has_successor = link == origin.owner && link != relays.mesh.node_id() && relays.opens_links;
     let outcome = select! {
         biased;
         outcome = hear(relays, feed, link, (recv, input), stop) => outcome,

@@ -394,6 +394,7 @@ impl Relays {
         // Run the link on the consumers' thread.
         self.env.spawn.spawn(Box::pin(async move {
             let stood = || {
+                tracing::debug!("the link to {} for {}/{} is open", origin.at.id, name.0, name.1);
                 relays.change(&name, |fed| {
                     fed.invitations.remove(&(origin.owner, origin.at.id));
                     if let Some(attempt) = fed.links.get_mut(&key) {
