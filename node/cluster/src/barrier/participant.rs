@@ -30,7 +30,13 @@ pub(super) struct Preparation {
 impl Preparation {
     pub(super) fn new(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
         core.agenda.lock().prepare(name, verb);
-        let positions = core.broker.positions(&name.topic, name.channel.as_ref());
+        let mut positions = core.broker.positions(&name.topic, name.channel.as_ref());
+        if verb == Verb::Create && core.lateness(|it, now| it.is_waiting(now)) {
+            // The channel will begin with the first message. After a restart only the catalogue knows that, and news of an
+            // earlier creation would otherwise bring back what has been finished.
+            let own = positions.iter_mut().filter(|(key, _)| !key.is_replica());
+            own.for_each(|(_, position)| position.mark = position.mark.min(1));
+        }
         Self { core: Arc::clone(core), name: name.clone(), verb, positions, at: core.now().elapsed }
     }
 
