@@ -245,7 +245,7 @@ impl Hall {
     fn watched_by(count: usize) -> (Self, Vec<Arc<Sitter>>) {
         let mut hall = Self::default();
         (0..count).for_each(|_| hall.join(3, true));
-        assert_eq!(hall.told(), []);
+        assert!(hall.told().is_empty());
         let sitters = hall.waiters.all().to_vec();
         (hall, sitters)
     }
@@ -276,7 +276,7 @@ fn as_many_watchers_are_told_as_messages_wait_and_each_in_its_turn() {
             taken[at] += 1;
         }
         // Such calls come for many reasons, and must cost nobody a turn.
-        assert_eq!(hall.publish(0), []);
+        assert!(hall.publish(0).is_empty());
     }
     assert_eq!((hall.messages, taken), (0, [3; 20]));
 }
