@@ -68,6 +68,26 @@ fn an_owner_keeps_a_few_idle_links_and_reaches_every_worker_all_the_same() {
 }
 
 #[test]
+fn workers_without_a_link_are_invited_while_the_others_have_jobs_and_room_for_more() {
+    let mesh = Mesh::without_failover(1 + KEPT + 2);
+    let owner = &mesh[0];
+    let mut workers = Vec::from_iter(mesh.iter().skip(1).map(|node| node.consumer("t", "c", 1)));
+    owner.client().publish_all("t", &["x"; KEPT + 2]);
+    let held = Vec::from_iter(workers.iter_mut().map(Client::message));
+    workers.iter_mut().zip(&held).for_each(|(worker, message)| worker.finish(&message.id));
+    owner.wait_for_relay_clients("t", "c", KEPT);
+
+    // Too few messages for an invitation by their number, and none that would have to wait at the owner.
+    workers.iter_mut().for_each(|worker| worker.ready(100));
+    let mut publisher = owner.client();
+    for _ in 0..2 * KEPT {
+        publisher.publish("t", "a long job");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    owner.wait_for_relay_clients("t", "c", KEPT + 2);
+}
+
+#[test]
 fn retired_owners_get_no_link_until_their_messages_are_due() {
     let mesh = Mesh::start(2);
     let mut worker = mesh[1].consumer("t", "c", 1);

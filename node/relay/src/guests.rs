@@ -142,16 +142,21 @@ impl Guests {
 
 /// Note which of a channel's guests have had messages since the last look.
 fn note_use(guests: &mut [&mut Guest], now: Instant) -> Option<Busy> {
-    let (mut before, mut after, mut farthest) = (0, 0, 0);
+    let (mut before, mut after, mut farthest, mut working) = (0, 0, 0, 0);
     for Guest { visit, used, .. } in guests.iter_mut().map(|guest| &mut **guest) {
         let count = visit.client.message_count.load(Relaxed);
         (before, after) = (before + used.0, after + count);
-        if count > used.0 || visit.client.in_flight.load(Relaxed) > 0 {
+        let is_working = visit.client.in_flight.load(Relaxed) > 0;
+        working += usize::from(is_working);
+        if count > used.0 || is_working {
             *used = (count, now);
             farthest = farthest.max(visit.client.proximity() as u8);
         }
     }
-    let invitations = (after / MESSAGES_PER_INVITATION - before / MESSAGES_PER_INVITATION) as usize;
+
+    // Consumers with a high RDY take more than they can work on. Once most have a job, the next would wait behind one.
+    let messages_each = if 2 * working > guests.len() { 1 } else { MESSAGES_PER_INVITATION };
+    let invitations = (after / messages_each - before / messages_each) as usize;
     let channel = &guests.first().filter(|_| invitations > 0)?.visit.channel;
     Some(Busy { channel: Arc::clone(channel), invitations, farthest })
 }
