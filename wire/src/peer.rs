@@ -225,11 +225,12 @@ mod tests {
             Purpose::News,
             Purpose::Barrier,
             Purpose::Clock,
+            Purpose::Invite,
         ];
         for (code, purpose) in (1..).zip(purposes) {
             assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));
         }
-        assert!((12..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
+        assert!((13..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
     }
 
     #[test]

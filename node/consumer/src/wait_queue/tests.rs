@@ -232,7 +232,9 @@ fn a_consumer_that_comes_first_keeps_its_place_while_it_takes_messages() {
     first.room.store(1, Relaxed);
     hall.run(&relay);
     assert_eq!(relay.waiter.wait_state(), WaitState::Parked);
-    assert_eq!(hall.waiters.look_at(), Some(STALLED));
+    // Its turn passes, and it stays parked.
+    hall.waiters.look_again(STALLED - 1);
+    assert_eq!((relay.waiter.wait_state(), hall.waiters.look_at()), (WaitState::Parked, Some(STALLED)));
     hall.now = STALLED;
     hall.waiters.look_again(hall.now);
     hall.run(&relay);

@@ -258,8 +258,15 @@ impl DiskFile for MemoryFile {
     }
 
     fn set_len(&self, len: u64) -> BoxFut<'_, io::Result<()>> {
-        self.content.lock().resize(usize::try_from(len).unwrap(), 0);
-        Box::pin(async { Ok(()) })
+        Box::pin(async move {
+            let (mut faults, mut content) = (self.faults.lock(), self.content.lock());
+            if let Some(room) = &mut faults.room {
+                let growth = len.saturating_sub(content.len() as u64);
+                *room = room.checked_sub(growth).ok_or(io::ErrorKind::StorageFull)?;
+            }
+            content.resize(usize::try_from(len).unwrap(), 0);
+            Ok(())
+        })
     }
 
     fn size(&self) -> BoxFut<'_, io::Result<u64>> {
