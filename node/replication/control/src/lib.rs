@@ -306,8 +306,12 @@ impl Control {
                 );
             }
         }
+        let mut feeders = BTreeMap::<NodeId, usize>::new();
+        for owner in self.inbound.values().flat_map(|stream| &stream.owners) {
+            *feeders.entry(*owner).or_default() += 1;
+        }
         for (id, owner) in &self.owners {
-            let feeders = self.inbound.values().filter(|stream| stream.owners.contains(id)).count();
+            let feeders = feeders.get(id).copied().unwrap_or(0);
             assert!(feeders + usize::from(owner.is_served()) <= 1, "copies follow one server at a time");
             assert_eq!(
                 owner.is_served(),

@@ -110,7 +110,8 @@ fn a_server_that_cannot_store_what_another_replica_has_leaves_that_one_time_to_s
 #[test]
 fn a_server_too_many_finds_room_once_another_has_gone() {
     let mut scene = Scene::new(&[]);
-    let mut offer = |server| scene.offer(NodeId::new(server), NodeId::new(server));
+    let own = |server| Offer { server, generation: 1, owners: vec![server] };
+    let mut offer = |server| scene.control.accept(own(NodeId::new(server))).map(|(stream, _)| stream);
     let streams: Vec<InboundId> = (1000..3048).map(|server| offer(server).unwrap()).collect();
     assert!(offer(1007).is_ok(), "it opens its stream again");
     assert_eq!(offer(4000), Err(Refusal::TooMany));
