@@ -305,8 +305,11 @@ impl Catalogue {
             self.names_changed();
         }
         self.notes.forget_until(week_ago);
-        let spared = Vec::from_iter(self.doomed.extract_if(.., |_, until| *until <= now.elapsed));
-        spared.iter().for_each(|(name, _)| self.name_changed(name));
+        let spared = self.doomed.iter().filter(|(_, until)| **until <= now.elapsed);
+        for name in Vec::from_iter(spared.map(|(name, _)| name.clone())) {
+            self.doomed.remove(&name);
+            self.name_changed(&name);
+        }
         if self.clock.reset_if_run_away(now) {
             self.calm(now);
         }

@@ -82,7 +82,7 @@ fn workers_without_a_link_are_invited_while_the_others_have_jobs_and_room_for_mo
     let mut publisher = owner.client();
     for _ in 0..2 * KEPT {
         publisher.publish("t", "a long job");
-        std::thread::sleep(Duration::from_millis(50));
+        wait::pause(Duration::from_millis(50));
     }
     owner.wait_for_relay_clients("t", "c", KEPT + 2);
 }

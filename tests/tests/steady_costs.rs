@@ -1,5 +1,7 @@
 //! What must not cost more as a node gets busier or fuller. These tests count files and bytes, never time.
 
+#![expect(clippy::disallowed_types, reason = "the tests hold files of a node open from outside")]
+
 use std::{
     collections::BTreeMap,
     fs::{self, File},

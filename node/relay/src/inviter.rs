@@ -80,8 +80,9 @@ impl Inviter {
         self.follow_channels(relays, now);
 
         let mut mail = Mail::default();
-        let due = Vec::from_iter(self.agenda.extract_if(.., |_, at| *at <= now).map(|(number, _)| number));
+        let due = Vec::from_iter(self.agenda.iter().filter(|(_, at)| **at <= now).map(|(number, _)| *number));
         for number in due {
+            self.agenda.remove(&number);
             self.look_at(relays, number, now, &mut mail);
         }
         mail.send(relays);
