@@ -35,7 +35,7 @@ impl dyn Disk {
         self.sync_dir(dir).await
     }
 
-    /// Write `content` behind the first `len` bytes of a file that [`replace_small`](Self::replace_small) has made, and sync it. A
+    /// Write `content` behind the first `len` bytes of a file that `replace_small` has made, and sync it. A
     /// crash may leave any part of it.
     ///
     /// # Errors

@@ -41,7 +41,7 @@ impl dyn Spawn {
         result.await.map_err(|_| io::Error::other("the node is stopping"))
     }
 
-    /// Like [`run`](Self::run), but cancelling the call never blocks: `work` ends when this runtime next gets to it.
+    /// Like `run`, but cancelling the call never blocks: `work` ends when this runtime next gets to it.
     ///
     /// # Errors
     /// The runtime has shut down.
