@@ -96,9 +96,11 @@ fn its_pages_show_the_same_whichever_node_is_asked() {
         for node in nsqds(&nodes) {
             assert!(get(node, "/info")["http_port"].is_number());
         }
-        let debug = get(*lookupd, "/debug");
+        // Who holds a channel travels by gossip, apart from who holds its topic.
         for key in ["topic:t:", "channel:t:c"] {
-            assert_eq!(debug[key].as_array().map(Vec::len), Some(3), "{key} in {debug}");
+            wait::until(&format!("/debug lists all nodes for {key}"), || {
+                get(*lookupd, "/debug")[key].as_array().map(Vec::len) == Some(3)
+            });
         }
         assert_eq!(lookupd.get("/ping").outcome(), (200, "OK".to_owned()));
         assert_eq!(lookupd.get("/lookup?topic=none").status, 404);
