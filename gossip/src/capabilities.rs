@@ -21,6 +21,8 @@ pub enum Capability {
     Clock = 5,
     /// It tells which channels it consumes, opens links when it is invited, and invites others.
     Invitations = 6,
+    /// It follows the policy `home`: it forwards publishes to the home of their topic, and can be one.
+    Homes = 7,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -37,8 +39,11 @@ impl Capabilities {
         .with(Capability::Lanes)
         .with(Capability::Dismissals);
     /// What every release can do that announces its capabilities.
-    const OF_0_3: Self =
-        Self::OF_0_2.with(Capability::Positions).with(Capability::Clock).with(Capability::Invitations);
+    const OF_0_3: Self = Self::OF_0_2
+        .with(Capability::Positions)
+        .with(Capability::Clock)
+        .with(Capability::Invitations)
+        .with(Capability::Homes);
     /// What this node announces. New capabilities are added here, and not above.
     pub const OWN: Self = Self::OF_0_3;
 

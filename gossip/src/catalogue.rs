@@ -40,6 +40,7 @@ mod departures;
 mod exchange;
 mod failovers;
 mod hidden;
+mod homes;
 mod instances;
 mod lags;
 mod news;
@@ -58,6 +59,8 @@ pub use exchange::Merged;
 pub(crate) use failovers::FailoverNodes;
 pub use failovers::{FAILOVER_OWNERS_MAX, rank};
 pub(crate) use hidden::Hide;
+pub(crate) use homes::Homes;
+pub use homes::{Home, HomeChange, Term};
 use instances::Instance;
 pub use lags::Lag;
 use news::Outbox;
@@ -121,6 +124,7 @@ pub struct Catalogue {
     registrants: Registrants,
     notes: Notes,
     policies: Arc<Policies>,
+    homes: Arc<Homes>,
     /// By node: of whose messages it has copies.
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
     /// What each node has last said about its disk and itself.
@@ -161,6 +165,7 @@ impl Catalogue {
             registrants: Registrants::default(),
             notes: Notes::default(),
             policies: Arc::default(),
+            homes: Arc::default(),
             failovers: BTreeMap::new(),
             storages: BTreeMap::new(),
             lags: BTreeMap::new(),
@@ -387,7 +392,7 @@ impl Catalogue {
         let names = self.names.snapshot();
         let hidden = Arc::clone(&self.hidden);
         let view = View::new(self.me, members, registrants, names, hidden, failover_nodes);
-        Arc::new(view.with_notes(&self.policies, storages))
+        Arc::new(view.with_notes(&self.policies, &self.homes, storages))
     }
 
     /// Return a number that rises with every change that a view shows, changes of members aside.

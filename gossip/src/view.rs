@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     About, Capabilities, Capability, ChannelHash, Interest, Name, NodeId, Peer,
-    catalogue::{FailoverNodes, Hide, Policies, Policy, Statement, Storage, differing, naming},
+    catalogue::{FailoverNodes, Hide, Home, Homes, Policies, Policy, Statement, Storage, differing, naming},
     fact::{Items, holds},
     names::{Handle, Mark, Table},
     stamp::Stamp,
@@ -94,6 +94,7 @@ pub struct View {
     names: Table,
     hidden: Arc<Hidden>,
     policies: Arc<Policies>,
+    homes: Arc<Homes>,
     failover_nodes: FailoverNodes,
     storages: BTreeMap<NodeId, Statement>,
 }
@@ -111,6 +112,7 @@ impl View {
             names: Table::default(),
             hidden: Arc::default(),
             policies: Arc::default(),
+            homes: Arc::default(),
             failover_nodes: FailoverNodes::new(),
             storages: BTreeMap::new(),
         }
@@ -146,12 +148,29 @@ impl View {
                 !own.any(|endpoint| known.contains(&endpoint))
             });
         }
-        let (policies, storages) = Default::default();
-        Self { me, members, held, missed, registrants, names, hidden, failover_nodes, policies, storages }
+        let (policies, homes, storages) = Default::default();
+        Self {
+            me,
+            members,
+            held,
+            missed,
+            registrants,
+            names,
+            hidden,
+            failover_nodes,
+            policies,
+            homes,
+            storages,
+        }
     }
 
-    pub(crate) fn with_notes(self, policies: &Arc<Policies>, storages: BTreeMap<NodeId, Statement>) -> Self {
-        Self { policies: Arc::clone(policies), storages, ..self }
+    pub(crate) fn with_notes(
+        self,
+        policies: &Arc<Policies>,
+        homes: &Arc<Homes>,
+        storages: BTreeMap<NodeId, Statement>,
+    ) -> Self {
+        Self { policies: Arc::clone(policies), homes: Arc::clone(homes), storages, ..self }
     }
 
     /// Return what a member says about its disk. `None` until that has arrived, and for earlier releases.
@@ -208,6 +227,24 @@ impl View {
     #[must_use]
     pub fn has_policies_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.policies, &other.policies)
+    }
+
+    /// Return what is known of a topic's homes. That stays for a while after it has ceased to need one.
+    #[must_use]
+    pub fn home(&self, topic: &str) -> Option<&Home> {
+        self.homes.get(topic).map(|home| &**home)
+    }
+
+    /// Return the same for all topics, by name.
+    pub fn homes(&self) -> impl Iterator<Item = (&TopicName, &Home)> {
+        self.homes.iter().map(|(topic, home)| (topic, &**home))
+    }
+
+    /// Return the topics whose homes differ between this view and another. Some may come twice.
+    pub fn homes_differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a TopicName> {
+        let (one, other) = (&*self.homes, &*other.homes);
+        let unshared = one.unshared(other).chain(other.unshared(one)).map(|(topic, _)| topic);
+        unshared.filter(|topic| one.get(*topic) != other.get(*topic))
     }
 
     /// Return the node whose view this is.

@@ -14,7 +14,7 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 use bruit_access::auth::Auth;
 use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Opening, Tasks};
-use bruit_clients::ServerFacts;
+use bruit_clients::{Parts, ServerFacts};
 use bruit_cluster::{MeshHandle, policies};
 use bruit_config::{NSQ_VERSION, Ports};
 use bruit_env::{
@@ -22,6 +22,7 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
 };
 use bruit_gossip::NodeId;
+use bruit_homes::Homes;
 use bruit_http::listen::{Address, listen, listen_in_background};
 use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
@@ -152,6 +153,7 @@ fn run_boxed<'a>(
 /// A running node, with what is needed to stop it.
 struct Running {
     deliveries: Deliveries,
+    homes: Arc<Homes>,
     tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
@@ -206,6 +208,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let replication = Replication::start(&config, &env, &broker, &mesh, mesh_exiting).await;
     let replication = replication.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
+    let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
     let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     if let Some(acceptor) = acceptor.clone() {
@@ -223,6 +226,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         relays: Arc::clone(&deliveries.relays),
         pulls: Arc::clone(&deliveries.pulls),
         replication,
+        homes: Arc::clone(&homes),
         auth,
     };
     let retired = retire_on_request(&figures, &exiting);
@@ -234,9 +238,13 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let (peers, served) = serve_http(http, &HttpState::new(figures, lookups, ports), &exiting);
     if let Some(tcp) = tcp {
         let relays = Arc::clone(&deliveries.relays);
-        let clients =
-            bruit_clients::serve(tcp, Arc::clone(&broker), relays, mesh, facts, env.clone(), exiting);
-        env.spawn.spawn(Box::pin(clients));
+        env.spawn.spawn(Box::pin(bruit_clients::serve(
+            tcp,
+            Parts { broker, relays, mesh, homes: Arc::clone(&homes) },
+            facts,
+            env.clone(),
+            exiting,
+        )));
     }
     let says = Ready {
         tcp_address,
@@ -252,6 +260,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     };
     let node = Running {
         deliveries,
+        homes,
         tasks,
         served,
         parted,
@@ -295,6 +304,7 @@ impl Running {
     async fn stop(self, died: bool) -> Result<(), RunError> {
         let Self {
             deliveries,
+            homes,
             mut tasks,
             served,
             parted,
@@ -305,6 +315,9 @@ impl Running {
             retired: _,
             _peers,
         } = self;
+        if !died {
+            homes.hand_over().await;
+        }
         deliveries.stop(&exit).await;
         let broker = deliveries.broker;
         broker.close_clients();
@@ -314,6 +327,7 @@ impl Running {
                 _ = &mut tasks.committed => true,
                 () = drain::flush(&broker) => false,
             };
+        homes.parted().await;
         mesh_exit.tell();
         // Closed connections put back their messages in flight, so the last checkpoint contains them. The commit
         // loop still runs, so publishers get their answers first.

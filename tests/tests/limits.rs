@@ -101,7 +101,11 @@ const TESTS: &[(&str, &str)] = &[
     ("bodies that applications have yet to read", "push_budgets::an_application_that_reads_nothing"),
     ("a request to the SQS API", "world::sqs_requests_that_no_sdk_sends"),
     ("policies of the mesh, when a queue needs one more", "world::sqs_leaves_room_for_other_policies"),
-    ("a send's wait for the home of its FIFO queue", "world::sqs_when_nodes_go"),
+    (
+        "a publish's wait for the [home](homes.md) of its topic",
+        "homes::without_a_replica_publishes_are_refused",
+    ),
+    ("publishes on their way to homes", "homes::publishes_that_wait_for_a_home_are_bounded"),
     ("move tasks of a node", "node/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
     ("answers kept for ReceiveRequestAttemptId", "node/sqs/src/recent.rs::the_oldest_entries_make_room"),
     (

@@ -35,6 +35,7 @@ mod findings;
 mod headers;
 mod health;
 mod history;
+mod homes;
 mod hostile;
 mod http_admin;
 mod http_guard;

@@ -70,6 +70,8 @@ pub enum Purpose {
     Clock = 11,
     /// Ask a node to open links; see [`invitation`](crate::invitation).
     Invite = 12,
+    /// Forward publishes to the home of their topic, or ask what earlier homes have left: see `node/homes`.
+    Home = 13,
 }
 
 /// The caller's first message.
@@ -155,6 +157,7 @@ impl Purpose {
             Self::Barrier,
             Self::Clock,
             Self::Invite,
+            Self::Home,
         ];
         all.into_iter().find(|purpose| *purpose as u8 == code)
     }
@@ -226,6 +229,7 @@ mod tests {
             Purpose::Barrier,
             Purpose::Clock,
             Purpose::Invite,
+            Purpose::Home,
         ];
         for (code, purpose) in (1..).zip(purposes) {
             assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));

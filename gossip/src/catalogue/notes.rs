@@ -21,6 +21,7 @@
 //! 5   of whose messages a node has copies: see `failovers`
 //! 6   a node that has handed over its messages before it went: see `departures`
 //! 7   a clock that was behind: see `lags`
+//! 8   the home of a topic: see `homes`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -250,7 +251,21 @@ impl Catalogue {
         self.note_failover(&note);
         self.note_storage(&note);
         self.note_lag(&note);
+        self.note_home(&note);
         Some(())
+    }
+
+    /// Write a note, and return it to be broadcast. `None` if there is no room for it.
+    pub(super) fn write_note(
+        &mut self,
+        now: Now,
+        key: &[u8],
+        value: &[u8],
+    ) -> Option<(super::NewsKey, Bytes)> {
+        self.tick(now);
+        let bytes = Note { stamp: self.clock.next(now), key, value }.to_bytes();
+        self.keep_note(&bytes)?;
+        Some((super::NewsKey::of_note(key), bytes.into()))
     }
 
     /// Process a note that a peer passed on.

@@ -126,7 +126,7 @@ impl Note<'_> {
 
     /// Whether the note is saved with the names.
     pub(super) const fn is_saved(&self) -> bool {
-        matches!(self.key, [NAME | GONE | POLICY | super::lags::LAG, ..])
+        matches!(self.key, [NAME | GONE | POLICY | super::lags::LAG | super::homes::HOME, ..])
     }
 }
 

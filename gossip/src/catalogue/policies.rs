@@ -80,7 +80,7 @@ impl Catalogue {
         }
         let value =
             [&[u8::from(value.is_some()), text.len() as u8][..], text.as_bytes(), by.as_bytes()].concat();
-        self.write_policy(now, &note_key(pattern, key), &value)
+        self.write_note(now, &note_key(pattern, key), &value)
     }
 
     /// Unset a policy of a queue that is gone. That is forgotten after a week, so queues that come and go use up no room.
@@ -90,19 +90,12 @@ impl Catalogue {
         (pattern, key): (&str, &str),
     ) -> Option<(NewsKey, Bytes)> {
         let key = note_key(pattern, key);
-        self.policies.get(&key[..]).is_some().then(|| self.write_policy(now, &key, &[])).flatten()
+        self.policies.get(&key[..]).is_some().then(|| self.write_note(now, &key, &[])).flatten()
     }
 
     /// The note that has last set or unset a policy.
     pub(crate) fn note_of_policy(&self, pattern: &str, key: &str) -> Option<Bytes> {
         self.notes.get(&note_key(pattern, key))
-    }
-
-    fn write_policy(&mut self, now: Now, key: &[u8], value: &[u8]) -> Option<(NewsKey, Bytes)> {
-        self.tick(now);
-        let bytes = Note { stamp: self.clock.next(now), key, value }.to_bytes();
-        self.keep_note(&bytes)?;
-        Some((NewsKey::of_note(key), bytes.into()))
     }
 
     /// Whether a user may set this policy without exceeding [`POLICIES_MAX`].

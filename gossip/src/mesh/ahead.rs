@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
-use super::Mesh;
-use crate::{Boundary, BoundaryId, Deletion, Entry, Heard, Name, NodeId, Now, Verb};
+use super::{Mesh, spread::NewsId};
+use crate::{
+    Boundary, BoundaryId, Deletion, Entry, Heard, HomeChange, Name, NodeId, Now, Verb, packet::Item,
+};
 
 /// A part of the catalogue that another node takes in at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +55,20 @@ impl Mesh {
     pub fn excerpt_of_policies<'a>(&self, policies: impl Iterator<Item = (&'a str, &'a str)>) -> Excerpt {
         let notes = policies.filter_map(|(pattern, key)| self.catalogue.note_of_policy(pattern, key));
         Excerpt { marks: Vec::new(), notes: notes.map(Vec::from).collect() }
+    }
+
+    /// Change the homes of topics, and tell the others. Return the same news, to bring it to them sooner.
+    pub fn change_homes(&mut self, now: Now, changes: &[(TopicName, HomeChange)]) -> Excerpt {
+        let mut notes = Vec::new();
+        for (topic, change) in changes {
+            if let Some((key, note)) = self.catalogue.change_home(now, topic, change) {
+                self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+                notes.push(note.into());
+            }
+        }
+        self.follow_catalogue(now);
+        self.spur(now);
+        Excerpt { marks: Vec::new(), notes }
     }
 
     /// Take in what a member has brought. It tells the others itself, and exchanges reach the rest.

@@ -12,6 +12,8 @@ const PREFIX: &str = "bruit-header-";
 /// For a value that HTTP cannot carry.
 const BASE64_PREFIX: &str = "bruit-base64-";
 const CLOUD_EVENT_PREFIX: &str = "ce-";
+/// HTTP clients send it with a request that they may repeat, so it suits the policy `dedupe`. It is pushed with the prefix.
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// W3C's lists. They may come in several lines, which mean the same as one line with commas.
 const LISTS: [&str; 2] = ["tracestate", "baggage"];
 
@@ -39,6 +41,11 @@ pub fn from_http(request: &HeaderMap) -> Result<HeaderBlock, String> {
         } else if let Some(name) = name.strip_prefix(PREFIX).or(keeps_its_name(name).then_some(name)) {
             values.try_for_each(|value| add(name, value))?;
         }
+    }
+
+    // It was not always kept, so it must not become a reason to refuse a request.
+    if let Some(key) = request.get(IDEMPOTENCY_KEY) {
+        let _ = block.add(IDEMPOTENCY_KEY, key.as_bytes());
     }
     Ok(block)
 }

@@ -89,6 +89,8 @@ struct ChannelCore {
     too_old: Option<u64>,
     /// Whether publishes are refused because too many messages wait.
     full: bool,
+    /// See [`Channel::set_depth_elsewhere`].
+    depth_elsewhere: u64,
     deleted: bool,
     /// Redeliveries ordered during a failover that this process has carried out, with their due times.
     resumed: RangeMap<u64>,
@@ -131,6 +133,7 @@ impl Channel {
             over_bounds: false,
             too_old: None,
             full: false,
+            depth_elsewhere: 0,
             deleted: false,
             resumed: RangeMap::default(),
             recovered: boundaries::Reentries::default(),

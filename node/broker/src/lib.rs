@@ -44,8 +44,8 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    Backoff, ERRORS, EVENTS, Gate, HomeText, KEYS, Keep, LEASE_MAX, Policies, Policy, glob_for, json_at,
-    named_topic, span,
+    Backoff, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, LEASE_MAX, Policies, Policy, SQS_DEDUPE,
+    SQS_HOME, glob_for, json_at, named_topic, span,
 };
 
 pub use self::{
@@ -86,7 +86,7 @@ pub use self::{
         boundaries::Position,
         browse::Browsed,
         history::{Picked, Seen, Selector},
-        stager::Stager,
+        stager::{Numbered, Stager},
         usage::{Usage, Why},
     },
 };

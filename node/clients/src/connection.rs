@@ -23,6 +23,7 @@ use std::{
 use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_cluster::MeshHandle;
 use bruit_env::{Conn, exit::Exit};
+use bruit_homes::{Homes, Sequence};
 use bruit_layers::Layered;
 use bruit_relay::{Relays, Subscription};
 use bruit_wire::{
@@ -61,6 +62,8 @@ const OUTPUT_TIGHT: usize = 16 * 1024;
 const OUTPUT_BACKED_UP: usize = 2 * OUTPUT_MAX;
 /// No commands are read while this many answers are owed.
 const OWED_MAX: usize = 64 * 1024;
+/// No commands are read while this many bytes of a client's publishes are on their way to homes.
+const FORWARDED_MAX: usize = 8 * 1024 * 1024;
 /// After a fatal error: how long the client may go on sending, and how much of that is read. Closing at once could
 /// reset the connection before the client has read the error.
 const LINGER: Duration = Duration::from_secs(1);
@@ -81,10 +84,20 @@ enum End {
     Trunk,
 }
 
+/// The parts of a node that clients use.
+#[derive(Clone)]
+pub struct Parts {
+    pub broker: Arc<Broker>,
+    pub relays: Arc<Relays>,
+    pub mesh: MeshHandle,
+    pub homes: Arc<Homes>,
+}
+
 struct Connection {
     broker: Arc<Broker>,
     relays: Arc<Relays>,
     mesh: MeshHandle,
+    homes: Arc<Homes>,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     session: Session,
@@ -111,6 +124,8 @@ struct Connection {
     timer: Pin<Box<Sleep>>,
     topic: Option<Arc<Topic>>,
     published: u64,
+    /// `None` until it publishes to a topic that has a home.
+    sequence: Option<Sequence>,
     subscription: Option<Subscription>,
     establishing: Establishing,
     first_delivery: FirstDelivery,
@@ -121,9 +136,7 @@ struct Connection {
 
 /// Serve a connection until it ends. If the caller turns out to be another node, return the connection instead.
 pub(super) async fn run(
-    broker: Arc<Broker>,
-    relays: Arc<Relays>,
-    mesh: MeshHandle,
+    Parts { broker, relays, mesh, homes }: Parts,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     seed: u64,
@@ -139,6 +152,7 @@ pub(super) async fn run(
         broker,
         relays,
         mesh,
+        homes,
         client,
         facts,
         session,
@@ -159,6 +173,7 @@ pub(super) async fn run(
         timer,
         topic: None,
         published: 0,
+        sequence: None,
         subscription: None,
         establishing: Establishing::Not,
         first_delivery: FirstDelivery::Now,
@@ -197,7 +212,7 @@ impl Connection {
                 reads += usize::from(read);
             }
             progressed |= self.poll_establishing(cx);
-            progressed |= self.settle();
+            progressed |= self.settle(cx);
             progressed |= !self.ending && self.deliver(cx);
             let Ok(wrote) = self.write(cx) else { return Poll::Ready(Err(())) };
             progressed |= wrote;
@@ -235,6 +250,10 @@ impl Connection {
     /// Read once, and take the received commands. Return whether anything happened.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, ()> {
         if self.is_backed_up() || self.upgrade.holds_reading() {
+            if self.outbox.forwarded() > 0 {
+                // The client is not silent: it waits for a home.
+                self.deadlines.command(Instant::now());
+            }
             return Ok(false);
         }
         // Leave further publishes in the socket. What is read counts as unfinished input, and too much of that ends connections.
@@ -315,7 +334,9 @@ impl Connection {
     }
 
     fn is_backed_up(&self) -> bool {
-        self.output() >= OUTPUT_BACKED_UP || self.outbox.owed() >= OWED_MAX
+        let forwarded = self.outbox.forwarded();
+        let has_forwarded_enough = forwarded >= FORWARDED_MAX || (forwarded > 0 && self.homes.is_crowded());
+        self.output() >= OUTPUT_BACKED_UP || self.outbox.owed() >= OWED_MAX || has_forwarded_enough
     }
 
     /// Take the commands in [`Self::input`].
@@ -357,9 +378,9 @@ impl Connection {
     }
 
     /// Answer publishes that are now durable.
-    fn settle(&mut self) -> bool {
+    fn settle(&mut self, cx: &mut Context<'_>) -> bool {
         let commits = self.broker.commits();
-        match self.outbox.settle(commits.settled(), |ticket| commits.outcome(ticket)) {
+        match self.outbox.settle(cx, commits.settled(), |ticket| commits.outcome(ticket)) {
             Ok(progressed) => progressed,
             Err(error) => {
                 self.outbox.forget_owed();

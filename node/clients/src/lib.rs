@@ -10,4 +10,4 @@ mod listener;
 mod outbox;
 mod session;
 
-pub use self::{listener::serve, session::ServerFacts};
+pub use self::{connection::Parts, listener::serve, session::ServerFacts};

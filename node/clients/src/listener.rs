@@ -2,13 +2,13 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use bruit_broker::Broker;
-use bruit_cluster::MeshHandle;
 use bruit_env::{Conn, Env, Listener, LogThrottle, exit::Exiting};
-use bruit_relay::Relays;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{connection, session::ServerFacts};
+use super::{
+    connection::{self, Parts},
+    session::ServerFacts,
+};
 
 /// Delay after a failed accept, for example because the node is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -16,9 +16,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Accept connections until the node exits. Those beyond the limit are closed at once.
 pub async fn serve(
     mut listener: Box<dyn Listener>,
-    broker: Arc<Broker>,
-    relays: Arc<Relays>,
-    mesh: MeshHandle,
+    parts: Parts,
     facts: Arc<ServerFacts>,
     env: Env,
     exit: Exiting,
@@ -27,15 +25,12 @@ pub async fn serve(
     let places = Arc::new(Semaphore::new(facts.limits.max_connections.min(Semaphore::MAX_PERMITS)));
     let refusals = LogThrottle::default();
     let start = |conn: Conn, peer: SocketAddr, place: OwnedSemaphorePermit| {
-        let client = broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
+        let client = parts.broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
         let mut seed = [0; 8];
         env.entropy.fill(&mut seed);
-        let (broker, relays, facts, mesh) =
-            (Arc::clone(&broker), Arc::clone(&relays), Arc::clone(&facts), mesh.clone());
+        let (mesh, parts, facts) = (parts.mesh.clone(), parts.clone(), Arc::clone(&facts));
         env.spawn.spawn(Box::pin(async move {
-            let trunk =
-                connection::run(broker, relays, mesh.clone(), client, facts, u64::from_le_bytes(seed), conn)
-                    .await;
+            let trunk = connection::run(parts, client, facts, u64::from_le_bytes(seed), conn).await;
             if let Some(conn) = trunk
                 && let Err(error) = mesh.accept_trunk(conn).await
             {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use bruit_broker::{Output, Refused, Settled, Ticket};
+use bruit_homes::Forwarded;
 use bruit_wire::nsq::{self, ClientError};
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
@@ -41,6 +42,8 @@ pub(super) fn refused(command: &str, why: &Refused) -> ClientError {
 enum Owed {
     /// `OK` for `count` commands of one kind, once their batch is durable.
     Acknowledgement { ticket: Ticket, count: usize, command: &'static str },
+    /// The same once the home of their topic has answered. Their batch has so many `bytes`.
+    Forwarded { answer: Forwarded, bytes: usize, count: usize, command: &'static str },
     /// A frame that is ready to send.
     Frame(Bytes),
 }
@@ -63,6 +66,7 @@ pub(super) struct Outbox {
     subscribed: Subscribed,
     owed: VecDeque<Owed>,
     owed_count: usize,
+    forwarded: usize,
     /// Frames waiting for the socket.
     pub(super) frames: Output,
     bytes: usize,
@@ -81,6 +85,24 @@ impl Outbox {
             }
             _ => self.owed.push_back(Owed::Acknowledgement { ticket, count, command }),
         }
+    }
+
+    /// Owe `count` times `OK` once a home has stored a batch of so many `bytes`.
+    pub(super) fn acknowledge_forwarded(
+        &mut self,
+        answer: Forwarded,
+        bytes: usize,
+        count: usize,
+        command: &'static str,
+    ) {
+        self.owed_count += count;
+        self.forwarded += bytes;
+        self.owed.push_back(Owed::Forwarded { answer, bytes, count, command });
+    }
+
+    /// Bytes of publishes that homes have yet to answer.
+    pub(super) const fn forwarded(&self) -> usize {
+        self.forwarded
     }
 
     /// Send a frame after the answers owed before it.
@@ -136,11 +158,12 @@ impl Outbox {
     /// The error for the client if a publish failed; later answers are not sent.
     pub(super) fn settle(
         &mut self,
+        cx: &mut Context<'_>,
         settled: Settled,
         outcome: impl Fn(Ticket) -> Result<(), Refused>,
     ) -> Result<bool, ClientError> {
         let mut progressed = false;
-        while let Some(front) = self.owed.front() {
+        while let Some(front) = self.owed.front_mut() {
             match front {
                 Owed::Acknowledgement { ticket, .. } if !settled.covers(*ticket) => break,
                 Owed::Acknowledgement { ticket, count, command } => {
@@ -149,6 +172,15 @@ impl Outbox {
                         self.subscribed = Subscribed::Leaving;
                     }
                     let count = *count;
+                    self.owed_count -= count;
+                    self.owed.pop_front();
+                    self.send_oks(count);
+                }
+                Owed::Forwarded { answer, bytes, count, command } => {
+                    let Poll::Ready(answer) = Pin::new(answer).poll(cx) else { break };
+                    answer.map_err(|why| refused(command, &why))?;
+                    let count = *count;
+                    self.forwarded -= *bytes;
                     self.owed_count -= count;
                     self.owed.pop_front();
                     self.send_oks(count);
@@ -176,7 +208,7 @@ impl Outbox {
     /// Drop all owed answers, because the connection ends.
     pub(super) fn forget_owed(&mut self) {
         self.owed.clear();
-        self.owed_count = 0;
+        (self.owed_count, self.forwarded) = (0, 0);
     }
 
     /// Write as much as the socket accepts. Return `true` if anything was written, and pending if nothing could

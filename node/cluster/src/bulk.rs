@@ -137,8 +137,16 @@ impl MeshHandle {
         // Boxed, or every link would keep the memory of a handshake.
         match Box::pin(trunk::open(self, peer, purpose)).await? {
             Some(stream) => Ok(stream),
-            None => Ok(self.core.pool()?.open(peer, purpose).await?.into()),
+            None => self.open_over_quic(peer, purpose).await,
         }
+    }
+
+    /// The same for a stream that is too short to be worth a trunk.
+    ///
+    /// # Errors
+    /// As [`open_bulk`](Self::open_bulk).
+    pub async fn open_over_quic(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
+        Ok(self.core.pool()?.open(peer, purpose).await?.into())
     }
 
     /// Ping the peer at the other end of a connection.

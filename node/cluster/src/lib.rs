@@ -357,7 +357,7 @@ async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Invite => invitations::serve(core, from, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh, from, stream).await,
-        Purpose::Relay | Purpose::Copy => {
+        Purpose::Relay | Purpose::Copy | Purpose::Home => {
             mesh.dispatch(from, purpose, stream.into());
             Ok(())
         }

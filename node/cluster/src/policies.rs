@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bruit_broker::{Broker, Policies, Policy, glob_for, named_topic};
+use bruit_broker::{Broker, Gates, HOME, Policies, Policy, glob_for, named_topic};
 use bruit_config::Config;
-use bruit_gossip::{Input, View};
+use bruit_gossip::{Capability, Input, View};
 use bruit_wire::ChannelName;
 
 use super::MeshHandle;
@@ -14,8 +14,14 @@ use super::MeshHandle;
 pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<View> {
     let view = mesh.view();
     let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
-    broker.set_policies(Policies::new(of(&view, configured)).keeping_all(is_provisional));
+    let gates = view.homes().map(|(topic, _)| (topic.as_str(), gates_of(&view, topic.as_str())));
+    broker.set_policies(Policies::new(of(&view, configured)).keeping_all(is_provisional).with_gates(gates));
     view
+}
+
+/// What every node has to be able to do for a policy to hold, if earlier releases cannot.
+pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
+    (key == HOME && value == "one").then_some(Capability::Homes)
 }
 
 /// Warn of patterns in the settings that match nothing, and that would if they were no regular expressions.
@@ -53,19 +59,21 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
         let view = mesh.view();
         if broker.policies().keeps_all() != is_provisional {
             followed = apply(&mesh, &broker, &configured);
-        } else if !followed.has_policies_of(&view) {
+        } else if !followed.has_policies_of(&view) || view.homes_differing(&followed).next().is_some() {
             let differing = view.policies_differing(&followed);
-            followed = match differing.iter().map(|policy| named_topic(&policy.pattern)).collect() {
-                Some(topics) => apply_to(&topics, &view, &broker, &configured),
-                None => apply(&mesh, &broker, &configured),
-            };
+            let moved = view.homes_differing(&followed).map(|topic| Some(topic.as_str()));
+            followed =
+                match differing.iter().map(|policy| named_topic(&policy.pattern)).chain(moved).collect() {
+                    Some(topics) => apply_to(&topics, &view, &broker, &configured),
+                    None => apply(&mesh, &broker, &configured),
+                };
         }
         mesh.core.progress.policies_followed.raise(shown);
         mesh.view_after(shown).await;
     }
 }
 
-/// Like [`apply`], if only policies that name these topics have changed. Thousands of queues may each have their own.
+/// Like [`apply`], if only the homes of these topics, or policies that name them, have changed. Thousands of queues may each have their own.
 fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configured: &[Policy]) -> Arc<View> {
     let naming = |topic: &str| {
         let shared = Vec::from_iter(view.policies_naming(topic).map(followed));
@@ -77,8 +85,14 @@ fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configur
         [shared, own].concat()
     };
     let policies = broker.policies().with_topics(topics.iter().map(|topic| (*topic, naming(topic))));
+    let policies = policies.with_gates(topics.iter().map(|topic| (*topic, gates_of(view, topic))));
     broker.set_policies_of(policies, topics.iter().copied());
     Arc::clone(view)
+}
+
+fn gates_of(view: &View, topic: &str) -> Option<Gates> {
+    let home = view.home(topic)?;
+    Some(Gates { term: home.current()?.number, open: home.gates.clone() })
 }
 
 fn followed(policy: &bruit_gossip::Policy) -> Policy {

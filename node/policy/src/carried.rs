@@ -1,12 +1,11 @@
 //! The policies in which the SQS API keeps what it knows of a queue. Pure.
 //!
 //! As policies they are spread, saved and exported with no code of their own. This crate only *carries* them: it accepts any
-//! text that is not empty, and hands it back as it was written. The one that the broker has to understand is read in
-//! [`home`](super::home).
+//! text that is not empty, and hands it back as it was written.
 
-use super::{Policies, home::HomeText};
+use super::{Policies, home::SQS_HOME};
 
-const KEYS: [&str; 4] = [HomeText::KEY, "sqs-name", "sqs-options", "sqs-redrive"];
+const KEYS: [&str; 4] = [SQS_HOME, "sqs-name", "sqs-options", "sqs-redrive"];
 /// Begins the keys that hold a queue's tags.
 const TAG_PREFIX: &str = "sqs-tag-";
 

@@ -1,66 +1,33 @@
-//! Reads the policy `sqs-home`, for the broker and for the SQS API. Pure.
+//! Which topics have a *home*, and which of their messages a channel has to hold back. Pure.
 //!
-//! A FIFO queue keeps its order by storing all messages on one node, its *home*. Each change of home begins a new *term*. The
-//! messages of earlier terms may still wait on other nodes, and have to be delivered first. So the policy has two forms:
+//! A topic keeps one order by storing all its messages on one node, its home. Each change of home begins a new *term*. The
+//! messages of earlier terms may still wait on other nodes, and an ordered channel has to deliver them first.
 //!
-//! ```text
-//! NODE TERM                               all messages may be delivered
-//! NODE TERM after OPEN FORMER_NODE ...    only those up to the term OPEN
-//! ```
-//!
-//! The SQS API writes it, and decides when a term opens. The broker knows nothing of nodes: it needs only the [`Gate`].
+//! `node/homes` decides who is home, and when a term opens. The broker knows nothing of nodes: it needs only the [`Gate`].
 
-use std::str::FromStr;
+use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_wire::nsq::Headers;
+use bruit_wire::{ChannelName, nsq::Headers};
 
-use super::Policies;
+use super::{DEAD_SUFFIX, ERRORS, EVENTS, Key, Policies, Value};
 
-/// The value of the policy, split into words. Users can set it to anything, so each part may be unreadable.
-#[derive(Debug, Clone)]
-pub struct HomeText<'a> {
-    words: Vec<&'a str>,
-}
+/// The key of the policy.
+pub const HOME: &str = "home";
+/// The policy in which 0.2.0 keeps the home of an SQS FIFO queue. Later releases keep it up to date, and take no orders from users
+/// through it.
+pub const SQS_HOME: &str = "sqs-home";
+/// The header by which a FIFO queue recognises repeats.
+pub const SQS_DEDUPE: &str = "aws.dedupe";
 
-impl<'a> HomeText<'a> {
-    /// The key of the policy.
-    pub const KEY: &'static str = "sqs-home";
-    /// The word that begins the second form.
-    pub const AFTER: &'static str = "after";
+const EPHEMERAL_SUFFIX: &str = "#ephemeral";
 
-    pub fn new(text: &'a str) -> Self {
-        Self { words: text.split(' ').collect() }
-    }
-
-    /// The home.
-    pub fn node<Node: FromStr>(&self) -> Option<Node> {
-        self.word(0)
-    }
-
-    pub fn term(&self) -> Option<u64> {
-        self.word(1)
-    }
-
-    /// The latest term whose messages may be delivered.
-    pub fn open(&self) -> Option<u64> {
-        if self.words.len() > 3 { self.word(3) } else { self.term() }
-    }
-
-    /// The homes of the terms from the open one on, without the present one.
-    pub fn former<Node: FromStr>(&self) -> Option<Vec<Node>> {
-        (4..self.words.len()).map(|place| self.word(place)).collect()
-    }
-
-    /// The gate, if the text has the second form. It holds even if the words before it name no home, since a message that is
-    /// held back can still be delivered in order.
-    fn gate(&self) -> Option<Gate> {
-        let after = (1..self.words.len()).find(|place| self.words[*place] == Self::AFTER)?;
-        Some(Gate { open: self.word(after + 1)? })
-    }
-
-    fn word<T: FromStr>(&self, place: usize) -> Option<T> {
-        self.words.get(place)?.parse().ok()
-    }
+/// How far the channels of a topic have got through its terms.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gates {
+    /// The current term.
+    pub term: u64,
+    /// The last term whose messages each channel may deliver. That is the first one for a channel that is not here.
+    pub open: BTreeMap<ChannelName, u64>,
 }
 
 /// Holds back the messages of later terms than `open`.
@@ -71,11 +38,18 @@ pub struct Gate {
 
 impl Gate {
     /// The header that says in which term a message was accepted.
+    pub const TERM: &str = "bruit.term";
+    /// The same in a FIFO queue, where 0.2.0 looks for it.
     pub const HEADER: &str = "aws.term";
 
-    /// A message's term. Those of the first have no header.
+    pub fn is_header(name: &str) -> bool {
+        [Self::TERM, Self::HEADER].iter().any(|header| header.eq_ignore_ascii_case(name))
+    }
+
+    /// A message's term. Those without a header are of the first, like all from before their topic had a home.
     pub fn term_of(headers: Headers<'_>) -> u64 {
-        headers.get(Self::HEADER).and_then(|term| str::from_utf8(term).ok()?.parse().ok()).unwrap_or(1)
+        let header = headers.iter().find(|(name, _)| Self::is_header(name));
+        header.and_then(|(_, term)| str::from_utf8(term).ok()?.parse().ok()).unwrap_or(1)
     }
 
     pub fn holds_back(self, headers: Headers<'_>) -> bool {
@@ -84,39 +58,95 @@ impl Gate {
 }
 
 impl Policies {
-    /// Whether a topic is that of a FIFO queue.
+    /// Whether one node stores all publishes of a topic.
+    ///
+    /// An ephemeral topic has no copies, so nobody could take over from its home. Each node writes its own events.
     pub fn has_home(&self, topic: &str) -> bool {
-        let mut all = self.index.candidates(topic);
-        all.any(|(policy, _)| policy.key == HomeText::KEY && policy.matches_topic(topic))
+        if topic.ends_with(EPHEMERAL_SUFFIX) || topic == EVENTS || topic == ERRORS {
+            return false;
+        }
+        let is_asked_for = self.index.candidates(topic).find_map(|(policy, value)| match value {
+            Value::Home(is_one) if policy.is_about(topic, None) => Some(*is_one),
+            _ => None,
+        });
+        is_asked_for == Some(true) || self.is_fifo(topic)
     }
 
-    /// The gate of a channel, while its queue has messages of earlier terms.
+    /// Whether a topic is that of an SQS FIFO queue. Such a queue has a home without a policy that 0.2.0 would not know.
+    pub fn is_fifo(&self, topic: &str) -> bool {
+        self.index.naming(topic).iter().any(|(policy, value)| match value {
+            Value::Dedupe(dedupe) => matches!(&dedupe.key, Key::Header(name) if name == SQS_DEDUPE),
+            _ => policy.key == SQS_HOME,
+        })
+    }
+
+    /// The same policies, with new gates for these topics.
+    #[must_use]
+    pub fn with_gates<'a>(mut self, changed: impl Iterator<Item = (&'a str, Option<Gates>)>) -> Self {
+        for (topic, gates) in changed {
+            self.gates.set(topic.into(), gates.map(Arc::new));
+        }
+        self
+    }
+
+    /// The latest term of a topic that the gates know of.
+    pub fn term(&self, topic: &str) -> Option<u64> {
+        Some(self.gates.get(topic)?.term)
+    }
+
+    /// The gate of a channel, until it is known to have no more messages of earlier terms.
+    ///
+    /// Dead letters come in the order of their deaths, and an ephemeral channel has no past to wait for.
     pub fn gate(&self, topic: &str, channel: &str) -> Option<Gate> {
-        HomeText::new(self.text(topic, channel, HomeText::KEY)?).gate()
+        let gates = self.gates.get(topic)?;
+        let open = gates.open.get(channel).copied().unwrap_or(1);
+        let is_exempt = channel.ends_with(DEAD_SUFFIX) || channel.ends_with(EPHEMERAL_SUFFIX);
+        (open < gates.term && !is_exempt && self.has_home(topic)).then_some(Gate { open })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use bruit_wire::nsq::HeaderBlock;
 
-    #[test]
-    fn both_forms_are_read() {
-        let first = HomeText::new("a 3");
-        assert_eq!((first.node(), first.term(), first.open()), (Some('a'), Some(3), Some(3)));
-        assert_eq!((first.former::<char>(), first.gate()), (Some(vec![]), None));
+    use super::{super::tests::policy, *};
 
-        let second = HomeText::new("a 3 after 1 b c");
-        assert_eq!((second.node(), second.term(), second.open()), (Some('a'), Some(3), Some(1)));
-        assert_eq!((second.former(), second.gate()), (Some(vec!['b', 'c']), Some(Gate { open: 1 })));
+    fn policies(texts: &[&str]) -> Policies {
+        Policies::new(texts.iter().copied().map(policy))
     }
 
     #[test]
-    fn a_gate_needs_only_its_own_two_words() {
-        let spoilt = HomeText::new("banana after 2");
-        assert_eq!((spoilt.term(), spoilt.gate()), (None, Some(Gate { open: 2 })));
-        for text in ["", "banana", "after 2", "a 3 after", "a 3 after x", "a 3 before 1"] {
-            assert_eq!(HomeText::new(text).gate(), None, "{text:?}");
-        }
+    fn a_topic_has_a_home_if_it_asks_for_one_or_is_a_fifo_queue() {
+        let policies = policies(&[
+            "* home one",
+            "log* home any",
+            "log1 dedupe 5m by header:aws.dedupe",
+            "log2/sqs sqs-home 1 1",
+            "log3 dedupe 5m by header:id",
+        ]);
+        let with = ["orders", "log1", "log2"];
+        let without = ["logs", "log3", "replies#ephemeral", EVENTS, ERRORS];
+        assert!(with.iter().all(|topic| policies.has_home(topic)));
+        assert!(!without.iter().any(|topic| policies.has_home(topic)));
+    }
+
+    #[test]
+    fn each_channel_has_its_own_gate_until_it_has_reached_the_current_term() {
+        let open = [("slow", 2), ("quick", 3)].map(|(channel, open)| (channel.parse().unwrap(), open));
+        let gates = Gates { term: 3, open: open.into() };
+        let gated = |texts| policies(texts).with_gates([("t", Some(gates.clone()))].into_iter());
+        let delivered = |policies: &Policies, channel| {
+            let passes = |term: &u64| {
+                let mut block = HeaderBlock::default();
+                block.add_unchecked(Gate::TERM, term.to_string().as_bytes());
+                !policies.gate("t", channel).is_some_and(|gate| gate.holds_back(block.headers()))
+            };
+            (1..=4).filter(passes).count()
+        };
+
+        let homed = gated(&["t home one"]);
+        let channels = ["new", "slow", "quick", "slow.dead", "tail#ephemeral"];
+        assert_eq!(channels.map(|channel| delivered(&homed, channel)), [1, 2, 4, 4, 4]);
+        assert_eq!(delivered(&gated(&[]), "slow"), 4);
     }
 }

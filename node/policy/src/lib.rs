@@ -18,11 +18,12 @@ use std::{cmp::Reverse, sync::Arc};
 
 pub use bruit_journal::replay::DEAD_SUFFIX;
 use bruit_journal::{Durability, matches};
+use bruit_wire::SharedMap;
 
 use self::{bounds::Then, index::Index};
 
 pub use self::{
-    home::{Gate, HomeText},
+    home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_HOME},
     index::named_topic,
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
@@ -30,7 +31,7 @@ pub use self::{
 };
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 12] = [
+pub const KEYS: [(&str, &str); 13] = [
     (
         "backoff",
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
@@ -52,6 +53,11 @@ pub const KEYS: [(&str, &str); 12] = [
     (
         "expire",
         "how old a message may be: 10m to drop what is older, or \"10m dead\" to make dead letters of it",
+    ),
+    (
+        "home",
+        "one to have a single node store all publishes, so that order, dedupe and max-depth hold in the whole mesh, or any \
+         to store each at the node that takes it",
     ),
     ("keep", "how long or how much to keep of what everybody is done with: 7d, 50GiB, or \"7d 50GiB\""),
     ("lease", "how long a worker that consumes over HTTP has for a message, such as 5m, up to 12h"),
@@ -75,7 +81,7 @@ pub const KEYS: [(&str, &str); 12] = [
     ("start", "where a new channel begins: first, or -1h for what was published in the last hour"),
 ];
 /// Those that are about topics. The others are about channels.
-const OF_TOPICS: [&str; 4] = ["copies", "dedupe", "durability", "keep"];
+const OF_TOPICS: [&str; 5] = ["copies", "dedupe", "durability", "home", "keep"];
 /// Most copies that a policy may ask for.
 const COPIES_MAX: usize = 7;
 /// Longest time that a policy may name: ten years, in ms.
@@ -126,6 +132,8 @@ enum Value {
     Durability(Durability),
     /// In ms.
     Expire(u64, Then),
+    /// Whether the topic has one.
+    Home(bool),
     Keep(Keep),
     /// In ms.
     Lease(u32),
@@ -144,8 +152,10 @@ pub struct Policies {
     keeps_all: bool,
     most_copies: usize,
     have_bounds: bool,
-    /// Shared with the policies that these were [made from](Self::with_topics), unless `keep` or `copies` has changed.
+    /// Shared with the policies that these were [made from](Self::with_topics), unless what replicas keep has changed.
     copying: Arc<()>,
+    /// By topic. They are the mesh's state, and no user's wish.
+    gates: SharedMap<Arc<str>, Arc<Gates>>,
 }
 
 impl Policy {
@@ -193,6 +203,7 @@ impl Policy {
                 "os" => Some(Value::Durability(Durability::Os)),
                 _ => None,
             },
+            "home" => ["one", "any"].contains(&value.as_str()).then(|| Value::Home(value == "one")),
             "keep" => keep(value),
             "lease" => retries::lease(value),
             "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
@@ -259,7 +270,9 @@ impl Policies {
     pub fn with_topics<'a>(&self, changed: impl Iterator<Item = (&'a str, Vec<Policy>)>) -> Self {
         fn about_copies<'a>(index: &'a Index, topic: &str) -> impl Iterator<Item = &'a Value> {
             let values = index.naming(topic).iter().map(|(_, value)| value);
-            values.filter(|value| matches!(value, Value::Keep(_) | Value::Copies(_)))
+            values.filter(|value| {
+                matches!(value, Value::Keep(_) | Value::Copies(_) | Value::Home(_) | Value::Dedupe(_))
+            })
         }
         let (mut index, mut copying) = (self.index.clone(), Arc::clone(&self.copying));
         for (topic, policies) in changed {
@@ -268,12 +281,12 @@ impl Policies {
                 copying = Arc::default();
             }
         }
-        Self::summed_up(index, self.keeps_all, copying)
+        Self { gates: self.gates.clone(), ..Self::summed_up(index, self.keeps_all, copying) }
     }
 
     fn summed_up(index: Index, keeps_all: bool, copying: Arc<()>) -> Self {
         let (most_copies, have_bounds) = (index.most_copies(), index.has_bounds());
-        Self { index, keeps_all, most_copies, have_bounds, copying }
+        Self { index, keeps_all, most_copies, have_bounds, copying, gates: SharedMap::default() }
     }
 
     /// Whether replicas have to have the same under other policies. May say no although they do.
@@ -310,7 +323,8 @@ impl Policies {
         about
     }
 
-    /// What the policy `keep` retains of a topic, on its owner and on replicas.
+    /// What is retained of a topic, on its owner and on replicas: what `keep` says, or else the messages whose repeats the next
+    /// home has to recognise.
     pub fn history(&self, topic: &str) -> Option<Keep> {
         let is_bruits = topic == EVENTS || topic == ERRORS;
         if self.keeps_all && !is_bruits {
@@ -322,11 +336,16 @@ impl Policies {
             _ => None,
         });
         keep.or(is_bruits.then_some(EVENTS_KEEP))
+            .or_else(|| self.kept_for_dedupe(topic).filter(|_| self.has_home(topic)))
     }
 
     /// What an owner retains: the topic's history, or else the messages from which `dedupe` recovers after a restart.
     pub fn keep(&self, topic: &str) -> Option<Keep> {
-        self.history(topic).or_else(|| Some(Keep { age: Some(self.dedupe(topic)?.within), bytes: None }))
+        self.history(topic).or_else(|| self.kept_for_dedupe(topic))
+    }
+
+    fn kept_for_dedupe(&self, topic: &str) -> Option<Keep> {
+        Some(Keep { age: Some(self.dedupe(topic)?.within), bytes: None })
     }
 
     /// How many nodes keep a topic's messages, if a policy says so. `default` is the value of `--copies`.
@@ -429,7 +448,7 @@ fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn policy(text: &str) -> Policy {
+    pub(super) fn policy(text: &str) -> Policy {
         let mut words = text.splitn(3, ' ').map(str::to_owned);
         let mut word = || words.next().unwrap();
         Policy { pattern: word(), key: word(), value: word() }

@@ -1,8 +1,13 @@
 //! Setting and unsetting policies in the whole mesh.
 
-use bruit_broker::Policy;
-use bruit_cluster::ask::Missing;
+use bruit_broker::{HOME, Policy, SQS_HOME};
+use bruit_cluster::{
+    ask::{Missing, NodeName},
+    policies::capability_for,
+};
 use bruit_gossip::POLICY_MAX;
+use bruit_homes::is_home_text;
+use bruit_wire::TopicName;
 
 use crate::{
     audit::{Author, VALUE_MAX},
@@ -48,6 +53,19 @@ impl Queues {
             None => return Err(Error::NoPolicy),
         };
 
+        if let Some(value) = &value {
+            self.check_capabilities(key, value)?;
+        }
+        if let Some(value) = value.as_deref().filter(|_| key == SQS_HOME) {
+            // The exports of 0.2.0 have it, and have to be imported as before.
+            return match is_home_text(value) {
+                true => Ok(PolicyChange { is_saved: true, missing: Vec::new() }),
+                false => Err(Error::InvalidPolicy(format!(
+                    "{SQS_HOME} is kept by the nodes: to move a home, drain or restart its node"
+                ))),
+            };
+        }
+
         let by: String = author.shown().chars().filter(char::is_ascii_graphic).take(BY_MAX).collect();
         let size = pattern.len() + key.len() + value.as_ref().map_or(0, String::len) + by.len();
         if size > POLICY_MAX {
@@ -58,9 +76,32 @@ impl Queues {
         }
 
         tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
+        let before = self.node.broker.policies();
+        if key == HOME && value.as_deref() == Some("one") {
+            let policy = Policy { pattern: pattern.to_owned(), key: key.to_owned(), value: String::new() };
+            let gets_one =
+                |topic: &TopicName| policy.matches_topic(topic.as_str()) && !before.has_home(topic.as_str());
+            self.node.homes.resume(gets_one).await;
+        }
         let is_saved = mesh.set_policy(pattern.to_owned(), key.to_owned(), value, by).await;
         self.record_policy(pattern, key, typed, author);
         Ok(PolicyChange { is_saved, missing: mesh.spread_policies(&[(pattern, key)]).await })
+    }
+
+    /// Refuse a policy that holds only if all nodes follow it, while one cannot. One that is away may come back as it was.
+    ///
+    /// # Errors
+    /// The error names that node.
+    pub fn check_capabilities(&self, key: &str, value: &str) -> Result<(), Error> {
+        let view = self.node.mesh.view();
+        let Some(needed) = capability_for(key, value) else { return Ok(()) };
+        let Some(older) = view.members().iter().find(|member| view.lacks(member.peer.id, needed)) else {
+            return Ok(());
+        };
+        let NodeName { node, host } = NodeName::of(older);
+        Err(Error::InvalidPolicy(format!(
+            "{host} ({node}) runs a release that does not know {key}: upgrade it first, or have it forgotten if it is gone"
+        )))
     }
 
     fn record_policy(&self, pattern: &str, key: &str, typed: Option<&str>, author: &Author) {

@@ -1,7 +1,6 @@
 //! What all requests share: the node, and the little that the API remembers.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -11,14 +10,13 @@ use std::{
 
 use bruit_broker::Refused;
 use bruit_env::exit::Exiting;
-use bruit_gossip::{NodeId, View};
+use bruit_gossip::View;
 use bruit_http::{front::Front, reply::ApiError};
 use bruit_monitor::figures::Sources;
 use bruit_pull::{Leased, Queue, Receipt};
 use bruit_queues::Queues;
 use http::StatusCode;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -44,8 +42,6 @@ pub(crate) struct Api {
     pub(crate) first_received: Mutex<Recent<[u8; 16], u64>>,
     pub(crate) attempts: Mutex<Recent<(Queue, String), Attempt>>,
     pub(crate) used_receipts: Mutex<Recent<Receipt, Use>>,
-    /// By topic. Locked while it is read from the disk.
-    pub(crate) inherited: tokio::sync::Mutex<BTreeMap<String, Arc<Inherited>>>,
     pub(crate) tasks: Mutex<TaskList>,
 }
 
@@ -59,23 +55,6 @@ pub(crate) enum Use {
     Changed,
 }
 
-/// Where a message is stored.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Stored {
-    pub(crate) owner: NodeId,
-    pub(crate) term: u64,
-    pub(crate) sequence: u64,
-}
-
-/// The latest messages that a FIFO queue has accepted before this node's `term`.
-pub(crate) struct Inherited {
-    pub(crate) term: u64,
-    /// When the last of them stops counting, in ms since 1970.
-    pub(crate) until_ms: u64,
-    /// By the SHA-256 of their deduplication id, each with when it was sent.
-    pub(crate) messages: BTreeMap<[u8; 32], (Stored, u64)>,
-}
-
 impl Api {
     pub(crate) fn new(front: Front, exit: Exiting) -> Self {
         Self {
@@ -86,7 +65,6 @@ impl Api {
             first_received: Recent::new(REMEMBERED_MAX).into(),
             attempts: Recent::new(ATTEMPTS_MAX).into(),
             used_receipts: Recent::new(REMEMBERED_MAX).into(),
-            inherited: Default::default(),
             tasks: Mutex::default(),
         }
     }

@@ -12,7 +12,6 @@ use crate::{
     call::{Answer, Call, Nothing},
     catalogue,
     error::{Error, Result},
-    home::HOME,
     name::QueueName,
     requests::QueueRequest,
     settings::{Settings, unknown_attribute},
@@ -70,7 +69,9 @@ pub(crate) async fn read(mut call: Call) -> Answer {
 fn times_ms(api: &Api, name: &QueueName) -> [u64; 2] {
     let (mesh, pattern) = (&api.node().mesh, name.queue.to_string());
     let view = mesh.view();
-    let own = view.policies_naming(name.topic()).filter(|it| it.pattern == pattern && it.key != HOME);
+    let own = view
+        .policies_naming(name.topic())
+        .filter(|it| it.pattern == pattern && it.key != bruit_broker::SQS_HOME);
     let set_ms = Vec::from_iter(own.map(|policy| policy.set_ms));
     // A crash right after CreateQueue leaves the channel without a time, but its policies were saved before.
     let made_ms = mesh.made_ms(&name.in_mesh());

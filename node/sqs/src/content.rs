@@ -25,7 +25,7 @@ const DIGITS_MAX: usize = 38;
 const TYPE: &str = "aws.type.";
 pub(crate) const GROUP: &str = "aws.group";
 /// The deduplication id. If that holds only within its group, the group and a space come first.
-pub(crate) const DEDUPE: &str = "aws.dedupe";
+pub(crate) const DEDUPE: &str = bruit_broker::SQS_DEDUPE;
 pub(crate) const TRACE: &str = "aws.trace";
 pub(crate) const SENDER: &str = "aws.sender";
 /// Of a dead letter: the queue in which it died, its first id and time, and how often it was received.
@@ -143,7 +143,8 @@ pub(crate) fn stored(Content { headers, body }: Content<'_>) -> (Cow<'_, str>, V
         Some(body) => (Cow::Borrowed(body), Vec::new()),
         None => (BASE64.encode(body).into(), vec![ENCODED]),
     };
-    for (name, value) in headers.iter().filter(|(name, _)| is_name(name)) {
+    for (name, value) in headers.iter().filter(|(name, _)| is_name(name) && *name != bruit_broker::Gate::TERM)
+    {
         if attributes.len() == ATTRIBUTES_MAX || attributes.iter().any(|earlier| earlier.name == name) {
             continue;
         }

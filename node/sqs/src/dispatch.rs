@@ -9,6 +9,7 @@ use axum::{
 };
 use bruit_cluster::ask::QUESTION_MAX;
 use bruit_env::BoxFut;
+use bruit_homes::Oldest;
 use bruit_http::{
     body::Received,
     extension::{Extension, is_from_peer},
@@ -23,7 +24,6 @@ use crate::{
     attributes,
     call::{Answer, Call, Writer},
     error::{Kind, Result, quoted},
-    homes::Oldest,
     move_tasks::{self, Cancel, TasksOf},
     name::is_account,
     peers::Question,

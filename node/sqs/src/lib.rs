@@ -6,7 +6,7 @@
 //!
 //! Nothing is stored here, and the work is done by [`bruit_queues`].
 //! The [`catalogue`] says which queues exist, their [`settings`] are policies, a message's attributes are headers ([`content`]), and a receive is
-//! a pull. A FIFO queue has a [`home`] node that [`store`]s all its messages, and [`homes`] replaces one that has gone. The
+//! a pull. A FIFO queue is a topic with a home, which [`store`]s all its messages. The
 //! [`mover`] takes dead letters to their queue.
 //!
 //! **Invariants:** only CreateQueue creates a queue. No message blocks a queue, whoever has published it.
@@ -20,8 +20,6 @@ mod checksum;
 mod content;
 mod dispatch;
 mod error;
-mod home;
-mod homes;
 mod move_tasks;
 mod mover;
 mod name;
@@ -50,7 +48,6 @@ use self::api::Api;
 /// Start the API's tasks, and return what answers its requests.
 pub fn start(front: &impl AsRef<Front>, exit: &Exiting) -> Arc<dyn Extension> {
     let api = Arc::new(Api::new(front.as_ref().clone(), exit.clone()));
-    api.node().env.spawn_until(exit, homes::tend(Arc::clone(&api)));
     api.node().env.spawn_until(exit, mover::redrive(Arc::clone(&api)));
     api
 }

@@ -126,7 +126,7 @@ pub(crate) async fn carry(
 
         let mut block = HeaderBlock::default();
         let is_replaced = |name: &str| {
-            [SOURCE, FIRST_ID, FIRST_SENT, RECEIVES, DEDUPE, Gate::HEADER]
+            [SOURCE, FIRST_ID, FIRST_SENT, RECEIVES, DEDUPE, Gate::HEADER, Gate::TERM]
                 .iter()
                 .any(|own| own.eq_ignore_ascii_case(name))
         };

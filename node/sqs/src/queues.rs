@@ -16,7 +16,6 @@ use crate::{
     catalogue,
     content::{DEDUPE, GROUP},
     error::{Error, Kind, Result},
-    home::{HOME, Home},
     name::{CHANNEL, FULL_NAME, QUEUE_NAME_MAX, QueueName},
     requests::{QueueRequest, required, within},
     sees::announce,
@@ -96,7 +95,7 @@ fn essential_policies(call: &Call, followed: &Policies, name: &QueueName) -> Vec
         policies.extend(
             fifo_topic_policies(name).into_iter().filter(|policy| policy.key != "keep" || !keeps_more),
         );
-        policies.push(channel_policy(name, HOME, Home::first(call.api.node().mesh.node_id()).to_string()));
+        policies.push(call.api.node().homes.policy_of_fifo(&name.queue.topic));
     }
     policies.retain(|policy| {
         !followed.naming(topic).any(|it| it.pattern == policy.pattern && it.key == policy.key)

@@ -20,11 +20,11 @@ use crate::{
         self, Attribute, DEDUPE, FIRST_ID, FIRST_SENT, GROUP, NAME_MAX, RECEIVES, SENDER, SOURCE, TRACE, own,
     },
     error::Result,
-    home::sequence_number,
     name::{ACCOUNT, QueueName},
     requests::{BATCH_MAX, ReceiveRequest, within},
     send::checked_id,
     settings::{Options, VISIBILITY, WAIT},
+    store::sequence_number,
 };
 
 /// For how long a ReceiveRequestAttemptId gets the same messages.

@@ -9,17 +9,15 @@ use serde::Serialize;
 
 use crate::{
     access::Right,
-    api::Stored,
     call::{Answer, Batch, Call},
     catalogue,
     checksum::{self, Md5, Uuid},
     content::{self, Attribute, DEDUPE, GROUP, SENDER, TRACE},
     error::{Error, Kind, Result},
-    home::sequence_number,
     name::QueueName,
     requests::{BatchRequest, SendRequest, required, within},
     settings::{DELAY, MESSAGE_MAX, Options},
-    store::{Accepted, Outgoing, store_sent},
+    store::{Accepted, Outgoing, Stored, sequence_number, store},
 };
 
 /// Longest group, deduplication id or attempt id.
@@ -54,7 +52,7 @@ pub(crate) async fn one(mut call: Call) -> Answer {
     let rules = Rules::of(&call, &name);
     rules.check_fifo(&request)?;
     let (message, sent) = rules.prepare(request)?;
-    let Accepted { stored, too_few_copies } = store_sent(&call.api, &name, vec![message]).await?;
+    let Accepted { stored, too_few_copies } = store(&call.api, &name, vec![message]).await?;
     Ok(with_copies(call.reply(&sent.at(&name, stored.first())?)?, too_few_copies))
 }
 
@@ -80,7 +78,7 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
         messages.extend(message);
         outcomes.push((id, sent));
     }
-    let Accepted { stored, too_few_copies } = store_sent(&call.api, &name, messages).await?;
+    let Accepted { stored, too_few_copies } = store(&call.api, &name, messages).await?;
     let mut stored = stored.iter();
     let batch = Batch::from_iter(
         outcomes.into_iter().map(|(id, sent)| (id, sent.and_then(|sent| sent.at(&name, stored.next())))),

@@ -1,27 +1,24 @@
-//! Stores messages: those of a standard queue at this node, and those of a FIFO queue at its [home](crate::home).
+//! Stores messages, and has nodes of 0.2.0 take part in FIFO queues.
+//!
+//! A FIFO queue is a topic with a [home](bruit_homes). That release sends to the home with a question of its own, [`Accept`], and
+//! understands no other way.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use bruit_broker::{Gate, Refused};
 use bruit_cluster::ask::NORMAL;
-use bruit_gossip::{NodeId, View};
-use bruit_queues::{Published, Publisher};
-use bruit_wire::nsq::{Content, HeaderBlock, Headers, MessageView};
-use ring::digest::{SHA256, digest};
+use bruit_gossip::NodeId;
+use bruit_homes::{HOME_WAIT, Oldest, OldestTerms, Place};
+use bruit_wire::nsq::{Content, Headers};
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    api::{Api, Inherited, Stored},
-    content::DEDUPE,
+    api::Api,
     error::{Error, Kind, Result},
-    home::{HOME, Home},
-    name::{CHANNEL, QueueName},
+    name::QueueName,
     peers::{self, Question},
 };
 
-/// How long a send waits for its queue to have a home. A failover takes a few seconds, and SDKs give up sooner.
-pub(crate) const HOME_WAIT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(100);
 
 /// A message that is ready to be stored.
@@ -30,6 +27,14 @@ pub(crate) struct Outgoing {
     pub(crate) header_block: Vec<u8>,
     pub(crate) body: Vec<u8>,
     pub(crate) delay: Duration,
+}
+
+/// Where a message is stored.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) owner: NodeId,
+    pub(crate) term: u64,
+    pub(crate) sequence: u64,
 }
 
 /// Asks a FIFO queue's home to store messages.
@@ -52,29 +57,17 @@ fn if_sent<'de, D: Deserializer<'de>>(rest: D) -> std::result::Result<Option<usi
     Ok(Option::deserialize(rest).unwrap_or_default())
 }
 
+/// A message's SequenceNumber: 20 digits that never fall, whichever node has numbered it.
+pub(crate) fn sequence_number(term: u64, sequence: u64) -> String {
+    format!("{term:05}{sequence:015}")
+}
+
 /// Store messages as `OK` promises, and say where each one is. A repeat is where the first one is.
 pub(crate) async fn store(api: &Api, name: &QueueName, messages: Vec<Outgoing>) -> Result<Accepted> {
     if name.is_fifo() {
         return Box::pin(store_at_home(api, name, Accept { name: name.to_string(), messages })).await;
     }
-    let publisher = api.queues().publisher().await;
-    api.check_still_there(name)?;
-    Ok(publish(api, publisher, name, 1, &messages).await?)
-}
-
-/// The same on the thread of requests. Terms change in the background, so only there can none begin between the check of a FIFO
-/// queue's home and its staging.
-pub(crate) async fn store_sent(
-    api: &Arc<Api>,
-    name: &QueueName,
-    messages: Vec<Outgoing>,
-) -> Result<Accepted> {
-    if !name.is_fifo() {
-        return store(api, name, messages).await;
-    }
-    let (there, name) = (Arc::clone(api), name.clone());
-    let storing = Box::pin(async move { store(&there, &name, messages).await });
-    api.node().env.background.hand_over(storing).await.unwrap_or_else(|_| Err(between_homes()))
+    publish(api, name, &messages).await
 }
 
 /// The home recognises repeats, so the messages can be sent again and again.
@@ -82,9 +75,9 @@ async fn store_at_home(api: &Api, name: &QueueName, question: Accept) -> Result<
     let deadline = Instant::now() + HOME_WAIT;
     loop {
         api.check_still_there(name)?;
-        let outcome = match home_of(&api.node().mesh.view(), name.topic()) {
-            Some(home) => peers::ask(api, home.node, &question, Kind::NoHome).await,
-            None => Err(Kind::NoHome.because("This FIFO queue has no home node. Call CreateQueue for it.")),
+        let outcome = match api.node().homes.older_home(&name.queue.topic) {
+            Some(home) => peers::ask(api, home, &question, Kind::NoHome).await,
+            None => publish(api, name, &question.messages).await,
         };
         match outcome {
             Err(error) if error.kind == Kind::NoHome && Instant::now() < deadline && !api.exit.is_told() => {
@@ -95,10 +88,38 @@ async fn store_at_home(api: &Api, name: &QueueName, question: Accept) -> Result<
     }
 }
 
-pub(crate) fn home_of(view: &View, topic: &str) -> Option<Home> {
-    let is_home =
-        |it: &&bruit_gossip::Policy| it.key == HOME && it.pattern.split_once('/') == Some((topic, CHANNEL));
-    Home::parse(&view.policies_naming(topic).find(is_home)?.value)
+async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing]) -> Result<Accepted> {
+    let (node, topic) = (api.node(), &name.queue.topic);
+    let contents = messages
+        .iter()
+        .map(|it| (Content { headers: Headers::stored(&it.header_block), body: &it.body }, it.delay));
+    let contents = Vec::from_iter(contents);
+    let publisher = api.queues().publisher().await;
+    api.check_still_there(name)?;
+
+    let outcome = match name.is_fifo() {
+        true if !node.broker.policies().has_home(topic.as_str()) => {
+            return Err(Kind::NoHome.because("This FIFO queue has no home node. Call CreateQueue for it."));
+        }
+        true => publisher.fifo(topic, &contents).await,
+        false => publisher.each(topic, &contents).await,
+    };
+    match outcome {
+        Ok(bruit_homes::Stored { places, too_few_copies }) => {
+            let stored = places.into_iter().map(|Place { owner, term, sequence, .. }| Stored {
+                owner,
+                term,
+                sequence,
+            });
+            Ok(Accepted { stored: stored.collect(), too_few_copies })
+        }
+        Err(_) if name.is_fifo() && node.homes.older_home(topic).is_some() => Err(between_homes()),
+        Err(refused) => Err(api.check_still_there(name).err().unwrap_or_else(|| refused.into())),
+    }
+}
+
+fn between_homes() -> Error {
+    Kind::NoHome.because("This FIFO queue is moving to another node. Try again.")
 }
 
 impl Question for Accept {
@@ -108,122 +129,21 @@ impl Question for Accept {
 
     async fn answer(self, api: &Api) -> Result<Accepted> {
         let name = QueueName::parse(&self.name).ok_or_else(Error::no_queue)?;
-        let term = own_term(api, &name)?;
-        let inherited = inherited(api, &name, term).await?;
-        let publisher = api.queues().publisher().await;
-        if own_term(api, &name)? != term {
-            return Err(between_homes());
-        }
-
-        let since_ms = api.node().env.wall_ms().saturating_sub(window_ms(api, &name));
-        let earlier = Vec::from_iter(self.messages.iter().map(|message| {
-            let known =
-                inherited.as_ref()?.messages.get(&dedupe_hash(Headers::stored(&message.header_block))?);
-            known.filter(|(_, sent_ms)| *sent_ms > since_ms).map(|(stored, _)| *stored)
-        }));
-        let new = self.messages.into_iter().zip(&earlier).filter(|(_, earlier)| earlier.is_none());
-        let new = Vec::from_iter(new.map(|(message, _)| in_term(message, term)));
-
-        let accepted = publish(api, publisher, &name, term, &new).await.map_err(refusal_at_home)?;
-        let mut new = accepted.stored.into_iter();
-        let stored = earlier.into_iter().filter_map(|earlier| earlier.or_else(|| new.next())).collect();
-        Ok(Accepted { stored, too_few_copies: accepted.too_few_copies })
+        // The asker knows the queue. It tries again until it has found the home.
+        let outcome =
+            if api.knows(&name) { publish(api, &name, &self.messages).await } else { Err(between_homes()) };
+        outcome.map_err(|error| if api.exit.is_told() { between_homes() } else { error })
     }
 }
 
-/// The term in which this node is a queue's home, if it is.
-fn own_term(api: &Api, name: &QueueName) -> Result<u64> {
-    let node = api.node();
-    // After a start, the saved policy may be from before a failover.
-    let home = home_of(&node.mesh.view(), name.topic())
-        .filter(|home| home.node == node.mesh.node_id() && node.mesh.has_settled());
-    // The broker has to follow it too, or it would not hold the new term's messages back.
-    let followed = node.broker.policies().text(name.topic(), CHANNEL, HOME).and_then(Home::parse);
-    let terms = home.zip(followed).map(|(home, followed)| (home.term, followed.term));
-    terms
-        .filter(|(term, followed)| term == followed && api.knows(name))
-        .map(|(term, _)| term)
-        .ok_or_else(between_homes)
-}
+impl Question for Oldest {
+    type Answer = OldestTerms;
+    const PATH: &str = Self::PATH;
+    const TIMEOUT: Duration = NORMAL;
 
-fn between_homes() -> Error {
-    Kind::NoHome.because("This FIFO queue is moving to another node. Try again.")
-}
-
-/// A home that is drained or stops is about to be replaced.
-fn refusal_at_home(refused: Refused) -> Error {
-    if matches!(refused, Refused::Draining | Refused::Exiting) { between_homes() } else { refused.into() }
-}
-
-fn in_term(mut message: Outgoing, term: u64) -> Outgoing {
-    if term > 1 {
-        let mut block = HeaderBlock::default();
-        block.add_unchecked(Gate::HEADER, term.to_string().as_bytes());
-        message.header_block.extend_from_slice(block.headers().as_bytes());
+    async fn answer(self, api: &Api) -> Result<OldestTerms> {
+        api.node().homes.oldest(self).await.map_err(|why| Kind::ServiceUnavailable.because(why))
     }
-    message
-}
-
-async fn publish(
-    api: &Api,
-    publisher: Publisher<'_>,
-    name: &QueueName,
-    term: u64,
-    messages: &[Outgoing],
-) -> std::result::Result<Accepted, Refused> {
-    let contents = messages
-        .iter()
-        .map(|it| (Content { headers: Headers::stored(&it.header_block), body: &it.body }, it.delay));
-    let Published { ids, too_few_copies } =
-        publisher.each(&name.queue.topic, &Vec::from_iter(contents)).await?;
-    let owner = api.node().mesh.node_id();
-    let stored = ids.into_iter().map(|sequence| Stored { owner, term, sequence }).collect();
-    Ok(Accepted { stored, too_few_copies })
-}
-
-/// For how long a queue recognises repeats.
-fn window_ms(api: &Api, name: &QueueName) -> u64 {
-    api.node().broker.policies().dedupe(name.topic()).map_or(0, |dedupe| dedupe.within)
-}
-
-fn dedupe_hash(headers: Headers<'_>) -> Option<[u8; 32]> {
-    digest(&SHA256, headers.get(DEDUPE)?).as_ref().try_into().ok()
-}
-
-/// What earlier homes have accepted lately. It is read from this node's copies, once in a term.
-async fn inherited(api: &Api, name: &QueueName, term: u64) -> Result<Option<Arc<Inherited>>> {
-    if term == 1 {
-        return Ok(None);
-    }
-    let mut all = api.inherited.lock().await;
-    if let Some(known) = all.get(name.topic()).filter(|known| known.term == term) {
-        return Ok(Some(Arc::clone(known)));
-    }
-
-    let (broker, mut messages) = (&api.node().broker, BTreeMap::new());
-    // The last copies of the former home may still be staged.
-    broker.settled(broker.barrier()).await?;
-    for part in broker.stored_parts(&name.queue.topic) {
-        let owner = part.key().owner().map_or(api.node().mesh.node_id(), NodeId::new);
-        let read = part.read_recent(window_ms(api, name), |frames| {
-            messages.extend(frames.iter().filter_map(|(sequence, frame)| {
-                let MessageView { headers, timestamp, .. } = MessageView::parse_frame(frame)?;
-                let stored = Stored { owner, term: Gate::term_of(headers), sequence: *sequence };
-                Some((
-                    dedupe_hash(headers).filter(|_| stored.term < term)?,
-                    (stored, timestamp.unsigned_abs() / 1_000_000),
-                ))
-            }));
-        });
-        read.await.map_err(|why| {
-            Kind::ServiceUnavailable
-                .because(format_args!("The queue's latest messages cannot be read: {why}"))
-        })?;
-    }
-    let inherited =
-        Arc::new(Inherited { term, until_ms: api.node().env.wall_ms() + window_ms(api, name), messages });
-    all.insert(name.topic().to_owned(), Arc::clone(&inherited));
-    Ok(Some(inherited))
 }
 
 #[cfg(test)]

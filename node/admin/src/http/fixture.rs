@@ -110,6 +110,7 @@ impl Fixture {
         let relays = Relays::start(&config, &env, &broker, &mesh, exiting.clone());
         let pulls = Pulls::start(&config, &env, &broker, &relays, mesh.node_id(), &exiting);
         let pushes = bruit_push::Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
+        let homes = bruit_homes::Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
         let watch = Watch::start(&env, &config, &broker, &mesh, &replication, &pushes, exiting);
         let figures = Sources {
             pulls,
@@ -121,6 +122,7 @@ impl Fixture {
             mesh: mesh.clone(),
             relays,
             replication,
+            homes,
             watch: Arc::clone(&watch),
             auth: None,
         };

@@ -57,7 +57,7 @@ pub use self::handlers::{
     events::Events,
     history::{Gone, Messages, Outcome},
     message::{MESSAGES_MAX, Message},
-    policies::{Losses, PolicyRow},
+    policies::{HomeRow, Losses, PolicyRow},
     sifting::Lost,
     tail::Page,
     unauthorized::{Checking, Unauthorized},

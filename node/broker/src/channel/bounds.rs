@@ -40,6 +40,10 @@ impl Channel {
         state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
         state.queue.lowest = Lowest::default();
         self.watch_depth(&mut state);
+        // A gate may have opened.
+        if state.queue.take_wakeup() {
+            state.waiters.wake_all();
+        }
     }
 
     pub(crate) fn has_bounds(&self) -> bool {
@@ -103,6 +107,13 @@ impl Channel {
         !queue.has_filter() || queue.prepare_filter(self.ruling_on_dropping(queue))
     }
 
+    /// Say how many of the channel's messages wait at earlier homes of its topic. They count towards refusing publishes.
+    pub fn set_depth_elsewhere(&self, depth: u64) {
+        let mut state = self.change();
+        state.depth_elsewhere = depth;
+        self.watch_depth(&mut state);
+    }
+
     /// Refuse publishes while too many messages wait, if the policy says so; or else have the oldest taken out.
     pub(super) fn watch_depth(&self, state: &mut ChannelCore) {
         let Some((most, then)) = state.queue.bounds.max_depth else {
@@ -110,6 +121,7 @@ impl Channel {
         };
         let waiting = state.queue.waiting(&self.tail.lock());
         if then == Then::Refuse {
+            let waiting = waiting.saturating_add(state.depth_elsewhere);
             // Take publishes again below nine tenths, so that it does not change with each message.
             let is_full = if state.full {
                 waiting.saturating_mul(10) >= most.saturating_mul(9)

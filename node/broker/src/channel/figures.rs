@@ -42,6 +42,8 @@ pub struct ChannelStats {
     pub dead_count: u64,
     /// Whether publishes are refused because too many messages wait.
     pub full: bool,
+    /// Whether messages wait for those of an earlier home of the topic.
+    pub is_gated: bool,
     /// Whether the channel is paused.
     pub paused: bool,
     /// Deliveries to consumers in the node's zone, in its region, and to all others (PROTOCOL.md, "Delivery").
@@ -71,6 +73,7 @@ impl Channel {
             dropped_count: queue.dropped_count,
             dead_count: queue.dead_count,
             full: state.full,
+            is_gated: depth > 0 && queue.is_gated(),
             client_count: clients - relay_client_count,
             relay_client_count,
             paused: queue.paused,

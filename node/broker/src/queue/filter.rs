@@ -136,6 +136,11 @@ impl Queue {
         }
     }
 
+    /// Whether a gate has stopped the cursor.
+    pub(crate) fn is_gated(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.gate.is_some()) && self.is_stuck()
+    }
+
     /// Whether the channel wants only some messages.
     pub(crate) fn has_filter(&self) -> bool {
         self.rules.as_ref().is_some_and(|rules| rules.only.is_some())

@@ -50,13 +50,18 @@ impl Topic {
         self.read_recent(policy.within, remember).await
     }
 
-    /// Read the messages of the last `within` ms, as many as `dedupe` remembers, in batches with their numbers.
+    /// The number at which the messages of the last `within` ms begin, as many as `dedupe` remembers.
+    pub async fn first_recent(&self, within: u64) -> u64 {
+        let since = self.sequence_at(self.shared().clock.wall().saturating_sub(within)).await;
+        since.max(self.last(REMEMBERED_MAX as u64))
+    }
+
+    /// Read [those messages](Self::first_recent), in batches with their numbers.
     ///
     /// # Errors
     /// The disk cannot be read.
     pub async fn read_recent(&self, within: u64, mut visit: impl FnMut(&[(u64, Bytes)])) -> io::Result<()> {
-        let since = self.sequence_at(self.shared().clock.wall().saturating_sub(within)).await;
-        let mut next = since.max(self.last(REMEMBERED_MAX as u64));
+        let mut next = self.first_recent(within).await;
         loop {
             let browsed = self.browse(next, usize::MAX, READ).await?;
             if browsed.next == next {

@@ -136,13 +136,13 @@ impl Topic {
         Ok(())
     }
 
-    /// Have messages fetched from the replicas although their commit has failed here, if they are of a FIFO queue.
+    /// Have messages fetched from the replicas although their commit has failed here, if their topic has a home.
     ///
-    /// Its next home takes every copy for an accepted message, and answers a send that is tried again with `OK`. Unless these
+    /// Its next home takes every copy for an accepted message, and answers a publish that is tried again with `OK`. Unless these
     /// numbers count as lost, as they would after a crash, the channels here would pass over them.
     pub(super) fn take_back_refused(&self, parts: &[Committed]) {
         let Some(last) = parts.last() else { return };
-        if !self.is_replicated() || !self.shared.policies().has_home(self.name().as_str()) {
+        if !self.is_replicated() || !self.has_home() {
             return;
         }
 

@@ -31,6 +31,14 @@ pub struct Stager<'a> {
     again: Vec<Again>,
 }
 
+/// What has become of a message that was published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Numbered {
+    /// Its number, or that of the earlier one that it repeats.
+    pub sequence: u64,
+    pub is_repeat: bool,
+}
+
 /// A message that repeats one that is still being written.
 struct Again {
     header_block: Vec<u8>,
@@ -220,15 +228,26 @@ impl Topic {
         Ok((stager.finish(None), id))
     }
 
-    /// Publish messages that each have their own delay. Return the sequence number of each, or of the earlier one that it
-    /// repeats. They are durable once all tickets are settled.
+    /// Like [`publish_numbered`](Self::publish_numbered), with the sequence numbers alone.
     ///
     /// # Errors
-    /// As [`publish`](Self::publish). None was published.
+    /// The same.
     pub fn publish_each(
         self: &Arc<Self>,
         messages: &[(Content<'_>, Duration)],
     ) -> Result<(Vec<Ticket>, Vec<u64>), Refused> {
+        let (tickets, numbered) = self.publish_numbered(messages)?;
+        Ok((tickets, numbered.iter().map(|it| it.sequence).collect()))
+    }
+
+    /// Publish messages that each have their own delay. They are durable once all tickets are settled.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish). None was published.
+    pub fn publish_numbered(
+        self: &Arc<Self>,
+        messages: &[(Content<'_>, Duration)],
+    ) -> Result<(Vec<Ticket>, Vec<Numbered>), Refused> {
         let dues =
             messages.iter().map(|(_, delay)| self.due(millis(*delay))).collect::<Result<Vec<_>, _>>()?;
         let mut stager = self.stager(self.shared().clock.timestamp())?;
@@ -236,9 +255,11 @@ impl Topic {
         for ((content, _), due) in messages.iter().zip(dues) {
             let next = stager.stage.next();
             stager.push_with_headers(due, &[*content]);
-            let dedupe = stager.stage.dedupe.as_ref().filter(|_| stager.stage.next() == next);
-            sequences
-                .push(dedupe.and_then(|dedupe| dedupe.sequence_of(dedupe.hash(*content)?)).unwrap_or(next));
+            let is_repeat = stager.stage.next() == next;
+            let dedupe = stager.stage.dedupe.as_ref().filter(|_| is_repeat);
+            let sequence =
+                dedupe.and_then(|dedupe| dedupe.sequence_of(dedupe.hash(*content)?)).unwrap_or(next);
+            sequences.push(Numbered { sequence, is_repeat });
         }
 
         // With a ticket for each batch, a repeat of a message that is still being written need not be stored again.

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
-use bruit_broker::{Policy, is_dead_letter_channel};
+use bruit_broker::{Policy, SQS_HOME, is_dead_letter_channel};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -293,10 +293,13 @@ impl Definitions {
     fn parse(text: &str) -> Result<Self, toml::de::Error> {
         let mut root = toml::de::DeTable::parse(text)?;
         bruit_chaos::KEYS.split(' ').for_each(|key| drop(root.get_mut().remove(key)));
-        Self::deserialize(toml::de::Deserializer::from(root)).map_err(|mut error| {
+        let mut parsed = Self::deserialize(toml::de::Deserializer::from(root)).map_err(|mut error| {
             error.set_input(Some(text));
             error
-        })
+        })?;
+        // 0.2.0 has exported who was the home of a FIFO queue at the time.
+        parsed.policies.retain(|_, keys| keys.remove(SQS_HOME).is_none() || !keys.is_empty());
+        Ok(parsed)
     }
 
     fn check(&self) -> anyhow::Result<()> {

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, env, process::ExitCode};
 
 use anyhow::{anyhow, bail};
 use bruit_access::http_client::escaped;
-use bruit_admin::http::{Losses, PolicyRow};
-use bruit_broker::KEYS;
+use bruit_admin::http::{HomeRow, Losses, PolicyRow};
+use bruit_broker::{KEYS, SQS_HOME};
 use bruit_cluster::ask::{At, Missing};
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
@@ -248,22 +248,33 @@ pub(crate) fn target(pattern: &str, key: &str, value: Option<&str>) -> String {
     }
 }
 
-/// Pattern, key and value of each policy that the whole mesh has.
+/// Pattern, key and value of each policy that the whole mesh has. Who is the home of a FIFO queue is no user's policy, and is left out.
 ///
 /// # Errors
 /// The node cannot be reached, or refuses.
 pub(crate) async fn shared(http: &Http) -> anyhow::Result<Vec<(String, String, String)>> {
-    let shared = read(&http.json("/policies").await?)?.into_iter().filter(|policy| policy.set_ms.is_some());
+    let shared = read(&http.json("/policies").await?)?
+        .into_iter()
+        .filter(|policy| policy.set_ms.is_some() && policy.key != SQS_HOME);
     Ok(shared.map(|policy| (policy.pattern, policy.key, policy.value)).collect())
 }
 
 async fn list(show: &ShowArgs, target: &str) -> anyhow::Result<ExitCode> {
     let document = show.node.http().json(target).await?;
     let policies = read(&document)?;
-    show.print(
-        &document,
-        |_| if policies.is_empty() { "no policies\n".to_owned() } else { rendered(&policies) },
-    )
+    let home: Option<HomeRow> = http::read(&document["home"], "names the topic's home")?;
+    let table = if policies.is_empty() { "no policies\n".to_owned() } else { rendered(&policies) };
+    show.print(&document, |_| format!("{table}{}", home.as_ref().map(home_line).unwrap_or_default()))
+}
+
+fn home_line(HomeRow { at, term, waiting }: &HomeRow) -> String {
+    let waiting = Vec::from_iter(waiting.iter().map(|channel| channel.as_str())).join(", ");
+    let waiting = if waiting.is_empty() {
+        waiting
+    } else {
+        format!("; messages of earlier homes come first in {waiting}")
+    };
+    format!("the home is {at} ({}), in term {term}{waiting}\n", at.node)
 }
 
 fn read(document: &Value) -> anyhow::Result<Vec<PolicyRow>> {

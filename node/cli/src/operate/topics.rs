@@ -276,7 +276,8 @@ fn obstacles(channel: &ChannelRow) -> Vec<String> {
     let nobody = nobody.then(|| {
         if is_dead_letter_channel(&channel.channel) { "dead letters" } else { "no consumer" }.to_owned()
     });
-    pause(channel).into_iter().chain(nobody).collect()
+    let held_back = channel.held_back.as_ref().map(|cause| format!("held back by {cause}"));
+    pause(channel).into_iter().chain(nobody).chain(held_back).collect()
 }
 
 /// Say that a queue is paused, and where if that is not on all nodes.

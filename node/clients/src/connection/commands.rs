@@ -1,8 +1,12 @@
 //! What each command does to a [`Connection`]: stage publishes, and apply answers.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bruit_broker::{NotYours, Refused, RequeueError, Topic};
+use bruit_homes::{Batch, Mode};
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
@@ -17,6 +21,15 @@ use crate::{outbox::refused, session::Identified};
 
 /// Most bytes of publishes staged under one lock.
 const GROUP_MAX: usize = 256 * 1024;
+
+/// Publishes to one topic that were read together.
+struct Group {
+    count: usize,
+    /// The bytes of all but the first.
+    taken: usize,
+    /// What is wrong with the command behind them.
+    error: Option<ClientError>,
+}
 
 impl Connection {
     /// Take the commands at the front of `bytes`. Return how many bytes they had.
@@ -146,8 +159,24 @@ impl Connection {
     fn publish(&mut self, name: &str, body: &[u8], behind: &[u8]) -> Result<usize, ClientError> {
         let failed = |why: Refused| refused("PUB", &why);
         let topic = self.topic(name).map_err(failed)?;
-        let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
-        stager.push(0, std::iter::once(body));
+        let Group { count, taken, error } = if topic.has_home() {
+            let mut batch = Batch::new(Mode::Together, (1, (body.len() + behind.len()).min(GROUP_MAX)));
+            let group = self.take_group(name, body, behind, |body| batch.push(body.into(), Duration::ZERO));
+            self.forward(&topic, batch, group.count, "PUB")?;
+            group
+        } else {
+            let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
+            let group = self.take_group(name, body, behind, |body| stager.push(0, std::iter::once(body)));
+            self.outbox.acknowledge(stager.finish(Some(&self.client.signal)), group.count, "PUB");
+            group
+        };
+        self.published += count as u64;
+        error.map_or(Ok(taken), Err)
+    }
+
+    /// Hand `push` a body, and those of the publishes to the same topic that stand right `behind` it.
+    fn take_group(&mut self, name: &str, body: &[u8], behind: &[u8], mut push: impl FnMut(&[u8])) -> Group {
+        push(body);
         let (mut count, mut taken, mut bytes) = (1, 0, body.len());
         let mut error = None;
         while bytes < GROUP_MAX {
@@ -156,7 +185,7 @@ impl Connection {
                 Ok(Decoded::Command { command: Command::Publish { topic: other, body }, consumed })
                     if other == name =>
                 {
-                    stager.push(0, std::iter::once(body));
+                    push(body);
                     count += 1;
                     taken += consumed;
                     bytes += body.len();
@@ -168,10 +197,22 @@ impl Connection {
                 }
             }
         }
-        let ticket = stager.finish(Some(&self.client.signal));
-        self.outbox.acknowledge(ticket, count, "PUB");
-        self.published += count as u64;
-        error.map_or(Ok(taken), Err)
+        Group { count, taken, error }
+    }
+
+    /// Send the messages of `count` commands to the home of their topic.
+    fn forward(
+        &mut self,
+        topic: &Topic,
+        batch: Batch,
+        count: usize,
+        command: &'static str,
+    ) -> Result<(), ClientError> {
+        let (bytes, sequence) = (batch.bytes(), self.sequence.get_or_insert_default());
+        let answer =
+            self.homes.forward(topic.name(), batch, Some(sequence)).map_err(|why| refused(command, &why))?;
+        self.outbox.acknowledge_forwarded(answer, bytes, count, command);
+        Ok(())
     }
 
     fn stage<'a>(
@@ -188,6 +229,13 @@ impl Connection {
         let with_headers = with_headers.map_err(|why| ClientError::bad_headers(command, &why))?;
 
         let topic = self.topic(name).map_err(failed)?;
+        if topic.has_home() {
+            let mut batch = Batch::new(Mode::Together, (count, bytes));
+            let messages = with_headers.unwrap_or_else(|| bodies.map(Content::from).collect());
+            messages.into_iter().for_each(|content| batch.push(content, Duration::from_millis(delay)));
+            self.published += count as u64;
+            return self.forward(&topic, batch, 1, command);
+        }
         let due = topic.due(delay).map_err(failed)?;
         let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
         stager.reserve(count, bytes);

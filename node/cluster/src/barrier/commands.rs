@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
-use bruit_gossip::{BoundaryId, Member, Name, NodeId, Verb};
+use bruit_gossip::{BoundaryId, Excerpt, HomeChange, Member, Name, NodeId, Verb};
+use bruit_wire::TopicName;
 use bruit_wire::{ChannelName, TopicKey};
 use tokio::{
     sync::oneshot,
@@ -98,6 +99,22 @@ impl MeshHandle {
             return Vec::new();
         }
         let news = self.core.state.lock().mesh.excerpt_of_policies(policies.iter().copied());
+        self.spread(news).await
+    }
+
+    /// Change the homes of topics. The view shows that when this returns, and gossip tells the others.
+    pub fn change_homes(&self, changes: &[(TopicName, HomeChange)]) -> Excerpt {
+        let news = self.core.with_mesh(|mesh, now| mesh.change_homes(now, changes));
+        self.core.show();
+        news
+    }
+
+    /// Wait until the live nodes follow such changes, and until they are on this node's disk if that works.
+    pub async fn spread_homes(&self, news: Excerpt) {
+        tokio::join!(biased; self.spread(news), self.core.saves.settled_at_first_try());
+    }
+
+    async fn spread(&self, news: Excerpt) -> Vec<Missing> {
         let round = Round::open(&self.core, &Request::News(news), Instant::now(), |_| true);
         // The node may be stopping.
         let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;

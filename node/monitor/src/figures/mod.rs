@@ -22,6 +22,7 @@ use bruit_cluster::{MeshHandle, MeshReport};
 use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::NodeId;
+use bruit_homes::Homes;
 use bruit_journal::Durability;
 use bruit_pull::Pulls;
 use bruit_relay::{RelayReport, Relays};
@@ -55,6 +56,7 @@ pub struct Sources {
     pub relays: Arc<Relays>,
     pub pulls: Arc<Pulls>,
     pub replication: Arc<Replication>,
+    pub homes: Arc<Homes>,
     pub watch: Arc<Watch>,
     pub auth: Option<Arc<Auth>>,
     /// When the node started, by the wall clock; for display.

@@ -1,6 +1,9 @@
 //! What gossip tells about the members, as rows for a snapshot.
 
-use bruit_gossip::{Capability, Member, MemberState, NodeId, View};
+use std::collections::BTreeSet;
+
+use bruit_cluster::policies::{self, capability_for};
+use bruit_gossip::{Capabilities, Capability, Member, MemberState, NodeId, View};
 use bruit_wire::TopicName;
 
 use super::{Watch, snapshot::NodeRow};
@@ -28,10 +31,31 @@ impl Watch {
                 is_unserved,
                 keeps_copies: keeps_copies(view, member),
                 drops_headers: view.lacks(id, Capability::Headers),
+                ignores: self.ignored_by(view, id),
+                homeless: if why.is_empty() { Vec::new() } else { self.homes_of(view, id) },
                 ..row
             })
         });
         rows.collect()
+    }
+
+    /// The policies that need a capability which a member lacks.
+    fn ignored_by(&self, view: &View, id: NodeId) -> BTreeSet<String> {
+        if view.capabilities(id).is_none_or(|known| known == Capabilities::OWN) {
+            return BTreeSet::new();
+        }
+        let all = policies::of(view, &self.config.policies);
+        let ignored =
+            all.filter(|it| capability_for(&it.key, &it.value).is_some_and(|needed| view.lacks(id, needed)));
+        ignored.map(|policy| policy.key).collect()
+    }
+
+    /// The topics whose home a member is.
+    fn homes_of(&self, view: &View, id: NodeId) -> Vec<String> {
+        let policies = self.broker.policies();
+        let its = view.homes().filter(|(_, home)| home.current().is_some_and(|term| term.node == id));
+        let topics = its.map(|(topic, _)| topic.to_string());
+        topics.filter(|topic| policies.has_home(topic) && view.knows(topic)).collect()
     }
 
     /// The topics in which a member was last known to keep messages of users.

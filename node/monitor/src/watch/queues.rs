@@ -146,6 +146,7 @@ impl Watch {
             timeout_count: stats.timeout_count,
             consumers: stats.client_count,
             paused: stats.paused,
+            held_back: stats.is_gated.then(|| "older messages at an earlier home".to_owned()),
             in_per_s: is_dead_letter_channel(channel.name()).then(|| rates.arrived.rate(number)),
             out_per_s: rates.counts.rate(number),
             oldest_ms: self.oldest_of(number).filter(|_| stats.depth + stats.in_flight_count > 0),

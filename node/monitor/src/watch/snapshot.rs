@@ -1,6 +1,9 @@
 //! The whole mesh at one point in time: the merged reports of all nodes that answered.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use bruit_cluster::ask::NodeName;
 use bruit_gossip::{Member, MemberState, NodeId};
@@ -98,6 +101,12 @@ pub struct NodeRow {
     /// Whether it stores copies without their headers.
     #[serde(skip)]
     pub(crate) drops_headers: bool,
+    /// The policies in force that its release does not know, although they need every node.
+    #[serde(skip)]
+    pub(crate) ignores: BTreeSet<String>,
+    /// The topics whose home it still is, if it cannot take their publishes.
+    #[serde(skip)]
+    pub(crate) homeless: Vec<String>,
     /// Whether it is away, and has a topic that no replica stands in for.
     #[serde(skip)]
     pub(crate) is_unserved: bool,

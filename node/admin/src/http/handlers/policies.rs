@@ -1,15 +1,18 @@
 //! `/policies`: mesh-wide settings for the topics and channels that match a pattern.
 
 use bruit_access::http_client::escaped;
-use bruit_broker::{Broker, KEYS, Loss, Policies, Policy, Sifted, dead_letter_channel, glob_for};
+use bruit_broker::{
+    Broker, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, Sifted, dead_letter_channel, glob_for,
+};
 use bruit_cluster::{
-    ask::{At, Missing, SCAN, Who},
+    ask::{At, Missing, NodeName, SCAN, Who},
     policies,
 };
-use bruit_gossip::View;
+use bruit_gossip::{Term, View};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_queues::PolicyChange;
 use bruit_wire::{
+    ChannelName,
     auth::Scope,
     human::{counted, grouped},
 };
@@ -69,6 +72,29 @@ struct Document {
     policies: Vec<PolicyRow>,
     /// The available policies, with their syntax.
     keys: Vec<Key>,
+    /// The node that stores all publishes of the topic that was asked about, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    home: Option<HomeRow>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct HomeRow {
+    #[serde(flatten)]
+    pub at: NodeName,
+    pub term: u64,
+    /// The channels whose newer messages wait until those of earlier terms are finished.
+    #[serde(default)]
+    pub waiting: Vec<ChannelName>,
+}
+
+fn home_of(view: &View, policies: &Policies, topic: &str) -> Option<HomeRow> {
+    let Term { number, node } = view.home(topic).filter(|_| policies.has_home(topic))?.current()?;
+    let at = view.member(node).map_or(NodeName { node, host: String::new() }, NodeName::of);
+    let mut waiting = view.channels(topic);
+    waiting.retain(|it| {
+        policies.order(topic, it.as_str()).is_some() && policies.gate(topic, it.as_str()).is_some()
+    });
+    Some(HomeRow { at, term: number, waiting })
 }
 
 #[derive(Serialize)]
@@ -92,7 +118,7 @@ pub(crate) async fn list(Call { state, query, .. }: Call) -> Answer {
     let mut all: Vec<PolicyRow> = shared.chain(own).collect();
     let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
     let Some(topic) = query.text("topic") else {
-        return Ok(reply::json(&Document { policies: all, keys }));
+        return Ok(reply::json(&Document { policies: all, keys, home: None }));
     };
     let channel = query.text("channel");
     let followed = Policies::new(policies::of(&view, configured));
@@ -102,7 +128,7 @@ pub(crate) async fn list(Call { state, query, .. }: Call) -> Answer {
         let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == about.key);
         policies.extend(at.map(|at| PolicyRow { holds: Some(holds), ..all.swap_remove(at) }));
     }
-    Ok(reply::json(&Document { policies, keys }))
+    Ok(reply::json(&Document { policies, keys, home: home_of(&view, &state.broker.policies(), &topic) }))
 }
 
 /// `GET /policies/losses?pattern=&key=&value=`: how many messages would go at once, on all nodes, if this policy were set, or
@@ -122,6 +148,9 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         call.peer_query =
             format!("pattern={}&key={}&value={}", escaped(&pattern), escaped(&key), escaped(value));
     }
+    if let Some(Policy { key, value, .. }) = changed.as_ref().filter(|_| !call.is_from_peer()) {
+        call.queues().check_capabilities(key, value)?;
+    }
     let state = &call.state;
     let view = &state.mesh.current_view().await;
     let others = policies::of(view, &state.config.policies);
@@ -139,6 +168,7 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         report.only = Broker::sift(&topics, &policy).await;
         report.keyed = sifting::keyed(&topics, &policy).await;
         report.notes = notes(&policy, view);
+        report.notes.extend(note_on_home(&policy, view, &after));
         report.value = Some(policy.value);
     }
     let lost = |Loss { topic, channel, messages, dead }| call.here(Lost { topic, channel, messages, dead });
@@ -225,6 +255,34 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
         notes.push(format!("{first}{more} cannot have dead letters: the messages are dropped there"));
     }
     notes
+}
+
+/// What a policy means for a topic with a home, or without one.
+fn note_on_home(policy: &Policy, view: &View, after: &Policies) -> Option<String> {
+    let topics = policy.pattern.split('/').next()?;
+    let without_home = || {
+        let known = view
+            .topics()
+            .into_iter()
+            .map(|topic| topic.to_string())
+            .filter(|topic| policy.matches_topic(topic));
+        // A pattern stands for the topics that are yet to come.
+        known.chain([topics.to_owned()]).any(|topic| !after.has_home(&topic))
+    };
+    let meaning = match policy.key.as_str() {
+        SQS_HOME => return Some(format!("{SQS_HOME} is kept by the nodes, and this changes nothing")),
+        HOME if policy.value == "one" && !after.has_home(topics) => {
+            return Some("#ephemeral topics and the nodes' own events have no home".to_owned());
+        }
+        HOME if policy.value == "any" && after.has_home(topics) => {
+            return Some("a FIFO queue keeps its home".to_owned());
+        }
+        "order" => "messages that are published at different nodes have no order",
+        "dedupe" => "a repeat that is published at another node is stored again",
+        _ => return None,
+    };
+    without_home()
+        .then(|| format!("{meaning}, unless the topic has a home: bruit policy set '{topics}' home=one"))
 }
 
 /// `POST /policies/set?pattern=&key=&value=&by=`

@@ -73,6 +73,15 @@ pub(super) fn disks(mesh: &Snapshot, outcome: &mut Outcome) {
 }
 
 pub(super) fn accepting(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.absent() {
+        if let Some((first, others)) = node.homeless.split_first() {
+            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+            let says = format!(
+                "is the home of {first}{more}, and no replica has taken over. Publishes fail until it is back or forgotten."
+            );
+            outcome.lapse(node.finding(Severity::Bad, "no_home", says, Some(mesh.age(node))));
+        }
+    }
     for node in mesh.answering() {
         let figures = &node.figures;
         if let Some(why) = &figures.refusing {
@@ -117,6 +126,12 @@ pub(super) fn clocks(mesh: &Snapshot, outcome: &mut Outcome) {
 }
 
 pub(super) fn versions(mesh: &Snapshot, outcome: &mut Outcome) {
+    for node in mesh.answering().filter(|node| !node.ignores.is_empty()) {
+        let keys = Vec::from_iter(node.ignores.iter().map(String::as_str)).join(" and ");
+        let says = format!("runs version {}, which ignores the policy {keys}. Upgrade it.", node.version);
+        outcome.findings.push(node.finding(Severity::Warn, "ignores_policy", says, None));
+    }
+
     let mut versions: BTreeMap<&str, Vec<&NodeRow>> = BTreeMap::new();
     for node in mesh.answering().filter(|node| !node.version.is_empty()) {
         versions.entry(&node.version).or_default().push(node);

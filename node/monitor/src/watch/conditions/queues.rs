@@ -118,6 +118,9 @@ fn failing(row: &ChannelRow) -> String {
 }
 
 fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
+    if let Some(cause) = channel.held_back.as_ref().filter(|_| channel.in_flight == 0) {
+        return format!("falls behind. It is held back by {cause}.");
+    }
     let why = culprit(channel.clients()).unwrap_or_else(|| match channel.out_per_s {
         0.0 => "Its consumers finish nothing.".to_owned(),
         out => format!("{} messages come and {} go each second.", rate(topic.published_per_s), rate(out)),

@@ -69,7 +69,15 @@ export function holding(data, set, tools, topic, channel, fails) {
     holds.length > 0
       ? facts(holds.map((one) => [one.key, [one.value, h('span.faint', ` from ${one.pattern}`)]]))
       : !isStuck && h('p.empty', `No policy speaks of ${pattern}.`),
+    said.home && h('p.note', housed(said.home, data, channel)),
   )
+}
+
+/** Which node stores all publishes of a topic. */
+const housed = ({ node, host, waiting }, { nodes }, channel) => {
+  const held = waiting.filter((one) => !channel || one === channel)
+  const name = nodes.find(({ id }) => id === node)?.host ?? (host || node)
+  return `The topic’s home is ${name}.${held.length > 0 ? ` Messages of earlier homes come first in ${held.join(', ')}.` : ''}`
 }
 
 /** What a change costs at once, as the nodes have counted it: `{ losses }`. */

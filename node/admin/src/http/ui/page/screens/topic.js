@@ -5,6 +5,7 @@ import { bytes, count, counted, rate } from '../format.js'
 import { replaying, skipping } from '../history.js'
 import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, panel, ranges } from '../parts.js'
 import { liveTail } from '../tail.js'
+import { holding } from './policies.js'
 
 export const topic = {
   ask: ({ find }, [topic]) => ({ topic, find }),
@@ -92,6 +93,7 @@ function numbers(topic, data, state, set, tools) {
         { name: h('span.hidden', 'Do'), number: true, small: true, cell: (row) => button('Hide…', () => set({ dialog: hiding(tools, name, row) }), { ...own, class: 'plain' }) },
       ],
     }),
+    holding(data, set, tools, name),
   ]
 }
 

@@ -1,0 +1,147 @@
+//! The other end of a [`link`](crate::link): takes a forwarder's batches, or answers a question.
+
+use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
+
+use bruit_broker::{Commits, Refused, Signal};
+use bruit_wire::TopicName;
+use bytes::Bytes;
+use tokio::{select, time::timeout};
+
+use crate::{
+    forward::HOME_WAIT,
+    gates, keys,
+    link::{Link, frame_of},
+    messages::{Answer, Request, Wanted},
+    node::Node,
+    office::{NotStaged, Office, Offices, Staged},
+};
+
+/// How long the other node may take to read the last frame. A node that stops must not close the connection before.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// Serve a link on the data plane, where publishes are staged.
+pub(crate) fn serve(offices: Arc<Offices>, link: impl FnOnce(&Node) -> Link) {
+    let (node, mut link) = (Arc::clone(&offices.node), link(&offices.node));
+    let busy = node.busy();
+    node.env.spawn.spawn(Box::pin(async move {
+        if let Err(error) = answer(&offices, &mut link).await {
+            tracing::debug!("a link to this node as a home has ended: {error}");
+        }
+        drop(busy);
+    }));
+}
+
+async fn answer(offices: &Arc<Offices>, link: &mut Link) -> io::Result<()> {
+    let (asked, background) = (Arc::clone(offices), &offices.node.env.background);
+    let last = match timeout(HOME_WAIT, link.input.message()).await?? {
+        Request::Publish { topic, wanted } => {
+            frame_of(&Answer::Closed(publish(offices, link, topic, wanted).await?))
+        }
+        Request::Backlogs(question) => frame_of(
+            &background.hand_over(Box::pin(async move { gates::answer(&asked, &question).await })).await?,
+        ),
+        Request::Keys(question) => frame_of(
+            &background.hand_over(Box::pin(async move { keys::answer(&asked, &question).await })).await??,
+        ),
+    };
+    link.output.send(vec![last]).await?;
+    let _ = timeout(LINGER, async { while link.input.frame().await.is_ok() {} }).await;
+    Ok(())
+}
+
+/// Take batches for as long as this node can. Return why the forwarder need not try again at once, if there is a reason.
+async fn publish(
+    offices: &Arc<Offices>,
+    link: &mut Link,
+    topic: TopicName,
+    wanted: Wanted,
+) -> io::Result<Option<String>> {
+    let node = &offices.node;
+    let office = match offices.enter(topic, wanted).await {
+        Ok(office) => office,
+        Err(why) => return Ok(Some(why)),
+    };
+    link.output.send(vec![frame_of(&Answer::Ready)]).await?;
+
+    let mut owed = Owed { commits: node.broker.commits(), batches: VecDeque::new(), signal: Arc::default() };
+    let stop = take_batches(offices, &office, link, &mut owed).await?;
+    while !owed.batches.is_empty() {
+        link.output.send(owed.answers().await).await?;
+    }
+    match stop {
+        NotStaged::Elsewhere(why) => Ok(why),
+        NotStaged::Refused(why) => {
+            // Whatever is behind it would overtake it. The forwarder knows which of that belongs to other publishers.
+            link.output.send(vec![frame_of(&Answer::Refused(why.to_string()))]).await?;
+            Ok(None)
+        }
+    }
+}
+
+async fn take_batches(
+    offices: &Offices,
+    office: &Office,
+    link: &mut Link,
+    owed: &mut Owed<'_>,
+) -> io::Result<NotStaged> {
+    let node = &offices.node;
+    loop {
+        let next = async {
+            node.broker.wait_to_publish().await;
+            link.input.frame().await
+        };
+        let frame = select! {
+            biased;
+            answers = owed.answers() => {
+                link.output.send(answers).await?;
+                continue;
+            }
+            () = node.exit.told() => return Ok(NotStaged::Elsewhere(Some("its home is stopping".to_owned()))),
+            frame = next => frame,
+        };
+        let staged = match frame {
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(NotStaged::Refused(
+                Refused::Failed("the topic's home has a lower --max-body-size".into()),
+            )),
+            frame => offices.stage(office, &frame?, &owed.signal),
+        };
+        match staged {
+            Ok(staged) => owed.batches.push_back(staged),
+            Err(stop) => return Ok(stop),
+        }
+    }
+}
+
+/// Batches that are staged and not answered, the oldest first.
+struct Owed<'a> {
+    commits: &'a Commits,
+    batches: VecDeque<Staged>,
+    /// Woken when a commit of theirs is settled.
+    signal: Arc<Signal>,
+}
+
+impl Owed<'_> {
+    /// Wait until the oldest batch is settled, and answer all that are. Safe to cancel.
+    async fn answers(&mut self) -> Vec<Bytes> {
+        poll_fn(|cx| {
+            self.signal.register(cx);
+            let settled = self.commits.settled();
+            let is_settled = |staged: &&Staged| staged.tickets.iter().all(|ticket| settled.covers(*ticket));
+            match self.batches.iter().take_while(is_settled).count() {
+                0 => Poll::Pending,
+                count => {
+                    Poll::Ready(self.batches.drain(..count).map(|it| answer_to(it, self.commits)).collect())
+                }
+            }
+        })
+        .await
+    }
+}
+
+fn answer_to(Staged { tickets, mut stored }: Staged, commits: &Commits) -> Bytes {
+    stored.too_few_copies = tickets.iter().filter_map(|ticket| commits.too_few_copies(*ticket)).min();
+    frame_of(&match tickets.iter().try_for_each(|ticket| commits.outcome(*ticket)) {
+        Ok(()) => Answer::Stored(stored),
+        Err(why) => Answer::Refused(why.to_string()),
+    })
+}

@@ -1,0 +1,217 @@
+//! The keys by which a new home recognises repeats of what earlier homes have stored.
+//!
+//! It asks every node, and not only its own copies: replicas change, and the last home but one may have been any node. The
+//! messages are still there, because a topic with a home retains them for as long as `dedupe` says.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_broker::{Broker, Dedupe, Gate, Topic};
+use bruit_gossip::{Capability, NodeId, View};
+use bruit_replication::drain;
+use bruit_wire::{
+    TopicName,
+    nsq::{Content, MessageView},
+};
+use ring::digest::{SHA256, digest};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    batch::Message,
+    link,
+    messages::{Key, KeyHash, Keys, KeysOf, Place, Request},
+    node::Node,
+    office::Offices,
+};
+
+/// Most keys that a home inherits, as many as it remembers of its own.
+const INHERITED_MAX: usize = 1_000_000;
+/// Most messages and bytes that are read for one answer.
+const PAGE: (usize, usize) = (50_000, 8 * 1024 * 1024);
+/// How long a node may take for one answer, and for how long one that fails is asked again.
+const PATIENCE: Duration = Duration::from_secs(3);
+const RETRY: Duration = Duration::from_millis(50);
+
+/// What earlier homes have stored lately.
+#[derive(Default)]
+pub(crate) struct Inherited {
+    /// Each with when it stops counting.
+    keys: BTreeMap<KeyHash, (Place, Instant)>,
+    /// When the last one does.
+    until: Option<Instant>,
+}
+
+impl Inherited {
+    /// For each message, the earlier one that it repeats. Empty if there are no earlier ones.
+    pub(crate) fn find(&self, dedupe: Option<&Dedupe>, messages: &[Message<'_>]) -> Vec<Option<Place>> {
+        let Some(dedupe) = dedupe.filter(|_| !self.keys.is_empty()) else { return Vec::new() };
+        let now = Instant::now();
+        let earlier = |(content, _): &Message<'_>| {
+            let (place, until) = self.keys.get(&hash(dedupe, *content)?)?;
+            (*until > now).then_some(*place)
+        };
+        messages.iter().map(earlier).collect()
+    }
+
+    /// Free the keys once all have run out. Return whether there still are some.
+    pub(crate) fn expire(&mut self) -> bool {
+        if self.until.is_some_and(|until| until <= Instant::now()) {
+            *self = Self::default();
+        }
+        self.until.is_some()
+    }
+
+    /// Of several messages with one key, as two homes may have, the first counts.
+    fn add(&mut self, Key { hash, place, left_ms }: Key, now: Instant) {
+        let Some(until) = now.checked_add(Duration::from_millis(left_ms)) else { return };
+        let (known, known_until) = self.keys.entry(hash).or_insert((place, until));
+        if (place.term, place.sequence) < (known.term, known.sequence) {
+            (*known, *known_until) = (place, until);
+        }
+        self.until = self.until.max(Some(until));
+    }
+}
+
+fn hash(dedupe: &Dedupe, content: Content<'_>) -> Option<KeyHash> {
+    digest(&SHA256, &dedupe.key.read(content)?).as_ref().first_chunk().copied()
+}
+
+/// The nodes that answer for their own messages. For all others, their replicas do.
+pub(crate) fn answering(view: &View) -> BTreeSet<NodeId> {
+    // One whose disk has failed would go on reporting what its replica has finished since.
+    let members = view.members().iter().map(|member| member.peer.id);
+    members
+        .filter(|node| view.serves_itself(*node) && !view.lacks(*node, Capability::Homes))
+        .chain([view.me()])
+        .collect()
+}
+
+/// What a node stores of a topic, by owner, without the copies of nodes that were `asked` themselves.
+pub(crate) fn parts(
+    node: &Node,
+    topic: &TopicName,
+    asked: &BTreeSet<NodeId>,
+) -> BTreeMap<NodeId, Arc<Topic>> {
+    let broker: &Broker = &node.broker;
+    let owned =
+        broker.stored_parts(topic).into_iter().map(|part| (part.key().owner().map(NodeId::new), part));
+    let wanted = owned.filter(|(owner, _)| owner.is_none_or(|owner| !asked.contains(&owner)));
+    wanted.map(|(owner, part)| (owner.unwrap_or(node.mesh.node_id()), part)).collect()
+}
+
+/// Collect the keys of the messages from before a term.
+///
+/// A live node that stays silent is left out in the end: a repeat that is stored twice does less harm than a topic that takes
+/// nothing.
+///
+/// # Errors
+/// This node's own disk cannot be read.
+pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Result<Inherited, String> {
+    let (collecting, began) = (Arc::clone(node), Instant::now());
+    let collect = async move {
+        let node = collecting;
+        loop {
+            let question =
+                KeysOf { asked: answering(&node.mesh.view()), topic: topic.clone(), term, from: None };
+            let asking = |node, other| ask_all_pages(node, other, question.clone());
+            let answers = link::for_each(&node, question.asked.iter().copied(), asking).await;
+            let silent = answers.iter().filter_map(|(other, keys)| Some((*other, keys.as_ref().err()?)));
+            let Some((silent, why)) = silent.max_by_key(|(other, _)| *other == node.mesh.node_id()) else {
+                return Ok(merged(answers));
+            };
+
+            if began.elapsed() < PATIENCE {
+                // It may be the last home, which is just stopping. Its replica then answers for it.
+                sleep(RETRY).await;
+            } else if silent == node.mesh.node_id() {
+                return Err(format!("its home cannot read the latest messages: {why}"));
+            } else {
+                tracing::warn!(
+                    "repeats of what {silent} has stored in {topic} count as new, since it does not answer: {why}"
+                );
+                return Ok(merged(answers));
+            }
+        }
+    };
+    let inherited = node.env.background.hand_over(Box::pin(collect)).await.map_err(|why| why.to_string())?;
+    // Questions end with the node, and leave no word of it.
+    if node.exit.is_told() { Err("its home is stopping".to_owned()) } else { inherited }
+}
+
+fn merged(answers: Vec<(NodeId, io::Result<Vec<Key>>)>) -> Inherited {
+    let mut keys = Vec::from_iter(answers.into_iter().flat_map(|(_, keys)| keys.unwrap_or_default()));
+    keys.sort_by_key(|key| std::cmp::Reverse(key.left_ms));
+
+    let (mut inherited, now) = (Inherited::default(), Instant::now());
+    for key in keys {
+        if inherited.keys.len() >= INHERITED_MAX {
+            break;
+        }
+        inherited.add(key, now);
+    }
+    inherited
+}
+
+async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> io::Result<Vec<Key>> {
+    let mut all = Vec::new();
+    loop {
+        let Keys { keys, next } = match other == node.mesh.node_id() {
+            true => read(&node, &question).await?,
+            false => link::ask(&node, other, &Request::Keys(question.clone()), PATIENCE).await?,
+        };
+        all.extend(keys);
+        if next <= question.from || all.len() >= 2 * INHERITED_MAX {
+            return Ok(all);
+        }
+        question.from = next;
+    }
+}
+
+/// Answer a new home.
+pub(crate) async fn answer(offices: &Offices, question: &KeysOf) -> io::Result<Keys> {
+    if !offices.hear_of(&question.topic, question.term).await {
+        return Err(io::Error::other("this node has not heard of the term"));
+    }
+    offices.fence();
+    read(&offices.node, question).await
+}
+
+async fn read(node: &Node, KeysOf { asked, topic, term, from }: &KeysOf) -> io::Result<Keys> {
+    let Some(dedupe) = node.broker.policies().dedupe(topic.as_str()) else { return Ok(Keys::default()) };
+    if from.is_none() {
+        // A repeat will be answered with `OK`. So what is staged has to be read too, and to be on two disks.
+        drain::flush(&node.broker).await;
+    }
+
+    let (first_owner, first) = from.unwrap_or((NodeId::new(0), 0));
+    for (&owner, part) in parts(node, topic, asked).range(first_owner..) {
+        let first = if owner == first_owner && from.is_some() {
+            first
+        } else {
+            part.first_recent(dedupe.within).await
+        };
+        let browsed = part.browse(first, PAGE.0, PAGE.1).await?;
+        if browsed.next == first {
+            continue;
+        }
+
+        let now_ms = node.env.wall_ms();
+        let key = |(sequence, frame): &(u64, bytes::Bytes)| {
+            let message = MessageView::parse_frame(frame)?;
+            let place =
+                Place { owner, term: Gate::term_of(message.headers), sequence: *sequence, is_repeat: true };
+            let age_ms = now_ms.saturating_sub(message.timestamp.unsigned_abs() / 1_000_000);
+            let left_ms = dedupe.within.checked_sub(age_ms).filter(|_| place.term < *term)?;
+            Some(Key { hash: hash(&dedupe, message.content())?, place, left_ms })
+        };
+        return Ok(Keys {
+            keys: browsed.messages.iter().filter_map(key).collect(),
+            next: Some((owner, browsed.next)),
+        });
+    }
+    Ok(Keys::default())
+}

@@ -1,0 +1,161 @@
+//! One node, the *home*, stores all publishes of a topic. Then `order`, `dedupe` and `max-depth`, which each node applies to its own
+//! messages, hold in the whole mesh.
+//!
+//! ```text
+//!    the node beside the publisher                      the home
+//!   publish -> forward: one line for each topic  ==>  intake -> office: stamps the term, stages
+//!        OK <-            answers, in order      <==            once it is as durable as promised
+//! ```
+//!
+//! The home's own publishers take the same way, over a [`link`] in memory.
+//!
+//! Each change of home begins a new *term*, and a message has its term in a header. There is no vote: [`succession`] has the
+//! replica of a home that is gone begin the next term, and the highest term counts. The new home learns the [`keys`] of recent
+//! messages before it takes its [`office`]. Older messages stay where they are, so [`gates`] hold the new ones back in ordered
+//! channels until those are finished. [`older`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
+//!
+//! **Invariants:**
+//! - The messages of one publisher are stored in the order in which they came. After one has failed, none behind it is sent.
+//! - A publish whose fate is unknown is sent again only if `dedupe` will recognise it.
+//! - A node that has answered a question about a term stores nothing more in an earlier one.
+//! - Two homes may repeat and reorder messages, but lose none: each stores and copies them as any node does.
+
+mod batch;
+mod forward;
+mod gates;
+mod intake;
+mod keys;
+mod link;
+mod messages;
+mod node;
+mod office;
+mod older;
+mod succession;
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_broker::{Broker, Limits, Policy, Refused};
+use bruit_cluster::MeshHandle;
+use bruit_env::{Env, exit::Exiting};
+use bruit_gossip::{Capability, NodeId};
+use bruit_replication::Replication;
+use bruit_wire::{TopicName, peer::Purpose};
+use tokio::time::timeout;
+
+use self::{forward::Lines, link::Link, node::Node, office::Offices};
+
+pub use self::{
+    batch::{Batch, Mode},
+    forward::{Forwarded, HOME_WAIT, Sequence},
+    messages::{Place, Stored},
+    older::{Oldest, OldestTerms, is_home_text},
+};
+
+/// How long a node that stops waits for the answers that are on their way.
+const PARTING: Duration = Duration::from_secs(2);
+
+/// This node's part in the homes of topics.
+pub struct Homes {
+    offices: Arc<Offices>,
+    lines: Arc<Lines>,
+}
+
+impl std::fmt::Debug for Homes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Homes").finish_non_exhaustive()
+    }
+}
+
+impl Homes {
+    /// Begin to forward and take publishes, and to look after the homes. All that ends with `exit`.
+    pub fn start(
+        limits: &Limits,
+        env: &Env,
+        broker: &Arc<Broker>,
+        mesh: &MeshHandle,
+        replication: &Arc<Replication>,
+        exit: &Exiting,
+    ) -> Arc<Self> {
+        let node = Arc::new(Node::new(limits, env, broker, mesh, replication, exit));
+        let offices = Arc::new(Offices::new(Arc::clone(&node)));
+
+        // This keeps the mesh alive, so the mesh must not keep this alive: a node that has ended releases its sockets.
+        let serving = Arc::downgrade(&offices);
+        node.mesh.serve_bulk(
+            Purpose::Home,
+            Arc::new(move |_, stream| {
+                if let Some(offices) = serving.upgrade() {
+                    intake::serve(offices, |node| Link::over(stream, node.frame_max));
+                }
+            }),
+        );
+
+        // After an upgrade the gates have to be there before any consumer.
+        older::reconcile(&node, &older::fifo_queues(&node.mesh.view()));
+        node.env.spawn_until(exit, succession::tend(Arc::clone(&offices)));
+        node.env.spawn_until(exit, gates::tend(Arc::clone(&node)));
+        Arc::new(Self { lines: Arc::new(Lines::new(Arc::clone(&offices))), offices })
+    }
+
+    fn node(&self) -> &Arc<Node> {
+        &self.offices.node
+    }
+
+    /// Have the home of a topic store a batch. That goes on even if the result is dropped. A publisher that does not wait for
+    /// one answer before its next batch names its `sequence`.
+    ///
+    /// # Errors
+    /// The node is stopping, or too much is on its way.
+    pub fn forward(
+        &self,
+        topic: &TopicName,
+        batch: Batch,
+        sequence: Option<&Sequence>,
+    ) -> Result<Forwarded, Refused> {
+        self.lines.add(topic, batch, sequence)
+    }
+
+    /// Whether so much is on its way that publishers should wait for their answers before they send more.
+    pub fn is_crowded(&self) -> bool {
+        self.lines.is_crowded()
+    }
+
+    /// The home of a topic, if that runs 0.2.0. It takes only SQS's sends, and in that release's way.
+    pub fn older_home(&self, topic: &TopicName) -> Option<NodeId> {
+        let view = older::current_view(self.node(), topic);
+        let home = view.home(topic.as_str())?.current()?.node;
+        view.lacks(home, Capability::Homes).then_some(home)
+    }
+
+    /// The policy that gives a new FIFO queue its home, on nodes of all releases.
+    pub fn policy_of_fifo(&self, topic: &TopicName) -> Policy {
+        older::first_policy(self.node(), topic)
+    }
+
+    /// Answer a home of 0.2.0.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn oldest(&self, question: Oldest) -> std::io::Result<OldestTerms> {
+        gates::answer_older(self.node(), question).await
+    }
+
+    /// Begin a new term for topics that have had a home before, and now get one again. What was published in between is then older.
+    pub async fn resume(&self, topics: impl Fn(&TopicName) -> bool) {
+        let view = self.node().mesh.view();
+        let dormant = view.homes().filter(|(topic, _)| topics(topic));
+        let homes = dormant.filter_map(|(topic, _)| Some((topic.clone(), node::first_home(&view, topic)?)));
+        self.node().begin_terms(homes.collect()).await;
+    }
+
+    /// Before the node stops: pass its homes on, so that publishers need not wait for a failover.
+    pub async fn hand_over(&self) {
+        succession::hand_over(self.node()).await;
+    }
+
+    /// Once the node exits: wait until publishers here and at other nodes have their answers.
+    pub async fn parted(&self) {
+        // Whoever is left then learns that the link has broken.
+        let _ = timeout(PARTING, self.node().until_idle()).await;
+    }
+}

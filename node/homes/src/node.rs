@@ -1,0 +1,138 @@
+//! What all parts of this crate share, and the one place where terms begin.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_broker::{Broker, Limits};
+use bruit_cluster::MeshHandle;
+use bruit_env::{Env, exit::Exiting};
+use bruit_gossip::{Capability, Home, HomeChange, Member, NodeId, Term, View};
+use bruit_replication::Replication;
+use bruit_wire::TopicName;
+use tokio::{sync::RwLock, time::sleep};
+
+/// A batch has this many bytes at most for each that a client may send, since the smallest messages grow most. SQS's requests
+/// have a limit of their own, which the second number covers.
+const BATCH_GROWTH: (usize, usize) = (9, 8 * 1024 * 1024);
+/// Most topics in one announcement.
+const ANNOUNCED_MAX: usize = 10_000;
+
+pub(crate) struct Node {
+    pub(crate) env: Env,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) mesh: MeshHandle,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) exit: Exiting,
+    /// Longest frame on a link, in bytes.
+    pub(crate) frame_max: usize,
+    /// Whether the node is about to stop, and so becomes the home of nothing.
+    is_leaving: AtomicBool,
+    /// Shared by those who tell the others of new terms.
+    announcing: RwLock<()>,
+    /// Each task that owes answers holds a clone.
+    busy: Arc<()>,
+}
+
+impl Node {
+    pub(crate) fn new(
+        limits: &Limits,
+        env: &Env,
+        broker: &Arc<Broker>,
+        mesh: &MeshHandle,
+        replication: &Arc<Replication>,
+        exit: &Exiting,
+    ) -> Self {
+        let (env, broker, mesh, replication, exit) =
+            (env.clone(), Arc::clone(broker), mesh.clone(), Arc::clone(replication), exit.clone());
+        let largest = limits.max_body_size.max(limits.max_msg_size);
+        let frame_max = largest.saturating_mul(BATCH_GROWTH.0).saturating_add(BATCH_GROWTH.1);
+        let (is_leaving, announcing, busy) = Default::default();
+        Self { env, broker, mesh, replication, exit, frame_max, is_leaving, announcing, busy }
+    }
+
+    /// Have a node that stops wait until the result is dropped.
+    pub(crate) fn busy(&self) -> Arc<()> {
+        Arc::clone(&self.busy)
+    }
+
+    pub(crate) async fn until_idle(&self) {
+        while Arc::strong_count(&self.busy) > 1 {
+            sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    pub(crate) fn begin_to_leave(&self) {
+        self.is_leaving.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Relaxed)
+    }
+
+    /// Make each node the home of its topic, and wait until the live nodes know. The view shows it before this first waits.
+    pub(crate) async fn begin_terms(&self, homes: Vec<(TopicName, NodeId)>) {
+        for homes in homes.chunks(ANNOUNCED_MAX) {
+            let _announcing = self.announcing.read().await;
+            let view = self.mesh.view();
+            let begin = |(topic, node): &(TopicName, NodeId)| {
+                let term = next_term(view.home(topic.as_str()), *node);
+                tracing::info!(
+                    "the home of the topic {topic} is {node} from now on, in term {}",
+                    term.number
+                );
+                (topic.clone(), HomeChange::Begin(term))
+            };
+            let news = self.mesh.change_homes(&Vec::from_iter(homes.iter().map(begin)));
+            self.mesh.spread_homes(news).await;
+        }
+    }
+
+    /// Wait until the terms that this node has begun so far are announced.
+    pub(crate) async fn announced(&self) {
+        drop(self.announcing.write().await);
+    }
+}
+
+/// Whatever a topic has from before its first home counts as term 1.
+pub(crate) fn next_term(home: Option<&Home>, node: NodeId) -> Term {
+    Term { number: home.and_then(Home::current).map_or(1, |term| term.number).saturating_add(1), node }
+}
+
+/// The members that can store messages now, and are not about to retire, by id.
+pub(crate) fn storing(view: &View) -> impl Iterator<Item = &Member> {
+    view.members().iter().filter(|member| {
+        let about = member.about.as_ref().filter(|about| about.tcp_port != 0);
+        view.serves_itself(member.peer.id) && about.is_some_and(|about| !about.draining)
+    })
+}
+
+/// Those of them that can be the home of any topic.
+pub(crate) fn fit(view: &View) -> impl Iterator<Item = NodeId> {
+    storing(view).map(|member| member.peer.id).filter(|node| !view.lacks(*node, Capability::Homes))
+}
+
+/// The node that is asked to be a topic's first home. All nodes come to the same one, and topics are spread evenly. A node that keeps
+/// no copies is a sidecar, and likely to go soon.
+pub(crate) fn first_home(view: &View, topic: &TopicName) -> Option<NodeId> {
+    let weight = |node: &NodeId| {
+        let seed = [&node.bits().to_le_bytes(), topic.as_str().as_bytes()].concat();
+        let digest = ring::digest::digest(&ring::digest::SHA256, &seed);
+        (
+            view.storage(*node).is_none_or(|disk| disk.holds_copies),
+            digest.as_ref().first_chunk::<8>().copied(),
+        )
+    };
+    fit(view).max_by_key(weight)
+}
+
+/// Whether this node looks after the notes of a home. That is the home itself, as long as it can.
+pub(crate) fn is_steward(view: &View, home: &Home) -> bool {
+    let node = home.current().map(|term| term.node);
+    let able = node.filter(|node| view.serves_itself(*node) && !view.lacks(*node, Capability::Homes));
+    able.or_else(|| fit(view).next()) == Some(view.me())
+}

@@ -1,0 +1,265 @@
+//! What a node needs to be a topic's home in one term, and the staging of batches in it.
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+
+use bruit_broker::{Dedupe, Gate, Numbered, Refused, Signal, Ticket, millis};
+use bruit_gossip::View;
+use bruit_wire::{
+    TopicName,
+    nsq::{Content, HeaderBlock, Headers},
+};
+use parking_lot::{Mutex, RwLock};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    batch::{self, Message, Mode},
+    keys::{self, Inherited},
+    messages::{Place, Stored, Wanted},
+    node::{Node, fit},
+    older,
+};
+
+/// How long a node waits to hear of a term that another one knows, and how often it looks.
+const NEWS_WAIT: Duration = Duration::from_secs(1);
+const NEWS_LOOK: Duration = Duration::from_millis(5);
+
+pub(crate) struct Offices {
+    pub(crate) node: Arc<Node>,
+    /// Whoever prepares an office holds the inner lock, so that the others wait for the same one.
+    held: Mutex<BTreeMap<TopicName, Slot>>,
+    /// Held from the check of a term until its batch is staged: see [`Offices::fence`].
+    staging: Mutex<()>,
+}
+
+type Slot = Arc<tokio::sync::Mutex<Option<Arc<Office>>>>;
+
+pub(crate) struct Office {
+    topic: TopicName,
+    /// `None` if the topic has no home, and this node stores its own publishes.
+    term: Option<u64>,
+    /// The policy by which the keys were inherited.
+    dedupe: Option<Arc<Dedupe>>,
+    inherited: RwLock<Inherited>,
+    /// The header that the messages get. Those of the first term need none.
+    stamp: HeaderBlock,
+}
+
+/// A batch that waits for its commit.
+pub(crate) struct Staged {
+    pub(crate) tickets: Vec<Ticket>,
+    pub(crate) stored: Stored,
+}
+
+pub(crate) enum NotStaged {
+    /// It has to go to another office. That may take a while, if there is a reason.
+    Elsewhere(Option<String>),
+    Refused(Refused),
+}
+
+impl Offices {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
+        Self { node, held: Mutex::default(), staging: Mutex::default() }
+    }
+
+    /// Wait until this node can take a topic's publishes.
+    ///
+    /// # Errors
+    /// It is not the home, for this reason.
+    pub(crate) async fn enter(&self, topic: TopicName, wanted: Wanted) -> Result<Arc<Office>, String> {
+        let node = &self.node;
+        let least = match wanted {
+            Wanted::Plain => return Ok(Arc::new(Office::new(topic, None, node))),
+            Wanted::First => 0,
+            Wanted::Term(term) => term,
+        };
+        let slot = Arc::clone(self.held.lock().entry(topic.clone()).or_default());
+        let mut slot = slot.lock().await;
+
+        if wanted == Wanted::First {
+            self.become_first_home(&topic).await?;
+        }
+        self.hear_of(&topic, least).await;
+        let term = own_term(node, &topic).ok_or("it is moving to another node")?;
+        if let Some(office) =
+            slot.as_ref().filter(|office| office.term == Some(term) && office.is_current(node))
+        {
+            return Ok(Arc::clone(office));
+        }
+
+        // A term that nobody else knows would be begun again if this node died now.
+        node.announced().await;
+        let office = Office::new(topic.clone(), Some(term), node);
+        if office.dedupe.is_some() && term > 1 {
+            *office.inherited.write() = keys::inherit(node, topic, term).await?;
+        }
+        Ok(Arc::clone(slot.insert(Arc::new(office))))
+    }
+
+    async fn become_first_home(&self, topic: &TopicName) -> Result<(), String> {
+        let node = &self.node;
+        let view = older::current_view(node, topic);
+        let is_needed = node.broker.policies().has_home(topic.as_str()) && node.mesh.has_settled();
+        if is_needed
+            && !node.is_leaving()
+            && view.home(topic.as_str()).and_then(|home| home.current()).is_none()
+        {
+            // Replicas take over only for a node of which they have something.
+            node.broker.topic_or_create(topic).map_err(|why| why.to_string())?;
+            node.begin_terms(vec![(topic.clone(), view.me())]).await;
+        }
+        Ok(())
+    }
+
+    /// Wait for a moment until the broker follows a term, and the latest one in the view. Return whether it does.
+    pub(crate) async fn hear_of(&self, topic: &TopicName, term: u64) -> bool {
+        let is_known = || {
+            let view = older::current_view(&self.node, topic);
+            let latest = view.home(topic.as_str()).and_then(|home| home.current()).map_or(0, |it| it.number);
+            self.node.broker.policies().term(topic.as_str()).unwrap_or(0) >= term.max(latest)
+        };
+        let known = async {
+            while !is_known() {
+                sleep(NEWS_LOOK).await;
+            }
+        };
+        timeout(NEWS_WAIT, known).await.is_ok()
+    }
+
+    /// Wait for a batch that is being staged. Any later one is checked against the view as it is now.
+    pub(crate) fn fence(&self) {
+        drop(self.staging.lock());
+    }
+
+    /// Stage a batch. `signal` is woken when its commit is settled.
+    pub(crate) fn stage(
+        &self,
+        office: &Office,
+        frame: &[u8],
+        signal: &Arc<Signal>,
+    ) -> Result<Staged, NotStaged> {
+        let node = &self.node;
+        let Some((mode, messages)) = batch::mode(frame).zip(batch::messages(frame)) else {
+            return Err(NotStaged::Refused(Refused::Failed(
+                "the topic's home cannot read the publish".into(),
+            )));
+        };
+        if mode == Mode::Fifo && node.mesh.view().was_deleted(office.topic.as_str()) {
+            return Err(NotStaged::Refused(Refused::Failed("the queue has been deleted".into())));
+        }
+
+        let _staging = self.staging.lock();
+        if !office.is_current(node) {
+            return Err(NotStaged::Elsewhere(None));
+        }
+        office.stage(node, mode, &messages, signal).map_err(|why| {
+            let view = node.mesh.view();
+            let has_heir = office.term.is_some() && fit(&view).any(|other| other != view.me());
+            match why {
+                Refused::Draining if has_heir => {
+                    NotStaged::Elsewhere(Some("its home is being drained".to_owned()))
+                }
+                Refused::Exiting => NotStaged::Elsewhere(Some("its home is stopping".to_owned())),
+                why => NotStaged::Refused(why),
+            }
+        })
+    }
+
+    /// Free the offices that have ended, and inherited keys that have run out. Return whether some have yet to.
+    pub(crate) fn tidy(&self) -> bool {
+        let mut has_keys = false;
+        self.held.lock().retain(|_, slot| {
+            // One that is shared is in use.
+            let Some(slot) = Arc::get_mut(slot) else { return true };
+            let office = slot.get_mut().as_ref().filter(|office| office.is_current(&self.node));
+            has_keys |= office.is_some_and(|office| office.inherited.write().expire());
+            office.is_some()
+        });
+        has_keys
+    }
+}
+
+/// The term in which this node is a topic's home, if it is.
+fn own_term(node: &Node, topic: &TopicName) -> Option<u64> {
+    let (view, policies): (Arc<View>, _) = (older::current_view(node, topic), node.broker.policies());
+    let home = view.home(topic.as_str()).filter(|home| !home.is_contested())?;
+    // After a start, the saved term may be from before a failover.
+    let term = home.current().filter(|term| term.node == view.me() && node.mesh.has_settled())?.number;
+    // The broker has to follow it too, or it would not hold the new term's messages back.
+    (policies.has_home(topic.as_str()) && policies.term(topic.as_str()) == Some(term)).then_some(term)
+}
+
+impl Office {
+    fn new(topic: TopicName, term: Option<u64>, node: &Node) -> Self {
+        let (policies, mut stamp) = (node.broker.policies(), HeaderBlock::default());
+        if let Some(term) = term.filter(|term| *term > 1) {
+            let name = if policies.is_fifo(topic.as_str()) { Gate::HEADER } else { Gate::TERM };
+            stamp.add_unchecked(name, term.to_string().as_bytes());
+        }
+        Self { dedupe: policies.dedupe(topic.as_str()), topic, term, inherited: RwLock::default(), stamp }
+    }
+
+    fn is_current(&self, node: &Node) -> bool {
+        self.term.is_none()
+            || (own_term(node, &self.topic) == self.term
+                && node.broker.policies().dedupe(self.topic.as_str()) == self.dedupe)
+    }
+
+    fn stage(
+        &self,
+        node: &Node,
+        mode: Mode,
+        messages: &[Message<'_>],
+        signal: &Arc<Signal>,
+    ) -> Result<Staged, Refused> {
+        let earlier = self.inherited.read().find(self.dedupe.as_deref(), messages);
+        let is_new = |(at, _): &(usize, _)| earlier.get(*at).is_none_or(Option::is_none);
+        let mut new = Vec::from_iter(messages.iter().copied().enumerate().filter(is_new).map(|(_, it)| it));
+        let mut blocks = HeaderBlock::default();
+        self.put_stamps(&mut new, &mut blocks);
+
+        let topic = node.broker.topic_or_create(&self.topic)?;
+        if mode == Mode::Together {
+            let due = topic.due(new.first().map_or(0, |(_, delay)| millis(*delay)))?;
+            let contents = Vec::from_iter(new.iter().map(|(content, _)| *content));
+            let bytes = contents.iter().map(|it| it.headers.as_bytes().len() + it.body.len()).sum();
+            let mut stager = topic.stager(node.broker.clock().timestamp())?;
+            stager.reserve(contents.len(), bytes);
+            stager.push_with_headers(due, &contents);
+            return Ok(Staged { tickets: vec![stager.finish(Some(signal))], stored: Stored::default() });
+        }
+
+        let (tickets, numbered) = topic.publish_numbered(&new)?;
+        tickets.iter().for_each(|ticket| node.broker.commits().wake_after(*ticket, signal));
+        let (owner, term) = (node.mesh.node_id(), self.term.unwrap_or(1));
+        let mut new = numbered.into_iter().map(|Numbered { sequence, is_repeat }| Place {
+            owner,
+            term,
+            sequence,
+            is_repeat,
+        });
+        let places =
+            (0..messages.len()).filter_map(|at| earlier.get(at).copied().flatten().or_else(|| new.next()));
+        Ok(Staged { tickets, stored: Stored { places: places.collect(), too_few_copies: None } })
+    }
+
+    /// Give messages this term in the place of any that they bring along, as one does that was consumed and is published again.
+    /// New headers are written to `blocks`.
+    fn put_stamps<'a>(&'a self, messages: &mut [Message<'a>], blocks: &'a mut HeaderBlock) {
+        let mut rewrite = |headers: Headers<'_>| -> Range<usize> {
+            let start = blocks.headers().as_bytes().len();
+            let own = headers.iter().filter(|(name, _)| !Gate::is_header(name));
+            own.chain(self.stamp.headers().iter())
+                .for_each(|(name, value)| blocks.add_unchecked(name, value));
+            start..blocks.headers().as_bytes().len()
+        };
+        let has_headers = |content: &Content<'_>| !content.headers.as_bytes().is_empty();
+        let ranges =
+            Vec::from_iter(messages.iter().map(|(it, _)| has_headers(it).then(|| rewrite(it.headers))));
+
+        let blocks: &'a HeaderBlock = blocks;
+        for ((content, _), range) in messages.iter_mut().zip(ranges) {
+            content.headers = range
+                .map_or(self.stamp.headers(), |range| Headers::stored(&blocks.headers().as_bytes()[range]));
+        }
+    }
+}

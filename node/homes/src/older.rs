@@ -1,0 +1,252 @@
+//! Homes as 0.2.0 knows them: only for SQS's FIFO queues, and in the policy `sqs-home` of the queue's channel.
+//!
+//! ```text
+//! NODE TERM                               all messages may be delivered
+//! NODE TERM after OPEN FORMER_NODE ...    only those up to the term OPEN
+//! ```
+//!
+//! If the policy is ahead of the notes, a node of that release has moved the home, and the notes follow. Otherwise the policy is
+//! written to say what the notes do. So whoever sets it back achieves nothing, and a mesh can return to 0.2.0.
+
+use std::{collections::BTreeSet, fmt::Write, sync::Arc};
+
+use bruit_broker::{Policy, SQS_HOME};
+use bruit_cluster::ask::NORMAL;
+use bruit_gossip::{Capability, Home, HomeChange, NodeId, Term, View};
+use bruit_wire::{ChannelName, TopicName};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    messages::{Backlog, Backlogs, BacklogsOf},
+    node::{Node, is_steward, next_term},
+};
+
+/// The channel that is the FIFO queue of a topic.
+pub(crate) const CHANNEL: &str = "sqs";
+/// Most former homes that fit into the policy.
+const FORMER_MAX: usize = 6;
+/// No home has moved more often. A higher term would leave no room for the next ones.
+const TERM_MAX: u64 = u32::MAX as u64;
+
+/// The value of the policy.
+#[derive(Debug, PartialEq, Eq)]
+struct Text {
+    term: Term,
+    open: u64,
+    former: Vec<NodeId>,
+}
+
+impl Text {
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let node = words.next()?.parse().ok()?;
+        let number = words.next()?.parse().ok().filter(|number| (1..=TERM_MAX).contains(number))?;
+        let open = match words.next() {
+            Some(_after) => words.next()?.parse::<u64>().ok()?.min(number),
+            None => number,
+        };
+        let former = words.map(|node| node.parse().ok()).collect::<Option<_>>()?;
+        Some(Self { term: Term { number, node }, open, former })
+    }
+
+    /// What the notes have to learn from it.
+    fn news(&self, home: Option<&Home>) -> Vec<HomeChange> {
+        let (current, open) = home.map_or((None, 1), |home| (home.current(), home.open(CHANNEL)));
+        let mut changes = Vec::new();
+        if Some(self.term) > current {
+            let former = self.former.iter().filter(|_| self.open < self.term.number);
+            let former = former.map(|node| Term { number: self.term.number - 1, node: *node });
+            changes.extend(former.chain([self.term]).map(HomeChange::Begin));
+        }
+        if Some(self.term) >= current && self.open > open {
+            changes.extend(
+                ChannelName::new(CHANNEL).ok().map(|channel| HomeChange::Gate(channel, Some(self.open))),
+            );
+        }
+        changes
+    }
+}
+
+/// Whether this is a value of the policy that 0.2.0 could have written.
+pub fn is_home_text(text: &str) -> bool {
+    Text::parse(text).is_some()
+}
+
+fn text_of(home: &Home) -> Option<String> {
+    let (Term { number, node }, open) = (home.current()?, home.open(CHANNEL));
+    let mut text = format!("{node} {number}");
+    if open < number {
+        let former =
+            BTreeSet::from_iter(home.former().filter(|term| term.number >= open).map(|term| term.node));
+        write!(text, " after {open}").ok()?;
+        former.iter().take(FORMER_MAX).try_for_each(|node| write!(text, " {node}")).ok()?;
+    }
+    Some(text)
+}
+
+fn policy(topic: &TopicName, value: String) -> Policy {
+    Policy { pattern: format!("{topic}/{CHANNEL}"), key: SQS_HOME.to_owned(), value }
+}
+
+fn stored<'a>(view: &'a View, topic: &TopicName) -> Option<&'a str> {
+    let is_its = |it: &&bruit_gossip::Policy| {
+        it.key == SQS_HOME && it.pattern.split_once('/') == Some((topic.as_str(), CHANNEL))
+    };
+    Some(&view.policies_naming(topic.as_str()).find(is_its)?.value)
+}
+
+/// The topics that have the policy. Looks at every policy.
+pub(crate) fn fifo_queues(view: &View) -> Vec<TopicName> {
+    let homes = view.policies().filter(|policy| policy.key == SQS_HOME);
+    homes.filter_map(|policy| TopicName::new(policy.pattern.split_once('/')?.0).ok()).collect()
+}
+
+/// Have the notes follow the policy wherever that is ahead.
+pub(crate) fn reconcile(node: &Node, topics: &[TopicName]) {
+    let view = node.mesh.view();
+    let news = |topic: &TopicName| {
+        let news =
+            stored(&view, topic).and_then(Text::parse).map(|text| text.news(view.home(topic.as_str())));
+        Vec::from_iter(news.into_iter().flatten().map(|change| (topic.clone(), change)))
+    };
+    let changes = Vec::from_iter(topics.iter().flat_map(news));
+    if !changes.is_empty() {
+        node.mesh.change_homes(&changes);
+    }
+}
+
+/// The view, once that is done for one topic.
+pub(crate) fn current_view(node: &Node, topic: &TopicName) -> Arc<View> {
+    reconcile(node, std::slice::from_ref(topic));
+    node.mesh.view()
+}
+
+/// Write the policy wherever it does not say what the notes do, and this node looks after those.
+pub(crate) async fn inform(node: &Node) {
+    let view = node.mesh.view();
+    inform_of(node, |_, home| is_steward(&view, home)).await;
+}
+
+pub(crate) async fn inform_of(node: &Node, is_wanted: impl Fn(&TopicName, &Home) -> bool) {
+    let (view, policies) = (node.mesh.view(), node.broker.policies());
+    let is_queue =
+        |topic: &TopicName| policies.is_fifo(topic.as_str()) && view.knows_channel(topic.as_str(), CHANNEL);
+    let queues = view.homes().filter(|(topic, home)| is_queue(topic) && is_wanted(topic, home));
+    let outdated = queues.filter_map(|(topic, home)| {
+        let stored = stored(&view, topic);
+        let is_ahead = stored.and_then(Text::parse).is_some_and(|text| !text.news(Some(home)).is_empty());
+        text_of(home).filter(|text| !is_ahead && stored != Some(text)).map(|text| policy(topic, text))
+    });
+    // They hold even if they cannot be saved.
+    node.mesh.set_policies(outdated.collect(), "").await;
+}
+
+/// Unset the policy of topics that are gone.
+pub(crate) async fn forget(node: &Node, topics: &[&TopicName]) {
+    node.mesh.set_policies(topics.iter().map(|topic| policy(topic, String::new())).collect(), "").await;
+}
+
+/// The policy for a queue that lacks it. The home is this node, unless the topic has one.
+pub(crate) fn first_policy(node: &Node, topic: &TopicName) -> Policy {
+    let view = node.mesh.view();
+    let home = view.home(topic.as_str());
+    let in_force = home.filter(|_| node.broker.policies().has_home(topic.as_str())).and_then(text_of);
+    let number = home.map_or(1, |home| next_term(Some(home), view.me()).number);
+    policy(topic, in_force.unwrap_or_else(|| format!("{} {number}", view.me())))
+}
+
+/// Asks which of the unfinished messages that a node stores of FIFO queues are the oldest. It is in postcard, as its answer.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Oldest {
+    pub(crate) topics: Vec<TopicName>,
+    /// These answer for their own messages, so copies of those do not count.
+    pub(crate) asked: BTreeSet<NodeId>,
+}
+
+impl Oldest {
+    /// Where nodes post it.
+    pub const PATH: &str = "/sqs/oldest";
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct OldestTerms {
+    /// The term of the oldest one, for each topic. `u64::MAX` if there is none.
+    pub(crate) terms: Vec<u64>,
+    /// The nodes of which it has copies.
+    pub(crate) owners: Vec<NodeId>,
+}
+
+/// What the live nodes of 0.2.0 say. They know only of FIFO queues. `None` unless all have answered.
+pub(crate) async fn backlogs(
+    node: &Node,
+    view: &View,
+    question: &BacklogsOf,
+) -> Option<Vec<(NodeId, Backlogs)>> {
+    let is_older =
+        |id| view.serves_itself(id) && view.can(id, Capability::Sqs) && view.lacks(id, Capability::Homes);
+    let peers =
+        Vec::from_iter(view.members().iter().map(|member| member.peer).filter(|peer| is_older(peer.id)));
+    if peers.is_empty() {
+        return Some(Vec::new());
+    }
+    let asked = question.asked.iter().copied().chain(peers.iter().map(|peer| peer.id)).collect();
+    let topics = question.channels.iter().map(|it| it.topic.clone()).collect();
+    let body = postcard::to_stdvec(&Oldest { topics, asked }).ok()?;
+
+    let read = |(other, answer): (NodeId, Result<(u16, bytes::Bytes), String>)| {
+        let (_, body) = answer.ok().filter(|(status, _)| *status == 200)?;
+        let OldestTerms { terms, owners } = postcard::from_bytes::<Result<_, ()>>(&body).ok()?.ok()?;
+        let backlog = |(it, oldest): (&crate::messages::Waiting, u64)| {
+            Some(Backlog { oldest: if it.channel.as_str() == CHANNEL { oldest } else { u64::MAX }, depth: 0 })
+        };
+        let channels = Vec::from_iter(question.channels.iter().zip(terms).map(backlog));
+        (channels.len() == question.channels.len()).then_some((other, Backlogs { channels, owners }))
+    };
+    node.mesh.post(peers, (Oldest::PATH, &body), NORMAL).await.into_iter().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn home(texts: &[&str]) -> Home {
+        let mut home = Home::default();
+        for text in texts {
+            Text::parse(text).unwrap().news(Some(&home)).into_iter().for_each(|change| home.apply(change));
+        }
+        home
+    }
+
+    #[test]
+    fn the_policy_can_move_a_home_on_and_open_its_gate_but_set_neither_back() {
+        let [a, b] = [1, 2].map(NodeId::new);
+        let (first, moved, opened) = (format!("{a} 1"), format!("{b} 2 after 1 {a}"), format!("{b} 2"));
+        for (texts, expected) in [
+            (vec![&first], &first),
+            (vec![&first, &moved], &moved),
+            (vec![&moved, &first], &moved),
+            (vec![&moved, &opened], &opened),
+            (vec![&opened, &moved, &first], &opened),
+        ] {
+            let texts = Vec::from_iter(texts.into_iter().map(String::as_str));
+            assert_eq!(text_of(&home(&texts)).as_ref(), Some(expected), "{texts:?}");
+        }
+        for wrong in [
+            String::new(),
+            "banana".to_owned(),
+            format!("{a} 0"),
+            format!("{a} {}", u64::MAX),
+            format!("{a} 2 after"),
+        ] {
+            assert!(!is_home_text(&wrong), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_longest_text_fits_into_a_policy() {
+        let terms = (0..100).map(|node| Term { number: TERM_MAX - node, node: NodeId::new(node) });
+        let gates = [(CHANNEL.parse().unwrap(), TERM_MAX - 1000)].into();
+        let text = text_of(&Home { terms: terms.collect(), gates }).unwrap();
+        assert!("/sqs".len() + 64 + SQS_HOME.len() + text.len() <= bruit_gossip::POLICY_MAX, "{text}");
+    }
+}

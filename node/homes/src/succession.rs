@@ -1,0 +1,201 @@
+//! Gives a topic a new home when its own has gone, or is about to.
+//!
+//! Every node compares the homes with the mesh again and again, and acts only where it is the one to do so:
+//!
+//! | the home | who begins the next term | for whom |
+//! |---|---|---|
+//! | is drained, or stops | the home | a replica that has all its messages |
+//! | is down, or its disk has failed | the replica that serves its messages | itself |
+//! | has no replica, and was forgotten or never had the topic | the first node that is fit | itself |
+//! | shares its term with another node | the one of them that counts | itself |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_broker::Policies;
+use bruit_gossip::{Capability, Home, HomeChange, NodeId, View};
+use bruit_wire::TopicName;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    node::{Node, fit, is_steward, storing},
+    office::Offices,
+    older,
+};
+
+/// The pause between two looks, and after how long to look again although the mesh has not changed.
+const INTERVAL: Duration = Duration::from_millis(50);
+const RECHECK: Duration = Duration::from_millis(250);
+/// How long a home has to be away before it is replaced without a copy. A replica takes over sooner.
+const UNKNOWN_FOR: Duration = Duration::from_secs(10);
+/// How long a topic has to stay deleted before its terms are forgotten. One that is made again meanwhile goes on with them.
+const DELETED_FOR: Duration = Duration::from_secs(60);
+
+/// Since when something has been so without a break.
+struct Since<K>(BTreeMap<K, Instant>);
+
+impl<K: Ord> Since<K> {
+    fn note(&mut self, now: impl Iterator<Item = K>) {
+        let before = std::mem::take(&mut self.0);
+        self.0.extend(now.map(|key| {
+            let since = before.get(&key).copied().unwrap_or_else(Instant::now);
+            (key, since)
+        }));
+    }
+
+    fn has_lasted(&self, key: &K, time: Duration) -> bool {
+        self.0.get(key).is_some_and(|since| since.elapsed() >= time)
+    }
+}
+
+pub(crate) async fn tend(offices: Arc<Offices>) {
+    let node = &offices.node;
+    let (mut away, mut deleted) = (Since(BTreeMap::new()), Since(BTreeMap::new()));
+    let (mut scanned, mut fifo_queues) = (Arc::new(View::empty(node.mesh.node_id())), Vec::new());
+    loop {
+        // Read the count before the view, so that no newer view is missed.
+        let (shown, view) = (node.mesh.views_shown(), node.mesh.view());
+        if !view.has_policies_of(&scanned) {
+            fifo_queues = older::fifo_queues(&view);
+        }
+        scanned = view;
+        older::reconcile(node, &fifo_queues);
+
+        let (view, policies) = (node.mesh.view(), node.broker.policies());
+        let homes = || view.homes().filter(|(topic, _)| policies.has_home(topic.as_str()));
+        away.note(homes().filter_map(|(topic, home)| {
+            Some(home.current()?.node).filter(|it| !can_be_home(&view, &policies, topic, *it))
+        }));
+        deleted
+            .note(view.homes().map(|(topic, _)| topic).filter(|it| view.was_deleted(it.as_str())).cloned());
+        let is_settled = node.mesh.has_settled();
+        if is_settled && !node.is_leaving() {
+            let next = homes().filter_map(|(topic, home)| {
+                Some((topic.clone(), successor(node, &view, &away, topic, home)?))
+            });
+            node.begin_terms(next.collect()).await;
+            hold_own_topics(node);
+            forget_deleted(node, &view, &deleted).await;
+            older::inform(node).await;
+        }
+
+        let has_keys = offices.tidy();
+        let has_homes = view.homes().next().is_some();
+        let is_pending = !away.0.is_empty()
+            || !deleted.0.is_empty()
+            || (has_homes && (!is_settled || node.broker.is_draining()));
+        drop((view, policies));
+        match (is_pending, has_keys) {
+            (true, _) => drop(timeout(RECHECK, node.mesh.view_after(shown)).await),
+            (_, true) => drop(timeout(UNKNOWN_FOR, node.mesh.view_after(shown)).await),
+            _ => node.mesh.view_after(shown).await,
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn can_be_home(view: &View, policies: &Policies, topic: &TopicName, node: NodeId) -> bool {
+    view.serves_itself(node) && !view.lacks(node, needed(policies, topic))
+}
+
+/// 0.2.0 can be the home of a FIFO queue.
+fn needed(policies: &Policies, topic: &TopicName) -> Capability {
+    if policies.is_fifo(topic.as_str()) { Capability::Sqs } else { Capability::Homes }
+}
+
+/// The node that begins the next term, if this node is the one to say so.
+fn successor(
+    node: &Node,
+    view: &View,
+    away: &Since<NodeId>,
+    topic: &TopicName,
+    home: &Home,
+) -> Option<NodeId> {
+    let (me, current) = (view.me(), home.current()?.node);
+    if current == me {
+        return match node.broker.is_draining() {
+            // Nothing else would end the term of a node that has no replicas.
+            true => heir(node, view, topic, node.replication.replicas().is_empty()),
+            false => home.is_contested().then_some(me),
+        };
+    }
+    if !away.0.contains_key(&current) || can_be_home(view, &node.broker.policies(), topic, current) {
+        return None;
+    }
+
+    let needed = needed(&node.broker.policies(), topic);
+    let replicas =
+        view.failover_nodes(current).chain(view.orphaned_replicas(current)).map(|member| member.peer.id);
+    let first_replica = replicas.into_iter().find(|replica| !view.lacks(*replica, needed));
+    if node.replication.serves(current) {
+        return first_replica.is_none_or(|first| first == me).then_some(me);
+    }
+
+    // A member that has had the topic may come back with messages and keys that nobody else has.
+    let is_awaited =
+        view.member(current).is_some_and(|it| !it.is_live() && view.missed(current, topic.as_str()));
+    let has_waited = away.has_lasted(&current, UNKNOWN_FOR) || node.mesh.was_written_off(current);
+    (!is_awaited && has_waited && first_replica.is_none() && fit(view).next() == Some(me)).then_some(me)
+}
+
+/// The node to which this one passes a home: one that has all its messages, and so their keys, unless `any` will do.
+fn heir(node: &Node, view: &View, topic: &TopicName, any: bool) -> Option<NodeId> {
+    let (replicas, needed) = (node.replication.replicas(), needed(&node.broker.policies(), topic));
+    let others =
+        storing(view).map(|member| member.peer.id).filter(|it| *it != view.me() && !view.lacks(*it, needed));
+    others.into_iter().find(|other| any || replicas.iter().any(|it| it.node == *other && it.complete))
+}
+
+/// Pass this node's homes on before it stops. One that has no replica stays, and its publishers wait for the restart.
+pub(crate) async fn hand_over(node: &Node) {
+    node.begin_to_leave();
+    let (view, policies) = (node.mesh.view(), node.broker.policies());
+    let is_mine =
+        |home: &Home| home.current().is_some_and(|term| term.node == view.me()) && node.mesh.has_settled();
+    let own = view.homes().filter(|(topic, home)| is_mine(home) && policies.has_home(topic.as_str()));
+    let copied = own.filter(|(topic, _)| node.broker.replicates(topic.as_str()));
+    let heirs = Vec::from_iter(
+        copied.filter_map(|(topic, _)| Some((topic.clone(), heir(node, &view, topic, false)?))),
+    );
+
+    let topics = BTreeSet::from_iter(heirs.iter().map(|(topic, _)| topic.clone()));
+    node.begin_terms(heirs).await;
+    older::inform_of(node, |topic, _| topics.contains(topic)).await;
+}
+
+/// Create the topics whose home this node is. Replicas take over only for a node of which they have something.
+fn hold_own_topics(node: &Node) {
+    let (view, policies) = (node.mesh.view(), node.broker.policies());
+    for (topic, home) in view.homes() {
+        let is_mine = home.current().is_some_and(|term| term.node == view.me());
+        if is_mine
+            && node.broker.topic(topic.as_str()).is_none()
+            && view.knows(topic.as_str())
+            && policies.has_home(topic.as_str())
+        {
+            // The first publish will tell its client why.
+            drop(node.broker.topic_or_create(topic));
+        }
+    }
+}
+
+async fn forget_deleted(node: &Node, view: &View, deleted: &Since<TopicName>) {
+    let gone =
+        view.homes().filter(|(topic, home)| deleted.has_lasted(topic, DELETED_FOR) && is_steward(view, home));
+    let (mut topics, mut changes) = (Vec::new(), Vec::new());
+    for (topic, home) in gone {
+        let gates = home.gates.keys().map(|channel| HomeChange::Gate(channel.clone(), None));
+        changes.extend(
+            home.terms.iter().copied().map(HomeChange::Forget).chain(gates).map(|it| (topic.clone(), it)),
+        );
+        topics.push(topic);
+    }
+    if !changes.is_empty() {
+        // First this, or the terms would be read from there again.
+        older::forget(node, &topics).await;
+        node.mesh.change_homes(&changes);
+    }
+}
