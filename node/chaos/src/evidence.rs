@@ -97,6 +97,8 @@ pub(crate) enum News {
 
 pub(crate) struct Refusal {
     pub(crate) node: String,
+    /// `None` if it is not known which publish was meant.
+    pub(crate) topic: Option<String>,
     pub(crate) at: u64,
     pub(crate) error: String,
 }

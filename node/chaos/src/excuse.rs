@@ -102,6 +102,8 @@ pub enum Excuse {
     WitnessDown,
     /// A node has stopped while another that keeps copies was away, or had only just come back.
     TwoAway,
+    /// The topic's home may have lacked a replica, or have been away without one that could follow it.
+    NoHome,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -183,8 +183,13 @@ impl HttpTap {
             Some(Awaited::Publish { topic, publish }) if status.is_success() => {
                 ledger.acknowledge(topic, Publish { answered: now, ..publish });
             }
-            Some(Awaited::Publish { .. }) if status.is_server_error() => {
-                ledger.refuse(&self.party.node, json()["message"].as_str().unwrap_or_default(), now);
+            Some(Awaited::Publish { topic, .. }) if status.is_server_error() => {
+                ledger.refuse(
+                    &self.party.node,
+                    Some(topic),
+                    json()["message"].as_str().unwrap_or_default(),
+                    now,
+                );
             }
             Some(Awaited::Operation(index)) => {
                 ledger.operations[index].answer(&self.board.plan, status, &json(), now)

@@ -236,10 +236,15 @@ impl Ledger {
         self.acknowledged.entry(topic).or_default().push(publish);
     }
 
-    pub(crate) fn refuse(&mut self, node: &str, error: &str, now: u64) {
+    pub(crate) fn refuse(&mut self, node: &str, topic: Option<String>, error: &str, now: u64) {
         self.refused += 1;
         if let Some(evidence) = &mut self.evidence {
-            evidence.refusals.push(Refusal { node: node.to_owned(), at: now, error: error.to_owned() });
+            evidence.refusals.push(Refusal {
+                node: node.to_owned(),
+                topic,
+                at: now,
+                error: error.to_owned(),
+            });
         }
         if self.refusing.insert(node.to_owned()) {
             let why = error.split_once(" failed ").map_or(error, |(_, why)| why);

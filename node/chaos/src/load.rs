@@ -18,7 +18,7 @@ use crate::{
     board::Board,
     fault::{Fault, Kind, Queue},
     link::arrival,
-    message::{Message, REQUEUE_MS, TIMEOUT},
+    message::{Message, REQUEUE_MS, TIMEOUT, publish_timeout},
     observer::Observer,
     plan::{Consumer, Producer, Protocol},
     posting::post_all,
@@ -161,8 +161,9 @@ impl Publisher {
             }
             bodies.len()
         };
+        let patience = publish_timeout(&self.board.plan, topic);
         for _ in 0..commands {
-            let (_, answer) = connection.next().await?;
+            let (_, answer) = connection.next(patience).await?;
             ensure!(answer == b"OK", "{}", String::from_utf8_lossy(&answer));
         }
         self.connection = Some(connection);
@@ -260,7 +261,7 @@ async fn consume_at<F: Future<Output = ()>>(
     // A bundle waits for the whole bundle before it, where a message would have waited for one message.
     let blur_ms = consumer.takes.mul_f64((board.plan.bundle() - 1) as f64).as_millis() as u64;
     loop {
-        let (kind, payload) = connection.next().await?;
+        let (kind, payload) = connection.next(TIMEOUT).await?;
         if kind != FrameType::Message as u32 {
             continue;
         }
@@ -285,7 +286,7 @@ async fn consume_at<F: Future<Output = ()>>(
 pub(crate) async fn subscribe(board: &Arc<Board>, node: usize, name: &str, queue: &Queue) -> Result<()> {
     let mut connection = Connection::open(board, node, name)?;
     nsq::put_subscribe(&mut connection.out, &queue.topic, queue.channel.as_deref().unwrap_or_default());
-    let (_, answer) = connection.next().await?;
+    let (_, answer) = connection.next(TIMEOUT).await?;
     ensure!(answer == b"OK", "{}", String::from_utf8_lossy(&answer));
     Ok(())
 }
@@ -303,9 +304,9 @@ impl Connection {
     }
 
     /// Send `out`, and return the type and payload of the next frame that is not a heartbeat.
-    async fn next(&mut self) -> Result<(u32, Vec<u8>)> {
+    async fn next(&mut self, patience: Duration) -> Result<(u32, Vec<u8>)> {
         loop {
-            let frame = timeout(TIMEOUT, self.exchange()).await??;
+            let frame = timeout(patience, self.exchange()).await??;
             if frame.1 != b"_heartbeat_" {
                 return Ok(frame);
             }

@@ -6,13 +6,20 @@ use bruit_wire::nsq::MessageView;
 
 use crate::{
     ledger::{Id, fingerprint},
-    plan::Consumer,
+    plan::{Consumer, Plan},
 };
 
 /// A node that is silent for this long is given up.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a publish waits at a node while its topic has no home.
+pub(crate) const HOME_WAIT: Duration = Duration::from_secs(10);
 /// After how long a message that a consumer has failed at comes again.
 pub(crate) const REQUEUE_MS: u64 = 100;
+
+/// How long a producer waits for the answer to a publish.
+pub(crate) fn publish_timeout(plan: &Plan, topic: &str) -> Duration {
+    if plan.has_home(topic) { HOME_WAIT + TIMEOUT } else { TIMEOUT }
+}
 
 /// A message as a consumer receives it.
 #[derive(Debug, Clone)]

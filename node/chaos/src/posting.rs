@@ -16,7 +16,7 @@ use crate::{
     exchange::Exchange,
     leased::{CHECK_HEADER, check_value},
     ledger::fingerprint,
-    message::TIMEOUT,
+    message::publish_timeout,
     plan::Producer,
     valve::Valve,
 };
@@ -29,6 +29,7 @@ pub(crate) async fn post_all(
     bodies: &[Vec<u8>],
 ) -> Result<()> {
     let mut conn = Valve::connect_http(board, node, &producer.name)?;
+    let patience = publish_timeout(&board.plan, &producer.topic);
     for body in bodies {
         // Another producer may publish the same line of a file without the header, and an earlier release drops it.
         if producer.bodies.is_empty() && board.plan.binaries().next().is_none() {
@@ -42,7 +43,7 @@ pub(crate) async fn post_all(
             check_value(body),
             body.len()
         );
-        let status = timeout(TIMEOUT, ask(&mut conn, &[head.as_bytes(), body].concat())).await??.status();
+        let status = timeout(patience, ask(&mut conn, &[head.as_bytes(), body].concat())).await??.status();
         ensure!(status.is_success(), "the node answers {status}");
     }
     Ok(())

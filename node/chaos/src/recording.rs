@@ -63,7 +63,7 @@ impl Recording {
 
     /// A node has answered a publish with an error.
     pub fn refused(&mut self, error: &str, node: usize, at: Duration) {
-        self.ledger.refuse(&self.parties[node].node, error, millis(at));
+        self.ledger.refuse(&self.parties[node].node, None, error, millis(at));
     }
 
     /// A consumer at `node` has received a message.

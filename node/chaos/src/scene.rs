@@ -12,6 +12,9 @@ use crate::{
     plan::{Mode, Plan},
 };
 
+/// The line of a plan that gives `orders` a home.
+pub(crate) const HOME: &str = "policies.orders.home = 'one'";
+
 /// Three nodes, and the topic `orders` with the channels `billing` and `mail`. Clients use the first node.
 pub(crate) struct Scene {
     pub(crate) plan: Plan,

@@ -156,8 +156,11 @@ impl NsqTap {
             FrameType::Error => {
                 let error = String::from_utf8_lossy(frame.body);
                 if error.contains("PUB") {
-                    self.awaited.pop_front();
-                    ledger.refuse(&self.party.node, &error, now);
+                    let topic = match self.awaited.pop_front() {
+                        Some(Awaited::Publish { topic, .. }) => Some(topic),
+                        _ => None,
+                    };
+                    ledger.refuse(&self.party.node, topic, &error, now);
                 }
             }
         }

@@ -13,6 +13,7 @@ use crate::{
     excuse::{Excuse, first_excuse},
     fault::Kind,
     ledger::Outage,
+    message::HOME_WAIT,
     operations::Verb,
     report::clock,
 };
@@ -126,20 +127,23 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
     found.judge(Check::CalmRefusals, answered);
     found.judge(Check::Accepting, answered);
 
-    for Refusal { node: name, at, error } in &schedule.evidence.refusals {
+    for Refusal { node: name, topic, at, error } in &schedule.evidence.refusals {
         let Some(node) = schedule.position(name) else { continue };
         let wanted = plan.config_of(node).copies.others_synced();
+        let homed = topic.as_deref().filter(|topic| plan.has_home(topic));
         let reason = |period: &Period| {
             first_excuse! {
                 error.contains("max-depth") => MaxDepth,
                 !schedule.is_well(node, period) => NodeUnwell,
                 schedule.candidates(node, period).count() < wanted => NoCandidate,
+                homed.is_some_and(|topic| may_lack_home(schedule, topic, period)) => NoHome,
             }
         };
 
         let around = at.saturating_sub(MOMENT_MS)..=at + MOMENT_MS;
+        let mut may_store = (0..plan.nodes.len()).filter(|other| *other == node || homed.is_some());
         let excuse = reason(&around).or(first_excuse! {
-            plan.disk_of(node).is_some() => SmallDisk,
+            may_store.any(|node| plan.disk_of(node).is_some()) => SmallDisk,
             !schedule.is_calm(*around.end()) => NotCalm,
         });
         found.accuse(Check::CalmRefusals, *at, excuse, || format!("{name} refuses a publish: {error}"));
@@ -156,6 +160,20 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
             format!("{name} refuses a publish after {} without faults: {error}", span(RECOVER_MS))
         });
     }
+}
+
+/// Whether the home of a topic may have had no replica in `period`, or have been away without one that could follow it.
+fn may_lack_home(schedule: &Schedule<'_>, topic: &str, period: &Period) -> bool {
+    // The publish has waited before it was refused.
+    let period = period.start().saturating_sub(HOME_WAIT.as_millis() as u64)..=*period.end();
+    let is_copied = schedule.wanted_copies(topic) > 1;
+    let is_on_its_own = |home: usize| {
+        let replicas = if is_copied { schedule.candidates(home, &period).count() } else { 0 };
+        let is_stuck = replicas == 0 && !schedule.is_well(home, &period);
+        let copies = &schedule.plan.config_of(home).copies;
+        is_stuck || (is_copied && copies.refuses_alone() && replicas < copies.others_synced())
+    };
+    schedule.has_two_away(&period) || (0..schedule.plan.nodes.len()).any(is_on_its_own)
 }
 
 /// How many publishes got `OK`.

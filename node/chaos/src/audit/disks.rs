@@ -94,8 +94,12 @@ pub enum Standing {
 struct Open {
     topic: String,
     /// The node that acknowledged it.
-    owner: String,
+    asked: String,
+    /// The nodes that may have stored it: that one, unless the topic has a home.
+    owners: Vec<usize>,
     sent: u64,
+    /// When its owner had it. A publish may wait for a home.
+    taken: u64,
     /// On how many disks it has to be.
     wanted: usize,
     /// The earliest time at which it can be delivered.
@@ -181,6 +185,8 @@ impl DiskAudit {
         }));
 
         let wanted = schedule.wanted_copies(topic);
+        let owners = schedule.possible_owners(topic, &publish.party.node, &(publish.sent..=publish.answered));
+        let taken = if plan.has_home(topic) { publish.answered } else { publish.sent };
         for &body in &publish.bodies {
             let mut early = self.early.remove(&body).unwrap_or_default();
             let mut queues = BTreeMap::new();
@@ -218,11 +224,13 @@ impl DiskAudit {
             );
             let message = Open {
                 topic: topic.to_owned(),
-                owner: publish.party.node.clone(),
+                asked: publish.party.node.clone(),
+                owners: owners.clone(),
                 sent: publish.sent,
+                taken,
                 wanted,
                 due: publish.sent + publish.defer,
-                due_by: if publish.defer > 0 { publish.answered + publish.defer } else { publish.sent },
+                due_by: if publish.defer > 0 { publish.answered + publish.defer } else { taken },
                 queues,
                 wrong_since: BTreeMap::new(),
             };
@@ -332,7 +340,7 @@ fn check_acknowledgement(
 ) {
     let plan = schedule.plan;
     let publish = &schedule.ledger.acknowledged[topic][index];
-    let Some((owner, &body)) = schedule.position(&publish.party.node).zip(publish.bodies.last()) else {
+    let Some((asked, &body)) = schedule.position(&publish.party.node).zip(publish.bodies.last()) else {
         return;
     };
     violations.judge(Check::CalmCopies, 1);
@@ -342,8 +350,13 @@ fn check_acknowledgement(
     }
 
     // A large commit fills several segments. Reading all of them for every message would take too long.
-    let others = || (0..plan.nodes.len()).filter(|node| *node != owner);
-    let mut is_in = |latest| others().any(|node| disks.has_just_written(node, body, latest));
+    let has_home = plan.has_home(topic);
+    let mut is_in = |latest| {
+        // Without a home, the node that answers has the first copy.
+        let has_it =
+            |node: &usize| (*node == asked && !has_home) || disks.has_just_written(*node, body, latest);
+        (0..plan.nodes.len()).filter(has_it).nth(1).is_some()
+    };
     if is_in(2) || is_in(usize::MAX) {
         return;
     }
@@ -353,11 +366,14 @@ fn check_acknowledgement(
         let is_meanwhile = it.sent <= publish.answered && it.ended() >= publish.sent;
         it.verb == Verb::Delete && it.topic == topic && it.channel.is_none() && is_meanwhile
     };
+    let period = publish.sent..=publish.answered;
+    let owners = schedule.possible_owners(topic, &publish.party.node, &period);
+    let waits_for_none = |owner: &usize| plan.config_of(*owner).copies.others_synced() == 0;
     let excuse = first_excuse! {
-        plan.config_of(owner).copies.others_synced() == 0 || schedule.wanted_copies(topic) < 2 => OneCopy,
+        owners.iter().any(waits_for_none) || schedule.wanted_copies(topic) < 2 => OneCopy,
         schedule.ledger.operations.iter().any(deletes_it) => TopicDeleted,
         schedule.ledger.attempts.get(topic).is_some_and(|all| all.may_repeat(attempt, |_| true)) => Deduplicated,
-        schedule.candidates(owner, &(publish.sent..=publish.answered)).next().is_none() => NoCandidate,
+        owners.iter().any(|owner| schedule.candidates(*owner, &period).next().is_none()) => NoCandidate,
     };
     violations.accuse(Check::CalmCopies, publish.answered, excuse, || {
         format!("{} gives an OK on one disk, although another node could keep a copy", publish.party.node)

@@ -10,8 +10,7 @@ use super::{
 use crate::{
     evidence::WorkerAnswer,
     excuse::{Excuse, first_excuse},
-    fault::Kind,
-    ledger::{Delivered, Outage, Step},
+    ledger::{Delivered, Step},
     operations::Verb,
     plan::{Consumer, Protocol},
     report::clock,
@@ -19,8 +18,6 @@ use crate::{
 
 /// How much earlier a lease may have begun than its consumer has got the message, and how long a delivery may be on its way.
 const TRANSIT_MS: u64 = 1000;
-/// How long after a node's return the others may still lack what it has, or it what they have.
-const CATCH_UP_MS: u64 = 5000;
 
 pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let consumers = Vec::from_iter(schedule.plan.consumers.iter().filter(|it| it.queue == queue));
@@ -158,26 +155,8 @@ fn excuse(schedule: &Schedule<'_>, queue: &str, period: &Period) -> Option<Excus
     first_excuse! {
         !schedule.is_calm(*period.end()) => NotCalm,
         replays.any(|it| it.sent <= *period.end() && it.ended() + TRANSIT_MS >= *period.start()) => Replayed,
-        has_two_away(schedule, period) => TwoAway,
+        schedule.has_two_away(period) => TwoAway,
     }
-}
-
-/// Whether a node stopped while another that keeps copies was away or had only just come back, and both matter in `period`.
-fn has_two_away(schedule: &Schedule<'_>, period: &Period) -> bool {
-    let end = |it: &Outage| it.until_ms.map_or(u64::MAX, |until| until + CATCH_UP_MS);
-    let outages = || {
-        schedule.ledger.outages.iter().filter(|it| it.from_ms <= *period.end() && end(it) >= *period.start())
-    };
-    // A node that has retired has handed everything on.
-    let keeps_copies = |it: &&Outage| {
-        it.kind != Kind::Drain
-            && schedule.position(&it.node).is_some_and(|node| schedule.plan.config_of(node).copies.hold)
-    };
-    outages().filter(keeps_copies).any(|replica| {
-        outages().any(|other| {
-            other.node != replica.node && other.from_ms <= end(replica) && replica.from_ms <= end(other)
-        })
-    })
 }
 
 #[cfg(test)]

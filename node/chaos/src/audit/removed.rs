@@ -9,6 +9,7 @@ use super::{
     schedule::{Period, Schedule, before},
 };
 use crate::{
+    evidence::Refusal,
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     ledger::{Delivered, Publish},
@@ -53,7 +54,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
             found.accuse(Check::Removed, message.first, excuse, || {
                 let how = if removal.verb == Verb::Delete { "deleted" } else { "emptied" };
                 format!(
-                    "{queue} delivers a message of {} that was {how} at {}, {} ms after the answer",
+                    "{queue} delivers a message that {} has acknowledged and that was {how} at {}, {} ms after the answer",
                     publish.party.node,
                     clock(removal.sent),
                     message.first - answered
@@ -65,15 +66,17 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
 
 impl Comeback<'_> {
     fn excuse(&self) -> Option<Excuse> {
-        let owner = self.schedule.position(&self.publish.party.node)?;
+        let Publish { party, sent, answered, .. } = self.publish;
+        let owners = self.schedule.possible_owners(topic_of(self.queue), &party.node, &(*sent..=*answered));
+        let is_unreached = |owner: &usize| !self.has_followed(*owner) && !self.had_reachable_copy(*owner);
         let sets_back = |fault: &Fault| matches!(fault.kind, Kind::Restore | Kind::Clone);
         first_excuse! {
             self.is_replayed() => Replayed,
             self.was_in_no_channel() => NoChannel,
             self.was_on_its_way() => OnItsWay,
             self.may_be_another_attempt() => OtherAttempt,
-            !self.has_followed(owner) && !self.had_reachable_copy(owner) => OwnerDidNotFollow,
-            self.may_be_from_stale_replica(owner) => ReplicaDidNotFollow,
+            owners.iter().any(is_unreached) => OwnerDidNotFollow,
+            owners.iter().any(|owner| self.may_be_from_stale_replica(*owner)) => ReplicaDidNotFollow,
             self.schedule.any(&self.meanwhile(), sets_back) => DiskSetBack,
         }
     }
@@ -121,13 +124,19 @@ impl Comeback<'_> {
         self.message.first <= held_until.fold(self.answered, u64::max).saturating_add(transit_ms)
     }
 
-    /// An attempt without an answer may be stored at any time. One that was refused may be stored by the node that refused it.
+    /// An attempt without an answer may be stored at any time. One that was refused may be stored by the node that refused it,
+    /// or by the home.
     fn may_be_another_attempt(&self) -> bool {
         let evidence = self.schedule.evidence;
         let refusals =
             evidence.refusals.iter().filter(|it| before(self.publish.sent, RETRY_MS).contains(&it.at));
+        let topic = topic_of(self.queue);
+        let may_have_stored = |it: &Refusal| match it.topic.as_deref() == Some(topic) {
+            true => self.schedule.possible_owners(topic, &it.node, &before(it.at, RETRY_MS)),
+            false => Vec::from_iter(self.schedule.position(&it.node)),
+        };
         evidence.unanswered.iter().any(|it| it.bodies.contains(&self.message.body))
-            || refusals.filter_map(|it| self.schedule.position(&it.node)).any(|node| !self.has_followed(node))
+            || refusals.flat_map(may_have_stored).any(|node| !self.has_followed(node))
     }
 
     /// Whether the answer speaks for the disk that a node had when the message was published.
@@ -194,13 +203,17 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::scene::Scene;
+    use crate::scene::{HOME, Scene};
 
     const BILLING: &str = "orders/billing";
 
     /// n1 acknowledges a message at 0:20, and n2 empties its channel at 1:00.
     fn emptied(faults: &str) -> Scene {
-        let mut scene = Scene::audited(&format!("faults = [{faults}]"));
+        emptied_with("", faults)
+    }
+
+    fn emptied_with(policy: &str, faults: &str) -> Scene {
+        let mut scene = Scene::audited(&format!("{policy}\nfaults = [{faults}]"));
         scene.now = 20_000;
         scene.publish("a");
         scene.now = 60_000;
@@ -231,6 +244,15 @@ mod tests {
         assert!(!may_deliver(emptied("'10s partition n1 for 20s'"), 90_000));
         assert!(!may_deliver(emptied("'50s kill n1 for 20s'"), 90_000));
         assert!(may_deliver(emptied("'50s kill n1 for 20s', '65s kill n3 for 1m'"), 90_000));
+    }
+
+    #[test]
+    fn with_a_home_any_node_that_ran_at_the_publish_may_be_the_owner() {
+        let cut_off = "'50s partition n3 from n2 for 1m'";
+        assert!(!may_deliver(emptied(cut_off), 90_000));
+        assert!(may_deliver(emptied_with(HOME, cut_off), 90_000));
+        assert!(!may_deliver(emptied_with(HOME, "'10s kill n3 for 70s'"), 90_000));
+        assert!(!may_deliver(emptied_with(HOME, ""), 90_000));
     }
 
     #[test]

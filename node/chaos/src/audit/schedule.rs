@@ -8,7 +8,7 @@ use bruit_wire::TopicName;
 use crate::{
     evidence::Evidence,
     fault::{Fault, Kind, Target},
-    ledger::Ledger,
+    ledger::{Ledger, Outage},
     plan::Plan,
 };
 
@@ -17,6 +17,10 @@ pub(super) type Period = RangeInclusive<u64>;
 
 /// How long a node has to be up before others can be expected to know and use it.
 const KNOWN_AFTER_MS: u64 = 5000;
+/// How long after a node's return the others may still lack what it has, or it what they have.
+const CATCH_UP_MS: u64 = 5000;
+/// How long a node may go on storing publishes after it was told to stop.
+const STOP_MS: u64 = 1500;
 /// Hosts that are slower than this make a replica late without any fault.
 const SLOW_MS: u128 = 100;
 
@@ -100,6 +104,24 @@ impl<'a> Schedule<'a> {
         })
     }
 
+    /// The nodes that may have stored what the node `asked` has taken during `period`. No client is told which one is the home.
+    pub(super) fn possible_owners(&self, topic: &str, asked: &str, period: &Period) -> Vec<usize> {
+        if !self.plan.has_home(topic) {
+            return Vec::from_iter(self.position(asked));
+        }
+        Vec::from_iter((0..self.plan.nodes.len()).filter(|node| !self.is_down(*node, period)))
+    }
+
+    /// Whether a node was down throughout `period`.
+    fn is_down(&self, node: usize, period: &Period) -> bool {
+        let is_covered = |it: &Outage| {
+            // A node that is told to stop still answers what it has begun.
+            let from_ms = it.from_ms + if it.kind == Kind::Restart { STOP_MS } else { 0 };
+            from_ms < *period.start() && it.until_ms.is_none_or(|until| until > *period.end())
+        };
+        self.ledger.outages.iter().any(|it| it.node == self.name(node) && is_covered(it))
+    }
+
     /// Whether a node's disk was lost, retired, restored or damaged during `period`.
     pub(super) fn harms_disk_of(&self, node: usize, period: &Period) -> bool {
         self.any(period, |fault| fault.kind.harms_disk() && fault.nodes().contains(&node))
@@ -161,6 +183,24 @@ impl<'a> Schedule<'a> {
         drains.filter_map(|it| it.until_ms).any(|started| {
             self.faults()
                 .any(|(fault, lasts)| isolates(fault) && lasts.contains(&started) && lasts.contains(&at))
+        })
+    }
+
+    /// Whether a node stopped while another that keeps copies was away or had only just come back, and both matter in `period`.
+    pub(super) fn has_two_away(&self, period: &Period) -> bool {
+        let end = |it: &Outage| it.until_ms.map_or(u64::MAX, |until| until + CATCH_UP_MS);
+        let outages = || {
+            self.ledger.outages.iter().filter(|it| it.from_ms <= *period.end() && end(it) >= *period.start())
+        };
+        // A node that has retired has handed everything on.
+        let keeps_copies = |it: &&Outage| {
+            it.kind != Kind::Drain
+                && self.position(&it.node).is_some_and(|node| self.plan.config_of(node).copies.hold)
+        };
+        outages().filter(keeps_copies).any(|replica| {
+            outages().any(|other| {
+                other.node != replica.node && other.from_ms <= end(replica) && replica.from_ms <= end(other)
+            })
         })
     }
 

@@ -236,6 +236,18 @@ impl Plan {
         deciding.into_iter().cloned().collect()
     }
 
+    /// Whether a topic has the policy `home=one`.
+    pub(crate) fn asks_for_home(&self, topic: &str) -> bool {
+        // Most plans have no such policy, and matching them all takes time.
+        self.policies.iter().any(|it| it.key == "home")
+            && self.policies_of(topic).iter().any(|it| it.key == "home" && it.value == "one")
+    }
+
+    /// Whether one node stores the publishes of a topic, whichever node answers them.
+    pub(crate) fn has_home(&self, topic: &str) -> bool {
+        is_fifo(topic) || self.asks_for_home(topic)
+    }
+
     /// The most copies that any policy asks for.
     pub(crate) fn most_copies(&self) -> usize {
         let policies = self.policies.iter().filter(|policy| policy.key == "copies");

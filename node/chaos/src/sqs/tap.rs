@@ -120,8 +120,8 @@ impl Recorder<'_> {
                     self.ledger.acknowledge(topic.clone(), Publish { answered: self.now, ..publish });
                 }
             }
-            Asked::Send { .. } if status.is_server_error() => {
-                self.ledger.refuse(&self.party.node, text(&said["message"]), self.now);
+            Asked::Send { topic, .. } if status.is_server_error() => {
+                self.ledger.refuse(&self.party.node, Some(topic), text(&said["message"]), self.now);
             }
             Asked::Receive { queue } if status.is_success() => {
                 list(&said["Messages"]).iter().for_each(|message| self.deliver(&queue, message));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::scene::Scene;
+use crate::scene::{HOME, Scene};
 
 const BILLING: &str = "orders/billing";
 
@@ -20,7 +20,7 @@ fn audit(fault: &str, play: impl Fn(&mut Scene)) -> [Vec<Check>; 2] {
 
 #[test]
 fn only_a_node_that_is_drained_refuses_in_a_calm_mesh() {
-    let refuse = |scene: &mut Scene| scene.ledger.refuse("n1", "E_PUB_FAILED", 20_000);
+    let refuse = |scene: &mut Scene| scene.ledger.refuse("n1", None, "E_PUB_FAILED", 20_000);
     assert_eq!(audit("10s drain n2 for 1m", refuse), [[Check::CalmRefusals], [Check::CalmRefusals]]);
     assert_eq!(audit("10s drain n1 for 1m", refuse), [vec![Check::CalmRefusals], vec![]]);
 }
@@ -105,7 +105,7 @@ fn a_node_goes_on_refusing_only_while_a_fault_lasts() {
     let consumers = "consumers.a.channel = 'orders/billing'\nconsumers.b.channel = 'orders/mail'";
     let checks = |lasts: &str| {
         let mut scene = Scene::audited(&format!("faults = '1s fill-disk n1 for {lasts}'\n{consumers}"));
-        scene.ledger.refuse("n1", "E_PUB_FAILED", 200_000);
+        scene.ledger.refuse("n1", None, "E_PUB_FAILED", 200_000);
         judged(&scene)
     };
     assert_eq!([checks("5s"), checks("9m")], [vec![Check::Accepting], vec![]]);
@@ -127,7 +127,7 @@ fn a_calm_node_answers_each_publish_that_it_stores() {
     let is_excused_by_refusal = |node: &str, at| {
         let mut scene = Scene::audited("");
         store_twice(&mut scene);
-        scene.ledger.refuse(node, "E_PUB_FAILED", at);
+        scene.ledger.refuse(node, None, "E_PUB_FAILED", at);
         !judged(&scene).contains(&Check::CalmAnswers)
     };
     let refusals = [("n1", 9_999), ("n2", 9_999), ("n1", 8_000)];
@@ -179,4 +179,22 @@ fn a_recent_replay_is_a_cause_for_missing_copies() {
         judged(&scene)
     };
     assert_eq!([checks(55_000), checks(10_000)], [vec![], vec![Check::FalseAlarm]]);
+}
+
+#[test]
+fn a_topic_with_a_home_is_refused_anywhere_while_no_node_can_be_its_home() {
+    let is_excused = |policy: &str, more: &str| {
+        let mut scene = Scene::audited(&format!("{policy}\n{more}"));
+        scene.ledger.refuse("n1", Some("orders".to_owned()), "E_PUB_FAILED", 30_000);
+        judged(&scene).is_empty()
+    };
+    let four = "nodes.a = ['n1', 'n2', 'n3', 'n4']";
+    let two_down = format!("{four}\nfaults = ['10s restart n2 for 1m', '10s restart n3 for 1m']");
+    let no_replica =
+        "settings = { when_alone = 'refuse', n1.hold_copies = false }\nfaults = '10s restart n2 for 1m'";
+    for cause in [&two_down, no_replica, "hosts.n2.disk = '1GiB'"] {
+        assert!(is_excused(HOME, cause) && !is_excused("", cause), "{cause}");
+    }
+    assert!(!is_excused(HOME, "faults = '25s restart n2 for 1m'"));
+    assert!(!is_excused(HOME, "faults = '25s drain n2 for 1m'"));
 }

@@ -41,8 +41,8 @@ impl Suspicion {
 
 impl Sighting<'_> {
     pub(super) fn subject(&self) -> String {
-        let Open { topic, owner, sent, .. } = self.message;
-        format!("a message of {topic} that {owner} acknowledged at {}.{:03}", clock(*sent), sent % 1000)
+        let Open { topic, asked, sent, .. } = self.message;
+        format!("a message of {topic} that {asked} acknowledged at {}.{:03}", clock(*sent), sent % 1000)
     }
 
     /// What looks wrong with the message now.
@@ -177,11 +177,10 @@ impl Sighting<'_> {
         let node = self.who_says(queue, Standing::Finished)?;
         let mut saying =
             self.standings(queue).filter(|(_, it)| *it == Standing::Finished).map(|(node, _)| node);
-        let owner = self.schedule.position(&self.message.owner);
         let is_unheard = |node| self.cannot_have_heard(node, queue);
         let excuse = first_excuse! {
             self.who_says(queue, Standing::PartlyDead).is_some() => OtherAttempt,
-            owner.is_some_and(is_unheard) || saying.all(is_unheard) => CreationUnheard,
+            self.message.owners.iter().copied().any(is_unheard) || saying.all(is_unheard) => CreationUnheard,
         };
         let text = || format!("was finished by nobody, but is finished in {queue} on the disk of {node}");
         Some(Suspicion::new(excuse, text))

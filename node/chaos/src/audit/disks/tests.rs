@@ -1,7 +1,11 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{evidence::FORGET_MS, ledger::fingerprint, scene::Scene};
+use crate::{
+    evidence::FORGET_MS,
+    ledger::fingerprint,
+    scene::{HOME, Scene},
+};
 
 /// Three disks that say the same of every message, for as long as the run lasts.
 struct Fixed([Copy; 3], [Standing; 3]);
@@ -77,6 +81,18 @@ fn a_calm_mesh_gives_an_ok_on_one_disk_only_if_no_node_can_keep_a_copy() {
         audit("faults = ['1s restart n2 for 1m', '1s restart n3 for 1m']", Fixed(ONE, OPEN), 1, vec![]),
         []
     );
+}
+
+#[test]
+fn with_a_home_an_ok_needs_any_two_disks() {
+    let elsewhere = |third| Fixed([Copy::Absent, Copy::Intact, third], OPEN);
+    assert_eq!(audit(HOME, elsewhere(Copy::Intact), 0, vec![]), []);
+    assert_eq!(audit(HOME, elsewhere(Copy::Absent), 1, vec![]), [Check::CalmCopies]);
+
+    // n1 answers and could use n2, but n2 may be the home and has no replica.
+    let alone = "settings.n1.hold_copies = false\nfaults = '1s restart n3 for 1m'";
+    assert_eq!(audit(&format!("{HOME}\n{alone}"), elsewhere(Copy::Absent), 1, vec![]), []);
+    assert_eq!(audit(alone, Fixed(ONE, OPEN), 1, vec![]), [Check::CalmCopies]);
 }
 
 #[test]

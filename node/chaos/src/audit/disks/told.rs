@@ -84,11 +84,11 @@ impl Sighting<'_> {
     fn is_unknown_to_neighbours(&self, since: u64) -> bool {
         let (schedule, sent) = (self.schedule, self.message.sent);
         let hides = |fault: &Fault| matches!(fault.kind, Kind::Partition | Kind::Stall | Kind::Delay);
-        let owner = schedule.position(&self.message.owner);
+        let until_known = sent..=self.message.taken + KNOWN_MS;
         // Nodes keep the figures in memory.
         let has_witness = self.nodes().any(|node| schedule.is_up(node, &(sent..=self.now)));
         !has_witness
-            || !owner.is_some_and(|owner| schedule.is_up(owner, &(sent..=sent + KNOWN_MS)))
+            || !self.message.owners.iter().all(|owner| schedule.is_up(*owner, &until_known))
             || schedule.any(&(sent..=since), hides)
     }
 
