@@ -1,4 +1,4 @@
-//! What publishers have sent, whether or not they got an answer, and what the policies `only` and `dedupe` make of it. Pure.
+//! What publishers have sent, whether or not they got an answer, and what the policies `only`, `order` and `dedupe` make of it. Pure.
 //!
 //! Bodies and headers are not kept, so those policies are tried on a message as it passes.
 
@@ -8,13 +8,15 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::{Dedupe, Only, Policies, Policy};
+use bruit_policy::{Dedupe, Only, Order, Policies, Policy};
 use bruit_wire::nsq::Content;
 
 /// The attempts to publish to one topic.
 pub(crate) struct Attempts {
     /// Each policy `only` that may apply to a channel of the topic, with its pattern.
     filters: Vec<(String, Arc<Only>)>,
+    /// The same for `order`.
+    orders: Vec<(String, Order)>,
     dedupe: Option<Arc<Dedupe>>,
     all: BTreeMap<Attempt, Marks>,
     /// The attempts that have the same key, in the order in which they were sent.
@@ -35,18 +37,39 @@ pub(crate) struct DedupeKey {
     pub(crate) within_ms: u64,
 }
 
+/// What a send to a FIFO queue says about its message.
+#[derive(Clone, Copy)]
+pub(crate) struct FifoKeys {
+    /// The hash of its group.
+    pub(crate) group: u64,
+    pub(crate) dedupe: DedupeKey,
+}
+
+/// What puts the messages of a channel into lines.
+pub(crate) enum Ordering {
+    /// Their groups in a FIFO queue.
+    Group,
+    /// The policy `order` that has this pattern.
+    Policy(String),
+}
+
 #[derive(Default)]
 struct Marks {
     answered: Option<u64>,
     /// The positions of the filters that it does not pass.
     rejected_by: Vec<usize>,
     key: Option<DedupeKey>,
+    group: Option<u64>,
+    /// The hash of its key for each of the orders. Empty if it is deferred, and so has no place in any.
+    lines: Vec<Option<u64>>,
 }
 
 impl Attempts {
     pub(crate) fn new(topic: &str, policies: &[Policy]) -> Self {
         let matching = policies.iter().filter(|it| it.matches_topic(topic));
+        let orders = matching.clone().filter(|it| it.key == "order");
         Self {
+            orders: orders.filter_map(|it| Some((it.pattern.clone(), Order::parse(&it.value)?))).collect(),
             filters: matching.filter_map(|it| Some((it.pattern.clone(), it.only()?))).collect(),
             dedupe: Policies::new(policies.iter().cloned()).dedupe(topic),
             all: BTreeMap::new(),
@@ -54,10 +77,10 @@ impl Attempts {
         }
     }
 
-    /// Record a message, and return its fingerprint. A FIFO queue's message brings its own `key`.
-    pub(crate) fn add(&mut self, content: Content<'_>, key: Option<DedupeKey>, sent: u64) -> u64 {
+    /// Record a message, and return its fingerprint. It is deferred by `defer` ms.
+    pub(crate) fn add(&mut self, content: Content<'_>, fifo: Option<FifoKeys>, sent: u64, defer: u64) -> u64 {
         let attempt = Attempt { body: fingerprint(content.body), sent };
-        let key = key.or_else(|| {
+        let key = fifo.map(|it| it.dedupe).or_else(|| {
             let dedupe = self.dedupe.as_ref()?;
             Some(DedupeKey { hash: fingerprint(&dedupe.key.read(content)?), within_ms: dedupe.within })
         });
@@ -67,6 +90,10 @@ impl Attempts {
 
         let marks = self.all.entry(attempt).or_default();
         marks.key = key;
+        marks.group = fifo.map(|it| it.group);
+        if defer == 0 {
+            marks.lines = self.orders.iter().map(|(_, order)| order.key_hash(content)).collect();
+        }
         marks.rejected_by.extend((0..self.filters.len()).filter(|at| !self.filters[*at].1.fits(content)));
         attempt.body
     }
@@ -78,10 +105,35 @@ impl Attempts {
         }
     }
 
+    /// The attempts to publish a body, in the order in which they were sent.
+    pub(crate) fn of(&self, body: u64) -> impl DoubleEndedIterator<Item = Attempt> + use<'_> {
+        let same = self.all.range(Attempt { body, sent: 0 }..=Attempt { body, sent: u64::MAX });
+        same.map(|(attempt, _)| *attempt)
+    }
+
+    /// When an attempt got `OK`.
+    pub(crate) fn answered(&self, attempt: Attempt) -> Option<u64> {
+        self.all.get(&attempt)?.answered
+    }
+
+    pub(crate) fn dedupe_key(&self, attempt: Attempt) -> Option<DedupeKey> {
+        self.all.get(&attempt)?.key
+    }
+
+    /// The same number for all messages that have to come one after the other. `None` for one that waits for no other.
+    pub(crate) fn line(&self, attempt: Attempt, ordering: &Ordering) -> Option<u64> {
+        let marks = self.all.get(&attempt)?;
+        match ordering {
+            Ordering::Group => marks.group,
+            Ordering::Policy(pattern) => {
+                *marks.lines.get(self.orders.iter().position(|(it, _)| it == pattern)?)?
+            }
+        }
+    }
+
     /// When a body was last sent.
     pub(crate) fn last_sent(&self, body: u64) -> Option<u64> {
-        let mut same = self.all.range(Attempt { body, sent: 0 }..=Attempt { body, sent: u64::MAX });
-        same.next_back().map(|(attempt, _)| attempt.sent)
+        self.of(body).next_back().map(|attempt| attempt.sent)
     }
 
     /// Whether the policy `only` that has this pattern leaves a message out.

@@ -44,7 +44,7 @@ pub enum Excuse {
     UnsafeFault,
     /// The channel is ephemeral, or has a policy that drops messages.
     NotFollowed,
-    /// The topic was being deleted during the publish.
+    /// The topic was being deleted during the publish, or between two with one key.
     TopicDeleted,
     /// Something has happened that is not part of an ordinary day, or the hosts are slow.
     NotCalm,
@@ -104,6 +104,14 @@ pub enum Excuse {
     TwoAway,
     /// The topic's home may have lacked a replica, or have been away without one that could follow it.
     NoHome,
+    /// Nodes that run have been unable to hear each other for a second or more, so each side may have had a home.
+    TwoHomes,
+    /// The message may have been only on the disk of a home that has gone.
+    AbsentDisk,
+    /// Clocks have been wrong by as much as two messages are within the window of `dedupe`.
+    WrongClock,
+    /// One receive from a FIFO queue has returned both messages, in their order.
+    SameReceive,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

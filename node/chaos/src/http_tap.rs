@@ -114,7 +114,8 @@ impl HttpTap {
         let sent = self.board.clock();
         let headers = stored_headers(request);
         let content = Content { headers: headers.headers(), body: request.body() };
-        let body = self.board.ledger.lock().attempts_at(&self.board.plan, &topic).add(content, None, sent);
+        let body =
+            self.board.ledger.lock().attempts_at(&self.board.plan, &topic).add(content, None, sent, defer);
         let publish =
             Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies: vec![body] };
         self.awaited = Some(Awaited::Publish { topic, publish });

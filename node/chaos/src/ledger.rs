@@ -50,6 +50,8 @@ pub(crate) struct Ledger {
     pub(crate) channels: BTreeMap<String, Messages>,
     /// Messages whose id a later message of the channel had too.
     pub(crate) displaced: BTreeMap<String, Vec<Delivered>>,
+    /// How many deliveries there have been.
+    deliveries: u64,
     pub(crate) repeats: Vec<Repeat>,
     /// The messages that the user's program has pulled and not acknowledged, by receipt.
     pub(crate) receipts: BTreeMap<String, Id>,
@@ -117,6 +119,8 @@ pub(crate) struct Step {
     pub(crate) at: u64,
     pub(crate) party: Arc<Party>,
     pub(crate) attempt: Option<u16>,
+    /// How many deliveries the run had seen by then. It orders those of one millisecond.
+    pub(crate) place: u64,
 }
 
 /// A message that was delivered more than once.
@@ -261,11 +265,14 @@ impl Ledger {
             self.displaced.entry(queue.to_owned()).or_default().extend(earlier);
         }
         self.tell(|| News::Delivered(queue.to_owned(), print));
+        self.deliveries += 1;
+        let step =
+            Step { at: now, party: Arc::clone(party), attempt: Some(attempts), place: self.deliveries };
         let new = || Delivered { id: *id, body: print, published, first: now, ..Delivered::default() };
         let known = self.channel(queue).entry(*id).or_insert_with(new);
         let is_first_repeat = !known.steps.is_empty() && !std::mem::replace(&mut known.repeated, true);
         known.attempts = attempts;
-        known.step(now, party, Some(attempts));
+        known.step(step);
         if is_first_repeat && self.repeats.len() < LISTED_MAX {
             let text =
                 |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(BODY_MAX)]).into_owned();
@@ -280,9 +287,10 @@ impl Ledger {
     }
 
     pub(crate) fn finished(&mut self, queue: &str, id: &Id, party: &Arc<Party>, now: u64) {
+        let place = self.deliveries;
         if let Some(message) = self.channel(queue).get_mut(id) {
             message.finished.get_or_insert((now, message.attempts));
-            message.step(now, party, None);
+            message.step(Step { at: now, party: Arc::clone(party), attempt: None, place });
             let body = message.body;
             self.tell(|| News::Finished(queue.to_owned(), body));
         }
@@ -328,9 +336,14 @@ impl Delivered {
         self.begun.unwrap_or(0).max(self.first)
     }
 
-    fn step(&mut self, at: u64, party: &Arc<Party>, attempt: Option<u16>) {
+    /// The place of its first delivery among all of the run.
+    pub(crate) fn place(&self) -> u64 {
+        self.steps.first().map_or(0, |step| step.place)
+    }
+
+    fn step(&mut self, step: Step) {
         if self.steps.len() < STEPS_MAX {
-            self.steps.push(Step { at, party: Arc::clone(party), attempt });
+            self.steps.push(step);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bruit_wire::nsq::MessageView;
 
 use crate::{
+    attempts::{DedupeKey, FifoKeys},
     evidence::Evidence,
     fault::Queue,
     ledger::{Id, Ledger, Outage, Party, Publish, fingerprint},
@@ -65,12 +66,20 @@ impl Scene {
 
     /// Send a message, and get no answer.
     pub(crate) fn send(&mut self, body: &str) {
-        self.ledger.attempts_at(&self.plan, "orders").add(body.as_bytes().into(), None, self.now);
+        self.ledger.attempts_at(&self.plan, "orders").add(body.as_bytes().into(), None, self.now, self.defer);
     }
 
     pub(crate) fn publish(&mut self, body: &str) {
         self.send(body);
         self.ledger.acknowledge("orders".to_owned(), self.attempt(body));
+    }
+
+    /// Send a message to the FIFO queue `orders.fifo`, with its body as its deduplication id, and get `OK`.
+    pub(crate) fn send_to_fifo(&mut self, body: &str, group: u64) {
+        let dedupe = DedupeKey { hash: fingerprint(body.as_bytes()), within_ms: 300_000 };
+        let attempts = self.ledger.attempts_at(&self.plan, "orders.fifo");
+        attempts.add(body.as_bytes().into(), Some(FifoKeys { group, dedupe }), self.now, 0);
+        self.ledger.acknowledge("orders.fifo".to_owned(), self.attempt(body));
     }
 
     /// Return the message's id and fingerprint.

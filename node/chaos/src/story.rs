@@ -61,7 +61,7 @@ fn delivered(plan: &Plan, ledger: &Ledger, queue: &str, id: &Id) -> Option<Strin
     let mut events = vec![ledger.publishes(queue).iter().find(is_its).map_or_else(unanswered, published)];
     let ahead =
         ledger.messages(queue).filter(|it| it.first > message.published && it.first < message.first).count();
-    for (number, Step { at, party, attempt }) in message.steps.iter().enumerate() {
+    for (number, Step { at, party, attempt, .. }) in message.steps.iter().enumerate() {
         let gets = format!("{}, at {}, gets it", party.client, party.node);
         let text = match attempt {
             None => format!("{} finishes it", party.client),

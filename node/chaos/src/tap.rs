@@ -121,7 +121,7 @@ impl NsqTap {
         let sent = self.board.clock();
         let mut ledger = self.board.ledger.lock();
         let attempts = ledger.attempts_at(&self.board.plan, topic);
-        let bodies = bodies.into_iter().map(|body| attempts.add(body.into(), None, sent)).collect();
+        let bodies = bodies.into_iter().map(|body| attempts.add(body.into(), None, sent, defer)).collect();
         let publish = Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies };
         self.awaited.push_back(Awaited::Publish { topic: topic.to_owned(), publish });
     }

@@ -1,12 +1,13 @@
 //! Checks the mesh itself, in plans that say `audit = true`. Pure.
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
-//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`], [`leases`] and
-//! [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`], for which they
-//! ask the [`schedule`] of faults.
+//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`], [`home`],
+//! [`leases`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
+//! for which they ask the [`schedule`] of faults.
 
 mod conduct;
 mod disks;
+mod home;
 mod leases;
 mod outage;
 mod removed;
@@ -51,6 +52,10 @@ pub(crate) enum Check {
     Outage,
     /// No two messages of a channel have one id.
     Ids,
+    /// With a home, the messages of a key come one after the other, whichever nodes took them.
+    Order,
+    /// With a home, a publish that repeats an earlier one adds nothing, whichever nodes took them.
+    Once,
     /// A node stops serving an absent owner that has nothing left.
     Forgotten,
     /// `bruit doctor` says that messages are lost.
@@ -92,6 +97,8 @@ impl Check {
             Self::Removed => "removed",
             Self::Outage => "outage",
             Self::Ids => "ids",
+            Self::Order => "order",
+            Self::Once => "once",
             Self::Forgotten => "forgotten",
             Self::ToldLost => "told_lost",
             Self::ToldAtRisk => "told_at_risk",
@@ -147,8 +154,12 @@ impl Report {
         let Some(schedule) = Schedule::new(plan, ledger, BTreeSet::new()) else { return };
         conduct::judge(&schedule, &mut violations);
         outage::judge(&schedule, &mut violations);
-        plan.channels.iter().for_each(|queue| removed::judge(&schedule, queue, &mut violations));
-        plan.channels.iter().for_each(|queue| leases::judge(&schedule, queue, &mut violations));
+        for queue in &plan.channels {
+            removed::judge(&schedule, queue, &mut violations);
+            leases::judge(&schedule, queue, &mut violations);
+            home::order::judge(&schedule, queue, &mut violations);
+            home::once::judge(&schedule, queue, &mut violations);
+        }
 
         self.checks.add(&violations.tally);
         for (check, Event { at_ms, text }) in violations.first {

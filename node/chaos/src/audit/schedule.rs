@@ -109,7 +109,12 @@ impl<'a> Schedule<'a> {
         if !self.plan.has_home(topic) {
             return Vec::from_iter(self.position(asked));
         }
-        Vec::from_iter((0..self.plan.nodes.len()).filter(|node| !self.is_down(*node, period)))
+        self.running(period).collect()
+    }
+
+    /// The nodes that ran at some time of `period`.
+    pub(super) fn running(&self, period: &Period) -> impl Iterator<Item = usize> {
+        (0..self.plan.nodes.len()).filter(move |node| !self.is_down(*node, period))
     }
 
     /// Whether a node was down throughout `period`.

@@ -94,7 +94,7 @@ impl<'a> Terms<'a> {
         }
     }
 
-    pub(super) fn excuse_by_policy(&self, attempt: Attempt, due: u64) -> Option<Excuse> {
+    pub(crate) fn excuse_by_policy(&self, attempt: Attempt, due: u64) -> Option<Excuse> {
         let rejects = |pattern: &String| self.attempts.is_some_and(|all| all.is_rejected(attempt, pattern));
         first_excuse! {
             self.filters.iter().any(rejects) => Filtered,

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::call::{self, Call, attributes, count, short_id};
 use crate::{
-    attempts::DedupeKey,
+    attempts::{DedupeKey, FifoKeys},
     fault::Queue,
     json::{list, text},
     ledger::{Id, Ledger, Party, Publish, fingerprint},
@@ -82,17 +82,19 @@ impl Recorder<'_> {
             let _ = headers.add(name, text(&value["StringValue"]).as_bytes());
         }
         let id = entry["MessageDeduplicationId"].as_str().unwrap_or(body);
-        let key =
-            is_fifo(topic).then(|| DedupeKey { hash: fingerprint(id.as_bytes()), within_ms: DEDUPE_MS });
+        let fifo = is_fifo(topic).then(|| FifoKeys {
+            group: fingerprint(text(&entry["MessageGroupId"]).as_bytes()),
+            dedupe: DedupeKey { hash: fingerprint(id.as_bytes()), within_ms: DEDUPE_MS },
+        });
 
         let content = Content { headers: headers.headers(), body: body.as_bytes() };
-        let seconds = count(&entry["DelaySeconds"]).unwrap_or(0);
+        let defer = count(&entry["DelaySeconds"]).unwrap_or(0).saturating_mul(1000);
         let publish = Publish {
             party: Arc::clone(self.party),
             sent: self.now,
             answered: 0,
-            defer: seconds.saturating_mul(1000),
-            bodies: vec![self.ledger.attempts_at(self.plan, topic).add(content, key, self.now)],
+            defer,
+            bodies: vec![self.ledger.attempts_at(self.plan, topic).add(content, fifo, self.now, defer)],
         };
         (entry["Id"].as_str().map(str::to_owned), publish)
     }

@@ -1,0 +1,133 @@
+//! The check `once`: publishes with one key within the window of `dedupe` give one message, at whichever nodes they arrive.
+//!
+//! A publish without an answer may be stored at any time, so the time between two messages is that between the time stamps
+//! that consumers see.
+
+use std::collections::BTreeMap;
+
+use bruit_wire::human::span;
+
+use super::{lapse, may_be_on_absent_disk};
+use crate::{
+    attempts::{Attempt, Attempts, Ordering},
+    audit::{Check, Schedule, Violations, schedule::Period},
+    excuse::{Excuse, first_excuse},
+    fault::Kind,
+    ledger::{Delivered, Outage},
+    message::publish_timeout,
+    operations::{Operation, Verb},
+    plan::{SQS_CHANNEL, topic_of},
+};
+
+/// Two messages this close to the end of the window are not judged: a node reads its clock for the window and for the time
+/// stamp at different moments.
+const EDGE_MS: u64 = 100;
+
+/// Two messages of a channel that have one key, and were stored within its window.
+struct Twins<'a> {
+    schedule: &'a Schedule<'a>,
+    topic: &'a str,
+    /// All publishes of their bodies.
+    tries: Vec<Try>,
+    /// By how much they are within the window.
+    spare_ms: u64,
+}
+
+/// One publish of a body.
+struct Try {
+    /// From when it was sent until its `OK`, or until its producer must have given up.
+    open: Period,
+    is_acknowledged: bool,
+}
+
+pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
+    let topic = topic_of(queue);
+    let Some(attempts) = schedule.ledger.attempts.get(topic) else { return };
+    let asks_for_home = schedule.plan.asks_for_home(topic);
+
+    let mut in_order = Vec::from_iter(schedule.ledger.messages(queue));
+    in_order.sort_by_key(|message| message.published);
+    let mut latest: BTreeMap<u64, &Delivered> = BTreeMap::new();
+    for message in in_order {
+        let is_promised = |it: &Attempt| asks_for_home || attempts.line(*it, &Ordering::Group).is_some();
+        let first = attempts.of(message.body).next().filter(is_promised);
+        let Some(key) = first.and_then(|first| attempts.dedupe_key(first)) else { continue };
+        found.judge(Check::Once, 1);
+
+        let Some(twin) = latest.insert(key.hash, message) else { continue };
+        let apart_ms = message.published - twin.published;
+        let Some(spare_ms) = key.within_ms.checked_sub(apart_ms + EDGE_MS) else { continue };
+        let tries = tries(schedule, topic, attempts, [twin.body, message.body]);
+        let excuse = Twins { schedule, topic, tries, spare_ms }.excuse();
+        found.accuse(Check::Once, message.first.max(twin.first), excuse, || {
+            let [one, other] = [twin, message].map(|it| String::from_utf8_lossy(&it.id));
+            format!("{queue} delivers {one} and {other}, which have one key and are {} apart", span(apart_ms))
+        });
+    }
+}
+
+fn tries(schedule: &Schedule<'_>, topic: &str, attempts: &Attempts, bodies: [u64; 2]) -> Vec<Try> {
+    let patience_ms = publish_timeout(schedule.plan, topic).as_millis() as u64;
+    let describe = |attempt: Attempt| {
+        let answered = attempts.answered(attempt);
+        let open = attempt.sent..=answered.unwrap_or(attempt.sent + patience_ms);
+        Try { open, is_acknowledged: answered.is_some() }
+    };
+    bodies.into_iter().flat_map(|body| attempts.of(body)).map(describe).collect()
+}
+
+impl Twins<'_> {
+    fn excuse(&self) -> Option<Excuse> {
+        let Self { schedule, topic, tries, .. } = self;
+        let from = tries.iter().map(|it| *it.open.start()).min()?;
+        let until = tries.iter().map(|it| *it.open.end()).max()?;
+        let period = from..=until;
+
+        let is_on_absent_disk =
+            |it: &Try| self.is_cut_short(it) || may_be_on_absent_disk(schedule, topic, &it.open, until);
+        lapse(schedule, &period).or(first_excuse! {
+            self.is_deleted(&period) => TopicDeleted,
+            self.clock_error_ms(&period) > self.spare_ms => WrongClock,
+            tries.iter().any(is_on_absent_disk) => AbsentDisk,
+            tries.iter().any(|it| self.may_be_refused_alone(it)) => NoCandidate,
+        })
+    }
+
+    /// Whether the topic was deleted, and with it what the home remembers. SQS may delete it with its queue.
+    fn is_deleted(&self, period: &Period) -> bool {
+        let forgets = |it: &&Operation| {
+            let is_whole = it.channel.as_ref().is_none_or(|name| name == SQS_CHANNEL);
+            it.verb == Verb::Delete && it.topic == self.topic && is_whole
+        };
+        let mut deletions = self.schedule.ledger.operations.iter().filter(forgets);
+        deletions.any(|it| it.sent <= *period.end() && it.over() >= *period.start())
+    }
+
+    /// By how much wrong clocks can have moved the window or the time stamps.
+    fn clock_error_ms(&self, period: &Period) -> u64 {
+        let jumps = self.schedule.during(period).filter(|(fault, _)| fault.kind == Kind::Clock);
+        jumps.map(|(fault, _)| fault.by.as_millis() as u64).sum()
+    }
+
+    /// Whether a node or its disk died during a publish, and so may have kept it from its replica. The publisher may get `OK`
+    /// all the same, because the node that was asked sends the publish again.
+    fn is_cut_short(&self, publish: &Try) -> bool {
+        let dies = |it: &Outage| !matches!(it.kind, Kind::Restart | Kind::Drain);
+        self.schedule.ledger.outages.iter().any(|it| dies(it) && publish.open.contains(&it.from_ms))
+            || self.schedule.any(&publish.open, |fault| fault.kind == Kind::FailDisk)
+    }
+
+    /// Whether a home may have stored a publish, and then refused it for want of a replica.
+    fn may_be_refused_alone(&self, publish: &Try) -> bool {
+        let schedule = self.schedule;
+        let refuses = |home: usize| {
+            let copies = &schedule.plan.config_of(home).copies;
+            copies.refuses_alone()
+                && schedule.candidates(home, &publish.open).count() < copies.others_synced()
+        };
+        !publish.is_acknowledged && schedule.running(&publish.open).any(refuses)
+    }
+}
+
+#[cfg(test)]
+mod tests;

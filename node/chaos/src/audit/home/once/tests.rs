@@ -1,0 +1,110 @@
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::scene::{HOME, Scene};
+
+const BILLING: &str = "orders/billing";
+const DEDUPE: &str = "policies.orders.dedupe = '20s by upto:-'";
+
+/// Each of two bodies becomes a message. The first is published at 0:30, and gets `OK` if `is_answered`.
+fn twice(plan: &str, is_answered: bool, (other, at): (&str, u64)) -> Scene {
+    let mut scene = Scene::audited(plan);
+    scene.now = 30_000;
+    if is_answered {
+        scene.publish("a-1");
+    } else {
+        scene.send("a-1");
+    }
+    scene.now = at;
+    scene.publish(other);
+
+    scene.now = 100_000;
+    for (body, id, published) in [("a-1", [b'1'; 16], 30_000), (other, [b'2'; 16], at)] {
+        scene.deliver_as(BILLING, body, &id);
+        scene.ledger.channel(BILLING).get_mut(&id).unwrap().published = published;
+    }
+    scene
+}
+
+fn passes(scene: &Scene) -> bool {
+    let mut found = Violations::default();
+    judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
+    found.checks().is_empty()
+}
+
+/// A publish is repeated at 0:45.
+fn repeated(more: &str, is_answered: bool) -> Scene {
+    twice(&format!("{HOME}\n{DEDUPE}\n{more}"), is_answered, ("a-1", 45_000))
+}
+
+#[test]
+fn a_key_gives_one_message_within_the_window() {
+    let with = |second| passes(&twice(&format!("{HOME}\n{DEDUPE}"), true, second));
+    let seconds = [("a-1", 45_000), ("a-2", 45_000), ("b-1", 45_000), ("a-1", 50_000)];
+    assert_eq!(seconds.map(with), [false, false, true, true]);
+    assert!(!passes(&repeated("", false)));
+}
+
+#[test]
+fn only_a_topic_with_a_home_and_dedupe_is_judged() {
+    assert!([HOME, DEDUPE].into_iter().all(|plan| passes(&twice(plan, true, ("a-1", 45_000)))));
+}
+
+#[test]
+fn a_fifo_queue_is_judged_without_any_policy() {
+    let (mut scene, queue) = (Scene::audited(""), "orders.fifo/sqs");
+    for id in [[b'1'; 16], [b'2'; 16]] {
+        scene.now += 1000;
+        scene.send_to_fifo("a", 1);
+        scene.deliver_as(queue, "a", &id);
+    }
+    let mut found = Violations::default();
+    judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), queue, &mut found);
+    assert_eq!(found.checks(), [Check::Once]);
+}
+
+#[test]
+fn a_node_that_stops_excuses_only_the_publish_during_which_it_dies() {
+    for (verb, dies) in [("restart", false), ("drain", false), ("kill", true), ("power-off", true)] {
+        let fault = format!("faults = '31s {verb} n2 for 1m'");
+        assert!(!passes(&repeated(&fault, true)), "{verb}");
+        assert_eq!(passes(&repeated(&fault, false)), dies, "{verb}");
+    }
+    assert!(!passes(&repeated("faults = '25s kill n2 for 1m'", false)));
+}
+
+#[test]
+fn two_homes_or_two_absent_nodes_excuse_the_publishes_of_their_time() {
+    let with = |faults| passes(&repeated(&format!("faults = [{faults}]"), true));
+    assert!(with("'35s partition n2 for 5s'") && with("'33s kill n1 for 1m', '35s kill n2 for 1m'"));
+    assert!(!with("'5s partition n2 for 5s'") && !with("'50s partition n2 for 5s'"));
+    assert!(with("'1s backup n1', '35s restore n1'"));
+}
+
+#[test]
+fn a_clock_has_to_be_wrong_by_what_is_left_of_the_window() {
+    let with = |by| passes(&repeated(&format!("faults = '35s clock n1 by {by} for 1m'"), true));
+    assert_eq!(["3s", "-9s"].map(with), [false, true]);
+}
+
+#[test]
+fn deleting_the_topic_forgets_its_keys_and_deleting_a_channel_does_not() {
+    let with = |(queue, at)| {
+        let mut scene = repeated("", true);
+        scene.now = at;
+        scene.operate(Verb::Delete, queue);
+        passes(&scene)
+    };
+    assert_eq!([("orders", 35_000), ("orders", 20_000), (BILLING, 35_000)].map(with), [true, false, false]);
+}
+
+#[test]
+fn a_home_without_a_replica_may_refuse_what_it_has_stored_or_take_it_away() {
+    let alone =
+        |more: &str, is_answered| passes(&repeated(&format!("nodes.a = ['n1', 'n2']\n{more}"), is_answered));
+    let (away, refuse) = ("'20s restart n2 for 11s'", "settings.when_alone = 'refuse'");
+    assert!(alone(&format!("faults = [{away}]\n{refuse}"), false));
+    assert!(!alone(&format!("faults = [{away}]\n{refuse}"), true));
+    assert!(!alone(&format!("faults = [{away}]"), false));
+    assert!(alone(&format!("faults = [{away}, '38s restart n1 for 1m']"), true));
+}
