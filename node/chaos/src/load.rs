@@ -41,11 +41,16 @@ const DEFERRED_BATCH_MAX: usize = 1000;
 /// The same over HTTP, where each one waits for the answer to the one before.
 const POSTED_BATCH_MAX: usize = 20;
 
-/// The numbers of a producer's messages that no node has accepted yet.
+/// The numbers of a producer's messages that it has yet to publish.
 #[derive(Default)]
 struct Outbox {
-    failed: BTreeSet<usize>,
+    /// Those that have failed, or are repeated on purpose.
+    again: BTreeSet<usize>,
     next: usize,
+    /// The latest message that was picked to be repeated. It waits for the next pick, so that faults can come in between.
+    picked: Option<usize>,
+    /// Those that were picked before it.
+    repeated: BTreeSet<usize>,
 }
 
 impl Outbox {
@@ -58,8 +63,8 @@ impl Outbox {
             Protocol::Nsq => DEFERRED_BATCH_MAX,
             _ => POSTED_BATCH_MAX,
         };
-        while bytes < BATCH_MAX && numbers.len() < most && (self.next < due || !self.failed.is_empty()) {
-            let number = self.failed.pop_first().unwrap_or(self.next);
+        while bytes < BATCH_MAX && numbers.len() < most && (self.next < due || !self.again.is_empty()) {
+            let number = self.again.pop_first().unwrap_or(self.next);
             self.next = self.next.max(number + 1);
             let body = body(producer, number);
             bytes += body.len() + 4;
@@ -67,6 +72,17 @@ impl Outbox {
             bodies.push(body.into_bytes());
         }
         (numbers, bodies)
+    }
+
+    /// Pick `percent` of the messages that got `OK`, to publish them once more.
+    fn pick_repeats(&mut self, acknowledged: &[usize], percent: u64) {
+        for &number in acknowledged {
+            let is_picked = number as u64 * percent % 100 < percent && !self.repeated.contains(&number);
+            if is_picked && let Some(earlier) = self.picked.replace(number) {
+                self.repeated.insert(earlier);
+                self.again.insert(earlier);
+            }
+        }
     }
 }
 
@@ -112,13 +128,17 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
                 _ => post_all(board, producer, node, &bodies).await,
             };
             is_connected = outcome.is_ok();
-            let took = (began.elapsed().as_millis() as f64 - (numbers[0] + 1) as f64 / per_ms) as u64;
-            {
+            // A repeat is late on purpose.
+            let oldest = numbers.iter().find(|number| !outbox.lock().repeated.contains(number));
+            if let Some(oldest) = oldest {
+                let took = (began.elapsed().as_millis() as f64 - (oldest + 1) as f64 / per_ms) as u64;
                 let mut ledger = board.ledger.lock();
                 ledger.slowest_publish = ledger.slowest_publish.max(took);
             }
-            if outcome.is_err() {
-                outbox.lock().failed.extend(numbers);
+            if outcome.is_ok() {
+                outbox.lock().pick_repeats(&numbers, producer.repeats);
+            } else {
+                outbox.lock().again.extend(numbers);
                 sleep((began.elapsed() - attempted).max(Duration::from_secs(1))).await;
             }
         }
@@ -322,5 +342,23 @@ impl Connection {
         let mut payload = vec![0; size - 4];
         self.reader.read_exact(&mut payload).await?;
         Ok((kind, payload))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_of_the_messages_is_repeated_once_each() {
+        let again = |percent| {
+            let mut outbox = Outbox::default();
+            outbox.pick_repeats(&Vec::from_iter(0..=12), percent);
+            let again = Vec::from_iter(std::mem::take(&mut outbox.again));
+            outbox.pick_repeats(&again, percent);
+            assert!(outbox.again.is_empty());
+            again
+        };
+        assert_eq!([again(0), again(25)], [vec![], vec![0, 4, 8]]);
     }
 }

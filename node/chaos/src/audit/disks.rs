@@ -222,6 +222,10 @@ impl DiskAudit {
                 publish.party.node,
                 publish.sent
             );
+            // A repeat that no channel is owed leaves the first message of its body as it is.
+            if queues.is_empty() {
+                continue;
+            }
             let message = Open {
                 topic: topic.to_owned(),
                 asked: publish.party.node.clone(),

@@ -110,6 +110,8 @@ pub(crate) struct Producer {
     pub(crate) bodies: Arc<[String]>,
     /// For how long each message is deferred.
     pub(crate) defer: Duration,
+    /// How many of a hundred messages it publishes again after their `OK`.
+    pub(crate) repeats: u64,
     /// The nodes that it runs beside. `None` if it uses all nodes from afar.
     pub(crate) beside: Option<Vec<usize>>,
 }

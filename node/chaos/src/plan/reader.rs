@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
     }
 
     fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
-        let table = self.table(Some(value), "topic rate size file defer at protocol");
+        let table = self.table(Some(value), "topic rate size file defer at protocol repeats");
         let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
         if !topics.contains_key(topic.as_str()) {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
@@ -351,7 +351,9 @@ impl<'a> Reader<'a> {
             _ => Err("write \"nsq\", \"http\" or \"sqs\"".to_owned()),
         };
         let protocol = self.field(&table, "protocol", protocol).unwrap_or(Protocol::Nsq);
+        let repeats = self.field(&table, "repeats", share).unwrap_or_default();
         self.plan.producers.push(Producer {
+            repeats,
             protocol,
             defer,
             beside,
@@ -375,10 +377,6 @@ impl<'a> Reader<'a> {
             self.name(value, name, Target::Consumers(Some(queue.clone())));
         }
         let usual = Consumer::new(name, &queue);
-        let share = |text: &str| {
-            let percent = text.strip_suffix('%').and_then(|percent| number(0..=100)(percent.trim_end()).ok());
-            percent.ok_or_else(|| "write a whole percentage, such as \"5%\"".to_owned())
-        };
         let protocol = |text: &str| match text {
             "nsq" => Ok(Protocol::Nsq),
             "http" => Ok(Protocol::Http),
@@ -466,6 +464,12 @@ fn items<'a>(value: &'a Value<'a>) -> &'a [Value<'a>] {
 
 fn switch(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| "write true or false".to_owned())
+}
+
+/// Parse a percentage.
+fn share(text: &str) -> Result<u64, String> {
+    let percent = text.strip_suffix('%').and_then(|percent| number(0..=100)(percent.trim_end()).ok());
+    percent.ok_or_else(|| "write a whole percentage, such as \"5%\"".to_owned())
 }
 
 fn number(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> {

@@ -96,6 +96,14 @@ fn with_a_home_an_ok_needs_any_two_disks() {
 }
 
 #[test]
+fn a_message_is_still_followed_after_a_repeat_of_it_was_dropped() {
+    let mut scene = Scene::audited(&format!("{ROUGH}\npolicies.orders.dedupe = '1m by body'"));
+    scene.publish("a");
+    let first = News::Acknowledged("orders".to_owned(), 0);
+    assert_eq!(audit_in(scene, Fixed(ONE, OPEN), 0, vec![first]), [Check::Copies]);
+}
+
+#[test]
 fn only_a_fault_that_did_not_wait_for_the_mesh_may_take_the_last_copy() {
     let nowhere = || Fixed([Copy::Absent; 3], OPEN);
     let plan = |clause| format!("faults = ['0s disconnect billing', '11s destroy n1 for 1s {clause}']");
