@@ -74,6 +74,7 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     if !is_mixed {
         draft.over_http();
         draft.over_sqs();
+        draft.homes(&mut dice.fork(6));
         draft.long_jobs(&mut dice.fork(5));
     }
 
@@ -94,6 +95,12 @@ impl Draft {
 
     fn set(&mut self, key: &str, value: impl std::fmt::Debug) {
         self.lines.push(format!("{key} = {value:?}"));
+    }
+
+    fn set_unless_drawn(&mut self, key: &str, value: &str) {
+        if !self.lines.iter().any(|line| line.split(" = ").next() == Some(key)) {
+            self.set(key, value);
+        }
     }
 
     fn choose<const N: usize>(&mut self, key: &str, values: [&str; N]) {
@@ -285,9 +292,39 @@ impl Draft {
             let Some(topic) = queue.strip_suffix("/sqs") else { continue };
             self.set(&format!("{}.protocol", consumer_of(&queue)), "sqs");
             let key = self.producer(topic, "sender", ["1/s", "2/s"]);
+            if topic.ends_with(".fifo") {
+                self.set(&format!("{key}.repeats"), "20%");
+            }
             self.set(&format!("{key}.protocol"), "sqs");
             if !topic.ends_with(".fifo") && self.dice.chance(200) {
                 self.defer(&key);
+            }
+        }
+    }
+
+    /// Give a third of the topics a home, and more of what needs one. With their own `dice`, these choices leave the rest of
+    /// a seed's plan as it is.
+    fn homes(&mut self, dice: &mut Dice) {
+        let channels = self.targets.channels.clone();
+        // Each topic has this channel.
+        for topic in channels.iter().filter_map(|queue| queue.strip_suffix("/billing")) {
+            if !dice.chance(333) {
+                continue;
+            }
+            self.set(&format!("policies.'{topic}'.home"), "one");
+
+            // A FIFO queue has its own policies.
+            let is_orderable = |queue: &&String| queue.starts_with(topic) && !queue.ends_with(".fifo/sqs");
+            for queue in channels.iter().filter(is_orderable) {
+                if dice.chance(600) {
+                    let order = ["by json:/producer", "by json:/producer", "all"][dice.index(3)];
+                    self.set_unless_drawn(&format!("policies.'{queue}'.order"), order);
+                }
+            }
+            if !topic.ends_with(".fifo") && dice.chance(600) {
+                self.set_unless_drawn(&format!("policies.'{topic}'.dedupe"), "20s by json:/number");
+                // Like each producer without `at`, this one takes the nodes in turn.
+                self.set(&format!("producers.'{topic}-web'.repeats"), ["10%", "30%"][dice.index(2)]);
             }
         }
     }
@@ -352,13 +389,14 @@ mod tests {
             let text = draw(seed, Size::Full, Hosts::Real, Some(&binary));
             Plan::parse(&text, "plan".as_ref(), Mode::Real { nodes: 3, has_program: false }).unwrap();
             assert!(text.contains("hosts.n1.binary") && !text.contains("when safe"), "{text}");
+            assert!(!text.contains(".home"), "{text}");
         }
     }
 
     #[test]
     fn forty_short_plans_have_every_kind_of_request_and_client() {
         let all = String::from_iter((1..=40).map(|seed| draw(seed, Size::Short, Hosts::Simulated, None)));
-        let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe,down = \"50";
+        let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe,.home,.repeats,down = \"50";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }
 
