@@ -3,6 +3,8 @@
 //! A view shares names and facts with the catalogue, so making one costs a pointer per node and per bucket of
 //! names. There is no index from topics to nodes: a lookup searches each node's sorted items.
 
+mod choice;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

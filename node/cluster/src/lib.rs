@@ -21,6 +21,7 @@ mod core;
 mod discovery;
 mod exchange;
 mod follow;
+pub mod framed;
 mod gossip;
 mod handle;
 mod invitations;

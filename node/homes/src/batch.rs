@@ -5,7 +5,7 @@
 //! message   delay in ms u64 | length of the headers u32 | length of the body u32 | headers | body
 //! ```
 //!
-//! Integers are little-endian. A batch is a frame of a [`link`](crate::link) as it is.
+//! Integers are little-endian. A batch is a frame of a [link](bruit_cluster::framed) as it is.
 
 use std::time::Duration;
 

@@ -17,6 +17,7 @@ use std::{
 };
 
 use bruit_broker::Refused;
+use bruit_cluster::framed::{Framed, Input, Output, frame_of};
 use bruit_gossip::{Capability, NodeId};
 use bruit_wire::{TopicName, peer::Purpose};
 use bytes::Bytes;
@@ -30,7 +31,6 @@ use tokio::{
 use crate::{
     batch::{self, Batch, Mode},
     intake,
-    link::{Input, Link, Output, frame_of},
     messages::{Answer, Request, Stored, Wanted},
     node::{Node, first_home},
     office::Offices,
@@ -198,7 +198,7 @@ impl Lines {
 
     async fn use_link(&self, line: &Line, route: Route) -> End {
         let talk = async {
-            let Link { mut input, mut output } = match self.open(line, route).await {
+            let Framed { mut input, mut output } = match self.open(line, route).await {
                 Ok(link) => link,
                 Err(error) => return End::Waiting(format!("{} cannot be reached: {error}", route.node)),
             };
@@ -216,15 +216,15 @@ impl Lines {
         }
     }
 
-    async fn open(&self, line: &Line, Route { node: home, wanted }: Route) -> io::Result<Link> {
+    async fn open(&self, line: &Line, Route { node: home, wanted }: Route) -> io::Result<Framed> {
         let node = self.node();
         let mut link = if home == node.mesh.node_id() {
-            let (ours, theirs) = Link::pair();
+            let (ours, theirs) = Framed::pair();
             intake::serve(Arc::clone(&self.offices), |_| theirs);
             ours
         } else {
             let peer = node.mesh.view().member(home).ok_or(io::ErrorKind::NotFound)?.peer;
-            Link::over(node.mesh.open_bulk(&peer, Purpose::Home).await?, node.frame_max)
+            Framed::over(node.mesh.open_bulk(&peer, Purpose::Home).await?, node.frame_max)
         };
         link.output.send(vec![frame_of(&Request::Publish { topic: line.topic.clone(), wanted })]).await?;
         Ok(link)

@@ -17,8 +17,8 @@ use bruit_wire::{ChannelName, TopicName};
 use tokio::time::{sleep, timeout};
 
 use crate::{
+    asking,
     keys::{answering, parts},
-    link,
     messages::{Backlog, Backlogs, BacklogsOf, Request, Waiting},
     node::{Node, is_steward},
     office::Offices,
@@ -144,16 +144,16 @@ async fn round(node: &Arc<Node>, view: &View, question: &BacklogsOf, behind: &mu
 
 /// `None` unless all have answered.
 async fn ask(node: &Arc<Node>, others: &BTreeSet<NodeId>, question: &BacklogsOf) -> Option<Answers> {
-    let asking = |node: Arc<Node>, other| {
+    let ask_one = |node: Arc<Node>, other| {
         let question = question.clone();
         async move {
             if other == node.mesh.node_id() {
                 return Ok(read(&node, &question).await);
             }
-            link::ask::<Backlogs>(&node, other, &Request::Backlogs(question), NORMAL).await
+            asking::ask::<Backlogs>(&node, other, &Request::Backlogs(question), NORMAL).await
         }
     };
-    let answers = link::for_each(node, others.iter().copied(), asking).await;
+    let answers = asking::for_each(node, others.iter().copied(), ask_one).await;
     let whole = answers.into_iter().filter_map(|(other, answer)| {
         Some((other, answer.ok().filter(|it| it.channels.len() == question.channels.len())?))
     });

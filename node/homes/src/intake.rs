@@ -1,8 +1,9 @@
-//! The other end of a [`link`](crate::link): takes a forwarder's batches, or answers a question.
+//! The other end of a [link](bruit_cluster::framed): takes a forwarder's batches, or answers a question.
 
 use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
 
 use bruit_broker::{Commits, Refused, Signal};
+use bruit_cluster::framed::{Framed, frame_of};
 use bruit_wire::TopicName;
 use bytes::Bytes;
 use tokio::{select, time::timeout};
@@ -10,7 +11,6 @@ use tokio::{select, time::timeout};
 use crate::{
     forward::HOME_WAIT,
     gates, keys,
-    link::{Link, frame_of},
     messages::{Answer, Request, Wanted},
     node::Node,
     office::{NotStaged, Office, Offices, Staged},
@@ -20,7 +20,7 @@ use crate::{
 const LINGER: Duration = Duration::from_millis(500);
 
 /// Serve a link on the data plane, where publishes are staged.
-pub(crate) fn serve(offices: Arc<Offices>, link: impl FnOnce(&Node) -> Link) {
+pub(crate) fn serve(offices: Arc<Offices>, link: impl FnOnce(&Node) -> Framed) {
     let (node, mut link) = (Arc::clone(&offices.node), link(&offices.node));
     let busy = node.busy();
     node.env.spawn.spawn(Box::pin(async move {
@@ -31,7 +31,7 @@ pub(crate) fn serve(offices: Arc<Offices>, link: impl FnOnce(&Node) -> Link) {
     }));
 }
 
-async fn answer(offices: &Arc<Offices>, link: &mut Link) -> io::Result<()> {
+async fn answer(offices: &Arc<Offices>, link: &mut Framed) -> io::Result<()> {
     let (asked, background) = (Arc::clone(offices), &offices.node.env.background);
     let last = match timeout(HOME_WAIT, link.input.message()).await?? {
         Request::Publish { topic, wanted } => {
@@ -52,7 +52,7 @@ async fn answer(offices: &Arc<Offices>, link: &mut Link) -> io::Result<()> {
 /// Take batches for as long as this node can. Return why the forwarder need not try again at once, if there is a reason.
 async fn publish(
     offices: &Arc<Offices>,
-    link: &mut Link,
+    link: &mut Framed,
     topic: TopicName,
     wanted: Wanted,
 ) -> io::Result<Option<String>> {
@@ -81,7 +81,7 @@ async fn publish(
 async fn take_batches(
     offices: &Offices,
     office: &Office,
-    link: &mut Link,
+    link: &mut Framed,
     owed: &mut Owed<'_>,
 ) -> io::Result<NotStaged> {
     let node = &offices.node;

@@ -21,8 +21,8 @@ use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    asking,
     batch::Message,
-    link,
     messages::{Key, KeyHash, Keys, KeysOf, Place, Request},
     node::Node,
     office::Offices,
@@ -117,8 +117,8 @@ pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Re
         loop {
             let question =
                 KeysOf { asked: answering(&node.mesh.view()), topic: topic.clone(), term, from: None };
-            let asking = |node, other| ask_all_pages(node, other, question.clone());
-            let answers = link::for_each(&node, question.asked.iter().copied(), asking).await;
+            let ask_one = |node, other| ask_all_pages(node, other, question.clone());
+            let answers = asking::for_each(&node, question.asked.iter().copied(), ask_one).await;
             let silent = answers.iter().filter_map(|(other, keys)| Some((*other, keys.as_ref().err()?)));
             let Some((silent, why)) = silent.max_by_key(|(other, _)| *other == node.mesh.node_id()) else {
                 return Ok(merged(answers));
@@ -161,7 +161,7 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
     loop {
         let Keys { keys, next } = match other == node.mesh.node_id() {
             true => read(&node, &question).await?,
-            false => link::ask(&node, other, &Request::Keys(question.clone()), PATIENCE).await?,
+            false => asking::ask(&node, other, &Request::Keys(question.clone()), PATIENCE).await?,
         };
         all.extend(keys);
         if next <= question.from || all.len() >= 2 * INHERITED_MAX {

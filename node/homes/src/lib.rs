@@ -7,7 +7,7 @@
 //!        OK <-            answers, in order      <==            once it is as durable as promised
 //! ```
 //!
-//! The home's own publishers take the same way, over a [`link`] in memory.
+//! The home's own publishers take the same way, over a link in memory.
 //!
 //! Each change of home begins a new *term*, and a message has its term in a header. There is no vote: [`succession`] has the
 //! replica of a home that is gone begin the next term, and the highest term counts. The new home learns the [`keys`] of recent
@@ -20,12 +20,12 @@
 //! - A node that has answered a question about a term stores nothing more in an earlier one.
 //! - Two homes may repeat and reorder messages, but lose none: each stores and copies them as any node does.
 
+mod asking;
 mod batch;
 mod forward;
 mod gates;
 mod intake;
 mod keys;
-mod link;
 mod messages;
 mod node;
 mod office;
@@ -35,14 +35,14 @@ mod succession;
 use std::{sync::Arc, time::Duration};
 
 use bruit_broker::{Broker, Limits, Policy, Refused};
-use bruit_cluster::MeshHandle;
+use bruit_cluster::{MeshHandle, framed::Framed};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Capability, NodeId};
 use bruit_replication::Replication;
 use bruit_wire::{TopicName, peer::Purpose};
 use tokio::time::timeout;
 
-use self::{forward::Lines, link::Link, node::Node, office::Offices};
+use self::{forward::Lines, node::Node, office::Offices};
 
 pub use self::{
     batch::{Batch, Mode},
@@ -85,7 +85,7 @@ impl Homes {
             Purpose::Home,
             Arc::new(move |_, stream| {
                 if let Some(offices) = serving.upgrade() {
-                    intake::serve(offices, |node| Link::over(stream, node.frame_max));
+                    intake::serve(offices, |node| Framed::over(stream, node.frame_max));
                 }
             }),
         );

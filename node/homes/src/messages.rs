@@ -1,4 +1,4 @@
-//! What nodes send each other on a [`link`](crate::link), in postcard. Later versions may append fields and variants.
+//! What nodes send each other on a [link](bruit_cluster::framed), in postcard. Later versions may append fields and variants.
 //!
 //! The first frame is a [`Request`]. A question gets one frame in answer. Publishing goes like this:
 //!

@@ -116,18 +116,9 @@ pub(crate) fn fit(view: &View) -> impl Iterator<Item = NodeId> {
     storing(view).map(|member| member.peer.id).filter(|node| !view.lacks(*node, Capability::Homes))
 }
 
-/// The node that is asked to be a topic's first home. All nodes come to the same one, and topics are spread evenly. A node that keeps
-/// no copies is a sidecar, and likely to go soon.
+/// The node that is asked to be a topic's first home.
 pub(crate) fn first_home(view: &View, topic: &TopicName) -> Option<NodeId> {
-    let weight = |node: &NodeId| {
-        let seed = [&node.bits().to_le_bytes(), topic.as_str().as_bytes()].concat();
-        let digest = ring::digest::digest(&ring::digest::SHA256, &seed);
-        (
-            view.storage(*node).is_none_or(|disk| disk.holds_copies),
-            digest.as_ref().first_chunk::<8>().copied(),
-        )
-    };
-    fit(view).max_by_key(weight)
+    view.chosen_for(topic.as_str(), fit(view))
 }
 
 /// Whether this node looks after the notes of a home. That is the home itself, as long as it can.
