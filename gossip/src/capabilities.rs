@@ -23,6 +23,8 @@ pub enum Capability {
     Invitations = 6,
     /// It follows the policy `home`: it forwards publishes to the home of their topic, and can be one.
     Homes = 7,
+    /// It follows the policies `rate` and `concurrency`, and can divide them among the nodes.
+    Throttles = 8,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -43,7 +45,8 @@ impl Capabilities {
         .with(Capability::Positions)
         .with(Capability::Clock)
         .with(Capability::Invitations)
-        .with(Capability::Homes);
+        .with(Capability::Homes)
+        .with(Capability::Throttles);
     /// What this node announces. New capabilities are added here, and not above.
     pub const OWN: Self = Self::OF_0_3;
 

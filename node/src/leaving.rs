@@ -50,6 +50,7 @@ impl Deliveries {
         exiting: &Exiting,
     ) -> Self {
         let relays = Relays::start(config, env, broker, mesh, exiting.clone());
+        bruit_throttle::start(env, broker, mesh, exiting);
         let pulls = Pulls::start(config, env, broker, &relays, mesh.node_id(), exiting);
         bruit_queues::establish_pulled(&pulls, mesh);
         let pushes = Pushes::start(config, env, broker, mesh, &pulls, exiting);

@@ -72,6 +72,8 @@ pub enum Purpose {
     Invite = 12,
     /// Forward publishes to the home of their topic, or ask what earlier homes have left: see `node/homes`.
     Home = 13,
+    /// Ask for a share of a channel's `rate` and `concurrency`: see `node/throttle`.
+    Throttle = 14,
 }
 
 /// The caller's first message.
@@ -158,6 +160,7 @@ impl Purpose {
             Self::Clock,
             Self::Invite,
             Self::Home,
+            Self::Throttle,
         ];
         all.into_iter().find(|purpose| *purpose as u8 == code)
     }
@@ -230,6 +233,7 @@ mod tests {
             Purpose::Clock,
             Purpose::Invite,
             Purpose::Home,
+            Purpose::Throttle,
         ];
         for (code, purpose) in (1..).zip(purposes) {
             assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));

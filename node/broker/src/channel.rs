@@ -17,7 +17,7 @@ use bruit_wire::{ChannelName, TopicKey};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::latency::Latencies;
+use self::{allowance::Allowance, latency::Latencies};
 use crate::{
     clock::millis,
     dead_letters::dead_letter_channel,
@@ -36,6 +36,7 @@ use crate::{
     timer::Timed,
 };
 
+pub(crate) mod allowance;
 mod answers;
 pub(crate) mod boundaries;
 pub(super) mod bounds;
@@ -91,6 +92,8 @@ struct ChannelCore {
     full: bool,
     /// See [`Channel::set_depth_elsewhere`].
     depth_elsewhere: u64,
+    /// `None` unless it has the policy `rate` or `concurrency`.
+    allowance: Option<Box<Allowance>>,
     deleted: bool,
     /// Redeliveries ordered during a failover that this process has carried out, with their due times.
     resumed: RangeMap<u64>,
@@ -134,6 +137,7 @@ impl Channel {
             too_old: None,
             full: false,
             depth_elsewhere: 0,
+            allowance: None,
             deleted: false,
             resumed: RangeMap::default(),
             recovered: boundaries::Reentries::default(),
@@ -245,16 +249,18 @@ impl Channel {
         }
     }
 
-    fn serve(self: &Arc<Self>, client: &Arc<Client>, want: Want<'_>, out: &mut Output) -> u64 {
+    fn serve(self: &Arc<Self>, client: &Arc<Client>, mut want: Want<'_>, out: &mut Output) -> u64 {
         let room = want.messages;
         let (now, before) = (self.shared.clock.now(), out.len());
         let mut state = self.change();
+        want.messages = room.min(self.allowed(&mut state));
+        let allowed = want.messages;
         let ChannelCore { queue, waiters, .. } = &mut *state;
         let yields = waiters.yield_to_others(client, || queue.has_more(&self.tail.lock()));
         if yields && queue.offers_for(client.id).next().is_none() {
             return 0;
         }
-        if self.is_held_back() || !self.prepare_delivery(queue) {
+        if allowed == 0 || self.is_held_back() || !self.prepare_delivery(queue) {
             waiters.wait(client, WaitState::Waiting);
             return 0;
         }
@@ -264,6 +270,7 @@ impl Channel {
             (taken, state.queue.has_more(&tail))
         };
         state.note_delivered(out.range(before..));
+        state.spend(messages);
         client.in_flight.fetch_add(messages, Ordering::Relaxed);
         client.message_count.fetch_add(messages, Ordering::Relaxed);
         if messages > 0 {
@@ -273,6 +280,9 @@ impl Channel {
             *count += messages;
         }
         match stop {
+            Stop::Full if messages < room && self.allowed(&mut state) == 0 => {
+                state.waiters.wait(client, WaitState::Waiting)
+            }
             Stop::Full => {
                 state.waiters.served(client, messages < room);
                 if more {
@@ -432,6 +442,7 @@ impl Channel {
         if state.queue.take_wakeup() {
             state.waiters.wake_next();
         }
+        self.free_places(state);
         if !state.failing && !state.queue.failed.is_empty() {
             state.failing = true;
             self.shared.failing.note(&self.topic, &self.name);

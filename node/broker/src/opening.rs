@@ -110,6 +110,7 @@ impl Broker {
             failing: Worklist::default(),
             over_bounds: Worklist::default(),
             unclaimed: Arc::default(),
+            throttled: Arc::default(),
             full: Full::default(),
             ephemeral: Meters::default(),
             policies: Mutex::default(),

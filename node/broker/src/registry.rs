@@ -176,6 +176,12 @@ impl Broker {
         self.shared.unclaimed.has_grown.notified().await;
     }
 
+    /// Wait for channels that need a keeper: see [`Channel::need`].
+    pub async fn throttled_channels(&self) -> Vec<Arc<Channel>> {
+        self.shared.throttled.has_grown.notified().await;
+        self.shared.throttled.take()
+    }
+
     /// The 16 bits with which the ids of this node's messages begin.
     pub fn tag(&self) -> u16 {
         self.shared.node

@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     /// Channels with messages that are too old or too many.
     pub(super) over_bounds: Worklist,
     pub(super) unclaimed: Arc<Unclaimed>,
+    /// The channels that need a share of their `rate` or `concurrency`, and have no keeper.
+    pub(super) throttled: Arc<Unclaimed>,
     pub(super) full: Full,
     /// The memory of ephemeral topics.
     pub(super) ephemeral: Meters,

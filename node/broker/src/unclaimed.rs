@@ -1,4 +1,4 @@
-//! The list of channels that may have messages which none of their consumers takes.
+//! A list of channels whose messages wait for help from outside the broker: for more consumers, or for a share of a limit.
 
 use std::{
     any::Any,

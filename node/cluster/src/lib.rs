@@ -358,7 +358,7 @@ async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Invite => invitations::serve(core, from, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh, from, stream).await,
-        Purpose::Relay | Purpose::Copy | Purpose::Home => {
+        Purpose::Relay | Purpose::Copy | Purpose::Home | Purpose::Throttle => {
             mesh.dispatch(from, purpose, stream.into());
             Ok(())
         }

@@ -21,7 +21,11 @@ pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<V
 
 /// What every node has to be able to do for a policy to hold, if earlier releases cannot.
 pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
-    (key == HOME && value == "one").then_some(Capability::Homes)
+    match key {
+        HOME if value == "one" => Some(Capability::Homes),
+        "rate" | "concurrency" => Some(Capability::Throttles),
+        _ => None,
+    }
 }
 
 /// Warn of patterns in the settings that match nothing, and that would if they were no regular expressions.

@@ -12,6 +12,7 @@ mod index;
 mod key;
 mod keyed;
 mod retries;
+mod throttle;
 mod written;
 
 use std::{cmp::Reverse, sync::Arc};
@@ -28,15 +29,17 @@ pub use self::{
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
     retries::{Backoff, LEASE_MAX},
+    throttle::{Rate, Throttle},
 };
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 13] = [
+pub const KEYS: [(&str, &str); 15] = [
     (
         "backoff",
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
          minutes, or 30s for always the same",
     ),
+    ("concurrency", "how many messages of a channel may be in flight in the whole mesh, such as 5"),
     (
         "copies",
         "1 to keep messages only on the node that takes them, up to 7 for at least that many nodes, or \
@@ -77,6 +80,10 @@ pub const KEYS: [(&str, &str); 13] = [
     (
         "order",
         "which messages to deliver one after the other: all, or those with the same key, such as \"by json:/customer\"",
+    ),
+    (
+        "rate",
+        "how many deliveries a channel may make in the whole mesh, with a unit of time, such as 100/s, 30/m or 5/10s",
     ),
     ("start", "where a new channel begins: first, or -1h for what was published in the last hour"),
 ];
@@ -126,6 +133,7 @@ enum Value {
     Backoff(Backoff),
     /// Its text is for somebody else to read.
     Carried,
+    Concurrency(u64),
     /// How many nodes keep each message; `None` for as many as `--copies` says.
     Copies(Option<usize>),
     Dedupe(Arc<Dedupe>),
@@ -141,6 +149,7 @@ enum Value {
     MaxDepth(u64, Then),
     Only(Arc<Only>),
     Order(Arc<Order>),
+    Rate(Rate),
     /// How long ago, in ms.
     Start(u64),
 }
@@ -209,6 +218,8 @@ impl Policy {
             "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
             "order" => Order::parse(value).map(|order| Value::Order(Arc::new(order))),
             "only" => Only::parse(value).map(|only| Value::Only(Arc::new(only))),
+            "rate" => throttle::rate(value),
+            "concurrency" => throttle::concurrency(value),
             "start" => start(value),
             "expire" => bounds::expire(value),
             "max-depth" => bounds::max_depth(value),

@@ -57,6 +57,7 @@ impl Policy {
             },
             "backoff" => Vec::from_iter(range(value).iter().map(|part| time(part))).join(" "),
             "lease" => time(value),
+            "rate" => super::throttle::written_rate(value),
             "start" => {
                 value.strip_prefix('-').map_or_else(|| value.to_owned(), |ago| format!("-{}", time(ago)))
             }

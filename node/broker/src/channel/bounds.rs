@@ -39,6 +39,9 @@ impl Channel {
         state.queue.bounds = self.bounds(policies);
         state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
         state.queue.lowest = Lowest::default();
+        state.throttle(policies.throttle(topic, self.name.as_str()));
+        // Messages that are in flight already count.
+        self.free_places(&mut state);
         self.watch_depth(&mut state);
         // A gate may have opened.
         if state.queue.take_wakeup() {

@@ -7,7 +7,7 @@ use std::sync::{
 
 use bruit_consumer::client::{Client, ClientStats};
 
-use super::{Channel, latency::Sketch};
+use super::{Channel, allowance::Limit, latency::Sketch};
 
 /// A channel's figures (PROTOCOL.md, "Figures").
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,6 +44,8 @@ pub struct ChannelStats {
     pub full: bool,
     /// Whether messages wait for those of an earlier home of the topic.
     pub is_gated: bool,
+    /// The policy that keeps the whole channel from going faster, if one does.
+    pub held_by: Option<Limit>,
     /// Whether the channel is paused.
     pub paused: bool,
     /// Deliveries to consumers in the node's zone, in its region, and to all others (PROTOCOL.md, "Delivery").
@@ -73,6 +75,7 @@ impl Channel {
             dropped_count: queue.dropped_count,
             dead_count: queue.dead_count,
             full: state.full,
+            held_by: state.allowance.as_ref().and_then(|allowance| allowance.held_by),
             is_gated: depth > 0 && queue.is_gated(),
             client_count: clients - relay_client_count,
             relay_client_count,

@@ -13,9 +13,15 @@ impl Channel {
     pub fn await_more(self: &Arc<Self>, client: &Arc<Client>) -> (u64, bool) {
         let now = self.shared.clock.now();
         let mut state = self.change();
-        let waiting = self.deliverable(&state);
+        // A node would give its consumers' room to messages that a limit keeps from them.
+        let allowed = self.allowed(&mut state);
+        let waiting = self.deliverable(&state).min(allowed);
         let waiting = if state.waiters.may_tell(client, waiting, now) { waiting } else { 0 };
-        let offered = if self.is_held_back() { 0 } else { state.queue.offers_for(client.id).count() as u64 };
+        let offered = if self.is_held_back() || allowed == 0 {
+            0
+        } else {
+            state.queue.offers_for(client.id).count() as u64
+        };
         let served = state.waiters.watch(client, waiting > 0, now);
         self.schedule(&mut state);
         (waiting + offered, served && offered == 0)
@@ -39,7 +45,7 @@ impl Channel {
         state.waiters.unclaimed(waiting, || self.shared.unclaimed.bell(self))
     }
 
-    fn deliverable(&self, state: &ChannelCore) -> u64 {
+    pub(super) fn deliverable(&self, state: &ChannelCore) -> u64 {
         let tail = self.tail.lock();
         // A relay would give its consumers' room to messages that do not come, and none to other nodes.
         let delivers = !state.deleted && !self.is_held_back() && state.queue.has_more(&tail);

@@ -204,6 +204,7 @@ impl Row {
     fn of_channel(topic: &TopicRow, channel: &ChannelRow) -> Self {
         let mut reasons = obstacles(channel);
         let is_stuck = channel.depth > 0 && !reasons.is_empty();
+        reasons.extend(channel.held_back.iter().map(|policy| format!("held back by {policy}")));
         reasons.extend(trouble(channel));
         reasons.extend(pause(&topic.outside_channels()).map(|pause| format!("topic {pause}")));
         Self {
@@ -276,8 +277,8 @@ fn obstacles(channel: &ChannelRow) -> Vec<String> {
     let nobody = nobody.then(|| {
         if is_dead_letter_channel(&channel.channel) { "dead letters" } else { "no consumer" }.to_owned()
     });
-    let held_back = channel.held_back.as_ref().map(|cause| format!("held back by {cause}"));
-    pause(channel).into_iter().chain(nobody).chain(held_back).collect()
+    let gate = (channel.is_gated && channel.in_flight == 0).then(|| "waits for an earlier home".to_owned());
+    pause(channel).into_iter().chain(nobody).chain(gate).collect()
 }
 
 /// Say that a queue is paused, and where if that is not on all nodes.

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use bruit_broker::{Channel, Topic, is_dead_letter_channel, millis};
+use bruit_broker::{Channel, Limit, Topic, is_dead_letter_channel, millis};
 
 use super::{
     Watch,
@@ -146,7 +146,8 @@ impl Watch {
             timeout_count: stats.timeout_count,
             consumers: stats.client_count,
             paused: stats.paused,
-            held_back: stats.is_gated.then(|| "older messages at an earlier home".to_owned()),
+            is_gated: stats.is_gated,
+            held_back: stats.held_by.map(|limit| self.policy_text(channel, limit)),
             in_per_s: is_dead_letter_channel(channel.name()).then(|| rates.arrived.rate(number)),
             out_per_s: rates.counts.rate(number),
             oldest_ms: self.oldest_of(number).filter(|_| stats.depth + stats.in_flight_count > 0),
@@ -161,6 +162,13 @@ impl Watch {
             local: LocalChannel { stats, ..LocalChannel::default() },
             ..ChannelRow::default()
         }
+    }
+
+    fn policy_text(&self, channel: &Channel, limit: Limit) -> String {
+        let key = if limit == Limit::Rate { "rate" } else { "concurrency" };
+        let policies = self.broker.policies();
+        let value = policies.text(channel.topic_key().name().as_str(), channel.name().as_str(), key);
+        format!("{key}={}", value.unwrap_or_default())
     }
 
     /// Messages that consumers of a channel have finished and failed lately.

@@ -86,7 +86,10 @@ pub struct ChannelRow {
     pub dead_ms: Option<u64>,
     #[serde(deserialize_with = "known_trouble")]
     pub trouble: Option<Trouble>,
-    /// What keeps messages from consumers that have room for them.
+    /// Whether messages wait for those of an earlier home of the topic.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_gated: bool,
+    /// The policy that keeps messages from consumers that have room for them, such as `rate=100/s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_back: Option<String>,
     /// Messages wait, and its consumers are too new to say whether they keep up.
@@ -283,6 +286,7 @@ impl ChannelRow {
         self.timeout_count += other.timeout_count;
         self.consumers += other.consumers;
         self.paused |= other.paused;
+        self.is_gated |= other.is_gated;
         self.held_back = self.held_back.take().or(other.held_back);
         self.in_per_s =
             self.in_per_s.map(|rate| rate + other.in_per_s.unwrap_or_default()).or(other.in_per_s);

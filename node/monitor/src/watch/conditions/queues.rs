@@ -118,8 +118,11 @@ fn failing(row: &ChannelRow) -> String {
 }
 
 fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
-    if let Some(cause) = channel.held_back.as_ref().filter(|_| channel.in_flight == 0) {
-        return format!("falls behind. It is held back by {cause}.");
+    if let Some(policy) = &channel.held_back {
+        return format!("falls behind. It is held back by the policy {policy}.");
+    }
+    if channel.is_gated && channel.in_flight == 0 {
+        return "falls behind. It waits for older messages at an earlier home of its topic.".to_owned();
     }
     let why = culprit(channel.clients()).unwrap_or_else(|| match channel.out_per_s {
         0.0 => "Its consumers finish nothing.".to_owned(),

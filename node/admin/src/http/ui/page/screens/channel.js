@@ -23,6 +23,7 @@ export const channel = {
       heading(
         name,
         channel.paused && badge('', 'Paused'),
+        channel.held_back && badge('', `Held back by ${channel.held_back}`),
         dead?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(dead.depth)} dead`)),
         ranges(state, set),
         button('Replay…', () => set({ dialog: replaying(tools, topicName, name) }), may(data)),

@@ -64,6 +64,7 @@ function numbers(topic, data, state, set, tools) {
           cell: (row) => [
             link(['topics', name, row.channel], row.channel),
             row.paused && badge('', 'Paused'),
+            row.held_back && badge('', 'Held back'),
             ailment(data, name, row.channel),
           ],
         },

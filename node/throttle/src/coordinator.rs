@@ -1,0 +1,238 @@
+//! Runs the [`Ledger`] of each channel for which this node is the one, with a task for the ledger and one for each keeper's link.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_broker::Broker;
+use bruit_cluster::{
+    MeshHandle,
+    framed::{Framed, frame_of},
+};
+use bruit_env::{Env, exit::Exiting};
+use bruit_gossip::{Capability, NodeId, View};
+use bruit_wire::{ChannelName, TopicName};
+use parking_lot::Mutex;
+use tokio::{
+    select,
+    sync::mpsc,
+    time::{Instant, timeout, timeout_at},
+};
+
+use crate::{
+    ledger::{Ledger, SeatId},
+    messages::{Demand, Grant, HEARTBEAT, Hello, SILENCE},
+};
+
+/// How long a node grants nothing once it has become a channel's coordinator, in ms. The keepers have to hear of that, and say what
+/// they have in flight.
+const HANDOVER: u64 = 1_000;
+/// Events that may wait for a ledger, and grants for a link. A keeper that does not read so many is dropped.
+const QUEUED_MAX: usize = 1024;
+
+type Queue = (TopicName, ChannelName);
+
+pub(crate) struct Coordinator {
+    env: Env,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) mesh: MeshHandle,
+    exit: Exiting,
+    ledgers: Mutex<BTreeMap<Queue, mpsc::Sender<Event>>>,
+    next_seat: AtomicU64,
+    /// The views from before the latest changes of members, each with when it ended, in node time.
+    earlier: Mutex<VecDeque<(u64, Arc<View>)>>,
+    /// When this node had reached its mesh. It may have been the coordinator before its start.
+    settled_at: AtomicU64,
+}
+
+enum Event {
+    Join { seat: SeatId, owner: NodeId, demand: Demand, grants: mpsc::Sender<Grant> },
+    Demand(SeatId, Demand),
+    Leave(SeatId),
+}
+
+/// The nodes that can be coordinators.
+fn candidates(view: &View) -> impl Iterator<Item = NodeId> {
+    let live = view.members().iter().filter(|member| member.is_live()).map(|member| member.peer.id);
+    live.filter(|node| view.can(*node, Capability::Throttles))
+}
+
+fn chosen(view: &View, (topic, channel): &Queue) -> NodeId {
+    view.chosen_for(&format!("{topic}/{channel}"), candidates(view)).unwrap_or(view.me())
+}
+
+impl Coordinator {
+    pub(crate) fn new(env: &Env, broker: &Arc<Broker>, mesh: &MeshHandle, exit: &Exiting) -> Self {
+        let (ledgers, next_seat, earlier) = Default::default();
+        let (env, broker, mesh, exit) = (env.clone(), Arc::clone(broker), mesh.clone(), exit.clone());
+        Self { env, broker, mesh, exit, ledgers, next_seat, earlier, settled_at: AtomicU64::new(u64::MAX) }
+    }
+
+    pub(crate) fn now(&self) -> u64 {
+        self.broker.clock().now()
+    }
+
+    /// Run a task on the thread of the channels, until the node exits.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let exit = self.exit.clone();
+        self.env.spawn.spawn(Box::pin(async move {
+            select! {
+                biased;
+                () = exit.told() => {}
+                () = task => {}
+            }
+        }));
+    }
+
+    /// The coordinator of a channel. `None` until this node knows its mesh.
+    pub(crate) fn of(&self, queue: &Queue) -> Option<NodeId> {
+        if self.mesh.has_left() {
+            return Some(self.mesh.node_id());
+        }
+        self.mesh.has_settled().then(|| chosen(&self.mesh.view(), queue))
+    }
+
+    /// Remember who the members were a moment ago.
+    pub(crate) async fn follow_members(self: Arc<Self>) {
+        let mut last = self.mesh.view();
+        loop {
+            // Read the count before the view, so that no newer view is missed.
+            let (shown, view, now) = (self.mesh.views_shown(), self.mesh.view(), self.now());
+            if self.mesh.has_settled() {
+                // A node on its own has nobody to hear from.
+                self.settled_at.fetch_min(if view.members().len() > 1 { now } else { 0 }, Relaxed);
+            }
+            let has_earlier = {
+                let mut earlier = self.earlier.lock();
+                earlier.retain(|(ended, _)| ended + HANDOVER > now);
+                if !candidates(&view).eq(candidates(&last)) {
+                    earlier.push_back((now, last));
+                }
+                !earlier.is_empty()
+            };
+            last = view;
+
+            if has_earlier || !self.mesh.has_settled() {
+                let _ = timeout(HEARTBEAT, self.mesh.view_after(shown)).await;
+            } else {
+                self.mesh.view_after(shown).await;
+            }
+        }
+    }
+
+    /// From when on this node may grant a channel's limits.
+    fn opens(&self, queue: &Queue) -> u64 {
+        let earlier = self.earlier.lock();
+        let others =
+            earlier.iter().filter(|(_, view)| chosen(view, queue) != view.me()).map(|(ended, _)| *ended);
+        let since = others.fold(self.settled_at.load(Relaxed).min(self.now()), u64::max);
+        if since == 0 { 0 } else { since + HANDOVER }
+    }
+
+    /// Serve a keeper.
+    pub(crate) fn serve(self: &Arc<Self>, mut link: Framed) {
+        let coordinator = Arc::clone(self);
+        self.spawn(async move {
+            if let Err(error) = coordinator.talk(&mut link).await {
+                tracing::debug!("the link of a throttled channel has ended: {error}");
+            }
+        });
+    }
+
+    async fn talk(self: &Arc<Self>, link: &mut Framed) -> io::Result<()> {
+        let Hello { topic, channel, owner } = timeout(SILENCE, link.input.message()).await??;
+        let demand = timeout(SILENCE, link.input.message()).await??;
+        let (seat, (grants, mut granted)) = (self.next_seat.fetch_add(1, Relaxed), mpsc::channel(QUEUED_MAX));
+        let ledger = self.ledger((topic, channel));
+        ledger.send(Event::Join { seat, owner, demand, grants }).await.map_err(io::Error::other)?;
+
+        let talking = async {
+            let mut heard = Instant::now();
+            loop {
+                select! {
+                    biased;
+                    grant = granted.recv() => {
+                        let Some(grant) = grant else { return Ok(()) };
+                        timeout(SILENCE, link.output.send(vec![frame_of(&grant)])).await??;
+                    }
+                    demand = timeout_at(heard + SILENCE + HEARTBEAT, link.input.message()) => {
+                        ledger.send(Event::Demand(seat, demand??)).await.map_err(io::Error::other)?;
+                        heard = Instant::now();
+                    }
+                }
+            }
+        };
+        let outcome = talking.await;
+        // The ledger may have ended first.
+        let _ = ledger.send(Event::Leave(seat)).await;
+        outcome
+    }
+
+    fn ledger(self: &Arc<Self>, queue: Queue) -> mpsc::Sender<Event> {
+        let mut ledgers = self.ledgers.lock();
+        let ledger = ledgers.entry(queue.clone()).or_insert_with(|| {
+            let (coordinator, (ledger, mut events)) = (Arc::clone(self), mpsc::channel(QUEUED_MAX));
+            self.spawn(async move {
+                coordinator.keep_ledger(&queue, &mut events).await;
+                // A keeper that has just found this ledger loses its link, and tries again.
+                coordinator.ledgers.lock().remove(&queue);
+            });
+            ledger
+        });
+        ledger.clone()
+    }
+
+    /// Return once the ledger has nothing to remember, or another node or another policy takes its place. That closes the links.
+    async fn keep_ledger(&self, queue: &Queue, events: &mut mpsc::Receiver<Event>) {
+        let throttle = || self.broker.policies().throttle(queue.0.as_str(), queue.1.as_str());
+        let Some(mut ledger) = throttle().map(|it| Ledger::new(it, self.now(), self.opens(queue))) else {
+            return;
+        };
+        let (mut links, mut checked) = (BTreeMap::new(), None);
+        loop {
+            // Without keepers there is only the bucket to fill.
+            let pause = if links.is_empty() {
+                HANDOVER
+            } else {
+                ledger.next_step(self.now()).saturating_sub(self.now())
+            };
+            let first = timeout(Duration::from_millis(pause), events.recv()).await.ok().flatten();
+            let now = self.now();
+            for event in first.into_iter().chain(std::iter::from_fn(|| events.try_recv().ok())) {
+                match event {
+                    Event::Join { seat, owner, demand, grants } => {
+                        links.insert(seat, grants);
+                        ledger.join(now, seat, owner, demand);
+                    }
+                    Event::Demand(seat, demand) => ledger.hear(now, seat, demand),
+                    Event::Leave(seat) => {
+                        links.remove(&seat);
+                        ledger.leave(now, seat);
+                    }
+                }
+            }
+
+            // Choosing takes a hash for each member.
+            let shown = Some(self.mesh.views_shown());
+            let is_replaced = std::mem::replace(&mut checked, shown) != shown
+                && self.of(queue) != Some(self.mesh.node_id());
+            if is_replaced || throttle() != Some(ledger.throttle()) {
+                return;
+            }
+            for (seat, grant) in ledger.step(now) {
+                if links.get(&seat).is_some_and(|link| link.try_send(grant).is_err()) {
+                    links.remove(&seat);
+                }
+            }
+            if ledger.is_blank() {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Asks for the share of one part of a channel, for as long as that has messages to deliver or in flight.
+
+use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
+
+use bruit_broker::{Channel, Limit, Need, Signal, Throttle};
+use bruit_cluster::framed::{Framed, frame_of};
+use bruit_gossip::NodeId;
+use bruit_wire::peer::Purpose;
+use tokio::{
+    select,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    coordinator::Coordinator,
+    messages::{Demand, FRAME_MAX, Grant, HEARTBEAT, Hello, SILENCE},
+};
+
+/// How often a keeper looks at its channel unless it is called, and the pause before it opens another link.
+const LOOK: Duration = Duration::from_millis(100);
+/// A keeper holds the tokens of this time, in ms: enough until the next ones come.
+const STOCK: u64 = 100;
+/// Tokens go back after this time. Saved up, they would make a burst.
+const TOKENS_LAST: Duration = Duration::from_millis(400);
+/// How long a keeper stays after its channel has last needed anything.
+const IDLE: Duration = Duration::from_secs(3);
+
+struct Keeper {
+    coordinator: Arc<Coordinator>,
+    channel: Arc<Channel>,
+    signal: Arc<Signal>,
+    /// When the channel last had messages to deliver or in flight.
+    needed: Instant,
+}
+
+/// What has passed on one link.
+struct Account {
+    throttle: Throttle,
+    /// The demand as it is, and as it was last sent.
+    demand: Demand,
+    sent: (Demand, Instant),
+    heard: Instant,
+    last: Grant,
+    /// Whether the last grant has taken places away, and the coordinator has not been told that this is known.
+    owes_word: bool,
+    /// All tokens that were granted, and the recent ones with when they came.
+    tokens: u64,
+    recent: VecDeque<(Instant, u64)>,
+    /// Until when the channel counts as having used all its places.
+    full_until: Instant,
+}
+
+pub(crate) async fn keep(coordinator: Arc<Coordinator>, channel: Arc<Channel>) {
+    let mut keeper = Keeper { coordinator, channel, signal: Arc::default(), needed: Instant::now() };
+    while let Some(need) = keeper.need() {
+        if let Err(error) = keeper.use_link(need).await {
+            tracing::debug!(
+                "{}/{} has no share now: {error}",
+                keeper.channel.topic_key(),
+                keeper.channel.name()
+            );
+            keeper.give_up_share();
+            sleep(LOOK).await;
+        }
+        keeper.give_up_share();
+    }
+    keeper.channel.dismiss_keeper(&keeper.signal);
+}
+
+impl Keeper {
+    /// `None` once the keeper is to end.
+    fn need(&mut self) -> Option<Need> {
+        let need = self.channel.need(&self.signal)?;
+        let counts = need.throttle.concurrency.is_some() && need.in_flight > 0;
+        if need.waiting > 0 || need.delivered > 0 || counts {
+            self.needed = Instant::now();
+        }
+        (self.needed.elapsed() < IDLE).then_some(need)
+    }
+
+    fn give_up_share(&self) {
+        self.channel.cap_tokens(0);
+        self.channel.grant(0, 0, None);
+    }
+
+    /// Return once the keeper is to end, or needs another link.
+    async fn use_link(&mut self, need: Need) -> io::Result<()> {
+        let (key, mesh) = (self.channel.topic_key(), self.coordinator.mesh.clone());
+        let queue = (key.name().clone(), self.channel.name().clone());
+        let hello = Hello {
+            topic: queue.0.clone(),
+            channel: queue.1.clone(),
+            owner: key.owner().map_or(mesh.node_id(), NodeId::new),
+        };
+        let mut shown = mesh.views_shown();
+        let chosen = self
+            .coordinator
+            .of(&queue)
+            .ok_or_else(|| io::Error::other("the node has not reached its mesh"))?;
+        let mut link = timeout(SILENCE, self.open(chosen)).await??;
+
+        let mut account = Account::new(need.throttle);
+        account.update(&need);
+        link.output.send(vec![frame_of(&hello), frame_of(&account.take_demand())]).await?;
+        loop {
+            self.wait(&mut link, &mut account).await?;
+            if account.heard.elapsed() >= SILENCE {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            let has_new_view = std::mem::replace(&mut shown, mesh.views_shown()) != shown;
+            if has_new_view && self.coordinator.of(&queue) != Some(chosen) {
+                return Ok(());
+            }
+
+            account.demand.returned += self.channel.cap_tokens(account.fresh_tokens());
+            let Some(need) = self.need().filter(|need| need.throttle == account.throttle) else {
+                return Ok(());
+            };
+            account.update(&need);
+            if !account.waits() {
+                self.channel.listen_for_need();
+            }
+            if account.has_news() {
+                timeout(HEARTBEAT, link.output.send(vec![frame_of(&account.take_demand())])).await??;
+            }
+        }
+    }
+
+    async fn open(&self, chosen: NodeId) -> io::Result<Framed> {
+        let mesh = &self.coordinator.mesh;
+        if chosen == mesh.node_id() {
+            let (ours, theirs) = Framed::pair();
+            self.coordinator.serve(theirs);
+            return Ok(ours);
+        }
+        let peer = mesh.view().member(chosen).ok_or(io::ErrorKind::NotFound)?.peer;
+        Ok(Framed::over(mesh.open_bulk(&peer, Purpose::Throttle).await?, FRAME_MAX))
+    }
+
+    /// Wait for a grant and follow it, or for the channel's call, or until it is time to look.
+    async fn wait(&self, link: &mut Framed, account: &mut Account) -> io::Result<()> {
+        // Any wake of the task may be the channel's.
+        let mut is_first = true;
+        let woken = poll_fn(|cx| {
+            self.signal.register(cx);
+            if std::mem::take(&mut is_first) { Poll::Pending } else { Poll::Ready(()) }
+        });
+        let grant: Grant = select! {
+            biased;
+            grant = link.input.message() => grant?,
+            _ = timeout(LOOK, woken) => return Ok(()),
+        };
+
+        // A grant that has lain unread, as in a process that was frozen, may have gone to others since.
+        if account.heard.elapsed() < SILENCE {
+            let by_rate = grant.is_held_by_rate.then_some(Limit::Rate);
+            let held_by = by_rate.or(grant.is_held_by_concurrency.then_some(Limit::Concurrency));
+            self.channel.grant(grant.tokens, grant.places, held_by);
+            account.follow(grant);
+        }
+        Ok(())
+    }
+}
+
+impl Account {
+    fn new(throttle: Throttle) -> Self {
+        let (now, (demand, last, recent)) = (Instant::now(), Default::default());
+        Self {
+            throttle,
+            demand,
+            sent: (demand, now),
+            heard: now,
+            last,
+            owes_word: false,
+            tokens: 0,
+            recent,
+            full_until: now,
+        }
+    }
+
+    fn follow(&mut self, grant: Grant) {
+        self.owes_word |= grant.places < self.last.places;
+        (self.last, self.heard) = (grant, Instant::now());
+        self.demand.seen += 1;
+        if grant.tokens > 0 {
+            self.tokens = self.tokens.saturating_add(grant.tokens);
+            self.recent.push_back((self.heard, grant.tokens));
+        }
+    }
+
+    /// How many tokens have come lately. The oldest are used first, so any beyond these are too old.
+    fn fresh_tokens(&mut self) -> u64 {
+        self.recent.retain(|(came, _)| came.elapsed() < TOKENS_LAST);
+        self.recent.iter().fold(0, |sum, (_, tokens)| tokens.saturating_add(sum))
+    }
+
+    fn update(&mut self, need: &Need) {
+        let demand = &mut self.demand;
+        if self.throttle.concurrency.is_some() {
+            if need.peak >= self.last.places {
+                self.full_until = Instant::now() + HEARTBEAT;
+            }
+            demand.in_flight = need.in_flight;
+            demand.places = need.peak.max(need.in_flight + need.waiting);
+            demand.was_full = Instant::now() < self.full_until;
+        }
+        if let Some(rate) = self.throttle.rate {
+            // Tokens are of no use without a place. Where messages come one by one, the next ones should not have to ask.
+            let has_place = self.throttle.concurrency.is_none() || self.last.places > need.in_flight;
+            let wanted = if has_place { (need.waiting + need.delivered).min(rate.within(STOCK)) } else { 0 };
+            demand.asked = self.tokens + wanted.saturating_sub(need.tokens);
+        }
+    }
+
+    /// Whether the coordinator knows that the channel wants more than it has, and will send it when it can.
+    fn waits(&self) -> bool {
+        let lacks_places = self.throttle.rate.is_none() && self.demand.places > self.last.places;
+        self.demand.asked > self.tokens || lacks_places
+    }
+
+    /// Whether the coordinator has to hear the demand now. Its figures change with every message, and most changes can wait.
+    fn has_news(&self) -> bool {
+        let (now, (before, sent)) = (self.demand, self.sent);
+        let begins_to_want = (now.asked > self.tokens && before.asked <= self.tokens)
+            || (now.places > self.last.places && before.places <= self.last.places);
+        let has_freed = now.in_flight < before.in_flight && before.in_flight > self.last.places;
+        let has_changed = now != Demand { seen: now.seen, ..before };
+        self.owes_word
+            || begins_to_want
+            || has_freed
+            || sent.elapsed() >= if has_changed { LOOK } else { HEARTBEAT }
+    }
+
+    fn take_demand(&mut self) -> Demand {
+        (self.sent, self.owes_word) = ((self.demand, Instant::now()), false);
+        self.demand
+    }
+}

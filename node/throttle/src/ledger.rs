@@ -1,0 +1,282 @@
+//! Divides one channel's limits among its *seats*, the parts that ask for a share. Pure: time is an argument, in ms.
+//!
+//! **Rate.** There is one token bucket. Seats that ask get equal parts of what is in it, and where that is less than one each,
+//! they take turns.
+//!
+//! **Concurrency.** Seats get equal shares of the places, but no more than they can use. A seat reuses its places without asking,
+//! so taking one away needs its word:
+//!
+//! ```text
+//!  share lowered --> the seat has seen that --> its messages are answered --> another seat gets the place
+//!  `reserved` stays                             `reserved` falls with them
+//! ```
+//!
+//! Places that do not divide evenly go round: a seat keeps one for a [`SLICE`], or for as long as its message takes.
+
+use std::collections::BTreeMap;
+
+use bruit_broker::{Rate, Throttle};
+use bruit_gossip::NodeId;
+
+use crate::messages::{Demand, Grant};
+
+/// The bucket holds the tokens of this time, or one. A keeper may hold those of half a second, so a burst stays below a second's
+/// worth.
+const BURST: u64 = 250;
+/// The shortest pause between two rounds of tokens. A high rate is then granted in batches.
+const ROUND: u64 = 10;
+/// How long a seat keeps a place for which others wait.
+const SLICE: u64 = 500;
+/// How long the places of a seat that has vanished stay taken. Its consumers go on working, and a replica may take its leases over.
+const LINGER: u64 = 3_000;
+/// How long a sign that a limit binds, or does not, counts.
+const LATELY: u64 = 2_000;
+
+pub(crate) type SeatId = u64;
+
+pub(crate) struct Ledger {
+    throttle: Throttle,
+    /// Nothing is granted before this time. Seats may hold shares from another coordinator, and have yet to report them.
+    opens: u64,
+    bucket: Bucket,
+    seats: BTreeMap<SeatId, Seat>,
+    /// The places of seats that have vanished, by owner, each with when they are free.
+    lingering: BTreeMap<NodeId, (u64, u64)>,
+    /// Counts the times that a seat has got something.
+    turns: u64,
+    /// Until when tokens count as lacking, as being left over, and places as lacking.
+    lacks_tokens: u64,
+    has_spare_tokens: u64,
+    lacks_places: u64,
+}
+
+/// Its content is counted in tokens times the rate's `per_ms`, so that each ms adds a whole number.
+struct Bucket {
+    content: u128,
+    filled: u64,
+}
+
+struct Seat {
+    owner: NodeId,
+    demand: Demand,
+    /// Grants and tokens that it was sent, and what the last grant said.
+    sent: u64,
+    tokens: u64,
+    told: Grant,
+    /// The most messages that it may have in flight, by all that it has seen or is about to.
+    reserved: u64,
+    /// The number of the grant that last lowered its places.
+    lowered_by: u64,
+    /// When it last got tokens and places, by [`Ledger::turns`], and when it last got places by the clock.
+    tokens_turn: u64,
+    places_turn: u64,
+    raised_at: u64,
+    is_owed_an_answer: bool,
+}
+
+impl Seat {
+    const fn lacking_tokens(&self) -> u64 {
+        self.demand.asked.saturating_sub(self.tokens)
+    }
+}
+
+impl Ledger {
+    pub(crate) const fn new(throttle: Throttle, now: u64, opens: u64) -> Self {
+        Self {
+            throttle,
+            opens,
+            bucket: Bucket { content: u128::MAX, filled: now },
+            seats: BTreeMap::new(),
+            lingering: BTreeMap::new(),
+            turns: 0,
+            lacks_tokens: 0,
+            has_spare_tokens: 0,
+            lacks_places: 0,
+        }
+    }
+
+    pub(crate) const fn throttle(&self) -> Throttle {
+        self.throttle
+    }
+
+    /// Add a seat with its first demand. It answers for what an earlier seat of its owner has left in flight.
+    pub(crate) fn join(&mut self, now: u64, id: SeatId, owner: NodeId, demand: Demand) {
+        self.lingering.remove(&owner);
+        let (told, is_owed_an_answer) = Default::default();
+        let seat = Seat {
+            owner,
+            demand: Demand::default(),
+            sent: 0,
+            tokens: 0,
+            told,
+            reserved: 0,
+            lowered_by: 0,
+            tokens_turn: 0,
+            places_turn: 0,
+            raised_at: 0,
+            is_owed_an_answer,
+        };
+        self.seats.insert(id, seat);
+        self.hear(now, id, demand);
+    }
+
+    pub(crate) fn hear(&mut self, now: u64, id: SeatId, demand: Demand) {
+        let Some(seat) = self.seats.get_mut(&id) else { return };
+        let returned = demand.returned.min(seat.tokens).saturating_sub(seat.demand.returned);
+        let may_use = if demand.seen >= seat.lowered_by { seat.told.places } else { seat.reserved };
+        seat.reserved = may_use.max(demand.in_flight);
+        seat.is_owed_an_answer = true;
+        seat.demand = demand;
+
+        if let Some(rate) = self.throttle.rate.filter(|_| returned > 0) {
+            self.bucket.add(rate, u128::from(returned) * u128::from(rate.per_ms));
+            self.has_spare_tokens = now + LATELY;
+        }
+    }
+
+    /// Remove a seat. One that has wanted nothing had nothing in flight, and would have asked before it delivered much.
+    pub(crate) fn leave(&mut self, now: u64, id: SeatId) {
+        if let Some(seat) = self.seats.remove(&id).filter(|seat| seat.demand.places > 0) {
+            self.lingering.insert(seat.owner, (seat.reserved, now + LINGER));
+        }
+    }
+
+    /// Whether a new ledger would do the same as this one.
+    pub(crate) fn is_blank(&self) -> bool {
+        let is_full = self.throttle.rate.is_none_or(|rate| self.bucket.content >= Bucket::size(rate));
+        self.seats.is_empty() && self.lingering.is_empty() && is_full
+    }
+
+    /// Decide what to tell the seats.
+    pub(crate) fn step(&mut self, now: u64) -> Vec<(SeatId, Grant)> {
+        self.lingering.retain(|_, (_, until)| *until > now);
+        let is_open = now >= self.opens;
+        let tokens = self.throttle.rate.filter(|_| is_open).map(|rate| self.hand_out_tokens(now, rate));
+        let places = self.throttle.concurrency.filter(|_| is_open).map(|limit| self.move_places(now, limit));
+
+        let mut grants = Vec::new();
+        for (id, seat) in &mut self.seats {
+            let grant = Grant {
+                tokens: tokens.as_ref().and_then(|all| all.get(id).copied()).unwrap_or(0),
+                places: places.as_ref().and_then(|all| all.get(id).copied()).unwrap_or(0),
+                is_held_by_rate: self.lacks_tokens > now && self.has_spare_tokens <= now,
+                is_held_by_concurrency: self.lacks_places > now,
+            };
+            if std::mem::take(&mut seat.is_owed_an_answer) || grant != (Grant { tokens: 0, ..seat.told }) {
+                seat.sent += 1;
+                seat.lowered_by = if grant.places < seat.told.places { seat.sent } else { seat.lowered_by };
+                seat.told = grant;
+                grants.push((*id, grant));
+            }
+        }
+        grants
+    }
+
+    /// When to [`step`](Self::step) again, unless a seat says something before.
+    pub(crate) fn next_step(&self, now: u64) -> u64 {
+        let is_asked = self.seats.values().any(|seat| seat.lacking_tokens() > 0);
+        let token =
+            self.throttle.rate.filter(|_| is_asked).map(|rate| self.bucket.next_token(rate).max(now + ROUND));
+        if now < self.opens { self.opens } else { token.unwrap_or(u64::MAX).min(now + SLICE / 5) }
+    }
+
+    fn hand_out_tokens(&mut self, now: u64, rate: Rate) -> BTreeMap<SeatId, u64> {
+        let passed = now.saturating_sub(std::mem::replace(&mut self.bucket.filled, now));
+        self.bucket.add(rate, u128::from(passed) * u128::from(rate.count));
+
+        let mut asking = Vec::from_iter(self.seats.iter_mut().filter(|(_, seat)| seat.lacking_tokens() > 0));
+        asking.sort_by_key(|(_, seat)| seat.tokens_turn);
+        let wants = Vec::from_iter(asking.iter().map(|(_, seat)| seat.lacking_tokens()));
+        let shares = divide((self.bucket.content / u128::from(rate.per_ms)) as u64, &wants);
+        if shares != wants {
+            self.lacks_tokens = now + LATELY;
+        }
+
+        let mut granted = BTreeMap::new();
+        for ((id, seat), share) in asking.into_iter().zip(shares).filter(|(_, share)| *share > 0) {
+            self.bucket.content -= u128::from(share) * u128::from(rate.per_ms);
+            self.turns += 1;
+            (seat.tokens, seat.tokens_turn) = (seat.tokens + share, self.turns);
+            granted.insert(*id, share);
+        }
+        granted
+    }
+
+    /// Return the places of each seat.
+    fn move_places(&mut self, now: u64, limit: u64) -> BTreeMap<SeatId, u64> {
+        let lingering = self.lingering.values().map(|(places, _)| *places);
+        let taken =
+            self.seats.values().map(|seat| seat.reserved).chain(lingering).fold(0, u64::saturating_add);
+        let mut free = limit.saturating_sub(taken);
+
+        // Those in their slice come first, then those that have waited longest.
+        let mut seats = Vec::from_iter(&mut self.seats);
+        seats.sort_by_key(|(_, seat)| {
+            (seat.told.places == 0 || now >= seat.raised_at + SLICE, seat.places_turn)
+        });
+        let wants = Vec::from_iter(seats.iter().map(|(_, seat)| seat.demand.places));
+        let shares = divide(limit, &wants);
+        let is_used = |(_, seat): &(_, &mut Seat)| seat.demand.was_full || seat.told.places == 0;
+        if shares != wants && seats.iter().all(is_used) {
+            self.lacks_places = now + LATELY;
+        }
+        // What nobody wants is lent to all, so that their next message need not ask.
+        let lent = (limit - shares.iter().sum::<u64>()).checked_div(seats.len() as u64).unwrap_or(0);
+
+        let mut places = BTreeMap::new();
+        for ((id, seat), share) in seats.into_iter().zip(shares) {
+            let possible = (share + lent).min(seat.reserved.saturating_add(free));
+            // Messages that it has brought along beyond the limit must not be replaced.
+            let possible = if taken > limit { possible.min(seat.told.places) } else { possible };
+            free -= possible.saturating_sub(seat.reserved);
+            seat.reserved = seat.reserved.max(possible);
+            if possible > seat.told.places {
+                self.turns += 1;
+                (seat.places_turn, seat.raised_at) = (self.turns, now);
+            }
+            places.insert(*id, possible);
+        }
+        places
+    }
+}
+
+impl Bucket {
+    /// A round comes a little late, and what has gathered by then must not spill.
+    fn size(rate: Rate) -> u128 {
+        let (token, per_ms) = (u128::from(rate.per_ms), u128::from(rate.count));
+        (u128::from(BURST) * per_ms).max(token + u128::from(2 * ROUND) * per_ms)
+    }
+
+    fn add(&mut self, rate: Rate, content: u128) {
+        self.content = self.content.saturating_add(content).min(Self::size(rate));
+    }
+
+    fn next_token(&self, rate: Rate) -> u64 {
+        let lacking = u128::from(rate.per_ms).saturating_sub(self.content);
+        self.filled.saturating_add(lacking.div_ceil(u128::from(rate.count)) as u64)
+    }
+}
+
+/// Equal parts of a `total`, but for nobody more than it wants. What does not divide goes to the first ones.
+fn divide(total: u64, wants: &[u64]) -> Vec<u64> {
+    let mut ascending = wants.to_vec();
+    ascending.sort_unstable();
+    let (mut left, mut level) = (total, u64::MAX);
+    for (done, want) in ascending.into_iter().enumerate() {
+        let part = left / (wants.len() - done) as u64;
+        if want > part {
+            level = part;
+            break;
+        }
+        left -= want;
+    }
+
+    let mut shares = Vec::from_iter(wants.iter().map(|want| level.min(*want)));
+    let rest = total - shares.iter().sum::<u64>();
+    let unsatisfied = shares.iter_mut().zip(wants).filter(|(share, want)| **share < **want);
+    unsatisfied.take(rest as usize).for_each(|(share, _)| *share += 1);
+    shares
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,129 @@
+//! Seats that hear and are heard late, against the promises of the two policies.
+
+use std::collections::VecDeque;
+
+use proptest::prelude::*;
+
+use super::*;
+
+/// A part of a channel with an endless backlog, behind a link with a delay.
+#[derive(Default)]
+struct Part {
+    delay: u64,
+    /// How long its messages take.
+    takes: u64,
+    demand: Demand,
+    places: u64,
+    tokens: u64,
+    /// When each message in flight is answered.
+    flight: VecDeque<u64>,
+    up: VecDeque<(u64, Demand)>,
+    down: VecDeque<(u64, Grant)>,
+    delivered: Vec<u64>,
+}
+
+impl Part {
+    fn tick(&mut self, now: u64, throttle: Throttle) {
+        let before = self.demand;
+        while let Some((_, grant)) = self.down.front().copied().filter(|(at, _)| *at <= now) {
+            self.down.pop_front();
+            (self.places, self.tokens) = (grant.places, self.tokens + grant.tokens);
+            self.demand.seen += 1;
+        }
+        self.flight.retain(|end| *end > now);
+        while throttle.rate.is_none_or(|_| self.tokens > 0)
+            && throttle.concurrency.is_none_or(|_| (self.flight.len() as u64) < self.places)
+        {
+            self.tokens = self.tokens.saturating_sub(1);
+            self.flight.push_back(now + self.takes);
+            self.delivered.push(now);
+        }
+
+        self.demand.asked = self.delivered.len() as u64 + throttle.rate.map_or(0, |rate| rate.within(100));
+        (self.demand.in_flight, self.demand.places, self.demand.was_full) =
+            (self.flight.len() as u64, u64::MAX, true);
+        if self.demand != (Demand { seen: self.demand.seen, ..before }) || now.is_multiple_of(100) {
+            self.up.push_back((now + self.delay, self.demand));
+        }
+    }
+}
+
+/// Run for 20 s, and return the parts with the most messages that were ever in flight.
+fn run(throttle: Throttle, parts: &[(u64, u64)]) -> (Vec<Part>, usize) {
+    let mut parts =
+        Vec::from_iter(parts.iter().map(|&(delay, takes)| Part { delay, takes, ..Part::default() }));
+    let (mut ledger, mut most, mut due) = (Ledger::new(throttle, 0, 0), 0, 0);
+    (0..parts.len() as u64).for_each(|id| ledger.join(0, id, NodeId::new(id), Demand::default()));
+    for now in 0..20_000 {
+        for (id, part) in (0..).zip(&mut parts) {
+            part.tick(now, throttle);
+            while let Some((_, demand)) = part.up.front().copied().filter(|(at, _)| *at <= now) {
+                part.up.pop_front();
+                ledger.hear(now, id, demand);
+                due = now;
+            }
+        }
+        if now >= due {
+            for (id, grant) in ledger.step(now) {
+                let part = &mut parts[id as usize];
+                part.down.push_back((now + part.delay, grant));
+            }
+            due = ledger.next_step(now);
+        }
+        most = most.max(parts.iter().map(|part| part.flight.iter().filter(|end| **end > now).count()).sum());
+    }
+    (parts, most)
+}
+
+fn parts() -> impl Strategy<Value = Vec<(u64, u64)>> {
+    prop::collection::vec((0_u64..20, 1_u64..900), 1..6)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn a_rate_is_reached_and_not_exceeded_and_every_seat_gets_its_part(count in 2_u64..400, parts in parts()) {
+        let (parts, _) = run(Throttle { rate: Some(Rate { count, per_ms: 1000 }), concurrency: None }, &parts);
+        for start in (0..10_000).step_by(500) {
+            let all = parts.iter().flat_map(|part| &part.delivered);
+            let within = all.filter(|at| (start..start + 10_000).contains(*at)).count() as u64;
+            prop_assert!((9 * count..=11 * count).contains(&within), "{within} from {start}");
+        }
+        prop_assert!(parts.iter().all(|part| part.delivered.len() as u64 >= 15 * count / parts.len() as u64));
+    }
+
+    #[test]
+    fn all_places_are_used_and_no_more_and_every_seat_gets_a_turn(limit in 1_u64..9, parts in parts()) {
+        let (parts, most) = run(Throttle { rate: None, concurrency: Some(limit) }, &parts);
+        prop_assert_eq!(most as u64, limit);
+        prop_assert!(parts.iter().all(|part| part.delivered.iter().any(|at| *at > 10_000)));
+        let busy: u64 = parts.iter().map(|part| part.delivered.len() as u64 * part.takes).sum();
+        prop_assert!(busy >= 20_000 * limit * 8 / 10, "{busy}");
+    }
+
+    #[test]
+    fn a_total_is_divided_evenly_as_far_as_it_is_wanted(total in 0_u64..100, wants in prop::collection::vec(0_u64..30, 0..8)) {
+        let shares = divide(total, &wants);
+        prop_assert_eq!(shares.iter().sum::<u64>(), total.min(wants.iter().sum()));
+        for (share, want) in shares.iter().zip(&wants) {
+            prop_assert!(share == want || (share < want && shares.iter().all(|other| *other <= share + 1)));
+        }
+    }
+}
+
+#[test]
+fn what_is_in_flight_elsewhere_counts_until_it_is_answered_or_its_seat_is_long_gone() {
+    let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(3) }, 0, 1000);
+    let places = |ledger: &mut Ledger, now| {
+        ledger.step(now);
+        ledger.seats[&1].told.places
+    };
+    ledger.join(0, 1, NodeId::new(1), Demand { places: 9, ..Demand::default() });
+    assert_eq!(places(&mut ledger, 999), 0, "others have yet to report");
+
+    ledger.join(999, 2, NodeId::new(2), Demand { in_flight: 2, places: 2, ..Demand::default() });
+    assert_eq!(places(&mut ledger, 1000), 1);
+    ledger.leave(1000, 2);
+    assert_eq!([999 + LINGER, 1000 + LINGER].map(|now| places(&mut ledger, now)), [1, 3]);
+}
