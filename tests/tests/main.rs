@@ -43,6 +43,7 @@ mod http_shortcut;
 mod http_stats;
 mod https;
 mod identify;
+mod key_order;
 mod lifecycle;
 mod limits;
 mod log;

@@ -48,6 +48,8 @@ pub(crate) mod schedule;
 mod snapshot;
 mod source;
 pub(crate) mod storage;
+#[cfg(test)]
+mod tests;
 pub(crate) mod timeouts;
 mod turns;
 pub(crate) mod window;
@@ -73,6 +75,8 @@ pub(crate) use self::turns::Reader;
 
 /// Ranges of messages that were given back among which the oldest is looked for.
 const REQUEUED_SEEN: usize = 1024;
+/// How far two conversions of one due time to node time may be apart, in ms, unless the wall clock was set between them.
+const CONVERSION_ERROR: u64 = 1_000;
 /// The cursor of a channel that gets only redeliveries, such as one of dead letters. It is past all that can be published.
 const PAST_EVERYTHING: u64 = u64::MAX;
 
@@ -99,6 +103,8 @@ pub(crate) struct Queue {
     // What decides which one comes next.
     pub(super) paused: bool,
     turns: Turns,
+    /// When the last deferred publish is due.
+    last_deferred: Moment,
     /// `None` until a retry is to go to another consumer first.
     offers: Option<Box<Offers>>,
     pub(super) max_attempts: MaxAttempts,
@@ -130,7 +136,7 @@ pub(crate) struct Queue {
 }
 
 /// One moment, by both clocks.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Moment {
     pub(crate) node: u64,
     pub(crate) wall: u64,
@@ -184,11 +190,25 @@ impl Queue {
 
     /// Add deferred messages of the topic that the fan-out mark has passed. `at` is their due time in node time.
     pub(super) fn defer(&mut self, record: &DeferredRecord, at: u64) {
-        for sequence in record.span.first..record.span.end() {
-            self.deferred.insert(DeferredKey { at, sequence }, Deferred { attempts: 0, due: record.due });
-        }
+        self.defer_published(record.span.first, record.span.end(), Moment { node: at, wall: record.due });
         if let (Some(kept), Some(frames)) = (&mut self.kept, &record.frames) {
             kept.defer(record.span, frames);
+        }
+    }
+
+    /// Have messages wait that were published with a delay. All of them wait in one line, however the channel comes by them,
+    /// so that those with the same delay come in the order of their numbers.
+    fn defer_published(&mut self, first: u64, end: u64, mut due: Moment) {
+        // Each conversion reads two clocks that do not tick together, so a later time may have become an earlier one.
+        let last = self.last_deferred;
+        if due.wall >= last.wall && last.node.saturating_sub(due.node) <= CONVERSION_ERROR {
+            due.node = due.node.max(last.node);
+        }
+        self.last_deferred = due;
+
+        for sequence in first..end {
+            self.deferred
+                .insert(DeferredKey { at: due.node, sequence }, Deferred { attempts: 0, due: due.wall });
         }
     }
 

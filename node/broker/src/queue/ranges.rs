@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bruit_journal::{Run, Span, ranges::RangeSet};
 
-use super::{Queue, source::from, turns::FRONT};
+use super::{Moment, Queue, source::from, turns::FRONT};
 use crate::{
     dead_letters::Cause,
     log::tail::{Lookup, Tail},
@@ -211,7 +211,7 @@ impl Queue {
                     redeliveries.push((first, end, 0));
                 }
                 Some(at) => {
-                    self.redeliveries.add_later(first, end, at, due);
+                    self.defer_published(first, end, Moment { node: at, wall: due });
                     redeliveries.push((first, end, due));
                 }
             }

@@ -8,13 +8,14 @@
 //! | above 0 | to come | requeued with a delay | deferred |
 //! | above 0 | marked as a [lease](super::leases) | in flight for nobody | one of those two, until [`Queue::learn`] is told |
 //! | 0 | 0 or past | a redelivery, or a deferred publish that is due | a redelivery |
-//! | 0 | to come | a deferred publish, or part of a paced replay | deferred; a whole range stays a redelivery |
+//! | 0 | to come | a deferred publish: the topic has the same `due` | deferred |
+//! | 0 | to come | part of a paced replay | a redelivery for later |
 //!
 //! A `due` in the past also says since when the channel has had a redelivery, and why: see [`QueuedAt`].
 
 use bruit_journal::checkpoint::{ChannelState, HeldRange};
 
-use super::{Deferred, DeferredKey, Queue, storage::Storage, turns::FRONT};
+use super::{Deferred, DeferredKey, Moment, Queue, storage::Storage, turns::FRONT};
 use crate::{log::tail::Tail, queued_at::QueuedAt};
 
 impl Queue {
@@ -40,7 +41,7 @@ impl Queue {
             if begins_its_age(held, at.is_some() || QueuedAt::is_lease(held.due, queue.follows()), tail) {
                 queue.redeliveries.begin(held.first, held.first + held.count, held.due);
             }
-            queue.hold(held, at);
+            queue.hold(held, at, tail);
         }
         queue
     }
@@ -66,13 +67,17 @@ impl Queue {
     }
 
     /// Put messages where the table above says. `at` is when they are due, unless that has passed.
-    fn hold(&mut self, &HeldRange { first, count, due, attempts }: &HeldRange, at: Option<u64>) {
+    fn hold(&mut self, held: &HeldRange, at: Option<u64>, tail: &Tail) {
+        let HeldRange { first, count, due, attempts } = *held;
         let end = first + count;
         match (at, attempts) {
             (None, 0) => self.redeliveries.add(first, end),
             (None, _) => self.requeued.put(FRONT, first, count, attempts),
+            (Some(at), 0) if is_deferred_publish(held, tail) => {
+                self.defer_published(first, end, Moment { node: at, wall: due });
+            }
             // A replay may be millions of messages, which must not take an entry each.
-            (Some(at), 0) if count > 1 => self.redeliveries.add_later(first, end, at, due),
+            (Some(at), 0) => self.redeliveries.add_later(first, end, at, due),
             (Some(at), _) => {
                 let keys = (first..end).map(|sequence| DeferredKey { at, sequence });
                 self.deferred.extend(keys.map(|key| (key, Deferred { attempts, due })));
@@ -83,9 +88,12 @@ impl Queue {
 
 /// Whether `due` says when these messages were queued for redelivery. Their age, which `expire` looks at, begins then.
 fn begins_its_age(held: &HeldRange, is_put_off: bool, tail: &Tail) -> bool {
-    // The topic itself knows when a deferred publish was due.
-    let is_deferred_publish = tail.due(held.first) == held.due;
     // A message that a consumer has requeued with a delay is as old as before. The mark of a failover must not be lost, though.
     let is_delayed_retry = is_put_off && held.attempts > 0 && !QueuedAt::decode(held.due).in_failover;
-    held.due > 0 && !is_deferred_publish && !is_delayed_retry
+    held.due > 0 && !is_deferred_publish(held, tail) && !is_delayed_retry
+}
+
+/// Whether `due` is the time that these messages were published for. The topic itself knows that time.
+fn is_deferred_publish(held: &HeldRange, tail: &Tail) -> bool {
+    tail.due(held.first) == held.due
 }

@@ -1,0 +1,53 @@
+//! Ordered channels and FIFO queues under strain: with delays, with one key that has most messages, and in batches.
+
+use std::time::Duration;
+
+use bruit_tests::{Node, Options, texts, wait};
+
+use crate::{
+    copies::{copying, destroy, wait_until_safe},
+    history::said,
+};
+
+/// Make the channel `t/c`, which delivers the messages of a key one after the other.
+fn order_by_key(node: &Node) {
+    said(node, &["policy", "set", "t/c", "order=by upto:|"]);
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok("/channel/create?topic=t&channel=c", "");
+}
+
+/// Publish messages of one key with a delay, in batches and alone by turns. Return their bodies.
+fn publish_with_delay(node: &Node, delay_ms: u64) -> Vec<String> {
+    let bodies: Vec<String> = (0..30).map(|number| format!("k|{number}")).collect();
+    let mut producer = node.client();
+    for three in bodies.chunks(3) {
+        node.http().post_ok(&format!("/mpub?topic=t&defer={delay_ms}"), three[..2].join("\n"));
+        producer.publish_deferred("t", delay_ms, &three[2]);
+    }
+    bodies
+}
+
+#[test]
+fn delayed_messages_of_one_key_keep_their_order_over_a_restart() {
+    let mut node = Node::start();
+    order_by_key(&node);
+    let bodies = publish_with_delay(&node, 5_000);
+    node.restart();
+    node.wait_for("t", "c", "deferred_count", 0);
+    assert_eq!(texts(&node.consumer("t", "c", 10).finish_messages(bodies.len())), bodies);
+}
+
+#[test]
+fn delayed_messages_of_one_key_keep_their_order_over_a_failover() {
+    let mut mesh = copying(3, &Options::new());
+    order_by_key(&mesh[0]);
+    let bodies = publish_with_delay(&mesh[0], 12_000);
+    let mut consumer = mesh[1].consumer("t", "c", 0);
+    wait_until_safe(&mesh[0]);
+    destroy(&mut mesh[0]);
+
+    // Messages that are taken as soon as they are due cannot overtake each other.
+    wait::pause(Duration::from_secs(13));
+    consumer.ready(10);
+    assert_eq!(texts(&consumer.finish_messages(bodies.len())), bodies);
+}
