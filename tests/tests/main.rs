@@ -65,6 +65,7 @@ mod pull;
 mod push;
 mod push_budgets;
 mod push_outages;
+mod reading_back;
 mod registration;
 mod relay;
 mod relay_failures;

@@ -27,6 +27,7 @@
 
 mod answers;
 pub(crate) mod bounds;
+mod cache;
 pub(crate) mod delivery;
 mod emptying;
 mod failed;
@@ -56,12 +57,12 @@ pub(crate) mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bruit_journal::{checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
+use bruit_journal::{Run, checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
 use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
 use self::{
-    failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, offers::Offers,
+    cache::Cache, failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, offers::Offers,
     redeliveries::Redeliveries, requeued::Requeued, source::Source, storage::Storage, turns::Turns,
     window::Slot,
 };
@@ -95,8 +96,8 @@ pub(crate) struct Queue {
     pub(super) failed: Failed,
 
     // Their bodies.
-    /// Records read back for requeued messages.
-    pub(super) again: Vec<ReadBack>,
+    /// Records read back for those that do not come from the cursor.
+    cache: Cache,
     /// Messages that only this channel holds; `None` if the journal has them.
     kept: Option<InMemory>,
 
@@ -230,25 +231,33 @@ impl Queue {
         }
     }
 
-    /// Add records read back from the journal.
-    pub(super) fn loaded(&mut self, reader: Reader, records: Vec<ReadBack>) {
+    /// Add the records of a run that was read back from the journal.
+    pub(super) fn loaded(&mut self, run: &Run, reader: Reader, records: Vec<ReadBack>) {
         match reader {
-            Reader::Again => self.again = records,
             Reader::Cursor => self.cursor.loaded(records),
-            Reader::Redeliveries => drop(self.redeliveries.with_front(|source| source.loaded(records))),
+            Reader::Again | Reader::Redeliveries => {
+                self.cache.add(records, run.len as usize);
+                // The messages may have left during the read.
+                self.free_idle_cache();
+            }
         }
     }
 
     fn forget_records(&mut self) {
         self.cursor.forget_records();
         self.redeliveries.forget_records();
-        self.again.clear();
+        self.cache = Cache::default();
     }
 
     /// When to call [`Self::expire`] next, in node time.
     pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.flight.next_deadline().into_iter().chain(self.next_due()).min()
+    }
+
+    /// When the next deferred message or part of a replay is due, in node time.
+    fn next_due(&self) -> Option<u64> {
         let due = self.deferred.keys().next().map(|key| key.at).filter(|at| *at != DeferredKey::NO_TIME);
-        self.flight.next_deadline().into_iter().chain(due).chain(self.redeliveries.next_due()).min()
+        due.into_iter().chain(self.redeliveries.next_due()).min()
     }
 
     /// Take what the next commit must write.

@@ -48,7 +48,7 @@ impl Channel {
             self.shared.request_resync(&self.topic);
         }
         drop(tail);
-        state.queue.loaded(reader, records);
+        state.queue.loaded(&run, reader, records);
         state.loading = false;
         state.waiters.wake_all();
     }

@@ -129,6 +129,7 @@ impl Queue {
                 self.complete_range(first, end, 0, cause);
                 count += end - first;
             }
+            self.free_idle_cache();
         }
         if self.cursor.next >= leaving.edge {
             return count;

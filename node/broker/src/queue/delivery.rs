@@ -101,10 +101,13 @@ impl Queue {
                 self.ready_next_of_keys();
             }
         };
+        if !self.cache.is_empty() && !self.is_due_soon(now) {
+            self.free_idle_cache();
+        }
         Taken { messages: taken, stop, prefetch: self.prefetch(tail) }
     }
 
-    fn has_only_new(&self) -> bool {
+    pub(super) fn has_only_new(&self) -> bool {
         self.requeued.is_empty() && self.redeliveries.front().is_none()
     }
 
@@ -167,9 +170,9 @@ impl Queue {
     ) -> Result<u64, Stop> {
         let next = match reader {
             Reader::Redeliveries => {
-                self.redeliveries.with_front(|source| source.record(tail)).unwrap_or(Next::End)
+                self.redeliveries.with_front(|source| source.record(tail, &self.cache)).unwrap_or(Next::End)
             }
-            Reader::Cursor | Reader::Again => self.cursor.record(tail),
+            Reader::Cursor | Reader::Again => self.cursor.record(tail, &self.cache),
         };
         let mut current = match next {
             Next::Record(current) => current,
@@ -209,6 +212,9 @@ impl Queue {
 
     /// Move a source behind what was delivered of a record, and keep the rest.
     pub(super) fn go_on(&mut self, reader: Reader, rest: Current) {
+        if reader == Reader::Redeliveries {
+            self.cache.delivered(rest.next, self.is_ordered());
+        }
         let source = |source: &mut Source| {
             source.pass(rest.next);
             source.put_back(rest);
@@ -228,7 +234,7 @@ impl Queue {
         out: &mut Output,
         most: u64,
     ) -> Result<u64, Stop> {
-        let Some((place, range)) = self.requeued.front() else { return Err(Stop::Empty) };
+        let Some((_, range)) = self.requeued.front() else { return Err(Stop::Empty) };
         let Some(mut record) = self.record_of(range.first, tail)? else {
             if tail.lost.contains(range.first) {
                 // The message is damaged. It is not finished: a replica may give it back.
@@ -264,10 +270,7 @@ impl Queue {
             return Ok(0);
         }
         self.requeued.pass(count);
-        if self.requeued.front().is_none_or(|next| next.0 > place.max(self.turns.place(Reader::Again))) {
-            // The next one has its turn much later.
-            self.again.clear();
-        }
+        self.cache.delivered(record.next, self.is_ordered());
         self.flight.deliver(range.first, count, slot);
         Ok(count)
     }
@@ -278,19 +281,17 @@ impl Queue {
             let frame = kept.frame(sequence).cloned();
             return Ok(frame.map(|frames| Current { next: sequence, end: sequence + 1, frames }));
         }
-        match tail.message(sequence) {
+        if let Some(record) = self.cache.behind_bookmark(sequence) {
+            return Ok(Some(record));
+        }
+        match self.cache.improve(sequence, tail.message(sequence)) {
             Lookup::Cached(span, frames) => Ok(from(sequence, span.first, span.end(), &frames)),
-            Lookup::Cold(run) => self.read_back(sequence).ok_or(Stop::Cold(run, Reader::Again)).map(Some),
+            Lookup::Cold(run) => match self.cursor.record_with(sequence) {
+                Some(record) => Ok(from(sequence, record.span.first, record.span.end(), &record.frames)),
+                None => Err(Stop::Cold(run, Reader::Again)),
+            },
             Lookup::Skip(_) | Lookup::End => Ok(None),
         }
-    }
-
-    /// Find the record with `sequence` among those read back. Return it from that message on.
-    fn read_back(&self, sequence: u64) -> Option<Current> {
-        let records = self.again.iter().chain(self.cursor.ahead());
-        let mut holding =
-            records.filter(|record| record.span.first <= sequence && sequence < record.span.end());
-        holding.find_map(|record| from(sequence, record.span.first, record.span.end(), &record.frames))
     }
 
     /// Finish the next message that is to be delivered again.
@@ -315,7 +316,7 @@ impl Queue {
                 _ => None,
             },
             Reader::Again => None,
-            Reader::Redeliveries => self.redeliveries.front()?.prefetch(tail, true).map(|run| (run, reader)),
+            Reader::Redeliveries => self.redeliveries.prefetch(tail, &self.cache).map(|run| (run, reader)),
             Reader::Cursor => self.cursor.prefetch(tail, true).map(|run| (run, reader)),
         })
     }

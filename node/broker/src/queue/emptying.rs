@@ -56,6 +56,7 @@ impl Queue {
             self.cursor.next = end;
             self.forget_records();
         }
+        self.free_idle_cache();
         lost
     }
 

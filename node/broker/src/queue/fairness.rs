@@ -121,7 +121,7 @@ impl World {
             due: 0,
             frames: frames.clone(),
         });
-        self.queue.loaded(reader, records.collect());
+        self.queue.loaded(run, reader, records.collect());
     }
 
     fn take(&mut self, client: u64, messages: u64) -> Vec<u64> {

@@ -339,6 +339,7 @@ impl Queue {
         self.done_count += u64::from(fate == Fate::Finish);
         if fate == Fate::Wait {
             self.deferred.insert(DeferredKey::without_time(sequence), Deferred { attempts: 0, due: 0 });
+            self.keep_read_ahead(sequence);
             if let Some(kept) = &mut self.kept {
                 kept.copy(Span { first: sequence, count: 1 }, frame);
             }
@@ -364,6 +365,9 @@ impl Queue {
     ) -> Result<u64, Stop> {
         let Some((_, next)) = self.requeued.front() else { return Err(Stop::Empty) };
         let record = self.record_of(next.first, tail)?;
+        if self.kept.is_none() {
+            self.cache.set_bookmark(record.clone());
+        }
         let frame = record.as_ref().and_then(|record| nsq::message_frames(&record.frames).next());
         if next.attempts > 0
             && let Some((message, key_order)) =

@@ -61,6 +61,7 @@ impl Queue {
                 self.pending.finish(first, end - first);
             }
         }
+        self.free_idle_cache();
         lost
     }
 

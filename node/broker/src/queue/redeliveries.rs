@@ -5,13 +5,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bruit_journal::{
+    Run,
     checkpoint::HeldRange,
     ranges::{RangeMap, RangeSet},
 };
 
-use super::source::Source;
+use super::{cache::Cache, source::Source};
+use crate::log::tail::{Lookup, Tail};
 
-/// Ranges among which the oldest message is looked for.
+/// Ranges among which the oldest message is looked for, or the first one that has to be read.
 const SEEN: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -111,6 +113,22 @@ impl Redeliveries {
             self.ready.pop_front();
         }
         Some(done)
+    }
+
+    /// The run to read back while consumers are busy: that of the next message, or else the one that is needed after it.
+    pub(super) fn prefetch(&self, tail: &Tail, cache: &Cache) -> Option<Run> {
+        let next = self.ready.front()?.next;
+        let wanted = match cache.end_of(next) {
+            None => next,
+            Some(held) => {
+                let mut ranges = self.ready().take(SEEN);
+                ranges.find(|(_, end)| *end > held).map(|(first, _)| first.max(held))?
+            }
+        };
+        match cache.improve(wanted, tail.at_redelivery(wanted)) {
+            Lookup::Cold(run) => Some(run),
+            _ => None,
+        }
     }
 
     /// Remove the messages in `ranges`, and return them.

@@ -1,5 +1,5 @@
-//! Messages that are delivered in the order of their numbers, and what was read ahead of them: those at a channel's
-//! cursor, or a range that the channel has to redeliver. Pure.
+//! Messages that are delivered in the order of their numbers: those at a channel's cursor, with what was read ahead of them,
+//! or a range that the channel has to redeliver. Pure.
 
 use std::collections::VecDeque;
 
@@ -7,6 +7,7 @@ use bruit_journal::{Run, store::ReadBack};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
+use super::cache::Cache;
 use crate::log::tail::{Lookup, Tail};
 
 /// The next run is read back once fewer bytes than this are ready.
@@ -22,12 +23,12 @@ pub(crate) struct Source {
     pub(super) passed: u64,
     /// The undelivered rest of a record.
     current: Option<Current>,
-    /// Records read back.
+    /// Records read back for the cursor. Ranges share the channel's [`Cache`], because one run may hold thousands of them.
     ahead: VecDeque<ReadBack>,
 }
 
 /// The undelivered rest of a record.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Current {
     pub(super) next: u64,
     pub(super) end: u64,
@@ -53,8 +54,11 @@ impl Source {
         Self { next: first, end: Some(end), ..Self::default() }
     }
 
-    fn look_up(&self, sequence: u64, tail: &Tail) -> Lookup {
-        if self.end.is_some() { tail.at_redelivery(sequence) } else { tail.at_cursor(sequence) }
+    fn look_up(&self, tail: &Tail, cache: &Cache) -> Lookup {
+        match self.end {
+            Some(_) => cache.improve(self.next, tail.at_redelivery(self.next)),
+            None => tail.at_cursor(self.next),
+        }
     }
 
     /// Move to `to`, over messages without a gap.
@@ -64,7 +68,7 @@ impl Source {
     }
 
     /// Take the record at `next`, from there on.
-    pub(super) fn record(&mut self, tail: &Tail) -> Next {
+    pub(super) fn record(&mut self, tail: &Tail, cache: &Cache) -> Next {
         if self.next >= self.end.unwrap_or(u64::MAX).min(tail.mark()) {
             return Next::End;
         }
@@ -79,7 +83,7 @@ impl Source {
             let current = from(self.next, first, end, &record.frames);
             return self.within(current, end);
         }
-        match self.look_up(self.next, tail) {
+        match self.look_up(tail, cache) {
             Lookup::Cached(span, frames) => {
                 self.within(from(self.next, span.first, span.end(), &frames), span.end())
             }
@@ -124,7 +128,7 @@ impl Source {
         self.ahead.extend(records.into_iter().filter(|record| record.span.end() > self.next));
     }
 
-    /// The run to read back while consumers are busy with earlier messages: the first one only if `first` is set.
+    /// The run to read back for the cursor while consumers are busy with earlier messages: the first one only if `first` is set.
     pub(super) fn prefetch(&self, tail: &Tail, first: bool) -> Option<Run> {
         let next = match self.ahead.back() {
             Some(last) => {
@@ -134,8 +138,8 @@ impl Source {
             None if first && self.current.is_none() => self.next,
             None => return None,
         };
-        match self.look_up(next, tail) {
-            Lookup::Cold(run) if self.end.is_none_or(|end| next < end) => Some(run),
+        match tail.at_cursor(next) {
+            Lookup::Cold(run) => Some(run),
             _ => None,
         }
     }
@@ -143,6 +147,12 @@ impl Source {
     /// Records read back and not yet delivered.
     pub(super) fn ahead(&self) -> impl Iterator<Item = &ReadBack> {
         self.ahead.iter()
+    }
+
+    /// The one of them that has this message.
+    pub(super) fn record_with(&self, sequence: u64) -> Option<&ReadBack> {
+        let at = self.ahead.partition_point(|record| record.span.end() <= sequence);
+        self.ahead.get(at).filter(|record| (record.span.first..record.span.end()).contains(&sequence))
     }
 
     pub(super) fn forget_records(&mut self) {

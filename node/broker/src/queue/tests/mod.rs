@@ -1,6 +1,7 @@
 //! Examples of what a channel delivers, in which order, and what it reads from the journal for that.
 
 mod delays;
+mod reads;
 
 use std::collections::BTreeMap;
 
@@ -74,6 +75,14 @@ impl Bench {
         run
     }
 
+    /// Publish a message of `size` bytes for each key, in records of 100.
+    fn publish<K: ToString>(&mut self, keys: impl IntoIterator<Item = K>, size: usize) {
+        for keys in Vec::from_iter(keys).chunks(100) {
+            self.commit(keys, size, 0);
+        }
+        self.tail.advance();
+    }
+
     /// Publish messages that are `due` by the wall clock, and `at` in node time.
     fn publish_deferred(&mut self, keys: &[&str], due: u64, at: u64) {
         self.commit(keys, 0, due);
@@ -101,7 +110,7 @@ impl Bench {
     fn read_back(&mut self, run: &Run, reader: Reader) {
         self.read += u64::from(run.len);
         let records = self.disk.range(run.span.first..run.span.end()).map(|(_, record)| record.clone());
-        self.queue.loaded(reader, records.collect());
+        self.queue.loaded(run, reader, records.collect());
     }
 
     /// The numbers of the first batch that a consumer gets, if it waits for the disk.

@@ -1,0 +1,31 @@
+//! A backlog that has left memory is read from the disk about once, in whatever order its messages are delivered.
+
+use bruit_tests::Node;
+
+/// Bytes that the node has read since it started.
+pub(crate) fn bytes_read(node: &Node) -> usize {
+    let figures = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).expect("the node runs");
+    let read = figures.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok());
+    read.expect("Linux has the figure")
+}
+
+#[test]
+fn what_a_skip_by_content_has_left_is_read_once() {
+    const PAIRS: usize = 2_000;
+    const SIZE: usize = 200;
+    let mut node = Node::start();
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok("/channel/create?topic=t&channel=c", "");
+    let pair = ["good", "bad"].map(|word| format!("{word:.<SIZE$}"));
+    node.client().publish_all("t", &Vec::from_iter(pair.iter().cycle().take(2 * PAIRS)));
+
+    // That leaves the messages on disk only, as a longer backlog would.
+    node.restart();
+    node.http().post_ok("/messages/finish?topic=t&channel=c&contains=bad", "");
+    let before = bytes_read(&node);
+    let came = node.consumer("t", "c", 500).finish_messages(PAIRS);
+    assert!(came.iter().all(|message| message.text() == pair[0]));
+
+    let read = bytes_read(&node) - before;
+    assert!(read < 10 * 2 * PAIRS * SIZE, "{read} bytes were read");
+}
