@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Node, Options, texts, wait};
+use bruit_tests::{Client, Node, Options, texts, wait};
 
 use crate::{
     copies::{copying, destroy, wait_until_safe},
     history::said,
+    reading_back::bytes_read,
 };
 
 /// Make the channel `t/c`, which delivers the messages of a key one after the other.
@@ -50,4 +51,48 @@ fn delayed_messages_of_one_key_keep_their_order_over_a_failover() {
     wait::pause(Duration::from_secs(13));
     consumer.ready(10);
     assert_eq!(texts(&consumer.finish_messages(bodies.len())), bodies);
+}
+
+/// Publish so many messages of the key `hot`, numbered from 0, and then one of the key `quiet`.
+fn publish_hot_and_quiet(producer: &mut Client, topic: &str, count: usize) {
+    let bodies: Vec<String> = (0..count).map(hot).collect();
+    bodies.chunks(500).for_each(|bodies| producer.publish_all(topic, bodies));
+    producer.publish(topic, "quiet|");
+}
+
+fn hot(number: usize) -> String {
+    format!("hot|{number:0100}")
+}
+
+#[test]
+fn a_key_with_100_000_waiting_messages_holds_up_no_other_also_after_a_restart() {
+    let mut node = Node::start();
+    order_by_key(&node);
+    publish_hot_and_quiet(&mut node.client(), "t", 100_001);
+    let mut consumer = node.consumer("t", "c", 10);
+    assert_eq!(texts(&[consumer.message(), consumer.message()]), [hot(0), "quiet|".to_owned()]);
+
+    node.restart();
+    let mut consumer = node.consumer("t", "c", 10);
+    let (first, quiet) = (consumer.message(), consumer.message());
+    assert_eq!([first.text(), quiet.text()], [hot(0), "quiet|".to_owned()]);
+
+    // The key is worked off from the disk.
+    let before = bytes_read(&node);
+    consumer.finish(&first.id);
+    assert_eq!(texts(&consumer.finish_messages(2_000)), Vec::from_iter((1..=2_000).map(hot)));
+    let read = bytes_read(&node) - before;
+    assert!(read < 10 << 20, "{read} bytes were read");
+}
+
+#[test]
+fn an_ephemeral_topic_looks_less_far_for_a_free_key() {
+    let node = Options::new().arg("--mem-queue-size=20000").start();
+    said(&node, &["policy", "set", "t*/c", "order=by upto:|"]);
+    let mut consumer = node.consumer("t#ephemeral", "c", 10);
+    publish_hot_and_quiet(&mut node.client(), "t#ephemeral", 10_002);
+    let first = consumer.message();
+    consumer.expect_silence();
+    consumer.finish(&first.id);
+    assert_eq!(texts(&[consumer.message(), consumer.message()]), [hot(1), "quiet|".to_owned()]);
 }

@@ -47,11 +47,20 @@ const TESTS: &[(&str, &str)] = &[
     ("topics", NUMBERS),
     ("channels of a topic", NUMBERS),
     ("consumers of a channel", NUMBERS),
+    (
+        "messages of a channel that wait behind others of their key",
+        "node/broker/src/queue/key_order.rs::one_key_that_is_never_done",
+    ),
+    ("those of a channel of an `#ephemeral` topic", "key_order::an_ephemeral_topic_looks_less_far"),
     ("messages in line in an `#ephemeral` topic or channel", "lifecycle::an_ephemeral_topic_forgets"),
     ("messages in line in all `#ephemeral` topics", "memory::ephemeral_topics_keep_the_newest"),
     ("their messages in flight, requeued or delayed", "memory::publishes_are_refused_while_consumers_hold"),
     ("free disk space", "data_directory::a_full_disk_refuses_publishes_and_recovers"),
     ("memory for recent messages, all topics", "delivery::a_backlog_larger_than_memory"),
+    (
+        "memory for retries, replays and waiting keys that were read from disk, each channel",
+        "node/broker/src/queue/tests/reads.rs::more_keys_than_runs_fit",
+    ),
     (
         "publishes waiting for a sync, all topics",
         "node/broker/src/tests/limits.rs::nothing_more_is_read_from_publishers",

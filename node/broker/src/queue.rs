@@ -319,8 +319,11 @@ impl Queue {
     }
 
     /// Number of entries for deferred and requeued messages, which deferred publishes add to.
+    ///
+    /// Those that wait behind their key have a limit of their own. Only deferred publishes that are due can exceed it, and
+    /// then they count here.
     pub(super) fn set_aside(&self) -> usize {
-        self.deferred.len() + self.requeued.len()
+        self.deferred.len() - self.blocked_by_key().min(key_order::BEHIND_MAX) + self.requeued.len()
     }
 
     /// Number of messages that the channel is not done with.

@@ -9,7 +9,7 @@ use bruit_journal::ranges::RangeSet;
 use bruit_policy::bounds::Then;
 use bruit_wire::nsq;
 
-use super::Queue;
+use super::{DeferredKey, Queue};
 use crate::{dead_letters::Cause, log::tail::Tail};
 
 /// Messages over which the edge moves at once, so that consumers never wait for long.
@@ -27,17 +27,18 @@ pub(crate) struct Lowest {
 /// Messages that are to leave a channel.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
-    /// Redeliveries and requeued messages.
+    /// Redeliveries, requeued messages, and those that wait behind their key.
     held: RangeSet,
     /// Below this number, all that wait for their first delivery.
     edge: u64,
 }
 
 impl Queue {
-    /// The lowest number of a message that waits to be delivered now.
+    /// The lowest number of a message that waits to be delivered, now or once its key is free.
     pub(crate) fn next_in_line(&self, tail: &Tail) -> Option<u64> {
         let waiting = (self.in_line(tail) > 0).then_some(self.cursor.next);
-        self.oldest_requeued().into_iter().chain(self.redeliveries.oldest()).chain(waiting).min()
+        let blocked = self.blocked_among(0..u64::MAX).next();
+        [self.oldest_requeued(), self.redeliveries.oldest(), blocked, waiting].into_iter().flatten().min()
     }
 
     /// Number of messages that count for the limit of those that may wait.
@@ -58,7 +59,8 @@ impl Queue {
     /// What is too old. `old` are the numbers that were published too early.
     pub(crate) fn too_old(&self, old: &Range<u64>, tail: &Tail) -> Leaving {
         let mut held = RangeSet::default();
-        for (first, to) in self.requeued.ranges().chain(self.redeliveries.ready()) {
+        let blocked = self.blocked_among(old.clone()).map(|sequence| (sequence, sequence + 1));
+        for (first, to) in self.requeued.ranges().chain(self.redeliveries.ready()).chain(blocked) {
             for (first, to, since) in self.redeliveries.sinces(first, to) {
                 match since {
                     Some(since) if since < self.lowest.stamp => held.insert(first, to),
@@ -100,6 +102,8 @@ impl Queue {
             return leaving;
         }
         let mut held: Vec<(u64, u64)> = self.requeued.ranges().chain(self.redeliveries.ready()).collect();
+        let blocked = self.blocked_among(0..u64::MAX).take(usize::try_from(surplus).unwrap_or(usize::MAX));
+        held.extend(blocked.map(|sequence| (sequence, sequence + 1)));
         held.sort_unstable();
         for (first, end) in held {
             let count = surplus.min(end - first);
@@ -129,6 +133,7 @@ impl Queue {
                 self.complete_range(first, end, 0, cause);
                 count += end - first;
             }
+            count += self.remove_blocked(&leaving.held, cause);
             self.free_idle_cache();
         }
         if self.cursor.next >= leaving.edge {
@@ -146,6 +151,17 @@ impl Queue {
         self.cursor.next = leaving.edge;
         self.forget_records();
         count
+    }
+
+    /// Finish messages that wait behind their key, or make dead letters of them. Return how many there were.
+    fn remove_blocked(&mut self, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
+        let blocked = Vec::from_iter(ranges.ranges().flat_map(|range| self.blocked_among(range)));
+        for &sequence in &blocked {
+            let attempts =
+                self.deferred.remove(&DeferredKey::without_time(sequence)).map_or(0, |it| it.attempts);
+            self.complete_range(sequence, sequence + 1, attempts, cause);
+        }
+        blocked.len() as u64
     }
 }
 

@@ -1,7 +1,7 @@
 //! Looks at each message before it is delivered: for consumers that want a sample, and channels that want only some or one after
 //! the other. Pure.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bruit_journal::Span;
 use bruit_policy::{Gate, Only, Policies};
@@ -117,7 +117,10 @@ impl Queue {
         self.reconsider_gated();
         let before = self.rules.take().and_then(|rules| rules.key_order);
         self.rules = rules.map(Box::new);
-        let key_order = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut());
+        let mut key_order = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut());
+        if self.storage.in_memory {
+            key_order.iter_mut().for_each(|key_order| key_order.set_in_memory());
+        }
         match (key_order, before) {
             // Another policy has changed.
             (Some(key_order), Some(before)) if key_order.order == before.order => *key_order = before,
@@ -236,6 +239,16 @@ impl Queue {
     /// Number of messages that wait behind others of their key.
     pub(super) fn blocked_by_key(&self) -> usize {
         self.key_order().map_or(0, KeyOrder::waiting)
+    }
+
+    /// Those of them that are among `numbers`, in order.
+    pub(super) fn blocked_among(&self, numbers: Range<u64>) -> impl Iterator<Item = u64> + '_ {
+        let untimed =
+            self.deferred.range(DeferredKey::without_time(numbers.start)..).map(|(key, _)| key.sequence);
+        // The others are held back by a gate, or set aside.
+        let is_blocked = |sequence: &u64| self.key_order().is_some_and(|keys| keys.knows(*sequence));
+        let has_any = self.blocked_by_key() > 0;
+        untimed.take_while(move |sequence| has_any && *sequence < numbers.end).filter(is_blocked)
     }
 
     /// Let those have their turn that wait behind these messages.

@@ -16,8 +16,11 @@ use std::{
 use bruit_policy::Order;
 use bruit_wire::nsq::Content;
 
-/// Messages of a channel that wait behind others, before its cursor waits too.
-const BEHIND_MAX: usize = 10_000;
+/// Messages of a channel that wait behind others, before its cursor waits too. Each takes about 100 bytes. Amazon SQS looks
+/// through as many for a group that is free.
+pub(super) const BEHIND_MAX: usize = 120_000;
+/// The same in a topic in memory. There the channel copies their bodies, out of a budget that all such topics share.
+const BEHIND_IN_MEMORY_MAX: usize = 10_000;
 
 #[derive(Debug)]
 pub(super) struct KeyOrder {
@@ -31,6 +34,10 @@ pub(super) struct KeyOrder {
     unknown: BTreeSet<u64>,
     /// Messages behind others.
     behind: usize,
+    /// How many may be.
+    behind_max: usize,
+    /// Whether all messages have the same key, as with `order=all`.
+    has_one_key: bool,
     /// Whether the cursor waits, because too many messages do.
     is_stuck: bool,
     needs_wakeup: bool,
@@ -78,16 +85,23 @@ impl KeyOrder {
     pub(super) fn new(order: Arc<Order>) -> Self {
         let (key_order, of, next, unknown) = Default::default();
         Self {
+            has_one_key: Order::parse("all").is_some_and(|all| all == *order),
             order,
             key_order,
             of,
             next,
             unknown,
             behind: 0,
+            behind_max: BEHIND_MAX,
             is_stuck: false,
             needs_wakeup: false,
             last_taken: None,
         }
+    }
+
+    /// Note that the topic is in memory only.
+    pub(super) const fn set_in_memory(&mut self) {
+        self.behind_max = BEHIND_IN_MEMORY_MAX;
     }
 
     /// Begin a take, in which later messages of a key may follow the first if it is one of `whole_keys`.
@@ -104,6 +118,10 @@ impl KeyOrder {
         let follows = |key: &KeyQueue| {
             last.is_some_and(|last| key.first_from(last + 1).is_none_or(|next| next >= sequence))
         };
+        // With one key there is no other to look for. The cursor goes on only so that a later message that is out of line, such
+        // as a deferred one, does not overtake those in line.
+        let is_in_vain = |key: &KeyQueue| self.has_one_key && key.first_from(sequence).is_none();
+        let is_full = self.behind >= self.behind_max;
         match self.key_order.entry(key_hash) {
             Entry::Vacant(free) => {
                 free.insert(KeyQueue::new(sequence, false));
@@ -113,7 +131,7 @@ impl KeyOrder {
                 self.behind -= usize::from(taken.get_mut().behind.remove(&sequence));
                 taken.get_mut().followers.insert(sequence);
             }
-            Entry::Occupied(_) if self.behind >= BEHIND_MAX && !must_wait => {
+            Entry::Occupied(taken) if !must_wait && (is_full || is_in_vain(taken.get())) => {
                 self.is_stuck = true;
                 return Turn::Stuck;
             }
@@ -218,6 +236,11 @@ impl KeyOrder {
     /// Number of messages that wait without a due time.
     pub(super) fn waiting(&self) -> usize {
         self.behind + self.next.len()
+    }
+
+    /// Whether this message is out or waits behind another.
+    pub(super) fn knows(&self, sequence: u64) -> bool {
+        self.of.contains_key(&sequence)
     }
 
     /// Whether nothing can be delivered at the cursor before the channel is done with some message.

@@ -1,6 +1,7 @@
 //! Examples of what a channel delivers, in which order, and what it reads from the journal for that.
 
 mod delays;
+mod hot_keys;
 mod reads;
 
 use std::collections::BTreeMap;
