@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Client, Node, Options, texts, wait};
+use bruit_tests::{Client, Message, Node, Options, wait};
+use serde_json::{Value, json};
 
 use crate::{
     copies::{copying, destroy, wait_until_safe},
@@ -15,6 +16,10 @@ fn order_by_key(node: &Node) {
     said(node, &["policy", "set", "t/c", "order=by upto:|"]);
     node.http().post_ok("/topic/create?topic=t", "");
     node.http().post_ok("/channel/create?topic=t&channel=c", "");
+}
+
+fn as_they_came(messages: &[Message]) -> Vec<String> {
+    messages.iter().map(Message::text).collect()
 }
 
 /// Publish messages of one key with a delay, in batches and alone by turns. Return their bodies.
@@ -35,7 +40,7 @@ fn delayed_messages_of_one_key_keep_their_order_over_a_restart() {
     let bodies = publish_with_delay(&node, 5_000);
     node.restart();
     node.wait_for("t", "c", "deferred_count", 0);
-    assert_eq!(texts(&node.consumer("t", "c", 10).finish_messages(bodies.len())), bodies);
+    assert_eq!(as_they_came(&node.consumer("t", "c", 10).finish_messages(bodies.len())), bodies);
 }
 
 #[test]
@@ -50,7 +55,7 @@ fn delayed_messages_of_one_key_keep_their_order_over_a_failover() {
     // Messages that are taken as soon as they are due cannot overtake each other.
     wait::pause(Duration::from_secs(13));
     consumer.ready(10);
-    assert_eq!(texts(&consumer.finish_messages(bodies.len())), bodies);
+    assert_eq!(as_they_came(&consumer.finish_messages(bodies.len())), bodies);
 }
 
 /// Publish so many messages of the key `hot`, numbered from 0, and then one of the key `quiet`.
@@ -70,7 +75,7 @@ fn a_key_with_100_000_waiting_messages_holds_up_no_other_also_after_a_restart() 
     order_by_key(&node);
     publish_hot_and_quiet(&mut node.client(), "t", 100_001);
     let mut consumer = node.consumer("t", "c", 10);
-    assert_eq!(texts(&[consumer.message(), consumer.message()]), [hot(0), "quiet|".to_owned()]);
+    assert_eq!(as_they_came(&[consumer.message(), consumer.message()]), [hot(0), "quiet|".to_owned()]);
 
     node.restart();
     let mut consumer = node.consumer("t", "c", 10);
@@ -80,7 +85,7 @@ fn a_key_with_100_000_waiting_messages_holds_up_no_other_also_after_a_restart() 
     // The key is worked off from the disk.
     let before = bytes_read(&node);
     consumer.finish(&first.id);
-    assert_eq!(texts(&consumer.finish_messages(2_000)), Vec::from_iter((1..=2_000).map(hot)));
+    assert_eq!(as_they_came(&consumer.finish_messages(2_000)), Vec::from_iter((1..=2_000).map(hot)));
     let read = bytes_read(&node) - before;
     assert!(read < 10 << 20, "{read} bytes were read");
 }
@@ -94,5 +99,40 @@ fn an_ephemeral_topic_looks_less_far_for_a_free_key() {
     let first = consumer.message();
     consumer.expect_silence();
     consumer.finish(&first.id);
-    assert_eq!(texts(&[consumer.message(), consumer.message()]), [hot(1), "quiet|".to_owned()]);
+    assert_eq!(as_they_came(&[consumer.message(), consumer.message()]), [hot(1), "quiet|".to_owned()]);
+}
+
+/// Call an action of the SQS API that has to succeed.
+fn sqs(node: &Node, action: &str, parameters: &Value) -> Value {
+    let body = parameters.to_string();
+    let request = format!(
+        "POST / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Amz-Target: AmazonSQS.{action}\r\n\
+         Content-Type: application/x-amz-json-1.0\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let reply = node.http().exchange(request.as_bytes());
+    assert_eq!(reply.status, 200, "{action}: {}", reply.text());
+    reply.json()
+}
+
+#[test]
+fn a_receive_from_a_fifo_queue_takes_one_group_and_leaves_the_others_to_other_workers() {
+    let node = Node::start();
+    let attributes =
+        json!({"FifoQueue": "true", "ContentBasedDeduplication": "true", "VisibilityTimeout": "600"});
+    let queue =
+        &sqs(&node, "CreateQueue", &json!({"QueueName": "q.fifo", "Attributes": attributes}))["QueueUrl"];
+    let groups = ["a", "b", "c", "d", "e"];
+    for number in 0..5 {
+        let entry =
+            |group| json!({"Id": group, "MessageBody": format!("{group}{number}"), "MessageGroupId": group});
+        sqs(&node, "SendMessageBatch", &json!({"QueueUrl": queue, "Entries": groups.map(entry)}));
+    }
+
+    for group in groups {
+        let receive = json!({"QueueUrl": queue, "MaxNumberOfMessages": 5, "WaitTimeSeconds": 20});
+        let answer = sqs(&node, "ReceiveMessage", &receive);
+        let bodies = answer["Messages"].as_array().into_iter().flatten().filter_map(|it| it["Body"].as_str());
+        assert_eq!(Vec::from_iter(bodies), Vec::from_iter((0..5).map(|number| format!("{group}{number}"))));
+    }
 }

@@ -38,9 +38,11 @@ pub(crate) mod flight;
 mod in_memory;
 mod key_order;
 pub(crate) mod leases;
+mod look_ahead;
 #[cfg(test)]
 mod model;
 mod offers;
+mod ordered;
 pub(crate) mod ranges;
 mod recovery;
 mod redeliveries;

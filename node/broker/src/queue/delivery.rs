@@ -88,23 +88,34 @@ impl Queue {
             if self.paused {
                 break Stop::Empty;
             }
-            let step = match self.has_only_new() {
-                _ if self.lacks_keys() => self.find_next_key(tail).map(|()| 0),
-                true => self.step(Reader::Cursor, now, tail, &mut want, out),
-                false => self.step_in_turn(now, tail, &mut want, out),
+            let step = match self.is_ordered() {
+                true => self.step_in_order(now, tail, &mut want, out, taken > 0),
+                false => self.step_any(now, tail, &mut want, out),
             };
             match step {
                 Ok(count) => taken += count,
                 Err(stop) => break stop,
             }
-            if want.whole_keys {
-                self.ready_next_of_keys();
-            }
         };
+        self.ready_next_of_keys();
         if !self.cache.is_empty() && !self.is_due_soon(now) {
             self.free_idle_cache();
         }
         Taken { messages: taken, stop, prefetch: self.prefetch(tail) }
+    }
+
+    /// Deliver from whichever source is next.
+    pub(super) fn step_any(
+        &mut self,
+        now: u64,
+        tail: &Tail,
+        want: &mut Want<'_>,
+        out: &mut Output,
+    ) -> Result<u64, Stop> {
+        match self.has_only_new() {
+            true => self.step(Reader::Cursor, now, tail, want, out),
+            false => self.step_in_turn(now, tail, want, out),
+        }
     }
 
     pub(super) fn has_only_new(&self) -> bool {

@@ -52,7 +52,7 @@ enum Fate {
     Deliver,
     /// Nobody wants it.
     Finish,
-    /// It waits behind another.
+    /// It waits behind another, or is postponed.
     Wait,
     /// It stays where it is, and what comes after it too.
     Stay,
@@ -106,6 +106,10 @@ impl Rules {
         {
             Turn::Now => Fate::Deliver,
             Turn::Later => Fate::Wait,
+            Turn::Postponed => {
+                self.key_order.iter_mut().for_each(|keys| keys.look_ahead.postpone(sequence, frame.len()));
+                Fate::Wait
+            }
             Turn::Stuck => Fate::Stay,
         }
     }
@@ -213,11 +217,11 @@ impl Queue {
         if self.spend_turn(frame.map_or(0, <[u8]>::len)) { Ok(()) } else { Err(Stop::Turn) }
     }
 
-    fn key_order(&self) -> Option<&KeyOrder> {
+    pub(super) fn key_order(&self) -> Option<&KeyOrder> {
         self.rules.as_ref()?.key_order.as_ref()
     }
 
-    fn key_order_mut(&mut self) -> Option<&mut KeyOrder> {
+    pub(super) fn key_order_mut(&mut self) -> Option<&mut KeyOrder> {
         self.rules.as_mut()?.key_order.as_mut()
     }
 
@@ -272,15 +276,6 @@ impl Queue {
         self.ready_next_of_keys();
     }
 
-    /// Make ready what has its turn now.
-    pub(super) fn ready_next_of_keys(&mut self) {
-        while let Some(sequence) = self.key_order_mut().and_then(KeyOrder::take_next) {
-            if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
-                self.requeued.put(self.turns.behind(0, 0), sequence, 1, deferred.attempts);
-            }
-        }
-    }
-
     /// Deliver the messages of a record that are wanted, as far as the consumer has room, and finish the others. Neighbours
     /// are delivered together.
     pub(super) fn choose(
@@ -332,7 +327,7 @@ impl Queue {
             let frame = rest.frames.split_to(size);
             self.put_away(rest.next, &frame, fate);
             rest.next += 1;
-            if !self.spend_turn(size) {
+            if !self.pass_in_look(size).unwrap_or_else(|| self.spend_turn(size)) {
                 break;
             }
         }
@@ -368,6 +363,14 @@ impl Queue {
         rules.room > 0
     }
 
+    /// If the take looks ahead: count a message that it has passed, and return whether to go on. The look has a limit of its
+    /// own, and leaves the turn for filling the batch.
+    fn pass_in_look(&mut self, size: usize) -> Option<bool> {
+        let look = &mut self.key_order_mut().filter(|keys| keys.look_ahead.is_looking())?.look_ahead;
+        look.pass(size);
+        Some(look.is_looking())
+    }
+
     /// Deliver the oldest requeued message, unless it has to wait or the channel does not want it.
     pub(super) fn retry_wanted(
         &mut self,
@@ -398,6 +401,7 @@ impl Queue {
             }
             _ => return self.retry(now, tail, want, out, 1),
         }
+        self.pass_in_look(frame.map_or(0, <[u8]>::len));
         Ok(0)
     }
 }

@@ -4,7 +4,8 @@
 //! wait behind it, in [`Queue::deferred`](super::Queue) without a due time.
 //!
 //! A consumer that works through a batch in order may ask for whole keys. The next messages of a key then *follow* the one that is
-//! out, but only within the same take. A follower that comes back waits again.
+//! out, but only within the same take. A follower that comes back waits again. [`look_ahead`](super::look_ahead) finds
+//! the followers.
 //!
 //! None of this is stored. After a restart, the messages that are still leased or put off are read again to find their keys.
 
@@ -15,6 +16,8 @@ use std::{
 
 use bruit_policy::Order;
 use bruit_wire::nsq::Content;
+
+use super::look_ahead::LookAhead;
 
 /// Messages of a channel that wait behind others, before its cursor waits too. Each takes about 100 bytes. Amazon SQS looks
 /// through as many for a group that is free.
@@ -43,6 +46,7 @@ pub(super) struct KeyOrder {
     needs_wakeup: bool,
     /// During a take of whole keys: the message of each key that it has let out last.
     last_taken: Option<BTreeMap<u64, u64>>,
+    pub(super) look_ahead: LookAhead,
 }
 
 #[derive(Debug)]
@@ -50,6 +54,8 @@ struct KeyQueue {
     out: u64,
     /// Whether `out` was found in flight or put off. It may have been a follower of one that was given back.
     is_found: bool,
+    /// Whether `out` is postponed.
+    is_postponed: bool,
     /// Later messages that do not wait here: they are in flight, or on their way to a delivery.
     followers: BTreeSet<u64>,
     behind: BTreeSet<u64>,
@@ -57,7 +63,7 @@ struct KeyQueue {
 
 impl KeyQueue {
     const fn new(out: u64, is_found: bool) -> Self {
-        Self { out, is_found, followers: BTreeSet::new(), behind: BTreeSet::new() }
+        Self { out, is_found, is_postponed: false, followers: BTreeSet::new(), behind: BTreeSet::new() }
     }
 
     /// The first of the messages behind `out` with a number of at least `from`.
@@ -77,6 +83,8 @@ pub(super) enum Turn {
     Now,
     /// It waits behind another.
     Later,
+    /// It has its key's turn, but the take looks for another key. The caller tells [`LookAhead::postpone`].
+    Postponed,
     /// It would have to wait, and too many do.
     Stuck,
 }
@@ -96,6 +104,7 @@ impl KeyOrder {
             is_stuck: false,
             needs_wakeup: false,
             last_taken: None,
+            look_ahead: LookAhead::default(),
         }
     }
 
@@ -107,6 +116,7 @@ impl KeyOrder {
     /// Begin a take, in which later messages of a key may follow the first if it is one of `whole_keys`.
     pub(super) fn begin_take(&mut self, whole_keys: bool) {
         self.last_taken = whole_keys.then(BTreeMap::new);
+        self.look_ahead.begin_take(whole_keys);
     }
 
     /// Return `Now` if no other message with this key is outstanding. Otherwise queue the message and return `Later`, or
@@ -122,11 +132,13 @@ impl KeyOrder {
         // as a deferred one, does not overtake those in line.
         let is_in_vain = |key: &KeyQueue| self.has_one_key && key.first_from(sequence).is_none();
         let is_full = self.behind >= self.behind_max;
+        // The key that a take looks for has a message out already.
+        let is_postponed = self.look_ahead.is_looking() && last.is_none();
         match self.key_order.entry(key_hash) {
-            Entry::Vacant(free) => {
-                free.insert(KeyQueue::new(sequence, false));
+            Entry::Vacant(free) => free.insert(KeyQueue::new(sequence, false)).is_postponed = is_postponed,
+            Entry::Occupied(taken) if taken.get().out == sequence => {
+                taken.into_mut().is_postponed = is_postponed
             }
-            Entry::Occupied(taken) if taken.get().out == sequence => {}
             Entry::Occupied(mut taken) if follows(taken.get()) => {
                 self.behind -= usize::from(taken.get_mut().behind.remove(&sequence));
                 taken.get_mut().followers.insert(sequence);
@@ -143,8 +155,20 @@ impl KeyOrder {
             }
         }
         self.of.insert(sequence, key_hash);
+        if is_postponed {
+            return Turn::Postponed;
+        }
+        self.look_ahead.let_out();
         self.call_follower(key_hash, sequence);
         Turn::Now
+    }
+
+    /// Note that a postponed message is on its way to a delivery.
+    pub(super) fn resume(&mut self, sequence: u64) {
+        self.look_ahead.remove(sequence);
+        if let Some(key) = self.of.get(&sequence).and_then(|key_hash| self.key_order.get_mut(key_hash)) {
+            key.is_postponed = false;
+        }
     }
 
     /// Note a message that is in flight or put off, unless its key is known.
@@ -177,6 +201,10 @@ impl KeyOrder {
         if let Some(key) =
             key.filter(|key| key.is_found && sequence < key.out && !self.of.contains_key(&sequence))
         {
+            if std::mem::take(&mut key.is_postponed) {
+                self.look_ahead.remove(key.out);
+                self.next.insert(key.out);
+            }
             key.followers.insert(std::mem::replace(&mut key.out, sequence));
             key.is_found = false;
         }
@@ -206,6 +234,9 @@ impl KeyOrder {
             self.needs_wakeup |= std::mem::take(&mut self.is_stuck);
             let Entry::Occupied(mut entry) = self.key_order.entry(key_hash) else { continue };
             let key = entry.get_mut();
+            if key.out == sequence && std::mem::take(&mut key.is_postponed) {
+                self.look_ahead.remove(sequence);
+            }
             if key.out != sequence {
                 key.followers.remove(&sequence);
                 self.behind -= usize::from(key.behind.remove(&sequence));
@@ -230,12 +261,12 @@ impl KeyOrder {
 
     /// Whether the turn of some message has come.
     pub(super) fn has_next(&self) -> bool {
-        !self.next.is_empty()
+        !self.next.is_empty() || self.look_ahead.len() > 0
     }
 
     /// Number of messages that wait without a due time.
     pub(super) fn waiting(&self) -> usize {
-        self.behind + self.next.len()
+        self.behind + self.next.len() + self.look_ahead.len()
     }
 
     /// Whether this message is out or waits behind another.

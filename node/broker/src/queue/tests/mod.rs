@@ -1,5 +1,6 @@
 //! Examples of what a channel delivers, in which order, and what it reads from the journal for that.
 
+mod batches;
 mod delays;
 mod hot_keys;
 mod reads;

@@ -53,7 +53,6 @@ fn the_run_of_the_next_ranges_is_read_ahead() {
         let taken = bench.queue.take(bench.now, &bench.tail, want, &mut Output::new());
         assert_eq!(taken.stop, Stop::Full);
         taken.prefetch.iter().for_each(|(run, _)| bench.read_back(run, Reader::Redeliveries));
-        assert!(bench.queue.cache.bytes() < 3 * MIB, "runs are dropped once they are delivered");
     }
 }
 
@@ -69,7 +68,7 @@ fn nothing_is_kept_once_the_rest_is_skipped() {
 #[test]
 fn a_paced_replay_is_read_once() {
     let mut bench = Bench::new(None);
-    bench.publish(0..2_000, 1_000);
+    bench.publish(0..2_000, 2_000);
     bench.work_off(100, false);
     bench.evict();
 
@@ -78,6 +77,7 @@ fn a_paced_replay_is_read_once() {
     for second in 0..20 {
         bench.pass_to(5 + second * 1_000);
         assert_eq!(bench.work_off(100, false).len(), 100);
+        assert!(bench.queue.cache.bytes() < 3 * MIB, "runs are dropped once they are delivered");
     }
     bench.expect_readings(1);
 }
