@@ -181,9 +181,10 @@ impl Queue {
     ) -> Result<u64, Stop> {
         let next = match reader {
             Reader::Redeliveries => {
-                self.redeliveries.with_front(|source| source.record(tail, &self.cache)).unwrap_or(Next::End)
+                let look_up = |next| self.cache.improve(next, tail.at_redelivery(next));
+                self.redeliveries.with_front(|source| source.record(tail, look_up)).unwrap_or(Next::End)
             }
-            Reader::Cursor | Reader::Again => self.cursor.record(tail, &self.cache),
+            Reader::Cursor | Reader::Again => self.cursor.record(tail, |next| tail.at_cursor(next)),
         };
         let mut current = match next {
             Next::Record(current) => current,

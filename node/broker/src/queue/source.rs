@@ -7,7 +7,6 @@ use bruit_journal::{Run, store::ReadBack};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
-use super::cache::Cache;
 use crate::log::tail::{Lookup, Tail};
 
 /// The next run is read back once fewer bytes than this are ready.
@@ -23,7 +22,7 @@ pub(crate) struct Source {
     pub(super) passed: u64,
     /// The undelivered rest of a record.
     current: Option<Current>,
-    /// Records read back for the cursor. Ranges share the channel's [`Cache`], because one run may hold thousands of them.
+    /// Records read back for the cursor. Ranges share the channel's cache, because one run may hold thousands of them.
     ahead: VecDeque<ReadBack>,
 }
 
@@ -54,21 +53,14 @@ impl Source {
         Self { next: first, end: Some(end), ..Self::default() }
     }
 
-    fn look_up(&self, tail: &Tail, cache: &Cache) -> Lookup {
-        match self.end {
-            Some(_) => cache.improve(self.next, tail.at_redelivery(self.next)),
-            None => tail.at_cursor(self.next),
-        }
-    }
-
     /// Move to `to`, over messages without a gap.
     pub(super) fn pass(&mut self, to: u64) {
         self.passed += to - self.next;
         self.next = to;
     }
 
-    /// Take the record at `next`, from there on.
-    pub(super) fn record(&mut self, tail: &Tail, cache: &Cache) -> Next {
+    /// Take the record at `next`, from there on. `look_up` finds a message that the source does not hold.
+    pub(super) fn record(&mut self, tail: &Tail, look_up: impl FnOnce(u64) -> Lookup) -> Next {
         if self.next >= self.end.unwrap_or(u64::MAX).min(tail.mark()) {
             return Next::End;
         }
@@ -83,7 +75,7 @@ impl Source {
             let current = from(self.next, first, end, &record.frames);
             return self.within(current, end);
         }
-        match self.look_up(tail, cache) {
+        match look_up(self.next) {
             Lookup::Cached(span, frames) => {
                 self.within(from(self.next, span.first, span.end(), &frames), span.end())
             }
