@@ -31,16 +31,12 @@ mod cache;
 pub(crate) mod delivery;
 mod emptying;
 mod failed;
-#[cfg(test)]
-mod fairness;
 pub(crate) mod filter;
 pub(crate) mod flight;
 mod in_memory;
 mod key_order;
 pub(crate) mod leases;
 mod look_ahead;
-#[cfg(test)]
-mod model;
 mod offers;
 mod ordered;
 pub(crate) mod ranges;

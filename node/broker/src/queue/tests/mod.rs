@@ -1,8 +1,11 @@
-//! Examples of what a channel delivers, in which order, and what it reads from the journal for that.
+//! What a channel delivers, in which order, and what it reads from the journal for that. This file has the bench that the
+//! examples share.
 
 mod batches;
 mod delays;
+mod fairness;
 mod hot_keys;
+mod model;
 mod reads;
 
 use std::collections::BTreeMap;

@@ -12,7 +12,7 @@ use bruit_wire::{MessageId, nsq};
 use bytes::BytesMut;
 use proptest::prelude::*;
 
-use super::{
+use crate::queue::{
     Moment, Output, Queue,
     delivery::{Stop, Want},
     filter::Rules,

@@ -10,7 +10,8 @@ use bruit_wire::{MessageId, nsq, relay::GiveBack};
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
-use super::{
+use crate::log::tail::{Committed, Tail};
+use crate::queue::{
     Output, Queue,
     delivery::{Stop, Want},
     filter::Rules,
@@ -18,7 +19,6 @@ use super::{
     storage::Storage,
     turns::{FRONT, Turns},
 };
-use crate::log::tail::{Committed, Tail};
 
 /// Most messages that a consumer takes at once.
 const BATCH: u64 = 4;
@@ -115,7 +115,7 @@ impl World {
     }
 
     /// Read back what the queue waits for, while it may go on with something else.
-    fn read(&mut self, run: &Run, reader: super::Reader) {
+    fn read(&mut self, run: &Run, reader: crate::queue::Reader) {
         let records = self.disk.range(run.span.first..run.span.end()).map(|(_, (span, frames))| ReadBack {
             span: *span,
             due: 0,
@@ -157,7 +157,7 @@ impl World {
     }
 
     fn answer(&mut self, client: u64, numbers: &[u64], answer: Answer) {
-        let (now, tail) = (super::Moment { node: self.now, wall: self.now }, &self.tail);
+        let (now, tail) = (crate::queue::Moment { node: self.now, wall: self.now }, &self.tail);
         match answer {
             Answer::Hang => {
                 self.now += u64::from(TIMEOUT) + 100;
