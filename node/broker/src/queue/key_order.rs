@@ -19,7 +19,7 @@ use bruit_wire::nsq::Content;
 
 use super::look_ahead::LookAhead;
 
-/// Messages of a channel that wait behind others, before its cursor waits too. Each takes about 100 bytes. Amazon SQS looks
+/// Messages of a channel that wait behind others, before its cursor waits too. Each takes about 130 bytes. Amazon SQS looks
 /// through as many for a group that is free.
 pub(super) const BEHIND_MAX: usize = 120_000;
 /// The same in a topic in memory. There the channel copies their bodies, out of a budget that all such topics share.
