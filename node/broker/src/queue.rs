@@ -27,19 +27,18 @@
 
 mod answers;
 pub(crate) mod bounds;
+mod cache;
 pub(crate) mod delivery;
 mod emptying;
 mod failed;
-#[cfg(test)]
-mod fairness;
 pub(crate) mod filter;
 pub(crate) mod flight;
 mod in_memory;
 mod key_order;
 pub(crate) mod leases;
-#[cfg(test)]
-mod model;
+mod look_ahead;
 mod offers;
+mod ordered;
 pub(crate) mod ranges;
 mod recovery;
 mod redeliveries;
@@ -48,18 +47,20 @@ pub(crate) mod schedule;
 mod snapshot;
 mod source;
 pub(crate) mod storage;
+#[cfg(test)]
+mod tests;
 pub(crate) mod timeouts;
 mod turns;
 pub(crate) mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bruit_journal::{checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
+use bruit_journal::{Run, checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
 use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
 use self::{
-    failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, offers::Offers,
+    cache::Cache, failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, offers::Offers,
     redeliveries::Redeliveries, requeued::Requeued, source::Source, storage::Storage, turns::Turns,
     window::Slot,
 };
@@ -73,6 +74,8 @@ pub(crate) use self::turns::Reader;
 
 /// Ranges of messages that were given back among which the oldest is looked for.
 const REQUEUED_SEEN: usize = 1024;
+/// How far two conversions of one due time to node time may be apart, in ms, unless the wall clock was set between them.
+const CONVERSION_ERROR: u64 = 1_000;
 /// The cursor of a channel that gets only redeliveries, such as one of dead letters. It is past all that can be published.
 const PAST_EVERYTHING: u64 = u64::MAX;
 
@@ -91,14 +94,16 @@ pub(crate) struct Queue {
     pub(super) failed: Failed,
 
     // Their bodies.
-    /// Records read back for requeued messages.
-    pub(super) again: Vec<ReadBack>,
+    /// Records read back for those that do not come from the cursor.
+    cache: Cache,
     /// Messages that only this channel holds; `None` if the journal has them.
     kept: Option<InMemory>,
 
     // What decides which one comes next.
     pub(super) paused: bool,
     turns: Turns,
+    /// When the last deferred publish is due.
+    last_deferred: Moment,
     /// `None` until a retry is to go to another consumer first.
     offers: Option<Box<Offers>>,
     pub(super) max_attempts: MaxAttempts,
@@ -130,7 +135,7 @@ pub(crate) struct Queue {
 }
 
 /// One moment, by both clocks.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Moment {
     pub(crate) node: u64,
     pub(crate) wall: u64,
@@ -184,11 +189,25 @@ impl Queue {
 
     /// Add deferred messages of the topic that the fan-out mark has passed. `at` is their due time in node time.
     pub(super) fn defer(&mut self, record: &DeferredRecord, at: u64) {
-        for sequence in record.span.first..record.span.end() {
-            self.deferred.insert(DeferredKey { at, sequence }, Deferred { attempts: 0, due: record.due });
-        }
+        self.defer_published(record.span.first, record.span.end(), Moment { node: at, wall: record.due });
         if let (Some(kept), Some(frames)) = (&mut self.kept, &record.frames) {
             kept.defer(record.span, frames);
+        }
+    }
+
+    /// Have messages wait that were published with a delay. All of them wait in one line, however the channel comes by them,
+    /// so that those with the same delay come in the order of their numbers.
+    fn defer_published(&mut self, first: u64, end: u64, mut due: Moment) {
+        // Each conversion reads two clocks that do not tick together, so a later time may have become an earlier one.
+        let last = self.last_deferred;
+        if due.wall >= last.wall && last.node.saturating_sub(due.node) <= CONVERSION_ERROR {
+            due.node = due.node.max(last.node);
+        }
+        self.last_deferred = due;
+
+        for sequence in first..end {
+            self.deferred
+                .insert(DeferredKey { at: due.node, sequence }, Deferred { attempts: 0, due: due.wall });
         }
     }
 
@@ -210,25 +229,33 @@ impl Queue {
         }
     }
 
-    /// Add records read back from the journal.
-    pub(super) fn loaded(&mut self, reader: Reader, records: Vec<ReadBack>) {
+    /// Add the records of a run that was read back from the journal.
+    pub(super) fn loaded(&mut self, run: &Run, reader: Reader, records: Vec<ReadBack>) {
         match reader {
-            Reader::Again => self.again = records,
             Reader::Cursor => self.cursor.loaded(records),
-            Reader::Redeliveries => drop(self.redeliveries.with_front(|source| source.loaded(records))),
+            Reader::Again | Reader::Redeliveries => {
+                self.cache.add(records, run.len as usize);
+                // The messages may have left during the read.
+                self.free_idle_cache();
+            }
         }
     }
 
     fn forget_records(&mut self) {
         self.cursor.forget_records();
         self.redeliveries.forget_records();
-        self.again.clear();
+        self.cache = Cache::default();
     }
 
     /// When to call [`Self::expire`] next, in node time.
     pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.flight.next_deadline().into_iter().chain(self.next_due()).min()
+    }
+
+    /// When the next deferred message or part of a replay is due, in node time.
+    fn next_due(&self) -> Option<u64> {
         let due = self.deferred.keys().next().map(|key| key.at).filter(|at| *at != DeferredKey::NO_TIME);
-        self.flight.next_deadline().into_iter().chain(due).chain(self.redeliveries.next_due()).min()
+        due.into_iter().chain(self.redeliveries.next_due()).min()
     }
 
     /// Take what the next commit must write.
@@ -290,8 +317,11 @@ impl Queue {
     }
 
     /// Number of entries for deferred and requeued messages, which deferred publishes add to.
+    ///
+    /// Those that wait behind their key have a limit of their own. Only deferred publishes that are due can exceed it, and
+    /// then they count here.
     pub(super) fn set_aside(&self) -> usize {
-        self.deferred.len() + self.requeued.len()
+        self.deferred.len() - self.blocked_by_key().min(key_order::BEHIND_MAX) + self.requeued.len()
     }
 
     /// Number of messages that the channel is not done with.

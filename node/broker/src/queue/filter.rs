@@ -1,7 +1,7 @@
 //! Looks at each message before it is delivered: for consumers that want a sample, and channels that want only some or one after
 //! the other. Pure.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bruit_journal::Span;
 use bruit_policy::{Gate, Only, Policies};
@@ -52,7 +52,7 @@ enum Fate {
     Deliver,
     /// Nobody wants it.
     Finish,
-    /// It waits behind another.
+    /// It waits behind another, or is postponed.
     Wait,
     /// It stays where it is, and what comes after it too.
     Stay,
@@ -106,6 +106,10 @@ impl Rules {
         {
             Turn::Now => Fate::Deliver,
             Turn::Later => Fate::Wait,
+            Turn::Postponed => {
+                self.key_order.iter_mut().for_each(|keys| keys.look_ahead.postpone(sequence, frame.len()));
+                Fate::Wait
+            }
             Turn::Stuck => Fate::Stay,
         }
     }
@@ -117,7 +121,10 @@ impl Queue {
         self.reconsider_gated();
         let before = self.rules.take().and_then(|rules| rules.key_order);
         self.rules = rules.map(Box::new);
-        let key_order = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut());
+        let mut key_order = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut());
+        if self.storage.in_memory {
+            key_order.iter_mut().for_each(|key_order| key_order.set_in_memory());
+        }
         match (key_order, before) {
             // Another policy has changed.
             (Some(key_order), Some(before)) if key_order.order == before.order => *key_order = before,
@@ -215,11 +222,11 @@ impl Queue {
         if self.spend_turn(frame.map_or(0, <[u8]>::len)) { Ok(()) } else { Err(Stop::Turn) }
     }
 
-    fn key_order(&self) -> Option<&KeyOrder> {
+    pub(super) fn key_order(&self) -> Option<&KeyOrder> {
         self.rules.as_ref()?.key_order.as_ref()
     }
 
-    fn key_order_mut(&mut self) -> Option<&mut KeyOrder> {
+    pub(super) fn key_order_mut(&mut self) -> Option<&mut KeyOrder> {
         self.rules.as_mut()?.key_order.as_mut()
     }
 
@@ -243,6 +250,16 @@ impl Queue {
         self.key_order().map_or(0, KeyOrder::waiting)
     }
 
+    /// Those of them that are among `numbers`, in order.
+    pub(super) fn blocked_among(&self, numbers: Range<u64>) -> impl Iterator<Item = u64> + '_ {
+        let untimed =
+            self.deferred.range(DeferredKey::without_time(numbers.start)..).map(|(key, _)| key.sequence);
+        // The others are held back by a gate, or set aside.
+        let is_blocked = |sequence: &u64| self.key_order().is_some_and(|keys| keys.knows(*sequence));
+        let has_any = self.blocked_by_key() > 0;
+        untimed.take_while(move |sequence| has_any && *sequence < numbers.end).filter(is_blocked)
+    }
+
     /// Let those have their turn that wait behind these messages.
     pub(super) fn release_keys(&mut self, first: u64, end: u64) {
         if let Some(key_order) = self.key_order_mut() {
@@ -262,15 +279,6 @@ impl Queue {
             rules.key_order.iter_mut().for_each(|key_order| key_order.begin_take(whole_keys));
         }
         self.ready_next_of_keys();
-    }
-
-    /// Make ready what has its turn now.
-    pub(super) fn ready_next_of_keys(&mut self) {
-        while let Some(sequence) = self.key_order_mut().and_then(KeyOrder::take_next) {
-            if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
-                self.requeued.put(self.turns.behind(0, 0), sequence, 1, deferred.attempts);
-            }
-        }
     }
 
     /// Deliver the messages of a record that are wanted, as far as the consumer has room, and finish the others. Neighbours
@@ -324,7 +332,7 @@ impl Queue {
             let frame = rest.frames.split_to(size);
             self.put_away(rest.next, &frame, fate);
             rest.next += 1;
-            if !self.spend_turn(size) {
+            if !self.pass_in_look(size).unwrap_or_else(|| self.spend_turn(size)) {
                 break;
             }
         }
@@ -344,6 +352,7 @@ impl Queue {
         self.done_count += u64::from(fate == Fate::Finish);
         if fate == Fate::Wait {
             self.deferred.insert(DeferredKey::without_time(sequence), Deferred { attempts: 0, due: 0 });
+            self.keep_read_ahead(sequence);
             if let Some(kept) = &mut self.kept {
                 kept.copy(Span { first: sequence, count: 1 }, frame);
             }
@@ -359,6 +368,14 @@ impl Queue {
         rules.room > 0
     }
 
+    /// If the take looks ahead: count a message that it has passed, and return whether to go on. The look has a limit of its
+    /// own, and leaves the turn for filling the batch.
+    fn pass_in_look(&mut self, size: usize) -> Option<bool> {
+        let look = &mut self.key_order_mut().filter(|keys| keys.look_ahead.is_looking())?.look_ahead;
+        look.pass(size);
+        Some(look.is_looking())
+    }
+
     /// Deliver the oldest requeued message, unless it has to wait or the channel does not want it.
     pub(super) fn retry_wanted(
         &mut self,
@@ -369,6 +386,9 @@ impl Queue {
     ) -> Result<u64, Stop> {
         let Some((_, next)) = self.requeued.front() else { return Err(Stop::Empty) };
         let record = self.record_of(next.first, tail)?;
+        if self.kept.is_none() {
+            self.cache.set_bookmark(record.clone());
+        }
         let frame = record.as_ref().and_then(|record| nsq::message_frames(&record.frames).next());
         if next.attempts > 0
             && let Some((message, key_order)) =
@@ -386,6 +406,7 @@ impl Queue {
             }
             _ => return self.retry(now, tail, want, out, 1),
         }
+        self.pass_in_look(frame.map_or(0, <[u8]>::len));
         Ok(0)
     }
 }
