@@ -211,9 +211,6 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
     let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
-    if let Some(acceptor) = acceptor.clone() {
-        env.background.spawn(Box::pin(follow_certificate(acceptor, config.reload.clone(), exiting.clone())));
-    }
     let config = Arc::new(config);
     let figures = Sources {
         started: env.wall.now(),
@@ -232,6 +229,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let retired = retire_on_request(&figures, &exiting);
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));
+    renew_certificate(&figures, acceptor.clone(), &exiting);
     let facts = server_facts(&figures, acceptor);
     health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
@@ -372,6 +370,16 @@ async fn follow_policies(
     broker.recover_dedupe().await;
     let (mesh, broker, own) = (mesh.clone(), Arc::clone(broker), config.policies.clone());
     env.spawn_until(exiting, policies::follow(mesh, broker, own, followed));
+}
+
+/// Read the certificate for clients again whenever the node is told to.
+fn renew_certificate(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>, exiting: &Exiting) {
+    let Some(acceptor) = acceptor else { return };
+    node.env.background.spawn(Box::pin(follow_certificate(
+        acceptor,
+        node.config.reload.clone(),
+        exiting.clone(),
+    )));
 }
 
 /// What clients are told, and what they may do.

@@ -110,7 +110,7 @@ fn publishes_of_every_protocol_at_every_node_come_in_one_order() {
     mesh[home].wait_for("t", "c", "depth", 2000);
     mesh[home].wait_for("t", "c", "deferred_count", 1);
     assert_eq!(first_deliveries(&mut mesh[home].consumer("t", "c", 10), 2000), numbers(0..2000));
-    let explained = said(elsewhere, &["policy", "explain", "t"]);
+    let explained = said(elsewhere, &["policy", "explain", "t", "-o", "table"]);
     assert!(explained.contains("the home is") && explained.contains(&mesh[home].id()), "{explained}");
 }
 

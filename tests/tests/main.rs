@@ -82,6 +82,7 @@ mod routing;
 mod statsd;
 mod steady_costs;
 mod story;
+mod throttle;
 mod tidy;
 mod tls;
 mod tools;

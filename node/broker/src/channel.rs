@@ -413,6 +413,11 @@ impl Channel {
         self.state.lock().queue.set_aside()
     }
 
+    /// The same with those that wait behind their key. Listing the channel's messages takes that long.
+    pub(super) fn held_entries(&self) -> usize {
+        self.state.lock().queue.held_entries()
+    }
+
     /// The channel's state for a checkpoint.
     pub(super) fn snapshot(&self) -> ChannelState {
         let state = self.state.lock();
@@ -450,6 +455,7 @@ impl Channel {
     }
 
     fn schedule(self: &Arc<Self>, state: &mut ChannelCore) {
+        self.report_places(state);
         let next = state.queue.next_deadline().into_iter().chain(state.waiters.look_at()).min();
         if let Some(at) = next.filter(|at| *at < state.scheduled) {
             state.scheduled = at;

@@ -324,6 +324,11 @@ impl Queue {
         self.deferred.len() - self.blocked_by_key().min(key_order::BEHIND_MAX) + self.requeued.len()
     }
 
+    /// The same with all that wait behind their key.
+    pub(super) fn held_entries(&self) -> usize {
+        self.deferred.len() + self.requeued.len()
+    }
+
     /// Number of messages that the channel is not done with.
     pub(super) fn unfinished(&self, tail: &Tail) -> u64 {
         self.depth(tail) + self.flight.window.len() + self.deferred_count()

@@ -31,14 +31,12 @@ use tokio::{
 use crate::{
     batch::{self, Batch, Mode},
     intake,
-    messages::{Answer, Request, Stored, Wanted},
+    messages::{Answer, HOME_WAIT, Request, Stored, Wanted},
     node::{Node, first_home},
     office::Offices,
     older,
 };
 
-/// How long a publish waits for its topic to have a home, and for that home to answer. A failover takes a few seconds.
-pub const HOME_WAIT: Duration = Duration::from_secs(10);
 /// With this many bytes on their way, publishers send nothing more before they have their answers. Twice as many are refused.
 pub(crate) const UNANSWERED_MAX: usize = 64 * 1024 * 1024;
 /// How long a link stays without a publish.

@@ -9,9 +9,8 @@ use bytes::Bytes;
 use tokio::{select, time::timeout};
 
 use crate::{
-    forward::HOME_WAIT,
     gates, keys,
-    messages::{Answer, Request, Wanted},
+    messages::{Answer, HOME_WAIT, Keys, KeysOf, Request, Wanted},
     node::Node,
     office::{NotStaged, Office, Offices, Staged},
 };
@@ -41,12 +40,21 @@ async fn answer(offices: &Arc<Offices>, link: &mut Framed) -> io::Result<()> {
             &background.hand_over(Box::pin(async move { gates::answer(&asked, &question).await })).await?,
         ),
         Request::Keys(question) => frame_of(
-            &background.hand_over(Box::pin(async move { keys::answer(&asked, &question).await })).await??,
+            &background.hand_over(Box::pin(async move { answer_keys(&asked, &question).await })).await??,
         ),
     };
     link.output.send(vec![last]).await?;
     let _ = timeout(LINGER, async { while link.input.frame().await.is_ok() {} }).await;
     Ok(())
+}
+
+/// Answer a new home.
+async fn answer_keys(offices: &Offices, question: &KeysOf) -> io::Result<Keys> {
+    if !offices.hear_of(&question.topic, question.term).await {
+        return Err(io::Error::other("this node has not heard of the term"));
+    }
+    offices.fence();
+    keys::read(&offices.node, question).await
 }
 
 /// Take batches for as long as this node can. Return why the forwarder need not try again at once, if there is a reason.

@@ -25,7 +25,6 @@ use crate::{
     batch::Message,
     messages::{Key, KeyHash, Keys, KeysOf, Place, Request},
     node::Node,
-    office::Offices,
 };
 
 /// Most keys that a home inherits, as many as it remembers of its own.
@@ -171,16 +170,8 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
     }
 }
 
-/// Answer a new home.
-pub(crate) async fn answer(offices: &Offices, question: &KeysOf) -> io::Result<Keys> {
-    if !offices.hear_of(&question.topic, question.term).await {
-        return Err(io::Error::other("this node has not heard of the term"));
-    }
-    offices.fence();
-    read(&offices.node, question).await
-}
-
-async fn read(node: &Node, KeysOf { asked, topic, term, from }: &KeysOf) -> io::Result<Keys> {
+/// Read one page of the keys that this node stores.
+pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &KeysOf) -> io::Result<Keys> {
     let Some(dedupe) = node.broker.policies().dedupe(topic.as_str()) else { return Ok(Keys::default()) };
     if from.is_none() {
         // A repeat will be answered with `OK`. So what is staged has to be read too, and to be on two disks.

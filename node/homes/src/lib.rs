@@ -46,8 +46,8 @@ use self::{forward::Lines, node::Node, office::Offices};
 
 pub use self::{
     batch::{Batch, Mode},
-    forward::{Forwarded, HOME_WAIT, Sequence},
-    messages::{Place, Stored},
+    forward::{Forwarded, Sequence},
+    messages::{HOME_WAIT, Place, Stored},
     older::{Oldest, OldestTerms, is_home_text},
 };
 

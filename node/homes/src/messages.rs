@@ -13,11 +13,16 @@
 //!
 //! No batch is sent before `Ready`. So a node that cannot be reached, or has just stopped, leaves no doubt about any.
 
+use std::time::Duration;
+
 use std::collections::BTreeSet;
 
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
+
+/// How long a publish waits for its topic to have a home, and for that home to answer. A failover takes a few seconds.
+pub const HOME_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Request {

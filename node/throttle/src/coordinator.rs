@@ -1,7 +1,7 @@
 //! Runs the [`Ledger`] of each channel for which this node is the one, with a task for the ledger and one for each keeper's link.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     io,
     sync::{
         Arc,
@@ -26,13 +26,12 @@ use tokio::{
 };
 
 use crate::{
-    ledger::{Ledger, SeatId},
+    ledger::{HANDOVER, Ledger, SeatId},
     messages::{Demand, Grant, HEARTBEAT, Hello, SILENCE},
 };
 
-/// How long a node grants nothing once it has become a channel's coordinator, in ms. The keepers have to hear of that, and say what
-/// they have in flight.
-const HANDOVER: u64 = 1_000;
+/// How long a new ledger waits for somebody to serve the messages of an owner that has gone, in ms. A replica needs up to 7 s.
+const TAKEOVER: u64 = 8_000;
 /// Events that may wait for a ledger, and grants for a link. A keeper that does not read so many is dropped.
 const QUEUED_MAX: usize = 1024;
 
@@ -45,10 +44,9 @@ pub(crate) struct Coordinator {
     exit: Exiting,
     ledgers: Mutex<BTreeMap<Queue, mpsc::Sender<Event>>>,
     next_seat: AtomicU64,
-    /// The views from before the latest changes of members, each with when it ended, in node time.
-    earlier: Mutex<VecDeque<(u64, Arc<View>)>>,
-    /// When this node had reached its mesh. It may have been the coordinator before its start.
-    settled_at: AtomicU64,
+    /// When the candidates last changed, or this node reached its mesh, in node time. Until then another node may have been a
+    /// channel's coordinator, or this one before its start. It is 0 for a node that has always been alone.
+    changed_at: AtomicU64,
 }
 
 enum Event {
@@ -69,9 +67,9 @@ fn chosen(view: &View, (topic, channel): &Queue) -> NodeId {
 
 impl Coordinator {
     pub(crate) fn new(env: &Env, broker: &Arc<Broker>, mesh: &MeshHandle, exit: &Exiting) -> Self {
-        let (ledgers, next_seat, earlier) = Default::default();
+        let (ledgers, next_seat, changed_at) = Default::default();
         let (env, broker, mesh, exit) = (env.clone(), Arc::clone(broker), mesh.clone(), exit.clone());
-        Self { env, broker, mesh, exit, ledgers, next_seat, earlier, settled_at: AtomicU64::new(u64::MAX) }
+        Self { env, broker, mesh, exit, ledgers, next_seat, changed_at }
     }
 
     pub(crate) fn now(&self) -> u64 {
@@ -98,41 +96,42 @@ impl Coordinator {
         self.mesh.has_settled().then(|| chosen(&self.mesh.view(), queue))
     }
 
-    /// Remember who the members were a moment ago.
+    /// Keep [`Self::changed_at`] up to date.
     pub(crate) async fn follow_members(self: Arc<Self>) {
-        let mut last = self.mesh.view();
+        let mut last = vec![self.mesh.node_id()];
         loop {
             // Read the count before the view, so that no newer view is missed.
-            let (shown, view, now) = (self.mesh.views_shown(), self.mesh.view(), self.now());
-            if self.mesh.has_settled() {
-                // A node on its own has nobody to hear from.
-                self.settled_at.fetch_min(if view.members().len() > 1 { now } else { 0 }, Relaxed);
+            let (shown, has_settled) = (self.mesh.views_shown(), self.mesh.has_settled());
+            let now = Vec::from_iter(candidates(&self.mesh.view()));
+            if has_settled && !now.is_empty() && now != last {
+                self.changed_at.store(self.now().max(1), Relaxed);
+                last = now;
             }
-            let has_earlier = {
-                let mut earlier = self.earlier.lock();
-                earlier.retain(|(ended, _)| ended + HANDOVER > now);
-                if !candidates(&view).eq(candidates(&last)) {
-                    earlier.push_back((now, last));
-                }
-                !earlier.is_empty()
-            };
-            last = view;
 
-            if has_earlier || !self.mesh.has_settled() {
-                let _ = timeout(HEARTBEAT, self.mesh.view_after(shown)).await;
-            } else {
+            if has_settled {
                 self.mesh.view_after(shown).await;
+            } else {
+                let _ = timeout(HEARTBEAT, self.mesh.view_after(shown)).await;
             }
         }
     }
 
-    /// From when on this node may grant a channel's limits.
-    fn opens(&self, queue: &Queue) -> u64 {
-        let earlier = self.earlier.lock();
-        let others =
-            earlier.iter().filter(|(_, view)| chosen(view, queue) != view.me()).map(|(ended, _)| *ended);
-        let since = others.fold(self.settled_at.load(Relaxed).min(self.now()), u64::max);
-        if since == 0 { 0 } else { since + HANDOVER }
+    /// From when on a new ledger may grant anything.
+    fn opens(&self) -> u64 {
+        match self.changed_at.load(Relaxed) {
+            0 if self.mesh.view().members().len() <= 1 => 0,
+            // The change has not been noted yet.
+            0 => self.now() + HANDOVER,
+            changed_at => changed_at + HANDOVER,
+        }
+    }
+
+    /// Whether an owner has just gone, and nobody can say yet which of its messages are in flight.
+    fn awaits_owner(&self, (topic, channel): &Queue) -> bool {
+        let (view, now_ms) = (self.mesh.view(), self.env.wall_ms());
+        view.absent(topic.as_str(), Some(channel.as_str())).any(|owner| {
+            now_ms.abs_diff(owner.since_ms) < TAKEOVER && view.failover_nodes(owner.peer.id).next().is_none()
+        })
     }
 
     /// Serve a keeper.
@@ -191,14 +190,17 @@ impl Coordinator {
     /// Return once the ledger has nothing to remember, or another node or another policy takes its place. That closes the links.
     async fn keep_ledger(&self, queue: &Queue, events: &mut mpsc::Receiver<Event>) {
         let throttle = || self.broker.policies().throttle(queue.0.as_str(), queue.1.as_str());
-        let Some(mut ledger) = throttle().map(|it| Ledger::new(it, self.now(), self.opens(queue))) else {
+        let Some(mut ledger) = throttle().map(|it| Ledger::new(it, self.now(), self.opens())) else {
             return;
         };
+        if ledger.throttle().concurrency.is_some() && self.awaits_owner(queue) {
+            ledger.stay_closed(self.now());
+        }
         let (mut links, mut checked) = (BTreeMap::new(), None);
         loop {
             // Without keepers there is only the bucket to fill.
             let pause = if links.is_empty() {
-                HANDOVER
+                HANDOVER / 2
             } else {
                 ledger.next_step(self.now()).saturating_sub(self.now())
             };
@@ -224,6 +226,9 @@ impl Coordinator {
                 && self.of(queue) != Some(self.mesh.node_id());
             if is_replaced || throttle() != Some(ledger.throttle()) {
                 return;
+            }
+            if ledger.is_unsure(now) && self.awaits_owner(queue) {
+                ledger.stay_unsure(now);
             }
             for (seat, grant) in ledger.step(now) {
                 if links.get(&seat).is_some_and(|link| link.try_send(grant).is_err()) {

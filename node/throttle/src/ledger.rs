@@ -29,6 +29,8 @@ const ROUND: u64 = 10;
 const SLICE: u64 = 500;
 /// How long the places of a seat that has vanished stay taken. Its consumers go on working, and a replica may take its leases over.
 const LINGER: u64 = 3_000;
+/// How long keepers need to hear of a change in the mesh, and to say what they have in flight.
+pub(crate) const HANDOVER: u64 = 1_000;
 /// How long a sign that a limit binds, or does not, counts.
 const LATELY: u64 = 2_000;
 
@@ -139,6 +141,24 @@ impl Ledger {
         if let Some(seat) = self.seats.remove(&id).filter(|seat| seat.demand.places > 0) {
             self.lingering.insert(seat.owner, (seat.reserved, now + LINGER));
         }
+    }
+
+    /// Grant nothing for another [`HANDOVER`].
+    pub(crate) fn stay_closed(&mut self, now: u64) {
+        self.opens = self.opens.max(now + HANDOVER);
+    }
+
+    /// Whether messages may be in flight that no seat has reported.
+    pub(crate) fn is_unsure(&self, now: u64) -> bool {
+        self.throttle.concurrency.is_some() && (now < self.opens || !self.lingering.is_empty())
+    }
+
+    /// Keep the places of those messages for another [`HANDOVER`]. A ledger that has not opened does not know how many they are.
+    pub(crate) fn stay_unsure(&mut self, now: u64) {
+        if now < self.opens {
+            self.stay_closed(now);
+        }
+        self.lingering.values_mut().for_each(|(_, until)| *until = (*until).max(now + HANDOVER));
     }
 
     /// Whether a new ledger would do the same as this one.

@@ -122,6 +122,15 @@ impl Channel {
         }
     }
 
+    /// Have a keeper report messages in flight that no share has covered: those from before a restart, a failover or the policy.
+    pub(super) fn report_places(self: &Arc<Self>, state: &mut ChannelCore) {
+        let lacks_keeper =
+            |it: &Allowance| it.throttle.concurrency.is_some() && matches!(it.keeper, Keeper::None);
+        if state.allowance.as_deref().is_some_and(lacks_keeper) && state.queue.flight.window.len() > 0 {
+            self.call_keeper(state, false);
+        }
+    }
+
     fn call_keeper(self: &Arc<Self>, state: &mut ChannelCore, is_urgent: bool) {
         let Some(allowance) = &mut state.allowance else { return };
         match &mut allowance.keeper {

@@ -197,7 +197,7 @@ impl Topic {
     /// How many messages the [backlog](Self::backlog) has. Channels may be waiting for different ones.
     pub fn backlog_count(&self) -> u64 {
         let channels = self.unfinished_channels();
-        let set_aside: usize = channels.iter().map(|channel| channel.set_aside()).sum();
+        let set_aside: usize = channels.iter().map(|channel| channel.held_entries()).sum();
         // Clients would wait while so many are listed. The deepest channel is then close to the truth.
         if channels.len() < 2 || set_aside > LISTED_MAX { self.unfinished() } else { self.backlog().count() }
     }

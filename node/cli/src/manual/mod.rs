@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 38] = [
+const PAGES: [Page; 39] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -52,6 +52,7 @@ const PAGES: [Page; 38] = [
     page!("history", "Replay, skip and keep messages; dead letters"),
     page!("routing", "Filter a channel, deliver in order, drop duplicates"),
     page!("homes", "One order, and each message once, across all nodes"),
+    page!("throttling", "Limit the rate and the concurrency of a channel"),
     page!("tools", "Publish, read, archive and forward from the command line"),
     page!("durability", "What OK promises, and what crashes and full disks do"),
     page!("copies", "When a node is lost: who has copies, and who takes over"),
