@@ -238,7 +238,7 @@ mod tests {
         for (code, purpose) in (1..).zip(purposes) {
             assert_eq!((purpose as u8, Purpose::of(code)), (code, Some(purpose)));
         }
-        assert!((13..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
+        assert!((purposes.len() as u8 + 1..=255).chain([0]).all(|code| Purpose::of(code).is_none()));
     }
 
     #[test]

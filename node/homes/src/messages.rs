@@ -13,9 +13,7 @@
 //!
 //! No batch is sent before `Ready`. So a node that cannot be reached, or has just stopped, leaves no doubt about any.
 
-use std::time::Duration;
-
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName};

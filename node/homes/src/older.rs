@@ -26,7 +26,7 @@ pub(crate) const CHANNEL: &str = "sqs";
 /// Most former homes that fit into the policy.
 const FORMER_MAX: usize = 6;
 /// No home has moved more often. A higher term would leave no room for the next ones.
-const TERM_MAX: u64 = u32::MAX as u64;
+const TERM_MAX: u64 = 999_999_999;
 
 /// The value of the policy.
 #[derive(Debug, PartialEq, Eq)]
