@@ -25,6 +25,8 @@ pub enum Capability {
     Homes = 7,
     /// It follows the policies `rate` and `concurrency`, and can divide them among the nodes.
     Throttles = 8,
+    /// It follows the policies `priority` and `fair`.
+    Sorting = 9,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -46,7 +48,8 @@ impl Capabilities {
         .with(Capability::Clock)
         .with(Capability::Invitations)
         .with(Capability::Homes)
-        .with(Capability::Throttles);
+        .with(Capability::Throttles)
+        .with(Capability::Sorting);
     /// What this node announces. New capabilities are added here, and not above.
     pub const OWN: Self = Self::OF_0_3;
 

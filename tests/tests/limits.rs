@@ -114,6 +114,14 @@ const TESTS: &[(&str, &str)] = &[
         "a publish's wait for the [home](homes.md) of its topic",
         "homes::without_a_replica_publishes_are_refused",
     ),
+    (
+        "priorities or keys that a channel tells apart",
+        "node/consumer/src/tracks.rs::classes_beyond_the_limit",
+    ),
+    (
+        "gaps in the backlog of a channel with `priority` or `fair`",
+        "node/broker/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
+    ),
     ("publishes on their way to homes", "homes::publishes_that_wait_for_a_home_are_bounded"),
     ("move tasks of a node", "node/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
     ("answers kept for ReceiveRequestAttemptId", "node/sqs/src/recent.rs::the_oldest_entries_make_room"),

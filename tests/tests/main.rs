@@ -79,6 +79,7 @@ mod requests;
 mod retirement;
 mod rollout;
 mod routing;
+mod sorting;
 mod statsd;
 mod steady_costs;
 mod story;

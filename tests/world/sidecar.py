@@ -42,15 +42,6 @@ def pulled(node, topic, channel):
 
 
 class Recipes(TwoNodes):
-    def test_an_urgent_job_does_not_wait_for_the_others(self):
-        node = self.node()
-        submit = recipes_at(node)["submit"]
-        for number in range(50):
-            submit(f"slow {number}", "low")
-        submit("urgent", "high")
-        self.assertEqual(pulled(node, "jobs", "high"), ["urgent"])
-        self.assertEqual(pulled(node, "jobs", "low")[0], "slow 0")
-
     def test_a_reply_comes_from_another_node(self):
         caller, service = map(recipes_at, self.mesh())
         over = threading.Event()

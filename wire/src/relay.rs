@@ -21,6 +21,7 @@
 //!           128 0 u16                                      closing
 //!           129 4 u16 | serial u32                         confirmed
 //!           130 0 u16                                      idle
+//!           131 8 u16 | priority i64                       priority
 //! ```
 //!
 //! Codes from 128 on are followed by a length u16 and that many bytes. A node skips those that it does not know,
@@ -171,6 +172,9 @@ pub enum Tell {
     },
     /// Nothing flows: end the link, and open the next one when [invited](crate::invitation). Only from version 4 on.
     Idle,
+    /// The highest priority among the messages that wait, from now on. Until this is sent it is the lowest of all. Only from
+    /// version 4 on.
+    Priority(i64),
     /// Something that newer nodes send; skip it.
     Later,
 }
@@ -318,6 +322,7 @@ impl Tell {
             Self::Closing => put_sized(128, &[], out),
             Self::Confirmed { serial } => put_sized(129, &[&serial.to_le_bytes()], out),
             Self::Idle => put_sized(130, &[], out),
+            Self::Priority(priority) => put_sized(131, &[&priority.to_le_bytes()], out),
             // This version sends nothing of this kind.
             Self::Later => {}
         }
@@ -352,6 +357,7 @@ impl Tell {
                         Self::Confirmed { serial: content.try_get_u32_le()? }
                     }
                     (130, []) => Self::Idle,
+                    (131, mut content) if content.len() == 8 => Self::Priority(content.try_get_i64_le()?),
                     _ => Self::Later,
                 },
                 _ => return Ok(None),

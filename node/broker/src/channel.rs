@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
 };
 
 use bruit_consumer::{
@@ -46,6 +46,7 @@ pub(crate) mod latency;
 mod leases;
 mod picked;
 mod reading;
+mod sorting;
 pub(crate) mod unfinished;
 mod watchers;
 
@@ -69,6 +70,8 @@ pub struct Channel {
     ranked: AtomicBool,
     /// Whether a failover ends, so that another node is about to serve the channel.
     is_halted: AtomicBool,
+    /// See [`Channel::priority`].
+    priority: AtomicI64,
     state: Mutex<ChannelCore>,
 }
 
@@ -159,6 +162,7 @@ impl Channel {
             has_beginning,
             ranked,
             is_halted: AtomicBool::new(false),
+            priority: AtomicI64::new(i64::MIN),
             state,
         })
     }
@@ -271,6 +275,7 @@ impl Channel {
         };
         state.note_delivered(out.range(before..));
         state.spend(messages);
+        self.show_priority(&state);
         client.in_flight.fetch_add(messages, Ordering::Relaxed);
         client.message_count.fetch_add(messages, Ordering::Relaxed);
         if messages > 0 {
@@ -333,7 +338,7 @@ impl Channel {
         for record in deferred {
             state.queue.defer(record, self.shared.clock.monotonic(record.due));
         }
-        if !deferred.is_empty() {
+        if state.queue.expect_unsorted() || !deferred.is_empty() {
             self.schedule(&mut state);
         }
         if state.queue.storage.depth_max < u64::MAX {
@@ -456,7 +461,9 @@ impl Channel {
 
     fn schedule(self: &Arc<Self>, state: &mut ChannelCore) {
         self.report_places(state);
-        let next = state.queue.next_deadline().into_iter().chain(state.waiters.look_at()).min();
+        let sorting = state.queue.is_due_to_sort().then(|| self.shared.clock.now() + 1);
+        let next =
+            state.queue.next_deadline().into_iter().chain(state.waiters.look_at()).chain(sorting).min();
         if let Some(at) = next.filter(|at| *at < state.scheduled) {
             state.scheduled = at;
             self.shared.timer.schedule(at, self);
@@ -479,6 +486,7 @@ impl Timed for Channel {
                 client.lost(*count);
             }
         }
+        self.sort(&mut state, now.node);
         state.waiters.look_again(now.node);
         if state.queue.take_news_of_offers() {
             state.waiters.wake_all();

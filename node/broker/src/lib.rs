@@ -44,8 +44,8 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    Backoff, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, LEASE_MAX, Policies, Policy, Rate,
-    SQS_DEDUPE, SQS_HOME, Throttle, glob_for, json_at, named_topic, span,
+    ARRANGEMENTS, Backoff, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, LEASE_MAX, Policies,
+    Policy, Rate, SQS_DEDUPE, SQS_HOME, Throttle, glob_for, json_at, named_topic, span,
 };
 
 pub use self::{

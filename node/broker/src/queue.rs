@@ -12,7 +12,7 @@
 //! | place | comes from | leaves when |
 //! |---|---|---|
 //! | in [`flight`] (`F`) | a delivery | its consumer answers or goes, or its time is up; see [`leases`] for those without one |
-//! | [`requeued`] (`R`) | a failed delivery, or a delay that is over | it is delivered |
+//! | [`requeued`] (`R`) | a failed delivery, a delay that is over, or [sorting](sorted) | it is delivered |
 //! | deferred (`D`) | REQ with a delay, a backoff, DPUB, or a [key](key_order) that is busy | it is due, or its key is free |
 //! | [`redeliveries`] | a replay, a redrive, or a copy fetched from another node | it is delivered |
 //! | [`failed`] | the last attempt, or a bound | it has become a dead letter |
@@ -45,6 +45,7 @@ mod redeliveries;
 mod requeued;
 pub(crate) mod schedule;
 mod snapshot;
+mod sorted;
 mod source;
 pub(crate) mod storage;
 #[cfg(test)]
@@ -61,8 +62,8 @@ use bytes::Bytes;
 
 use self::{
     cache::Cache, failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, offers::Offers,
-    redeliveries::Redeliveries, requeued::Requeued, source::Source, storage::Storage, turns::Turns,
-    window::Slot,
+    redeliveries::Redeliveries, requeued::Requeued, sorted::Sorter, source::Source, storage::Storage,
+    turns::Turns, window::Slot,
 };
 use crate::log::{
     pending::Pending,
@@ -115,6 +116,8 @@ pub(crate) struct Queue {
     pub(super) lowest: bounds::Lowest,
     /// What the channel looks for in messages; `None` if it delivers them as they come.
     rules: Option<Box<Rules>>,
+    /// `None` unless it has the policy `priority` or `fair`.
+    sorter: Option<Box<Sorter>>,
 
     pub(super) storage: Storage,
     /// What the next commit has to write.

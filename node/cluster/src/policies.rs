@@ -24,6 +24,7 @@ pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
     match key {
         HOME if value == "one" => Some(Capability::Homes),
         "rate" | "concurrency" => Some(Capability::Throttles),
+        "priority" | "fair" => Some(Capability::Sorting),
         _ => None,
     }
 }

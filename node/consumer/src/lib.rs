@@ -3,6 +3,7 @@
 pub mod client;
 pub mod proximity;
 mod signal;
+pub mod tracks;
 pub mod wait_queue;
 
 pub use self::signal::Signal;

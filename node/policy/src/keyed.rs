@@ -94,6 +94,7 @@ impl Policy {
         match self.parse().ok()? {
             Value::Order(order) => order.0.clone(),
             Value::Dedupe(dedupe) => Some(dedupe.key.clone()),
+            Value::Sort(sort) => Some(sort.key().clone()),
             _ => None,
         }
     }

@@ -12,6 +12,7 @@ mod index;
 mod key;
 mod keyed;
 mod retries;
+mod sort;
 mod throttle;
 mod written;
 
@@ -29,11 +30,12 @@ pub use self::{
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
     retries::{Backoff, LEASE_MAX},
+    sort::{ARRANGEMENTS, Sort},
     throttle::{Rate, Throttle},
 };
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 15] = [
+pub const KEYS: [(&str, &str); 17] = [
     (
         "backoff",
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
@@ -58,6 +60,10 @@ pub const KEYS: [(&str, &str); 15] = [
         "how old a message may be: 10m to drop what is older, or \"10m dead\" to make dead letters of it",
     ),
     (
+        "fair",
+        "the key whose values take turns, so that none waits for another's backlog, such as \"by json:/tenant\"",
+    ),
+    (
         "home",
         "one to have a single node store all publishes, so that order, dedupe and max-depth hold in the whole mesh, or any \
          to store each at the node that takes it",
@@ -80,6 +86,10 @@ pub const KEYS: [(&str, &str); 15] = [
     (
         "order",
         "which messages to deliver one after the other: all, or those with the same key, such as \"by json:/customer\"",
+    ),
+    (
+        "priority",
+        "where a message has a number, of which the highest is delivered first, such as \"by header:priority\"",
     ),
     (
         "rate",
@@ -150,6 +160,7 @@ enum Value {
     Only(Arc<Only>),
     Order(Arc<Order>),
     Rate(Rate),
+    Sort(Arc<Sort>),
     /// How long ago, in ms.
     Start(u64),
 }
@@ -218,6 +229,8 @@ impl Policy {
             "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
             "order" => Order::parse(value).map(|order| Value::Order(Arc::new(order))),
             "only" => Only::parse(value).map(|only| Value::Only(Arc::new(only))),
+            "priority" => Sort::parse(Sort::Priority, value),
+            "fair" => Sort::parse(Sort::Fair, value),
             "rate" => throttle::rate(value),
             "concurrency" => throttle::concurrency(value),
             "start" => start(value),

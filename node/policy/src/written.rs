@@ -31,7 +31,7 @@ impl Policy {
             "only" if patterns(value).is_some() => doubts::of_patterns(value),
             "only" if !is_exact(value) => comparison(value).ok()?.doubt,
             "keep" => doubts::of_keep(value),
-            "order" | "dedupe" => doubts::of_key(value),
+            "order" | "dedupe" | "priority" | "fair" => doubts::of_key(value),
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
 //! Setting and unsetting policies in the whole mesh.
 
-use bruit_broker::{HOME, Policy, SQS_HOME};
+use bruit_broker::{ARRANGEMENTS, HOME, Policy, SQS_HOME};
 use bruit_cluster::{
     ask::{Missing, NodeName},
     policies::capability_for,
@@ -54,7 +54,11 @@ impl Queues {
         };
 
         if let Some(value) = &value {
-            self.check_capabilities(key, value)?;
+            self.check_policy(&Policy {
+                pattern: pattern.to_owned(),
+                key: key.to_owned(),
+                value: value.clone(),
+            })?;
         }
         if let Some(value) = value.as_deref().filter(|_| key == SQS_HOME) {
             // The exports of 0.2.0 have it, and have to be imported as before.
@@ -88,11 +92,45 @@ impl Queues {
         Ok(PolicyChange { is_saved, missing: mesh.spread_policies(&[(pattern, key)]).await })
     }
 
-    /// Refuse a policy that holds only if all nodes follow it, while one cannot. One that is away may come back as it was.
+    /// Whether a policy that can be read can also hold in this mesh.
     ///
     /// # Errors
-    /// The error names that node.
-    pub fn check_capabilities(&self, key: &str, value: &str) -> Result<(), Error> {
+    /// The error says what to do first.
+    pub fn check_policy(&self, policy: &Policy) -> Result<(), Error> {
+        self.check_capabilities(&policy.key, &policy.value)?;
+        self.check_arrangement(policy)
+    }
+
+    /// Refuse to give a channel a second one of `order`, `priority` and `fair`.
+    fn check_arrangement(&self, policy: &Policy) -> Result<(), Error> {
+        if !ARRANGEMENTS.contains(&policy.key.as_str()) {
+            return Ok(());
+        }
+        let (view, followed) = (self.node.mesh.view(), self.node.broker.policies());
+        let rival_in = |topic: &str, channel: &str| {
+            let is_rival = |it: &&Policy| it.key != policy.key && ARRANGEMENTS.contains(&it.key.as_str());
+            let rival = followed.about(topic, Some(channel)).into_iter().find(is_rival);
+            rival
+                .filter(|_| policy.is_about(topic, Some(channel)))
+                .map(|it| (format!("{topic}/{channel}"), it))
+        };
+        // The pattern stands for the channels that are yet to come.
+        let own = policy.pattern.split_once('/').and_then(|(topic, channel)| rival_in(topic, channel));
+        let existing = || {
+            let mut topics = view.topics().into_iter().filter(|topic| policy.matches_topic(topic.as_str()));
+            topics.find_map(|topic| {
+                view.channels(topic.as_str()).iter().find_map(|it| rival_in(topic.as_str(), it.as_str()))
+            })
+        };
+        let Some((channel, Policy { pattern, key, .. })) = own.or_else(existing) else { return Ok(()) };
+        Err(Error::InvalidPolicy(format!(
+            "{channel} has the policy {key}, and can have only one of order, priority and fair: choose another pattern, or \
+             first run bruit policy unset '{pattern}' {key}"
+        )))
+    }
+
+    /// Refuse a policy that holds only if all nodes follow it, while one cannot. One that is away may come back as it was.
+    fn check_capabilities(&self, key: &str, value: &str) -> Result<(), Error> {
         let view = self.node.mesh.view();
         let Some(needed) = capability_for(key, value) else { return Ok(()) };
         let Some(older) = view.members().iter().find(|member| view.lacks(member.peer.id, needed)) else {

@@ -8,12 +8,13 @@
 //! [`parting`] has what happens when a link ends in good order.
 
 mod parting;
+mod priorities;
 
 use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -48,6 +49,8 @@ pub(super) struct Feed {
     links: AtomicUsize,
     /// One more than the count of views by which it has all the links that it wants; 0 if it has not.
     settled: AtomicU64,
+    /// A copy of [`FeedState::own_priority`] that can be read without the lock.
+    own_priority: AtomicI64,
     state: Mutex<FeedState>,
 }
 
@@ -65,6 +68,10 @@ struct FeedState {
     /// Whether messages wait in the node's own channel, and when that channel was served last.
     own_waits: bool,
     own_turn: u64,
+    /// The highest priority that waits there, if the channel has priorities.
+    own_priority: Option<i64>,
+    /// Whether consumers were to leave those messages for another owner's when credit was last divided.
+    was_outranked: bool,
 }
 
 /// What is known of a link once it is open.
@@ -125,6 +132,7 @@ impl Feed {
             tag,
             links: AtomicUsize::new(0),
             settled: AtomicU64::new(0),
+            own_priority: AtomicI64::new(i64::MIN),
             state: Mutex::default(),
         }
     }
@@ -192,11 +200,11 @@ impl Feed {
         }
         client.in_flight.fetch_add(messages, Ordering::Relaxed);
         client.message_count.fetch_add(messages, Ordering::Relaxed);
-        if state.owes_a_turn() {
+        if state.owes_a_turn() || state.was_outranked || state.is_own_outranked() {
             // Now, while there is room: the node's own messages would fill it at once, each time.
             state.balance();
         }
-        Handed { messages, own: state.own_share() }
+        Handed { messages, own: if state.was_outranked { 0 } else { state.own_share() } }
     }
 
     /// Divide the consumers' free capacity again. `own_waits` says whether messages wait in the node's own channel,
@@ -359,6 +367,11 @@ impl Feed {
             Tell::State { .. } if link.is_closing => return Ok(()),
             Tell::State { serial, limit, waiting, served } => (serial, limit, waiting, served),
             Tell::Confirmed { serial } => return link.confirmed(serial),
+            Tell::Priority(priority) => {
+                link.inbound.priority = priority;
+                state.balance();
+                return Ok(());
+            }
             Tell::Later => return Ok(()),
             _ => return Err(InvalidRelay),
         };
@@ -467,19 +480,20 @@ impl FeedState {
             surplus -= link.inbound.give_back(surplus);
         }
         let capacity = free.saturating_sub(self.arrived());
+        let highest = self.rank_owners();
         let owners: Vec<Owner> = self
             .links
             .values()
             .filter(|link| !link.is_closing)
             .map(|link| Owner {
-                waiting: link.inbound.waiting,
+                waiting: if link.inbound.priority < highest { 0 } else { link.inbound.waiting },
                 served: link.inbound.served,
                 held: link.inbound.grant.outstanding(),
                 turn: link.inbound.turn,
             })
             .collect();
         let ready = self.consumers.iter().map(|client| client.ready.load(Ordering::Relaxed)).sum();
-        let own = self.own_waits.then_some(self.own_turn);
+        let own = (self.own_waits && !self.was_outranked).then_some(self.own_turn);
         let shares = credit::divide(capacity, credit::chunk(ready), own, &owners);
         self.grant(capacity, &shares);
         self.links.values().filter(|link| link.inbound.has_asks()).for_each(|link| link.signal.wake());

@@ -30,6 +30,8 @@ pub(super) struct Inbound {
     pub(super) waiting: u64,
     /// Whether consumers that come before those here also take these messages.
     pub(super) served: bool,
+    /// The highest priority among them.
+    pub(super) priority: i64,
     /// When messages last arrived, by the feed's count of deliveries.
     pub(super) turn: u64,
     arrived: VecDeque<Arrived>,
@@ -60,6 +62,7 @@ impl Inbound {
             grant: Grant::default(),
             waiting: 0,
             served: false,
+            priority: i64::MIN,
             turn: 0,
             arrived: VecDeque::new(),
             arrived_count: 0,

@@ -55,6 +55,7 @@ struct Account {
     /// How many messages the peer was told are waiting, and whether other consumers take them.
     told: u64,
     told_served: bool,
+    told_priority: Option<i64>,
     /// The serial of the confirmation that the peer waits for.
     confirms: Option<u32>,
     /// Whether the peer has been asked to close the link.
@@ -271,7 +272,11 @@ impl<'a> Host<'a> {
                 }
                 let (count, state) = self.step(&mut frames);
                 let mut tells = Vec::new();
-                state.into_iter().chain(self.notices(send.version())).for_each(|tell| tell.put(&mut tells));
+                self.priority(send.version())
+                    .into_iter()
+                    .chain(state)
+                    .chain(self.notices(send.version()))
+                    .for_each(|tell| tell.put(&mut tells));
                 if count > 0 || !tells.is_empty() { Poll::Ready(Some((count, tells))) } else { Poll::Pending }
             });
             let Some((count, tells)) = next.await else { return Ok(()) };
@@ -293,6 +298,14 @@ impl<'a> Host<'a> {
             chunks.extend((!tells.is_empty()).then(|| tells.into()));
             send.write_pieces(chunks).await?;
         }
+    }
+
+    /// The highest priority that waits, if the peer believes that messages do and has been told another one.
+    fn priority(&self, version: u8) -> Option<Tell> {
+        let (mut account, priority) = (self.account.lock(), self.visit.channel.priority());
+        let is_news =
+            account.told > 0 && account.told_priority.unwrap_or(i64::MIN) != priority && version >= LEASES;
+        is_news.then(|| Tell::Priority(*account.told_priority.insert(priority)))
     }
 
     /// What the peer has to be told apart from messages and credit.

@@ -114,9 +114,11 @@ impl Subscription {
         let Some(feed) = self.feed.as_ref().filter(|feed| feed.is_linked()) else {
             return self.channel.take(&self.client, want, out);
         };
+        feed.set_own_priority(self.channel.priority());
         let handed = feed.hand_over(self.now(), &self.client, &mut want, out);
         want.messages = want.messages.min(handed.own);
         let taken = self.channel.take(&self.client, want, out);
+        feed.set_own_priority(self.channel.priority());
         feed.balance(self.client.wait_state() != WaitState::Waiting, taken);
         handed.messages + taken
     }

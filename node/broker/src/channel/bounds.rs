@@ -37,11 +37,14 @@ impl Channel {
         state.queue.max_attempts = max;
         state.queue.backoff = policies.backoff(topic, self.name.as_str());
         state.queue.bounds = self.bounds(policies);
+        state.queue.follow_sort(policies.sort(topic, self.name.as_str()));
+        self.show_priority(&state);
         state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
         state.queue.lowest = Lowest::default();
         state.throttle(policies.throttle(topic, self.name.as_str()));
         // Messages that are in flight already count.
         self.free_places(&mut state);
+        self.schedule(&mut state);
         self.watch_depth(&mut state);
         // A gate may have opened.
         if state.queue.take_wakeup() {

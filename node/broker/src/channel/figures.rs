@@ -46,6 +46,8 @@ pub struct ChannelStats {
     pub is_gated: bool,
     /// The policy that keeps the whole channel from going faster, if one does.
     pub held_by: Option<Limit>,
+    /// Whether a limit keeps it from following its policy `priority` or `fair`.
+    pub is_beyond_sorting: bool,
     /// Whether the channel is paused.
     pub paused: bool,
     /// Deliveries to consumers in the node's zone, in its region, and to all others (PROTOCOL.md, "Delivery").
@@ -75,6 +77,7 @@ impl Channel {
             dropped_count: queue.dropped_count,
             dead_count: queue.dead_count,
             full: state.full,
+            is_beyond_sorting: queue.is_beyond_sorting(),
             held_by: state.allowance.as_ref().and_then(|allowance| allowance.held_by),
             is_gated: depth > 0 && queue.is_gated(),
             client_count: clients - relay_client_count,

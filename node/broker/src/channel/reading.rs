@@ -50,6 +50,9 @@ impl Channel {
         drop(tail);
         state.queue.loaded(&run, reader, records);
         state.loading = false;
+        if state.queue.expect_unsorted() {
+            self.schedule(&mut state);
+        }
         state.waiters.wake_all();
     }
 }

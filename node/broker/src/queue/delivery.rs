@@ -81,6 +81,10 @@ impl Queue {
     pub(crate) fn take(&mut self, now: u64, tail: &Tail, mut want: Want<'_>, out: &mut Output) -> Taken {
         let mut taken = 0;
         self.begin_turn(want.whole_keys);
+        let is_sorted = self.sorter.is_some();
+        if is_sorted && let Err(stop) = self.begin_sorted(now, tail) {
+            return Taken { messages: 0, stop, prefetch: None };
+        }
         let stop = loop {
             if want.messages == 0 || want.bytes == 0 {
                 break Stop::Full;
@@ -89,6 +93,7 @@ impl Queue {
                 break Stop::Empty;
             }
             let step = match self.is_ordered() {
+                _ if is_sorted => self.step_sorted(now, tail, &mut want, out),
                 true => self.step_in_order(now, tail, &mut want, out, taken > 0),
                 false => self.step_any(now, tail, &mut want, out),
             };
@@ -101,7 +106,11 @@ impl Queue {
         if !self.cache.is_empty() && !self.is_due_soon(now) {
             self.free_idle_cache();
         }
-        Taken { messages: taken, stop, prefetch: self.prefetch(tail) }
+        Taken {
+            messages: taken,
+            stop,
+            prefetch: if is_sorted { self.end_sorted(tail) } else { self.prefetch(tail) },
+        }
     }
 
     /// Deliver from whichever source is next.
@@ -282,7 +291,7 @@ impl Queue {
             return Ok(0);
         }
         self.requeued.pass(count);
-        self.cache.delivered(record.next, self.is_ordered());
+        self.cache.delivered(record.next, self.is_ordered() || self.sorter.is_some());
         self.flight.deliver(range.first, count, slot);
         Ok(count)
     }

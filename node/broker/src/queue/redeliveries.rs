@@ -158,6 +158,13 @@ impl Redeliveries {
         self.finish(&passed.map(|(first, end, _)| (first, end)).collect()).into_iter()
     }
 
+    /// Take all ranges to deliver now.
+    pub(super) fn take_ready(&mut self) -> Vec<(u64, u64)> {
+        let ready = self.ready().collect();
+        (self.ready, self.waiting) = (VecDeque::new(), 0);
+        ready
+    }
+
     /// Drop all messages.
     pub(super) fn clear(&mut self) {
         *self = Self { total: self.total, ..Self::default() };

@@ -1,6 +1,9 @@
 //! Messages that a channel is to deliver again, or whose delay is over, in the order of their turns. Pure.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    ops::{Range, RangeInclusive},
+};
 
 use bruit_journal::{checkpoint::HeldRange, ranges::RangeSet};
 
@@ -38,6 +41,40 @@ impl Requeued {
         self.messages -= count;
         if count < before {
             self.ranges.insert((place, first + count), (before - count, attempts));
+        }
+    }
+
+    /// The first of these `numbers` that have a place, as far as they are one range.
+    pub(super) fn first_within(&self, place: u64, numbers: Range<u64>) -> Option<HeldRange> {
+        let before = self.ranges.range((place, 0)..(place, numbers.start)).next_back();
+        let within = self.ranges.range((place, numbers.start)..(place, numbers.end));
+        before.into_iter().chain(within).find_map(|((_, first), (count, attempts))| {
+            let (first, end) = (numbers.start.max(*first), numbers.end.min(first + count));
+            (first < end).then(|| HeldRange { first, count: end - first, due: 0, attempts: *attempts })
+        })
+    }
+
+    /// Give messages another place. They are [part of one range](Self::first_within).
+    pub(super) fn move_range(&mut self, from: u64, numbers: Range<u64>, to: u64) {
+        let found = self.ranges.range((from, 0)..=(from, numbers.start)).next_back();
+        let Some((&(_, first), &(count, attempts))) = found else { return };
+        debug_assert!(!numbers.is_empty() && numbers.end <= first + count, "they are not all there");
+        self.ranges.remove(&(from, first));
+        for (first, end) in [(first, numbers.start), (numbers.end, first + count)] {
+            if first < end {
+                self.ranges.insert((from, first), (end - first, attempts));
+            }
+        }
+        self.messages -= numbers.end - numbers.start;
+        self.put(to, numbers.start, numbers.end - numbers.start, attempts);
+    }
+
+    /// Give all messages with these places another one, which is not among them.
+    pub(super) fn move_places(&mut self, from: RangeInclusive<u64>, to: u64) {
+        while let Some((&(place, first), &(count, _))) =
+            self.ranges.range((*from.start(), 0)..=(*from.end(), u64::MAX)).next()
+        {
+            self.move_range(place, first..first + count, to);
         }
     }
 

@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 39] = [
+const PAGES: [Page; 40] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -46,13 +46,14 @@ const PAGES: [Page; 39] = [
     page!("push", "Have the node post messages to your application"),
     page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
     page!("headers", "Publish with headers, or for a later time"),
-    page!("recipes", "Priorities, request and reply, a transactional outbox"),
+    page!("recipes", "Request and reply, a transactional outbox"),
     page!("http", "Every endpoint, with its parameters and the right that it needs"),
     page!("policies", "Settings for topics and channels, by pattern"),
     page!("history", "Replay, skip and keep messages; dead letters"),
     page!("routing", "Filter a channel, deliver in order, drop duplicates"),
     page!("homes", "One order, and each message once, across all nodes"),
     page!("throttling", "Limit the rate and the concurrency of a channel"),
+    page!("priorities", "Urgent messages first, and tenants in turn"),
     page!("tools", "Publish, read, archive and forward from the command line"),
     page!("durability", "What OK promises, and what crashes and full disks do"),
     page!("copies", "When a node is lost: who has copies, and who takes over"),

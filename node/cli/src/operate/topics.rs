@@ -205,6 +205,7 @@ impl Row {
         let mut reasons = obstacles(channel);
         let is_stuck = channel.depth > 0 && !reasons.is_empty();
         reasons.extend(channel.held_back.iter().map(|policy| format!("held back by {policy}")));
+        reasons.extend(channel.is_beyond_sorting.then(|| "too scattered to sort".to_owned()));
         reasons.extend(trouble(channel));
         reasons.extend(pause(&topic.outside_channels()).map(|pause| format!("topic {pause}")));
         Self {

@@ -147,6 +147,7 @@ impl Watch {
             consumers: stats.client_count,
             paused: stats.paused,
             is_gated: stats.is_gated,
+            is_beyond_sorting: stats.is_beyond_sorting,
             held_back: stats.held_by.map(|limit| self.policy_text(channel, limit)),
             in_per_s: is_dead_letter_channel(channel.name()).then(|| rates.arrived.rate(number)),
             out_per_s: rates.counts.rate(number),

@@ -89,6 +89,9 @@ pub struct ChannelRow {
     /// Whether messages wait for those of an earlier home of the topic.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_gated: bool,
+    /// Whether it is too scattered to follow its policy `priority` or `fair` now.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_beyond_sorting: bool,
     /// The policy that keeps messages from consumers that have room for them, such as `rate=100/s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_back: Option<String>,
@@ -287,6 +290,7 @@ impl ChannelRow {
         self.consumers += other.consumers;
         self.paused |= other.paused;
         self.is_gated |= other.is_gated;
+        self.is_beyond_sorting |= other.is_beyond_sorting;
         self.held_back = self.held_back.take().or(other.held_back);
         self.in_per_s =
             self.in_per_s.map(|rate| rate + other.in_per_s.unwrap_or_default()).or(other.in_per_s);

@@ -148,8 +148,8 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         call.peer_query =
             format!("pattern={}&key={}&value={}", escaped(&pattern), escaped(&key), escaped(value));
     }
-    if let Some(Policy { key, value, .. }) = changed.as_ref().filter(|_| !call.is_from_peer()) {
-        call.queues().check_capabilities(key, value)?;
+    if let Some(policy) = changed.as_ref().filter(|_| !call.is_from_peer()) {
+        call.queues().check_policy(policy)?;
     }
     let state = &call.state;
     let view = &state.mesh.current_view().await;
@@ -211,7 +211,7 @@ fn withhold_bodies(call: &Call, pattern: &str, report: &mut Losses) {
             .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
         return;
     }
-    if ["only", "order", "dedupe"].iter().any(|key| call.query.is("key", key)) {
+    if ["only", "order", "dedupe", "priority", "fair"].iter().any(|key| call.query.is("key", key)) {
         let note = "the policy was not tried on messages: that takes the scope admin, or one topic that the token may consume";
         report.notes.push(note.to_owned());
     }

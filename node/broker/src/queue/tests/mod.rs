@@ -7,6 +7,7 @@ mod fairness;
 mod hot_keys;
 mod model;
 mod reads;
+mod sorted;
 
 use std::collections::BTreeMap;
 

@@ -128,7 +128,12 @@ fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
         0.0 => "Its consumers finish nothing.".to_owned(),
         out => format!("{} messages come and {} go each second.", rate(topic.published_per_s), rate(out)),
     });
-    format!("falls behind. {why}")
+    let unsorted = if channel.is_beyond_sorting {
+        " Its backlog is too scattered to sort, so old messages come first."
+    } else {
+        ""
+    };
+    format!("falls behind. {why}{unsorted}")
 }
 
 impl ClientRow {

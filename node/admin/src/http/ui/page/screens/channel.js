@@ -24,6 +24,7 @@ export const channel = {
         name,
         channel.paused && badge('', 'Paused'),
         channel.held_back && badge('', `Held back by ${channel.held_back}`),
+        channel.is_beyond_sorting && badge('warn', 'Too scattered to sort'),
         dead?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(dead.depth)} dead`)),
         ranges(state, set),
         button('Replay…', () => set({ dialog: replaying(tools, topicName, name) }), may(data)),

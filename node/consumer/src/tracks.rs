@@ -1,0 +1,257 @@
+//! Which waiting message of a channel goes next, under the policies `priority` and `fair`. Pure.
+//!
+//! Each class of messages, a priority or a key, has a *track*: the numbers of its messages in the order in which they came. They are
+//! packed as runs, so a message takes two or three bytes where classes alternate, and nothing where they do not.
+//!
+//! A track is only an index. The channel has the messages, and some may have left it since: they are found missing in their turn.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
+
+/// Most classes that have a track of their own at one time.
+const TRACKS_MAX: usize = 4_096;
+/// The class of messages without a key, which those share that find no room for a track.
+const SHARED: i64 = 0;
+
+#[derive(Debug)]
+pub struct Tracks {
+    by_class: BTreeMap<i64, Track>,
+    /// The classes in the order of their turns. `None` if the highest one always comes first.
+    turns: Option<VecDeque<i64>>,
+    bytes: usize,
+}
+
+/// Retries take turns with the other messages of their class. So they do not wait for its backlog, and one that fails for ever does
+/// not hold that up.
+#[derive(Debug, Default)]
+struct Track {
+    /// First deliveries, and retries.
+    lines: [Runs; 2],
+    /// The one of them that is next, if it has messages.
+    turn: usize,
+}
+
+/// A queue of ranges.
+#[derive(Debug, Default)]
+struct Runs {
+    /// Empty only if the whole queue is.
+    front: Range<u64>,
+    /// For each range between the two ends: how far it begins from the end of the one before, and its length. See [`pack`].
+    packed: VecDeque<u8>,
+    back: Range<u64>,
+    /// The ends of the ranges that were last packed and unpacked.
+    written: u64,
+    read: u64,
+}
+
+impl Tracks {
+    /// The highest class comes first.
+    pub const fn by_rank() -> Self {
+        Self { by_class: BTreeMap::new(), turns: None, bytes: 0 }
+    }
+
+    /// The classes take turns.
+    pub const fn in_turns() -> Self {
+        Self { by_class: BTreeMap::new(), turns: Some(VecDeque::new()), bytes: 0 }
+    }
+
+    pub fn clear(&mut self) {
+        *self = if self.turns.is_some() { Self::in_turns() } else { Self::by_rank() };
+    }
+
+    /// The bytes of the packed runs.
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The highest class that has messages, if that is the one to come first.
+    pub fn highest(&self) -> Option<i64> {
+        self.by_class.keys().next_back().copied().filter(|_| self.turns.is_none())
+    }
+
+    /// The most messages that a class may deliver in one turn.
+    pub fn turn_len(&self) -> u64 {
+        if self.turns.as_ref().is_some_and(|turns| turns.len() > 1) { 1 } else { u64::MAX }
+    }
+
+    pub fn add(&mut self, class: i64, sequence: u64, is_retry: bool) {
+        let class = self.with_room(class);
+        let track = self.by_class.entry(class).or_insert_with(|| {
+            self.turns.iter_mut().for_each(|turns| turns.push_back(class));
+            Track::default()
+        });
+        let line = &mut track.lines[usize::from(is_retry)];
+        let before = line.packed.len();
+        line.push(sequence);
+        self.bytes += line.packed.len() - before;
+    }
+
+    /// The class itself, or else the one whose track it shares. For a priority that is the next lower one, if there is one.
+    fn with_room(&self, class: i64) -> i64 {
+        if self.by_class.len() < TRACKS_MAX || self.by_class.contains_key(&class) {
+            return class;
+        }
+        let near = self.by_class.range(..class).next_back().or(self.by_class.first_key_value());
+        near.filter(|_| self.turns.is_none()).map_or(SHARED, |(near, _)| *near)
+    }
+
+    /// The class whose turn it is, with its next messages. If classes take turns, `passed` of them can be passed over.
+    pub fn next(&self, passed: usize) -> Option<(i64, Range<u64>)> {
+        let class = match &self.turns {
+            Some(turns) => *turns.get(passed)?,
+            None => self.highest().filter(|_| passed == 0)?,
+        };
+        let track = self.by_class.get(&class)?;
+        Some((class, track.lines[track.next_line()].front.clone()))
+    }
+
+    /// Remove the [next](Self::next) messages of a class up to `end`. If they `were_delivered`, its turn is over.
+    pub fn pass(&mut self, class: i64, end: u64, were_delivered: bool) {
+        let Some(track) = self.by_class.get_mut(&class) else { return };
+        let at = track.next_line();
+        let before = track.lines[at].packed.len();
+        track.lines[at].pass(end);
+        self.bytes -= before - track.lines[at].packed.len();
+        track.turn = if were_delivered { 1 - at } else { at };
+
+        let is_empty = track.lines.iter().all(|line| line.front.is_empty());
+        if let Some(turns) = self.turns.as_mut().filter(|_| were_delivered || is_empty) {
+            turns.iter().position(|other| *other == class).and_then(|place| turns.remove(place));
+            turns.extend((!is_empty).then_some(class));
+        }
+        if is_empty {
+            self.by_class.remove(&class);
+        }
+    }
+}
+
+impl Track {
+    fn next_line(&self) -> usize {
+        if self.lines[self.turn].front.is_empty() { 1 - self.turn } else { self.turn }
+    }
+}
+
+impl Runs {
+    fn push(&mut self, sequence: u64) {
+        let is_only = self.packed.is_empty() && self.back.is_empty();
+        if self.front.is_empty() {
+            self.front = sequence..sequence + 1;
+        } else if is_only && self.front.end == sequence {
+            self.front.end += 1;
+        } else if !self.back.is_empty() && self.back.end == sequence {
+            self.back.end += 1;
+        } else {
+            let full = std::mem::replace(&mut self.back, sequence..sequence + 1);
+            if !full.is_empty() {
+                // A retry may lie before the range in front of it. The lowest bit is the sign.
+                let distance = full.start.abs_diff(self.written) << 1 | u64::from(full.start < self.written);
+                pack(&mut self.packed, distance);
+                pack(&mut self.packed, full.end - full.start);
+                self.written = full.end;
+            }
+        }
+    }
+
+    fn pass(&mut self, end: u64) {
+        self.front.start = end.clamp(self.front.start, self.front.end);
+        if !self.front.is_empty() {
+            return;
+        }
+        if self.packed.is_empty() {
+            *self = Self { front: std::mem::take(&mut self.back), ..Self::default() };
+            return;
+        }
+        let (distance, len) = (unpack(&mut self.packed), unpack(&mut self.packed));
+        let start = if distance & 1 == 1 { self.read - (distance >> 1) } else { self.read + (distance >> 1) };
+        (self.front, self.read) = (start..start + len, start + len);
+    }
+}
+
+/// Append a number, seven bits to a byte, the lowest first. The high bit says that more follow.
+fn pack(bytes: &mut VecDeque<u8>, mut number: u64) {
+    while number >= 0x80 {
+        bytes.push_back(number as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push_back(number as u8);
+}
+
+fn unpack(bytes: &mut VecDeque<u8>) -> u64 {
+    let (mut number, mut shift) = (0, 0);
+    while let Some(byte) = bytes.pop_front() {
+        number |= u64::from(byte & 0x7f) << shift;
+        shift += 7;
+        if byte < 0x80 {
+            break;
+        }
+    }
+    number
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn deliver(tracks: &mut Tracks) -> Option<u64> {
+        let (class, next) = tracks.next(0)?;
+        tracks.pass(class, next.start + 1, true);
+        Some(next.start)
+    }
+
+    fn all(tracks: &mut Tracks) -> Vec<u64> {
+        std::iter::from_fn(|| deliver(tracks)).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn a_track_gives_back_what_it_got_in_that_order(steps in prop::collection::vec(prop::option::weighted(0.7, prop_oneof![0_u64..6, 0_u64..1 << 48]), 0..200)) {
+            let (mut tracks, mut model) = (Tracks::by_rank(), VecDeque::new());
+            for step in steps {
+                match step {
+                    Some(sequence) => {
+                        tracks.add(7, sequence, false);
+                        model.push_back(sequence);
+                    }
+                    None => prop_assert_eq!(deliver(&mut tracks), model.pop_front()),
+                }
+            }
+            prop_assert_eq!((all(&mut tracks), tracks.bytes()), (model.into(), 0));
+        }
+    }
+
+    #[test]
+    fn the_highest_class_comes_first_or_each_in_turn_and_retries_alternate_within_theirs() {
+        for (mut tracks, expected) in
+            [(Tracks::by_rank(), [4, 6, 5, 1, 0, 2, 3]), (Tracks::in_turns(), [1, 4, 6, 0, 5, 2, 3])]
+        {
+            let is_ranked = tracks.turns.is_none();
+            let added = [
+                (1, 1),
+                (1, 2),
+                (1, 3),
+                (if is_ranked { 9 } else { 5 }, 4),
+                (if is_ranked { 8 } else { 3 }, 6),
+                (5, 5),
+            ];
+            added.into_iter().for_each(|(class, sequence)| tracks.add(class, sequence, false));
+            tracks.add(1, 0, true);
+            assert_eq!(all(&mut tracks), expected);
+        }
+    }
+
+    #[test]
+    fn classes_beyond_the_limit_share_a_track() {
+        let most = TRACKS_MAX as u64;
+        for (mut tracks, place) in [(Tracks::by_rank(), TRACKS_MAX - 1), (Tracks::in_turns(), TRACKS_MAX)] {
+            (0..most).for_each(|sequence| tracks.add(10 * (sequence as i64 + 1), sequence, false));
+            (most..2 * most).for_each(|sequence| tracks.add(21 + sequence as i64 % 9, sequence, false));
+            assert!(tracks.by_class.len() <= TRACKS_MAX + 1);
+            let all = all(&mut tracks);
+            assert_eq!((all.len(), all[place]), (2 * TRACKS_MAX, most));
+        }
+    }
+}
