@@ -50,9 +50,9 @@ mod source;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
-pub(crate) mod timeouts;
 mod turns;
-pub(crate) mod window;
+
+pub(crate) use bruit_consumer::{timeouts, window};
 
 use std::collections::{BTreeMap, VecDeque};
 

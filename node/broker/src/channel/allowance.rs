@@ -126,7 +126,7 @@ impl Channel {
     pub(super) fn report_places(self: &Arc<Self>, state: &mut ChannelCore) {
         let lacks_keeper =
             |it: &Allowance| it.throttle.concurrency.is_some() && matches!(it.keeper, Keeper::None);
-        if state.allowance.as_deref().is_some_and(lacks_keeper) && state.queue.flight.window.len() > 0 {
+        if state.allowance.as_deref().is_some_and(lacks_keeper) && !state.queue.flight.window.is_empty() {
             self.call_keeper(state, false);
         }
     }

@@ -10,14 +10,14 @@ const TICK: u64 = 32;
 
 /// The hints, by deadline.
 #[derive(Debug, Default)]
-pub(crate) struct Timeouts {
+pub struct Timeouts {
     ticks: BTreeMap<u64, Vec<(u64, u64)>>,
     ranges: usize,
 }
 
 impl Timeouts {
     /// Note that `count` messages from `first` on may time out at `deadline`, node time in ms.
-    pub(crate) fn add(&mut self, deadline: u64, first: u64, count: u64) {
+    pub fn add(&mut self, deadline: u64, first: u64, count: u64) {
         let ranges = self.ticks.entry(deadline.div_ceil(TICK)).or_default();
         match ranges.last_mut() {
             Some((start, len)) if *start + *len == first => *len += count,
@@ -29,12 +29,12 @@ impl Timeouts {
     }
 
     /// When the earliest entry is due, node time in ms.
-    pub(crate) fn next(&self) -> Option<u64> {
+    pub fn next(&self) -> Option<u64> {
         self.ticks.first_key_value().map(|(tick, _)| tick * TICK)
     }
 
     /// Take the entries of the earliest tick if it is due at `now`.
-    pub(crate) fn take_due(&mut self, now: u64) -> Option<Vec<(u64, u64)>> {
+    pub fn take_due(&mut self, now: u64) -> Option<Vec<(u64, u64)>> {
         let first = self.ticks.first_entry().filter(|entry| entry.key() * TICK <= now)?;
         let ranges = first.remove();
         self.ranges -= ranges.len();
@@ -42,11 +42,15 @@ impl Timeouts {
     }
 
     /// Number of entries. When it far exceeds the messages in flight, the entries are rebuilt from the window.
-    pub(crate) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         self.ranges
     }
 
-    pub(crate) fn clear(&mut self) {
+    pub const fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn clear(&mut self) {
         *self = Self::default();
     }
 }

@@ -66,8 +66,12 @@ impl Window {
         self.used
     }
 
+    pub const fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Mark `count` messages from `first` on as delivered. They must not be in flight.
-    pub(crate) fn insert(&mut self, first: u64, count: u64, slot: Slot) {
+    pub fn insert(&mut self, first: u64, count: u64, slot: Slot) {
         assert!(slot.client != 0, "client numbers start at 1");
         let (mut at, end) = (first, first + count);
         while at < end {
@@ -153,7 +157,7 @@ impl Window {
     }
 
     /// The messages in flight in `first..end`, in order.
-    pub(crate) fn range(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, &Slot)> {
+    pub fn range(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, &Slot)> {
         let chunks = self.chunks.range(first / CHUNK..=end.saturating_sub(1).max(first) / CHUNK);
         let slots = chunks.flat_map(|(number, chunk)| (number * CHUNK..).zip(&chunk.slots));
         slots.filter(move |(sequence, slot)| slot.client != 0 && (first..end).contains(sequence))
