@@ -27,6 +27,8 @@ pub enum Capability {
     Throttles = 8,
     /// It follows the policies `priority` and `fair`.
     Sorting = 9,
+    /// It follows routes, and the policies `store` and `dead-to`.
+    Routes = 10,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -49,7 +51,8 @@ impl Capabilities {
         .with(Capability::Invitations)
         .with(Capability::Homes)
         .with(Capability::Throttles)
-        .with(Capability::Sorting);
+        .with(Capability::Sorting)
+        .with(Capability::Routes);
     /// What this node announces. New capabilities are added here, and not above.
     pub const OWN: Self = Self::OF_0_3;
 

@@ -233,7 +233,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let facts = server_facts(&figures, acceptor);
     health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
-    let (peers, served) = serve_http(http, &HttpState::new(figures, lookups, ports), &exiting);
+    let (peers, served) = serve_http(http, HttpState::new(figures, lookups, ports), &exiting).await;
     if let Some(tcp) = tcp {
         let relays = Arc::clone(&deliveries.relays);
         env.spawn.spawn(Box::pin(bruit_clients::serve(
@@ -272,14 +272,21 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     Ok((node, says))
 }
 
-/// Answer other nodes while the first result is kept, and clients until the node exits.
-fn serve_http(
+/// Answer other nodes while the first result is kept. Once the node has heard of routes and homes, answer clients until it exits.
+async fn serve_http(
     listeners: http::Listeners,
-    state: &HttpState,
+    state: HttpState,
     exiting: &Exiting,
 ) -> (Arc<http::App>, Vec<oneshot::Receiver<()>>) {
-    let sqs = (state.config.role == Role::Node).then(|| bruit_sqs::start(state, exiting));
-    (http::answer_peers(state, sqs.clone()), listeners.serve(state, sqs.as_ref(), exiting))
+    let sqs = (state.config.role == Role::Node).then(|| bruit_sqs::start(&state, exiting));
+    let queues = Arc::clone(&state.as_ref().queues);
+    state
+        .env
+        .spawn_until(exiting, Arc::clone(&queues).move_dead_letters(Arc::new(bruit_queues::DeadTo(queues))));
+    let peers = http::answer_peers(&state, sqs.clone());
+
+    state.mesh.hear_policies().await;
+    (peers, listeners.serve(&state, sqs.as_ref(), exiting))
 }
 
 /// What the broker needs to open the data directory.

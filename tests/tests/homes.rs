@@ -35,7 +35,7 @@ fn ids(mesh: &Mesh) -> Vec<String> {
     mesh.iter().map(Node::id).collect()
 }
 
-fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
+pub(crate) fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
 
@@ -64,7 +64,7 @@ fn publish_once(node: &Node, key: &str) -> Value {
 }
 
 /// Start a node again. It has a new address, and may have been killed before it had written down whom it knows.
-fn start_again(mesh: &mut Mesh, place: usize) {
+pub(crate) fn start_again(mesh: &mut Mesh, place: usize) {
     mesh[place].start_again();
     let other = &mesh[(place + 1) % mesh.iter().count()];
     other.http().post_ok(&format!("/mesh/join?peer={}", mesh[place].gossip_address()), "");
@@ -72,7 +72,7 @@ fn start_again(mesh: &mut Mesh, place: usize) {
     mesh.iter().for_each(wait_until_safe);
 }
 
-fn sqs(node: &Node, action: &str, body: &Value) -> Value {
+pub(crate) fn sqs(node: &Node, action: &str, body: &Value) -> Value {
     let body = body.to_string();
     let request = format!(
         "POST / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Amz-Target: AmazonSQS.{action}\r\n\

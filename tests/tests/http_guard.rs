@@ -32,6 +32,13 @@ scopes = ["read"]
 [[tokens]]
 token = "admin"
 scopes = ["admin"]
+
+[[tokens]]
+token = "shop"
+scopes = ["admin"]
+[[tokens.authorizations]]
+topic = "^(orders|shop[.].*)$"
+permissions = ["subscribe"]
 "#;
 
 struct Guarded {
@@ -363,4 +370,26 @@ fn no_answer_and_no_log_has_more_of_a_url_than_its_host() {
         assert!(text.contains(&server.address().to_string()) && !text.contains("S3CRET"), "{text}");
     }
     assert!(server.requests().iter().all(|request| request.contains("/S3CRET?key=S3CRET")));
+}
+
+#[test]
+fn passing_messages_on_needs_the_right_to_read_them() {
+    let guarded = Guarded::start("all");
+    for (target, allowed) in [
+        ("/routes/add?source=orders&target=mine", true),
+        ("/routes/add?source=shop.*&target=mine", true),
+        ("/policies/set?pattern=orders/*&key=dead-to&value=mine", true),
+        ("/routes/add?source=orders*&target=mine", false),
+        ("/routes/add?source=wages&target=mine", false),
+        ("/policies/set?pattern=wages&key=route:mine&value=all", false),
+        ("/policies/set?pattern=*/*&key=dead-to&value=mine", false),
+    ] {
+        let statuses = ["consumer", "admin", "shop"].map(|token| guarded.ask(token, "POST", target));
+        assert_eq!(statuses, [403, 403, if allowed { 200 } else { 403 }], "{target}");
+    }
+    assert_eq!(guarded.ask("producer", "POST", "/pub?topic=orders"), 200);
+    assert_eq!(
+        ask(guarded.node.http(), "admin", "GET", "/stats?format=json&topic=mine").json()["topics"][0]["depth"],
+        1
+    );
 }

@@ -122,6 +122,11 @@ const TESTS: &[(&str, &str)] = &[
         "gaps in the backlog of a channel with `priority` or `fair`",
         "node/broker/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
     ),
+    (
+        "topics that the [routes](routes.md) of a message reach",
+        "node/policy/src/routes/table.rs::a_message_reaches_a_limited",
+    ),
+    ("all copies that routes make of one publish", "tests/tests/routes.rs::a_publish_that_would_be_copied"),
     ("publishes on their way to homes", "homes::publishes_that_wait_for_a_home_are_bounded"),
     ("move tasks of a node", "node/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
     ("answers kept for ReceiveRequestAttemptId", "node/sqs/src/recent.rs::the_oldest_entries_make_room"),

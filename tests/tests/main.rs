@@ -78,6 +78,7 @@ mod releases;
 mod requests;
 mod retirement;
 mod rollout;
+mod routes;
 mod routing;
 mod sorting;
 mod statsd;

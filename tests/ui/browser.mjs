@@ -320,6 +320,28 @@ await step('acts', 'a policy is set, seen where it holds, and unset', async () =
   await page.close()
 })
 
+await step('acts', 'a route is added, seen at its topic, and removed', async () => {
+  const page = await open('policies')
+  const press = (name) => page.getByRole('button', { name, exact: true }).click()
+  await press('Add route…')
+  await page.getByLabel('From the topics').pressSequentially('ui.failed')
+  await page.getByLabel('To the topic').fill('ui.failed')
+  await press('Add route')
+  await page.locator('dialog .fault', { hasText: 'name another topic' }).waitFor()
+  await page.getByLabel('To the topic').fill('ui.audit')
+  await page.getByLabel('Only these messages').fill('header:type = paid')
+  await page.locator('dialog pre', { hasText: "bruit route add ui.failed ui.audit --only 'header:type = paid'" }).waitFor()
+  await press('Add route')
+  await page.getByText('The route is added.').waitFor()
+  await page.goto(`${home}topics/ui.failed`)
+  await page.locator('main[data-place="topics/ui.failed"]').waitFor()
+  const row = page.getByRole('row', { name: 'header:type = paid' })
+  await row.getByRole('button', { name: 'Remove…' }).click()
+  await press('Remove route')
+  await row.waitFor({ state: 'detached' })
+  await page.close()
+})
+
 await step('enters', 'a token opens the page, and closes it for what it does not allow', async () => {
   const page = await open('overview')
   const enter = async (token) => {

@@ -44,8 +44,9 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    ARRANGEMENTS, Backoff, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, LEASE_MAX, Policies,
-    Policy, Rate, SQS_DEDUPE, SQS_HOME, Throttle, glob_for, json_at, named_topic, span,
+    AND, ARRANGEMENTS, Backoff, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, LEASE_MAX,
+    Policies, Policy, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle, When,
+    glob_for, is_route, json_at, named_topic, span,
 };
 
 pub use self::{

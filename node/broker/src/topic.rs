@@ -37,6 +37,7 @@ use crate::{
 pub(crate) mod boundaries;
 pub(crate) mod browse;
 pub(crate) mod directory;
+mod entrance;
 mod events;
 mod figures;
 pub(crate) mod history;
@@ -66,8 +67,7 @@ pub struct Topic {
     is_restored: bool,
     /// Whether the node writes to it, so that clients may not.
     is_claimed: AtomicBool,
-    /// See [`Topic::has_home`].
-    has_home: AtomicBool,
+    entrance: entrance::Entrance,
     shared: Arc<Shared>,
     pub(super) stage: Mutex<Stage>,
     core: Mutex<Core>,
@@ -131,7 +131,7 @@ impl Topic {
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
         let syncs = AtomicBool::new(shared.syncs(key.name(), &policies));
         let is_replicated = AtomicBool::new(shared.replicates(&key, &policies));
-        let has_home = AtomicBool::new(policies.has_home(key.name().as_str()));
+        let entrance = entrance::Entrance::new(&policies, key.name().as_str());
         let (core, moves) = (Mutex::new(Core { first: next, ..Core::default() }), Arc::default());
         Arc::new(Self {
             number,
@@ -140,7 +140,7 @@ impl Topic {
             is_replicated,
             is_restored,
             is_claimed: AtomicBool::new(false),
-            has_home,
+            entrance,
             shared,
             stage,
             core,
@@ -234,7 +234,7 @@ impl Topic {
     pub(super) fn follow_policies(&self, policies: &Policies) {
         self.stage.lock().follow(policies.dedupe(self.name().as_str()), &self.shared.secret);
         self.syncs.store(self.shared.syncs(self.name(), policies), Ordering::Relaxed);
-        self.has_home.store(policies.has_home(self.name().as_str()), Ordering::Relaxed);
+        self.entrance.follow(policies, self.name().as_str());
         let is_replicated = self.shared.replicates(&self.key, policies);
         if self.is_replicated.swap(is_replicated, Ordering::Relaxed) != is_replicated {
             self.shared.request_resync(&self.key);

@@ -34,7 +34,7 @@ use self::{
     offline::{backup, journal},
     operate::{
         change, dead, debug, definitions, doctor, drain, events, health, history, join, key, lookup, members,
-        policy, pre_stop, topics, unauthorized, usage,
+        policy, pre_stop, route, topics, unauthorized, usage,
     },
     runtime::{block_on, block_on_with_worker},
     settings::Persona,
@@ -123,9 +123,11 @@ enum Command {
     Dead(dead::DeadArgs),
     /// Say what to do with topics and channels whose names match a pattern
     Policy(policy::PolicyArgs),
-    /// Write the topics, channels, pauses and policies of the mesh as TOML
+    /// Have topics pass copies of their messages on to others
+    Route(route::RouteArgs),
+    /// Write the topics, channels, pauses, policies and routes of the mesh as TOML
     Export(definitions::ExportArgs),
-    /// Make the mesh have the topics, channels, pauses and policies of a file
+    /// Make the mesh have the topics, channels, pauses, policies and routes of a file
     Import(definitions::ImportArgs),
     /// Show what takes up disk space
     Usage(usage::UsageArgs),
@@ -273,6 +275,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Replay(args) => block_on(history::replay(&args)),
         Command::Dead(args) => block_on(dead::run(&args)),
         Command::Policy(args) => block_on(policy::run(&args)),
+        Command::Route(args) => block_on(route::run(&args)),
         Command::Export(args) => block_on(definitions::export(&args)),
         Command::Import(args) => block_on(definitions::import(&args)),
         Command::Usage(args) => block_on(usage::run(&args)),

@@ -16,7 +16,7 @@ const GROUPS: [Group; 8] = [
     Group { task: "Everyday", commands: &["serve", "dev", "pub", "tail", "top", "doctor", "help"] },
     Group {
         task: "Manage topics and channels",
-        commands: &["topics", "channels", "topic", "channel", "policy", "export", "import"],
+        commands: &["topics", "channels", "topic", "channel", "policy", "route", "export", "import"],
     },
     Group {
         task: "Inspect, replay and forward messages",

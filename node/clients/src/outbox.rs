@@ -9,6 +9,7 @@ use std::{
 
 use bruit_broker::{Output, Refused, Settled, Ticket};
 use bruit_homes::Forwarded;
+use bruit_queues::Routed;
 use bruit_wire::nsq::{self, ClientError};
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
@@ -98,6 +99,26 @@ impl Outbox {
         self.owed_count += count;
         self.forwarded += bytes;
         self.owed.push_back(Owed::Forwarded { answer, bytes, count, command });
+    }
+
+    /// Owe `count` times `OK` once every topic has stored what was routed to it.
+    pub(super) fn acknowledge_routed(&mut self, routed: Routed, count: usize, command: &'static str) {
+        routed.tickets.into_iter().for_each(|ticket| self.acknowledge(ticket, 0, command));
+        routed
+            .forwarded
+            .into_iter()
+            .for_each(|(answer, bytes)| self.acknowledge_forwarded(answer, bytes, 0, command));
+        match self.owed.back_mut() {
+            Some(Owed::Acknowledgement { count: last @ 0, .. } | Owed::Forwarded { count: last @ 0, .. }) => {
+                *last = count;
+                self.owed_count += count;
+            }
+            Some(Owed::Acknowledgement { count: last, command: before, .. }) if *before == command => {
+                *last += count;
+                self.owed_count += count;
+            }
+            _ => (0..count).for_each(|_| self.reply(Bytes::from_static(&nsq::OK_FRAME))),
+        }
     }
 
     /// Bytes of publishes that homes have yet to answer.

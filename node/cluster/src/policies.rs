@@ -1,13 +1,17 @@
 //! Policies of the mesh: sets them, and has the broker follow them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::{Broker, Gates, HOME, Policies, Policy, glob_for, named_topic};
+use bruit_broker::{Broker, DEAD_TO, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, named_topic};
 use bruit_config::Config;
 use bruit_gossip::{Capability, Input, View};
 use bruit_wire::ChannelName;
+use tokio::time::timeout;
 
 use super::MeshHandle;
+
+/// How long a node that starts keeps clients waiting for the policies of its mesh.
+const FIRST_NEWS: Duration = Duration::from_secs(1);
 
 /// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the
 /// view that shows them.
@@ -25,6 +29,7 @@ pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
         HOME if value == "one" => Some(Capability::Homes),
         "rate" | "concurrency" => Some(Capability::Throttles),
         "priority" | "fair" => Some(Capability::Sorting),
+        _ if is_route(key) || key == DEAD_TO || (key, value) == (STORE, "off") => Some(Capability::Routes),
         _ => None,
     }
 }
@@ -117,6 +122,24 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
 }
 
 impl MeshHandle {
+    /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before misses
+    /// the routes and homes that it has not heard of.
+    pub async fn hear_policies(&self) {
+        let heard = async {
+            loop {
+                let shown = self.views_shown();
+                if self.has_settled() {
+                    return self.core.follow_policies().await;
+                }
+                self.view_after(shown).await;
+            }
+        };
+        if self.core.joining.lock().is_seeking() {
+            // Publishers go on while their node is cut off.
+            let _ = timeout(FIRST_NEWS, heard).await;
+        }
+    }
+
     /// Whether the mesh can keep one more policy, if this one is new.
     pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
         self.core.state.lock().mesh.has_room_for_policy(pattern, key)

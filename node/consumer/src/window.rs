@@ -61,7 +61,6 @@ pub enum NotYours {
 
 impl Window {
     /// Number of messages in flight.
-    #[expect(clippy::len_without_is_empty, reason = "nobody asks")]
     pub const fn len(&self) -> u64 {
         self.used
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, iter, sync::Arc};
 
 use bruit_wire::SharedMap;
 
-use super::{COPIES_MAX, Policy, Value};
+use super::{COPIES_MAX, Policy, Value, is_route, routes::Table};
 
 /// A policy and its parsed value.
 pub(super) type Entry = (Policy, Value);
@@ -19,6 +19,8 @@ pub(super) struct Index {
     /// How many ask for each number of copies, and how many bound a channel. That would take a look at every policy.
     copies: [isize; COPIES_MAX + 1],
     bounds: isize,
+    /// Routes are kept apart: thousands may be about one topic, and none decides anything else.
+    pub(super) routes: Table,
 }
 
 impl Index {
@@ -30,8 +32,9 @@ impl Index {
                 None => general.push(policy),
             }
         }
+        let (routes, general) = general.into_iter().partition(|policy: &Policy| is_route(&policy.key));
         let general = ranked(general);
-        let mut index = Self { general: Arc::clone(&general), ..Self::default() };
+        let mut index = Self { general: Arc::clone(&general), routes: Table::new(routes), ..Self::default() };
         index.count(&general, 1);
         named.into_iter().for_each(|(topic, policies)| index.replace(&topic, policies));
         index
@@ -40,6 +43,9 @@ impl Index {
     /// Replace the policies that name a topic.
     pub(super) fn replace(&mut self, topic: &str, policies: Vec<Policy>) {
         debug_assert!(policies.iter().all(|policy| named_topic(&policy.pattern) == Some(topic)));
+        let (routes, policies): (Vec<_>, _) = policies.into_iter().partition(|policy| is_route(&policy.key));
+        self.routes.replace(topic, &routes);
+
         let entries = ranked(policies);
         self.count(&entries, 1);
         let before = self.named.set(topic.into(), Some(entries).filter(|entries| !entries.is_empty()));

@@ -13,10 +13,10 @@ use super::{Policies, Policy, TIME_MAX, Value, key::Key, span};
 /// Which messages a channel wants.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Only {
-    key: Key,
-    values: Vec<String>,
+    pub(super) key: Key,
+    pub(super) values: Vec<String>,
     /// Whether `*` in a value stands for any characters.
-    are_patterns: bool,
+    pub(super) are_patterns: bool,
 }
 
 impl Only {
@@ -35,9 +35,19 @@ impl Only {
     }
 
     pub fn fits<'a>(&self, content: impl Into<Content<'a>>) -> bool {
-        let Some(key) = self.key.read(content) else { return false };
+        self.key.read(content).is_some_and(|key| self.accepts(&key))
+    }
+
+    /// Whether it is plain that no message fits both.
+    pub(super) fn excludes(&self, other: &Self) -> bool {
+        self.key == other.key
+            && !self.are_patterns
+            && !self.values.iter().any(|value| other.accepts(value.as_bytes()))
+    }
+
+    fn accepts(&self, key: &[u8]) -> bool {
         if self.are_patterns {
-            let key = String::from_utf8_lossy(&key);
+            let key = String::from_utf8_lossy(key);
             return self.values.iter().any(|pattern| matches(pattern, &key));
         }
         self.values.iter().any(|value| *value.as_bytes() == *key)

@@ -12,6 +12,7 @@ mod index;
 mod key;
 mod keyed;
 mod retries;
+mod routes;
 mod sort;
 mod throttle;
 mod written;
@@ -20,7 +21,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 pub use bruit_journal::replay::DEAD_SUFFIX;
 use bruit_journal::{Durability, matches};
-use bruit_wire::SharedMap;
+use bruit_wire::{SharedMap, TopicName};
 
 use self::{bounds::Then, index::Index};
 
@@ -30,12 +31,13 @@ pub use self::{
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
     retries::{Backoff, LEASE_MAX},
+    routes::{AND, DEAD_TO, Reached, Route, STORE, TARGETS_MAX, When, is_route},
     sort::{ARRANGEMENTS, Sort},
     throttle::{Rate, Throttle},
 };
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 17] = [
+pub const KEYS: [(&str, &str); 19] = [
     (
         "backoff",
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
@@ -47,6 +49,7 @@ pub const KEYS: [(&str, &str); 17] = [
         "1 to keep messages only on the node that takes them, up to 7 for at least that many nodes, or \
          default for as many nodes as --copies says",
     ),
+    ("dead-to", "the topic to which dead letters move on, such as failures"),
     (
         "dedupe",
         "for how long a publish with the same key as an earlier one adds nothing, such as \"5m by json:/id\"",
@@ -96,9 +99,10 @@ pub const KEYS: [(&str, &str); 17] = [
         "how many deliveries a channel may make in the whole mesh, with a unit of time, such as 100/s, 30/m or 5/10s",
     ),
     ("start", "where a new channel begins: first, or -1h for what was published in the last hour"),
+    ("store", "off for a topic that only passes its messages on by routes, or on"),
 ];
 /// Those that are about topics. The others are about channels.
-const OF_TOPICS: [&str; 5] = ["copies", "dedupe", "durability", "home", "keep"];
+const OF_TOPICS: [&str; 6] = ["copies", "dedupe", "durability", "home", "keep", STORE];
 /// Most copies that a policy may ask for.
 const COPIES_MAX: usize = 7;
 /// Longest time that a policy may name: ten years, in ms.
@@ -146,6 +150,7 @@ enum Value {
     Concurrency(u64),
     /// How many nodes keep each message; `None` for as many as `--copies` says.
     Copies(Option<usize>),
+    DeadTo(TopicName),
     Dedupe(Arc<Dedupe>),
     Durability(Durability),
     /// In ms.
@@ -163,6 +168,7 @@ enum Value {
     Sort(Arc<Sort>),
     /// How long ago, in ms.
     Start(u64),
+    Store(bool),
 }
 
 /// All policies.
@@ -189,6 +195,9 @@ impl Policy {
 
     fn parse(&self) -> Result<Value, String> {
         let Self { pattern, key, value } = self;
+        if is_route(key) {
+            return Route::of(self).map(|_| Value::Carried);
+        }
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-#*/".contains(c);
         let slashes = pattern.matches('/').count();
         if pattern.is_empty() || slashes > 1 || !pattern.chars().all(allowed) {
@@ -224,6 +233,13 @@ impl Policy {
                 _ => None,
             },
             "home" => ["one", "any"].contains(&value.as_str()).then(|| Value::Home(value == "one")),
+            STORE => ["on", "off"].contains(&value.as_str()).then(|| Value::Store(value == "on")),
+            DEAD_TO if named_topic(pattern) == Some(value) => {
+                return Err(format!(
+                    "every channel of {value} would get those dead letters again: name another topic, or run bruit dead redrive"
+                ));
+            }
+            DEAD_TO => Some(Value::DeadTo(routes::target_of(value)?)),
             "keep" => keep(value),
             "lease" => retries::lease(value),
             "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),

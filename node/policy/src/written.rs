@@ -2,7 +2,7 @@
 
 use bruit_wire::{parse_duration, parse_size};
 
-use super::{Only, Policy, SIZES, TIMES, doubts, scaled, span};
+use super::{Only, Policy, Route, SIZES, TIMES, When, doubts, is_route, scaled, span};
 
 /// Quotation marks that may end what another one of their line has begun.
 const QUOTES: [&str; 3] = ["\"“”„‟", "'‘’‚‛", "«»"];
@@ -30,6 +30,7 @@ impl Policy {
         match self.key.as_str() {
             "only" if patterns(value).is_some() => doubts::of_patterns(value),
             "only" if !is_exact(value) => comparison(value).ok()?.doubt,
+            key if is_route(key) => When::Only(value.strip_prefix("only ")?.to_owned()).doubt(),
             "keep" => doubts::of_keep(value),
             "order" | "dedupe" | "priority" | "fair" => doubts::of_key(value),
             _ => None,
@@ -44,6 +45,7 @@ impl Policy {
         let value = self.value.trim();
         self.value = match self.key.as_str() {
             "only" => only(value)?,
+            key if is_route(key) => Route::of(&self)?.to_policy().value,
             "expire" | "max-depth" | "max-attempts" => match value.rsplit_once(' ') {
                 Some((limit, then))
                     if then.starts_with(char::is_alphabetic) && scaled(then, &TIMES).is_none() =>

@@ -1,7 +1,8 @@
 //! What clients can do with queues, whichever protocol they speak. The operations are methods of [`Queues`]. They take names and
 //! an [`Author`], and fail with an [`Error`]. A protocol parses, checks rights, calls one of them, and words the answer.
 //!
-//! Messages go through [`publish`] and [`pull`], and workers answer through [`bruit_pull`]. Queues begin in [`create`], and are paused, emptied and deleted in
+//! Messages go through [`publish`], [`routing`] and [`pull`], workers answer through [`bruit_pull`], and [`moving`] takes dead letters on.
+//! Queues begin in [`create`], and are paused, emptied and deleted in
 //! [`change`]. [`exists`], [`survey`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who
 //! changed what.
 //!
@@ -16,11 +17,13 @@ mod count;
 mod create;
 mod error;
 mod exists;
+mod moving;
 mod policies;
 mod publish;
 mod pull;
 mod queues;
 mod recent_changes;
+mod routing;
 mod sums;
 mod survey;
 
@@ -32,9 +35,11 @@ pub use self::{
     create::{establish_pulled, subscribing},
     error::Error,
     exists::Existence,
+    moving::{DeadTo, Destination, MOVED_MAX},
     policies::PolicyChange,
-    publish::{Published, Publisher},
+    publish::{Published, Publisher, Taken},
     queues::Queues,
+    routing::{MESSAGE_OVERHEAD, Message, ROUTED_GROUP_MAX, Routed, Router, stores},
     sums::Sums,
     survey::{Absent, Survey},
 };

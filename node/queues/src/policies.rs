@@ -1,6 +1,6 @@
 //! Setting and unsetting policies in the whole mesh.
 
-use bruit_broker::{ARRANGEMENTS, HOME, Policy, SQS_HOME};
+use bruit_broker::{ARRANGEMENTS, HOME, Policy, SQS_HOME, STORE, is_route};
 use bruit_cluster::{
     ask::{Missing, NodeName},
     policies::capability_for,
@@ -98,7 +98,23 @@ impl Queues {
     /// The error says what to do first.
     pub fn check_policy(&self, policy: &Policy) -> Result<(), Error> {
         self.check_capabilities(&policy.key, &policy.value)?;
+        self.check_store(policy)?;
         self.check_arrangement(policy)
+    }
+
+    /// Refuse `store=off` for a topic with channels, where it would change nothing.
+    fn check_store(&self, policy: &Policy) -> Result<(), Error> {
+        if (policy.key.as_str(), policy.value.as_str()) != (STORE, "off") {
+            return Ok(());
+        }
+        let view = self.node.mesh.view();
+        let mut topics = view.topics().into_iter().filter(|topic| policy.matches_topic(topic.as_str()));
+        let found = topics.find_map(|topic| Some((view.channels(topic.as_str()).into_iter().next()?, topic)));
+        let Some((channel, topic)) = found else { return Ok(()) };
+        Err(Error::InvalidPolicy(format!(
+            "{topic} has to store its messages for the channel {channel}: move its consumers to the target of a route, and run bruit \
+             channel delete {topic} {channel}"
+        )))
     }
 
     /// Refuse to give a channel a second one of `order`, `priority` and `fair`.
@@ -137,6 +153,7 @@ impl Queues {
             return Ok(());
         };
         let NodeName { node, host } = NodeName::of(older);
+        let key = if is_route(key) { "routes" } else { key };
         Err(Error::InvalidPolicy(format!(
             "{host} ({node}) runs a release that does not know {key}: upgrade it first, or have it forgotten if it is gone"
         )))

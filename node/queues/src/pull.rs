@@ -4,7 +4,10 @@ use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use bruit_gossip::Name;
 use bruit_pull::{Leased, Pull, Queue, Via};
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, timeout_at},
+};
 
 use crate::{error::Error, queues::Queues};
 
@@ -34,7 +37,7 @@ impl Queues {
     /// # Errors
     /// The node cannot consume the channel now.
     pub async fn pull_existing(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
-        let _place = self.pull_places.try_acquire().map_err(|_| self.refuse_pull(Error::TooManyPulls))?;
+        let _place = self.place_to_wait()?;
         let began = Instant::now();
         loop {
             let has_room = timeout_at(began + pull.wait.max(ROOM_WAIT), self.answers.until_room()).await;
@@ -52,6 +55,14 @@ impl Queues {
                 return Ok(pulled?);
             }
         }
+    }
+
+    /// One of the places for requests that wait for messages. It is free again once the result is dropped.
+    ///
+    /// # Errors
+    /// All are taken.
+    pub fn place_to_wait(&self) -> Result<SemaphorePermit<'_>, Error> {
+        self.pull_places.try_acquire().map_err(|_| self.refuse_pull(Error::TooManyPulls))
     }
 
     fn refuse_pull(&self, why: Error) -> Error {

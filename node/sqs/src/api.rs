@@ -1,23 +1,19 @@
 //! What all requests share: the node, and the little that the API remembers.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use bruit_broker::Refused;
 use bruit_env::exit::Exiting;
-use bruit_gossip::View;
 use bruit_http::{front::Front, reply::ApiError};
 use bruit_monitor::figures::Sources;
 use bruit_pull::{Leased, Queue, Receipt};
 use bruit_queues::Queues;
 use http::StatusCode;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
     checksum::{Uuid, uuid},
@@ -101,21 +97,6 @@ impl Api {
             .text(topic, CHANNEL, FULL_NAME)
             .and_then(|full| QueueName::parse(&format!("{full}/{channel}")));
         full.filter(|full| full.topic() == topic).or_else(|| QueueName::parse(&format!("{topic}/{channel}")))
-    }
-
-    /// Wait for `interval`, and then until the mesh has a policy with this key. Return the view that has it.
-    pub(crate) async fn next_round(&self, interval: Duration, key: &str) -> Arc<View> {
-        let mesh = &self.node().mesh;
-        loop {
-            sleep(interval).await;
-            // Read the count before the view, so that no newer view is missed.
-            let (shown, view) = (mesh.views_shown(), mesh.view());
-            if view.policies().any(|policy| policy.key == key) {
-                return view;
-            }
-            drop(view);
-            mesh.view_after(shown).await;
-        }
     }
 }
 

@@ -7,7 +7,7 @@
 //! Nothing is stored here, and the work is done by [`bruit_queues`].
 //! The [`catalogue`] says which queues exist, their [`settings`] are policies, a message's attributes are headers ([`content`]), and a receive is
 //! a pull. A FIFO queue is a topic with a home, which [`store`]s all its messages. The
-//! [`mover`] takes dead letters to their queue.
+//! [`mover`] says which queue gets dead letters, and marks them.
 //!
 //! **Invariants:** only CreateQueue creates a queue. No message blocks a queue, whoever has published it.
 
@@ -48,6 +48,8 @@ use self::api::Api;
 /// Start the API's tasks, and return what answers its requests.
 pub fn start(front: &impl AsRef<Front>, exit: &Exiting) -> Arc<dyn Extension> {
     let api = Arc::new(Api::new(front.as_ref().clone(), exit.clone()));
-    api.node().env.spawn_until(exit, mover::redrive(Arc::clone(&api)));
+    api.node()
+        .env
+        .spawn_until(exit, Arc::clone(&front.as_ref().queues).move_dead_letters(Arc::clone(&api) as _));
     api
 }

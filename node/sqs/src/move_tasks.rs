@@ -5,6 +5,7 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 use bruit_cluster::ask::{INTERACTIVE, NORMAL};
 use bruit_http::reply::hinted;
 use bruit_pull::{Leased, Outcome};
+use bruit_queues::MOVED_MAX;
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -120,10 +121,12 @@ impl Run {
     /// Move no more than there were at the start, or messages that die again would go round for ever.
     async fn move_all(&self) -> Result<()> {
         let (began, mut left) = (Instant::now(), self.task.to_move);
-        let most = self.task.per_second.map_or(mover::BATCH_MAX, |rate| rate.div_ceil(10));
+        let most = self.task.per_second.map_or(MOVED_MAX, |rate| rate.div_ceil(10));
         while left > 0 && self.update(|task| task.status) == Some(Status::Running) {
             self.api.check_still_there(&self.source)?;
-            let leased = mover::take(&self.api, &self.source.queue, most.min(left), EMPTY_AFTER).await?;
+            let leased =
+                self.api.queues().take_to_move(&self.source.queue, most.min(left), EMPTY_AFTER).await;
+            let leased = leased.map_err(|why| Kind::ServiceUnavailable.because(why))?;
             if leased.is_empty() {
                 break;
             }
@@ -149,7 +152,7 @@ impl Run {
                 None => Err(Kind::InvalidParameterValue.because("CouldNotDetermineMessageSource")),
             };
             if moved.is_err() {
-                mover::settle(&self.api, &self.source.queue, leased, Outcome::Unseen);
+                self.api.queues().settle_moved(&self.source.queue, leased, Outcome::Unseen);
                 return moved;
             }
             self.update(|task| task.moved += same.len() as u64);

@@ -12,7 +12,7 @@ use super::{
     HttpState,
     handlers::{
         change, dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options,
-        ping, policies, probes, publish, pull, queues, stats, tail, unauthorized, usage,
+        ping, policies, probes, publish, pull, queues, routes, stats, tail, unauthorized, usage,
     },
     openapi,
     parameters::{Parameter, flag, number, optional_number, text},
@@ -23,6 +23,9 @@ use super::{
 /// The parameters that select messages.
 const SELECTION: [Parameter; 7] =
     [text("topic"), text("channel"), text("from"), text("to"), text("zone"), text("id"), text("contains")];
+
+/// The parameters that name a route, and who changes it.
+const ROUTE: [Parameter; 5] = [text("source"), text("target"), text("only"), flag("otherwise"), text("by")];
 
 /// The parameters that name pulled messages.
 const RECEIPTS: [Parameter; 3] = [text("topic"), text("channel"), text("receipt")];
@@ -55,7 +58,7 @@ fn nsqd() -> Vec<Route> {
     ]
 }
 
-/// Changes to queues, as in nsqd, and to policies.
+/// Changes to queues, as in nsqd, and to policies and routes.
 fn changes() -> Vec<Route> {
     let routes = [
         post("/topic/create", Admin, change::create_topic).never_dry(),
@@ -72,6 +75,8 @@ fn changes() -> Vec<Route> {
             .takes(&["pattern", "key", "value", "by"].map(text))
             .takes(&[flag("force")]),
         post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
+        post("/routes/add", Admin, routes::add).takes(&ROUTE).takes(&[flag("force")]),
+        post("/routes/remove", Admin, routes::remove).takes(&ROUTE),
     ];
     routes.map(Route::audited_below).into()
 }
@@ -158,6 +163,8 @@ fn bruit() -> Vec<Route> {
         get("/policies/losses", Screen, policies::losses)
             .takes(&["pattern", "key", "value"].map(text))
             .takes(&[flag("force")]),
+        get("/routes", Read, routes::list).takes(&[text("topic")]),
+        post("/routes/explain", Read, routes::explain).takes(&[text("topic")]),
         get("/mesh/keys", Read, keys::offer).lenient().takes(&[]),
         post("/mesh/keys", Admin, keys::change).lenient().takes(&[]),
         get("/mesh/members", Read, mesh::members).lenient().takes(&[]),
@@ -198,6 +205,7 @@ mod tests {
                 "/messages" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack" | "/nack"
                 | "/extend" => Consume,
                 "/ui/data" | "/policies/losses" => Screen,
+                "/routes/explain" => Read,
                 _ if route.method == "GET" => Read,
                 _ => Admin,
             };

@@ -22,7 +22,7 @@ const ANSWERS: [(&str, &str); 6] = [
     ("/messages", "Messages"),
 ];
 /// The endpoints that take a body.
-const WITH_BODY: [&str; 4] = ["/pub", "/mpub", "/publish", "/config/{option}"];
+const WITH_BODY: [&str; 5] = ["/pub", "/mpub", "/publish", "/routes/explain", "/config/{option}"];
 
 /// Describe `routes`, except those of the web UI.
 pub(super) fn document(routes: &[Route]) -> Value {
@@ -88,7 +88,7 @@ fn is_required(route: &Route, name: &str) -> bool {
     match name {
         "topic" => changes || matches!(route.right, Right::Consume | Right::LookUp) || path == "/channels",
         "channel" => changes || path == "/messages/errors",
-        "receipt" | "pattern" | "key" | "peer" | "node" | "level" | "client" => true,
+        "receipt" | "source" | "target" | "pattern" | "key" | "peer" | "node" | "level" | "client" => true,
         "value" => changes,
         _ => false,
     }

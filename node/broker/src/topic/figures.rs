@@ -21,6 +21,8 @@ pub struct TopicStats {
     pub paused: bool,
     /// Publishes that repeated an earlier one, and added nothing.
     pub repeat_count: u64,
+    /// Messages that were stored nowhere, because the topic only routes and no route took them.
+    pub unrouted_count: u64,
 }
 
 impl Topic {
@@ -58,6 +60,7 @@ impl Topic {
             message_bytes: tail.message_bytes,
             paused: core.paused,
             repeat_count,
+            unrouted_count: self.entrance.unrouted.load(Ordering::Relaxed),
         }
     }
 }

@@ -172,11 +172,11 @@ impl<'a> Stager<'a> {
 }
 
 impl Topic {
-    /// Begin to stage messages with `timestamp`, in ns since the epoch.
+    /// Whether the topic takes publishes now.
     ///
     /// # Errors
-    /// Publishes are currently refused, or the topic is being deleted.
-    pub fn stager(self: &Arc<Self>, timestamp: i64) -> Result<Stager<'_>, Refused> {
+    /// It does not, for this reason.
+    pub fn check_open(&self) -> Result<(), Refused> {
         if self.is_reserved() || self.is_claimed.load(Ordering::Relaxed) {
             return Err(Refused::Reserved);
         }
@@ -187,6 +187,15 @@ impl Topic {
             self.shared().admission.check_running()?;
             self.check_memory()?;
         }
+        Ok(())
+    }
+
+    /// Begin to stage messages with `timestamp`, in ns since the epoch.
+    ///
+    /// # Errors
+    /// Publishes are currently refused, or the topic is being deleted.
+    pub fn stager(self: &Arc<Self>, timestamp: i64) -> Result<Stager<'_>, Refused> {
+        self.check_open()?;
         let stage = self.stage.lock();
         if stage.closed {
             return Err(Refused::Exiting);

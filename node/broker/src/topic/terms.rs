@@ -1,6 +1,6 @@
 //! What a topic with a home tells of its terms: see [`Gate`].
 
-use std::{io, sync::atomic::Ordering};
+use std::io;
 
 use bruit_journal::ranges::RangeSet;
 use bruit_policy::Gate;
@@ -13,11 +13,6 @@ const SEARCH_STEPS: u32 = 12;
 const SEARCH_BYTES: usize = 256 * 1024;
 
 impl Topic {
-    /// Whether publishes have to go to the topic's home, which may be this node.
-    pub fn has_home(&self) -> bool {
-        self.has_home.load(Ordering::Relaxed)
-    }
-
     /// The term of the first of a channel's `unfinished` messages that later ones have to wait for. `None` if there is none.
     ///
     /// Two kinds of message have no place in an order, and could hold the channel up for long: those without its key, and those

@@ -164,9 +164,16 @@ impl Http {
     }
 
     async fn request(&self, method: Method, target: &str, body: Bytes) -> anyhow::Result<Answer> {
-        let request = Request::builder().method(method).uri(target).body(body)?;
+        self.send(Request::builder().method(method).uri(target).body(body)?).await
+    }
+
+    /// Send a request with headers of its own.
+    ///
+    /// # Errors
+    /// As [`Http::get`].
+    pub(crate) async fn send(&self, request: Request<Bytes>) -> anyhow::Result<Answer> {
         let mut bounds = CHOSEN_BOUNDS.get().copied().unwrap_or(NODE_BOUNDS);
-        if target.starts_with("/mesh/leave") {
+        if request.uri().path() == "/mesh/leave" {
             // The node first waits for running jobs, for as long as its `--stop-timeout` says.
             bounds.answer = Duration::from_millis(bruit_broker::LEASE_MAX);
         }

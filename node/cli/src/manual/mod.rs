@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 40] = [
+const PAGES: [Page; 41] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -54,6 +54,7 @@ const PAGES: [Page; 40] = [
     page!("homes", "One order, and each message once, across all nodes"),
     page!("throttling", "Limit the rate and the concurrency of a channel"),
     page!("priorities", "Urgent messages first, and tenants in turn"),
+    page!("routes", "Copy messages to other topics; dead letters that move on"),
     page!("tools", "Publish, read, archive and forward from the command line"),
     page!("durability", "What OK promises, and what crashes and full disks do"),
     page!("copies", "When a node is lost: who has copies, and who takes over"),

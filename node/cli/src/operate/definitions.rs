@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
-use bruit_broker::{Policy, SQS_HOME, is_dead_letter_channel};
+use bruit_broker::{Policy, SQS_HOME, is_dead_letter_channel, is_route};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -170,7 +170,10 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
         consent::obtain(&consequence, args.careful.yes || (loss.is_none() && !consent::can_ask()))?;
     }
     for step in &steps {
-        if let Step::Policy { pattern, key, value } = step {
+        // A route costs no message, and there may be thousands.
+        if let Step::Policy { pattern, key, value } = step
+            && !is_route(key)
+        {
             policy::confirm(http, (pattern, key, value.as_deref()), step.force(), args.careful).await?;
         }
         step.take(http).await?;

@@ -16,6 +16,7 @@ pub(crate) mod lookup;
 pub(crate) mod members;
 pub(crate) mod policy;
 pub(crate) mod pre_stop;
+pub(crate) mod route;
 pub(crate) mod topics;
 pub(crate) mod unauthorized;
 pub(crate) mod usage;

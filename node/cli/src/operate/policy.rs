@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, env, process::ExitCode};
 use anyhow::{anyhow, bail};
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{HomeRow, Losses, PolicyRow};
-use bruit_broker::{KEYS, SQS_HOME};
+use bruit_broker::{KEYS, SQS_HOME, is_route};
 use bruit_cluster::ask::{At, Missing};
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
@@ -180,14 +180,7 @@ async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyho
         }
         _ => answer.ensure_success()?,
     }
-    answer.print_warning();
-
-    // The answer is JSON only if it has nodes to name.
-    let missing: Vec<Missing> = match answer.json() {
-        Ok(document) => http::read(&document["missing"], "did it, but reports it")?,
-        Err(_) => Vec::new(),
-    };
-    let reach = if missing.is_empty() { " on all nodes".to_owned() } else { later(&missing) };
+    let reach = reach(&answer)?;
     let value = understood.as_deref().or(value);
     table::print(&format!("{key} is {} for {pattern}{reach}\n", value.unwrap_or("unset")))?;
     let attempts = value.and_then(|value| value.split(' ').next()?.parse().ok());
@@ -198,6 +191,23 @@ async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyho
         );
     }
     Ok(())
+}
+
+/// Print the warning of a change, and return where it applies, as the end of a sentence.
+pub(super) fn reach(answer: &http::Answer) -> anyhow::Result<String> {
+    answer.print_warning();
+    // The answer is JSON only if it has nodes to name.
+    let missing: Vec<Missing> = match answer.json() {
+        Ok(document) => http::read(&document["missing"], "did it, but reports it")?,
+        Err(_) => Vec::new(),
+    };
+    Ok(if missing.is_empty() { " on all nodes".to_owned() } else { later(&missing) })
+}
+
+/// The parameter that says who makes a change, if that is known.
+pub(super) fn author() -> String {
+    let by = env::var("USER").unwrap_or_default();
+    if by.is_empty() { String::new() } else { format!("&by={}", escaped(by)) }
 }
 
 /// What happens to which queues.
@@ -239,9 +249,7 @@ fn describe(found: &Losses) -> String {
 
 /// The request that sets a policy, or unsets it if there is no value.
 pub(crate) fn target(pattern: &str, key: &str, value: Option<&str>) -> String {
-    let by = env::var("USER").unwrap_or_default();
-    let by = if by.is_empty() { String::new() } else { format!("&by={}", escaped(by)) };
-    let named = format!("pattern={}&key={}{by}", escaped(pattern), escaped(key));
+    let named = format!("pattern={}&key={}{}", escaped(pattern), escaped(key), author());
     match value {
         Some(value) => format!("/policies/set?{named}&value={}", escaped(value)),
         None => format!("/policies/unset?{named}"),
@@ -261,7 +269,8 @@ pub(crate) async fn shared(http: &Http) -> anyhow::Result<Vec<(String, String, S
 
 async fn list(show: &ShowArgs, target: &str) -> anyhow::Result<ExitCode> {
     let document = show.node.http().json(target).await?;
-    let policies = read(&document)?;
+    let mut policies = read(&document)?;
+    policies.retain(|policy| !is_route(&policy.key));
     let home: Option<HomeRow> = http::read(&document["home"], "names the topic's home")?;
     let table = if policies.is_empty() { "no policies\n".to_owned() } else { rendered(&policies) };
     show.print(&document, |_| format!("{table}{}", home.as_ref().map(home_line).unwrap_or_default()))

@@ -124,7 +124,7 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     let mut introduction = Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION")))
         .following_https(is_https)
         .with(&options)?;
-    let headers = args.header_block()?;
+    let headers = header_block(&args.headers)?;
     if !args.headers.is_empty() {
         introduction = introduction.with_headers();
     }
@@ -183,18 +183,22 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-impl PublishArgs {
-    fn header_block(&self) -> anyhow::Result<HeaderBlock> {
-        let mut block = HeaderBlock::default();
-        for header in &self.headers {
-            let at = header.find([':', '=']).with_context(|| format!("-H {header:?}: write NAME: VALUE"))?;
-            // In lower case, as over HTTP, so that workers find a header under one name.
-            let (name, value) = (header[..at].trim().to_ascii_lowercase(), header[at + 1..].trim());
-            block.add(&name, value.as_bytes()).context("-H")?;
-        }
-        Ok(block)
+/// The headers that `-H` gives.
+///
+/// # Errors
+/// One of them is malformed.
+pub(crate) fn header_block(headers: &[String]) -> anyhow::Result<HeaderBlock> {
+    let mut block = HeaderBlock::default();
+    for header in headers {
+        let at = header.find([':', '=']).with_context(|| format!("-H {header:?}: write NAME: VALUE"))?;
+        // In lower case, as over HTTP, so that workers find a header under one name.
+        let (name, value) = (header[..at].trim().to_ascii_lowercase(), header[at + 1..].trim());
+        block.add(&name, value.as_bytes()).context("-H")?;
     }
+    Ok(block)
+}
 
+impl PublishArgs {
     fn format(&self) -> Format {
         Format {
             delimiter: self.delimiter.unwrap_or(b'\n'),

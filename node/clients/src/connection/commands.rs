@@ -7,6 +7,7 @@ use std::{
 
 use bruit_broker::{NotYours, Refused, RequeueError, Topic};
 use bruit_homes::{Batch, Mode};
+use bruit_queues::{MESSAGE_OVERHEAD, Message, ROUTED_GROUP_MAX, Router};
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
@@ -156,17 +157,26 @@ impl Connection {
 
     /// Stage a message, together with the publishes to the same topic that have already been read after it: one
     /// lock, one record.
-    fn publish(&mut self, name: &str, body: &[u8], behind: &[u8]) -> Result<usize, ClientError> {
+    fn publish<'a>(&mut self, name: &str, body: &'a [u8], behind: &'a [u8]) -> Result<usize, ClientError> {
         let failed = |why: Refused| refused("PUB", &why);
         let topic = self.topic(name).map_err(failed)?;
-        let Group { count, taken, error } = if topic.has_home() {
+        let Group { count, taken, error } = if topic.is_routed() {
+            let mut messages = Vec::new();
+            let group = self.take_group(name, (body, behind), ROUTED_GROUP_MAX, |body| {
+                messages.push((body.into(), Duration::ZERO))
+            });
+            self.route(&topic, &messages, group.count, "PUB")?;
+            group
+        } else if topic.has_home() {
             let mut batch = Batch::new(Mode::Together, (1, (body.len() + behind.len()).min(GROUP_MAX)));
-            let group = self.take_group(name, body, behind, |body| batch.push(body.into(), Duration::ZERO));
+            let group = self
+                .take_group(name, (body, behind), GROUP_MAX, |body| batch.push(body.into(), Duration::ZERO));
             self.forward(&topic, batch, group.count, "PUB")?;
             group
         } else {
             let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
-            let group = self.take_group(name, body, behind, |body| stager.push(0, std::iter::once(body)));
+            let group = self
+                .take_group(name, (body, behind), GROUP_MAX, |body| stager.push(0, std::iter::once(body)));
             self.outbox.acknowledge(stager.finish(Some(&self.client.signal)), group.count, "PUB");
             group
         };
@@ -174,21 +184,27 @@ impl Connection {
         error.map_or(Ok(taken), Err)
     }
 
-    /// Hand `push` a body, and those of the publishes to the same topic that stand right `behind` it.
-    fn take_group(&mut self, name: &str, body: &[u8], behind: &[u8], mut push: impl FnMut(&[u8])) -> Group {
+    /// Hand `push` a body, and those of the publishes to the same topic that stand right `behind` it, up to `most` bytes.
+    fn take_group<'a>(
+        &mut self,
+        name: &str,
+        (body, behind): (&'a [u8], &'a [u8]),
+        most: usize,
+        mut push: impl FnMut(&'a [u8]),
+    ) -> Group {
         push(body);
-        let (mut count, mut taken, mut bytes) = (1, 0, body.len());
+        let (mut count, mut taken, mut bytes) = (1, 0, body.len() + MESSAGE_OVERHEAD);
         let mut error = None;
-        while bytes < GROUP_MAX {
+        while bytes < most {
             // Anything except a publish to this topic is decoded again by the caller; the decoder allows that.
             match self.decoder.decode(&behind[taken..], &self.session.rules) {
                 Ok(Decoded::Command { command: Command::Publish { topic: other, body }, consumed })
-                    if other == name =>
+                    if other == name && bytes + body.len() + MESSAGE_OVERHEAD <= most =>
                 {
                     push(body);
                     count += 1;
                     taken += consumed;
-                    bytes += body.len();
+                    bytes += body.len() + MESSAGE_OVERHEAD;
                 }
                 Ok(_) => break,
                 Err(found) => {
@@ -215,6 +231,24 @@ impl Connection {
         Ok(())
     }
 
+    /// Store the messages of `count` commands in every topic that their routes lead to, and in their own unless that only routes.
+    fn route(
+        &mut self,
+        topic: &Arc<Topic>,
+        messages: &[Message<'_>],
+        count: usize,
+        command: &'static str,
+    ) -> Result<(), ClientError> {
+        let (signal, sequence) = (Some(&self.client.signal), Some(&*self.sequence.get_or_insert_default()));
+        let router = Router { broker: &self.broker, mesh: &self.mesh, homes: &self.homes, signal, sequence };
+        let mut routed = router.route(topic, messages).map_err(|why| refused(command, &why))?;
+        if !routed.passes(topic) {
+            router.store(topic, messages, &mut routed).map_err(|why| refused(command, &why))?;
+        }
+        self.outbox.acknowledge_routed(routed, count, command);
+        Ok(())
+    }
+
     fn stage<'a>(
         &mut self,
         name: &str,
@@ -229,11 +263,15 @@ impl Connection {
         let with_headers = with_headers.map_err(|why| ClientError::bad_headers(command, &why))?;
 
         let topic = self.topic(name).map_err(failed)?;
-        if topic.has_home() {
-            let mut batch = Batch::new(Mode::Together, (count, bytes));
-            let messages = with_headers.unwrap_or_else(|| bodies.map(Content::from).collect());
-            messages.into_iter().for_each(|content| batch.push(content, Duration::from_millis(delay)));
+        if topic.is_routed() || topic.has_home() {
+            let contents = with_headers.unwrap_or_else(|| bodies.map(Content::from).collect());
+            let messages = contents.into_iter().map(|content| (content, Duration::from_millis(delay)));
             self.published += count as u64;
+            if topic.is_routed() {
+                return self.route(&topic, &Vec::from_iter(messages), 1, command);
+            }
+            let mut batch = Batch::new(Mode::Together, (count, bytes));
+            messages.for_each(|(content, delay)| batch.push(content, delay));
             return self.forward(&topic, batch, 1, command);
         }
         let due = topic.due(delay).map_err(failed)?;

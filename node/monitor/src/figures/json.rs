@@ -89,6 +89,7 @@ impl Serialize for Nsq<'_, TopicRow> {
         map.serialize_entry("message_count", &stats.message_count)?;
         map.serialize_entry("message_bytes", &stats.message_bytes)?;
         unless_empty(&mut map, "repeat_count", stats.repeat_count)?;
+        unless_empty(&mut map, "unrouted_count", stats.unrouted_count)?;
         map.serialize_entry("paused", &stats.paused)?;
         map.serialize_entry("e2e_processing_latency", &LatencyJson::of(row.local.latency.as_ref()))?;
         map.serialize_entry("durability", row.local.durability)?;

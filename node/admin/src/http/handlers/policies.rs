@@ -2,7 +2,8 @@
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{
-    Broker, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, Sifted, dead_letter_channel, glob_for,
+    Broker, DEAD_TO, ERRORS, EVENTS, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, STORE, Sifted,
+    dead_letter_channel, glob_for, is_route,
 };
 use bruit_cluster::{
     ask::{At, Missing, NodeName, SCAN, Who},
@@ -16,6 +17,7 @@ use bruit_wire::{
     auth::Scope,
     human::{counted, grouped},
 };
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -169,6 +171,7 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         report.keyed = sifting::keyed(&topics, &policy).await;
         report.notes = notes(&policy, view);
         report.notes.extend(note_on_home(&policy, view, &after));
+        report.notes.extend(note_on_routing(&policy, view, &after));
         report.value = Some(policy.value);
     }
     let lost = |Loss { topic, channel, messages, dead }| call.here(Lost { topic, channel, messages, dead });
@@ -285,6 +288,19 @@ fn note_on_home(policy: &Policy, view: &View, after: &Policies) -> Option<String
         .then(|| format!("{meaning}, unless the topic has a home: bruit policy set '{topics}' home=one"))
 }
 
+/// What becomes of messages that have nowhere to go.
+fn note_on_routing(Policy { pattern, key, value }: &Policy, view: &View, after: &Policies) -> Option<String> {
+    match key.as_str() {
+        STORE if value == "off" => Some(format!(
+            "messages that take no route are dropped; to keep them: bruit route add '{pattern}' TOPIC --otherwise"
+        )),
+        DEAD_TO if !view.knows(value) && !after.is_routed(value) => {
+            Some(format!("dead letters stay where they are until {value} exists: bruit topic create {value}"))
+        }
+        _ => None,
+    }
+}
+
 /// `POST /policies/set?pattern=&key=&value=&by=`
 pub(crate) async fn set(call: Call) -> Answer {
     change(&call, Some(call.query.required("value")?)).await
@@ -296,11 +312,17 @@ pub(crate) async fn unset(call: Call) -> Answer {
 }
 
 async fn change(call: &Call, value: Option<String>) -> Answer {
-    let pattern = call.query.required("pattern")?;
-    let key = call.query.required("key")?;
+    apply(call, (&call.query.required("pattern")?, &call.query.required("key")?), value.as_deref()).await
+}
+
+/// Set a policy, or unset it if there is no value.
+pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Option<&str>) -> Answer {
+    if value.is_some() && (is_route(key) || key == DEAD_TO) {
+        check_may_read(call, pattern)?;
+    }
     let is_forced = call.query.flag("force", false);
     let PolicyChange { is_saved, missing } =
-        call.queues().set_policy(&pattern, &key, value.as_deref(), is_forced, &call.author()).await?;
+        call.queues().set_policy(pattern, key, value, is_forced, &call.author()).await?;
 
     let warning = if is_saved { "" } else { UNSAVED };
     Ok(match reply::late_nodes(&missing) {
@@ -311,6 +333,24 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
         }
         Some(late) => reply::text(format!("{warning}{late}\n")),
     })
+}
+
+/// Whoever sends messages on to another topic could read them there.
+fn check_may_read(call: &Call, pattern: &str) -> Result<(), ApiError> {
+    let Some(grant) = call.grant().filter(|_| !call.state.is_open()) else { return Ok(()) };
+    let source = Policy { pattern: pattern.to_owned(), key: String::new(), value: String::new() };
+    let topics = pattern.split('/').next().unwrap_or_default();
+    // A pattern also stands for the topics that are yet to come. A token that covers these odd names is meant to cover them all.
+    let future = ["q", "7.Z_-x"].map(|any| topics.replace('*', any));
+    let known = call.state.mesh.view().topics().into_iter().map(|topic| topic.to_string());
+    let known = known.filter(|topic| source.matches_topic(topic) && topic != EVENTS && topic != ERRORS);
+    if known.chain(future).all(|topic| grant.may_consume(&topic)) {
+        return Ok(());
+    }
+    let why = format!(
+        "that would pass on the messages of {topics}: use a token that may also subscribe to all of them"
+    );
+    Err(ApiError::sentence(StatusCode::FORBIDDEN, why))
 }
 
 #[cfg(test)]

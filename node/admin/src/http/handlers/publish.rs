@@ -9,7 +9,7 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_queues::Published;
+use bruit_queues::{Published, Taken};
 use bruit_wire::{TopicName, nsq::Content, show_duration};
 use http::StatusCode;
 use serde_json::json;
@@ -88,9 +88,17 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     // Only now, or the time that the body and the wait have taken would be added to `at`.
     let delay = schedule(&call.query, limits, state.broker.clock().mesh_wall())?;
     let outcome = publisher.one(&topic, content, delay).await;
-    Ok(answer(outcome, |id| match id {
-        Some(id) => reply::json(&json!({ "id": id.to_string() })),
-        None => reply::json(&json!({ "duplicate": true })),
+    let targets = outcome.as_ref().ok().and_then(|published| published.targets);
+    Ok(answer(outcome, |taken| {
+        let mut said = match taken {
+            Taken::As(id) => json!({ "id": id.to_string() }),
+            Taken::Repeat => json!({ "duplicate": true }),
+            Taken::Passed => json!({}),
+        };
+        if let Some(targets) = targets {
+            said["routed"] = targets.into();
+        }
+        reply::json(&said)
     }))
 }
 
@@ -142,7 +150,7 @@ pub(crate) async fn store_bare(state: &HttpState, topic: &TopicName, body: &[u8]
 
 fn answer<T>(outcome: Result<Published<T>, Refused>, success: impl FnOnce(T) -> Response) -> Response {
     match outcome {
-        Ok(Published { ids, too_few_copies }) => reply::with_copies(success(ids), too_few_copies),
+        Ok(Published { ids, too_few_copies, .. }) => reply::with_copies(success(ids), too_few_copies),
         Err(refused) => refusal(&refused),
     }
 }

@@ -22,7 +22,7 @@ macro_rules! files {
 const INDEX: &str = include_str!("page/index.html");
 const STYLE: &str = concat!(include_str!("page/theme.css"), include_str!("page/ui.css"));
 /// Each comes after those that it imports.
-static MODULES: [(&str, &str); 21] = files![
+static MODULES: [(&str, &str); 22] = files![
     "dom.js",
     "live.js",
     "format.js",
@@ -36,6 +36,7 @@ static MODULES: [(&str, &str); 21] = files![
     "screens/activity.js",
     "screens/overview.js",
     "screens/policies.js",
+    "screens/routes.js",
     "screens/topic.js",
     "screens/channel.js",
     "screens/clients.js",

@@ -3,6 +3,7 @@ import { h } from '../dom.js'
 import { count, counted } from '../format.js'
 import { aside, post, query } from '../live.js'
 import { badge, button, facts, finder, heading, listing, may, panel } from '../parts.js'
+import { routing } from './routes.js'
 
 /** What holds for which topics and channels. The nodes say which policies there are. */
 export const policies = {
@@ -26,7 +27,7 @@ export const policies = {
         note: topic && 'the most specific pattern decides',
         label: 'Policies',
         id: (row) => `${row.pattern} ${row.key}`,
-        rows: said?.policies ?? [],
+        rows: said?.policies.filter(({ key }) => !key.startsWith('route:')) ?? [],
         empty: refused ? refused.message : topic ? `No policy speaks of ${state.find}.` : said ? 'No policy is set. Every queue is as NSQ has it.' : '',
         columns: [
           { name: 'Pattern', cell: (row) => h('b', row.pattern) },
@@ -45,6 +46,7 @@ export const policies = {
           },
         ],
       }),
+      routing(data, set, tools, topic),
       panel({ title: 'What can be decided' }, facts(keys.map(({ key, says }) => [h('code', key), says]))),
     ]
   },

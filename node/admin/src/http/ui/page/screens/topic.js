@@ -6,6 +6,7 @@ import { replaying, skipping } from '../history.js'
 import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, panel, ranges } from '../parts.js'
 import { liveTail } from '../tail.js'
 import { holding } from './policies.js'
+import { routing } from './routes.js'
 
 export const topic = {
   ask: ({ find }, [topic]) => ({ topic, find }),
@@ -95,6 +96,7 @@ function numbers(topic, data, state, set, tools) {
       ],
     }),
     holding(data, set, tools, name),
+    routing(data, set, tools, name, true),
   ]
 }
 

@@ -1,0 +1,149 @@
+//! `/routes`: which topics get copies of what is published to others.
+
+use bruit_access::message_headers;
+use bruit_broker::{Policy, Route, TARGETS_MAX, When, is_route};
+use bruit_cluster::policies::uncovered;
+use bruit_http::reply::{self, Answer, ApiError};
+use bruit_wire::{TopicName, nsq::Content};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::policies;
+use crate::http::call::Call;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteRow {
+    pub source: String,
+    pub target: String,
+    /// The conditions, with ` && ` between them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub only: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub otherwise: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub by: String,
+    /// `None` if it comes from the settings of this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_ms: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Routes {
+    pub routes: Vec<RouteRow>,
+}
+
+/// Where a message would go, beginning with the topic of its publish.
+#[derive(Serialize, Deserialize)]
+pub struct Explained {
+    pub topics: Vec<ReachedRow>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct ReachedRow {
+    pub topic: TopicName,
+    pub stores: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<RouteRow>,
+}
+
+impl RouteRow {
+    fn of(Route { source, target, when }: Route) -> Self {
+        let otherwise = when == When::Otherwise;
+        let only = if let When::Only(text) = when { Some(text) } else { None };
+        Self { source, target: target.to_string(), only, otherwise, ..Self::default() }
+    }
+}
+
+/// The routes of the whole mesh, each with the policy that it is.
+fn shared(call: &Call) -> Vec<(Route, bruit_gossip::Policy)> {
+    let view = call.state.mesh.view();
+    let read = |it: &bruit_gossip::Policy| {
+        let policy = Policy { pattern: it.pattern.clone(), key: it.key.clone(), value: it.value.clone() };
+        Some((Route::of(&policy).ok()?, it.clone()))
+    };
+    view.policies().filter(|it| is_route(&it.key)).filter_map(read).collect()
+}
+
+/// `GET /routes?topic=`: all routes, or those that lead to or from a topic.
+pub(crate) async fn list(call: Call) -> Answer {
+    let (view, topic) = (call.state.mesh.view(), call.query.text("topic"));
+    let shared = shared(&call).into_iter().map(|(route, policy)| (route, policy.by, Some(policy.set_ms)));
+    let own = uncovered(&view, &call.state.config.policies).filter_map(|policy| Route::of(policy).ok());
+    let routes = shared
+        .chain(own.map(|route| (route, "settings of this node".to_owned(), None)))
+        .filter(|(route, ..)| {
+            topic.as_ref().is_none_or(|topic| route.leaves(topic) || route.target.as_str() == topic)
+        })
+        .map(|(route, by, set_ms)| RouteRow { by, set_ms, ..RouteRow::of(route) });
+    Ok(reply::json(&Routes { routes: routes.collect() }))
+}
+
+/// The route that a request names.
+fn named(call: &Call) -> Result<Route, ApiError> {
+    let query = &call.query;
+    let when = match (query.first("only"), query.flag("otherwise", false)) {
+        (Some(_), true) => {
+            return Err(ApiError::bad(
+                "write either only or otherwise: add a route for each if you want both",
+            ));
+        }
+        (Some(text), false) => When::Only(text),
+        (None, true) => When::Otherwise,
+        (None, false) => When::Always,
+    };
+    Route::new(&query.required("source")?, &query.required("target")?, when).map_err(ApiError::invalid)
+}
+
+/// `POST /routes/add?source=&target=&only=&otherwise=&by=&force=`
+pub(crate) async fn add(call: Call) -> Answer {
+    call.refuse_body().await?;
+    let doubt = call.query.first("only").and_then(|typed| When::Only(typed).doubt());
+    if let Some(doubt) = doubt.filter(|_| !call.query.flag("force", false)) {
+        return Err(ApiError::invalid(doubt));
+    }
+    let Policy { pattern, key, value } = named(&call)?.to_policy();
+    policies::apply(&call, (&pattern, &key), Some(&value)).await
+}
+
+/// `POST /routes/remove?source=&target=&only=&otherwise=&by=`: the only route between two topics needs no conditions.
+pub(crate) async fn remove(call: Call) -> Answer {
+    call.refuse_body().await?;
+    let wanted = named(&call)?;
+    let mut between = shared(&call);
+    between.retain(|(route, _)| (&route.source, &route.target) == (&wanted.source, &wanted.target));
+    let policy = match (between.iter().find(|(route, _)| *route == wanted), &between[..]) {
+        (Some((_, policy)), _) => policy,
+        (None, [(_, policy)]) if wanted.when == When::Always => policy,
+        (None, [_, _, ..]) if wanted.when == When::Always => {
+            return Err(ApiError::invalid(format!(
+                "there are {} routes {wanted}: say which one, with only or otherwise",
+                between.len()
+            )));
+        }
+        (None, _) => {
+            let why = format!("the mesh has no route {wanted}; `bruit route ls` lists all");
+            return Err(ApiError::sentence(StatusCode::NOT_FOUND, why));
+        }
+    };
+    policies::apply(&call, (&policy.pattern, &policy.key), None).await
+}
+
+/// `POST /routes/explain?topic=`: takes a message as `/publish` does, and stores nothing.
+pub(crate) async fn explain(call: Call) -> Answer {
+    let (state, topic): (_, TopicName) = (&call.state, call.query.name("topic")?);
+    let block = message_headers::from_http(&call.request.headers).map_err(ApiError::invalid)?;
+    let body = call.body(state.config.limits.max_msg_size, "MSG_TOO_BIG").await?;
+
+    let policies = state.broker.policies();
+    let reached = policies.route(&topic, std::iter::once(Content { headers: block.headers(), body: &body }));
+    let reached = reached.ok_or_else(|| {
+        ApiError::invalid(format!("it would reach more than {TARGETS_MAX} topics, and be refused"))
+    })?;
+    let topics = reached.into_iter().map(|it| ReachedRow {
+        stores: bruit_queues::stores(&state.broker, &state.mesh, &policies, it.topic),
+        topic: it.topic.clone(),
+        route: it.by.cloned().map(RouteRow::of),
+    });
+    Ok(reply::json(&Explained { topics: topics.collect() }))
+}

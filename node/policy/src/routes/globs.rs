@@ -1,0 +1,81 @@
+//! Finds the few of many patterns that a text may match. Pure.
+
+use std::collections::BTreeMap;
+
+/// Values by patterns in which `*` stands for any characters. A pattern is filed under the longer one of its two literal ends, so a
+/// search takes one lookup for each length that these have.
+#[derive(Debug)]
+pub(super) struct Globs<T>(BTreeMap<Part, BTreeMap<Box<[u8]>, Vec<T>>>);
+
+/// What has to be equal in a text, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Whole,
+    First(usize),
+    Last(usize),
+}
+
+impl Part {
+    fn of(self, text: &[u8]) -> Option<&[u8]> {
+        match self {
+            Self::Whole => Some(text),
+            Self::First(len) => text.get(..len),
+            Self::Last(len) => text.get(text.len().checked_sub(len)?..),
+        }
+    }
+}
+
+impl<T> Default for Globs<T> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<T> Globs<T> {
+    /// Add a value. Unless `is_pattern`, a `*` in the text stands for itself.
+    pub(super) fn add(&mut self, text: &str, is_pattern: bool, value: T) {
+        let part = match text.find('*').zip(text.rfind('*')).filter(|_| is_pattern) {
+            None => Part::Whole,
+            Some((first, last)) if first >= text.len() - last - 1 => Part::First(first),
+            Some((_, last)) => Part::Last(text.len() - last - 1),
+        };
+        let literal = part.of(text.as_bytes()).unwrap_or_default();
+        self.0.entry(part).or_default().entry(literal.into()).or_default().push(value);
+    }
+
+    /// The values of all patterns that match, and maybe of some that do not.
+    pub(super) fn candidates<'a, 't>(
+        &'a self,
+        text: &'t [u8],
+    ) -> impl Iterator<Item = &'a T> + use<'a, 't, T> {
+        self.0.iter().filter_map(move |(part, values)| values.get(part.of(text)?)).flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn no_pattern_that_matches_is_missed(patterns in prop::collection::vec("[ab*]{1,5}", 0..12), text in "[ab]{0,5}") {
+            let mut globs = Globs::default();
+            patterns.iter().for_each(|pattern| globs.add(pattern, true, pattern));
+            let found = Vec::from_iter(globs.candidates(text.as_bytes()).copied());
+            prop_assert!(patterns.iter().all(|it| found.contains(&it) || !bruit_journal::matches(it, &text)));
+        }
+    }
+
+    #[test]
+    fn patterns_that_begin_or_end_otherwise_are_not_looked_at() {
+        let mut globs = Globs::default();
+        for number in 0..10_000 {
+            [format!("a{number}"), format!("b{number}.*"), format!("*.c{number}")]
+                .iter()
+                .for_each(|it| globs.add(it, true, number));
+        }
+        assert_eq!(Vec::from_iter(globs.candidates(b"b17.c4711")), [&17, &4711]);
+    }
+}

@@ -1,0 +1,213 @@
+//! Follows routes from the topic of a publish to all that get it. Pure.
+//!
+//! Routes chain: a target's own routes apply too. A message visits each topic once, so it is stored there once, and rings end.
+//! The work depends on the routes that a message takes, and hardly on how many others there are.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bruit_wire::{SharedMap, TopicName, nsq::Content};
+
+use super::{Route, When, conditions, globs::Globs, is_source};
+use crate::{Key, Only, Policies, Policy};
+
+/// Most topics that one message may reach.
+pub const TARGETS_MAX: usize = 10_000;
+
+/// All routes. Parts are shared, so a copy for one changed topic is cheap.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Table {
+    named: SharedMap<Arc<str>, Arc<Junction>>,
+    /// Those with a `*` in their source.
+    general: Arc<Globs<Junction>>,
+}
+
+/// The routes with one source.
+#[derive(Debug, Default)]
+struct Junction {
+    source: String,
+    always: Vec<Route>,
+    otherwise: Vec<Route>,
+    conditional: Vec<(Route, Vec<Only>)>,
+    /// The places in `conditional`, by what the first condition asks of each key.
+    by_key: Vec<(Key, Globs<usize>)>,
+}
+
+/// A topic that messages of a publish get to.
+#[derive(Debug)]
+pub struct Reached<'a> {
+    pub topic: &'a TopicName,
+    /// The route by which the first of them came. `None` for the topic of the publish.
+    pub by: Option<&'a Route>,
+    /// Their places in the publish, in order.
+    pub messages: Vec<usize>,
+    junctions: Vec<&'a Junction>,
+}
+
+impl Table {
+    /// A table of the routes among `policies` whose sources have a `*`.
+    pub(crate) fn new(policies: Vec<Policy>) -> Self {
+        let mut by_source = BTreeMap::<String, Vec<Policy>>::new();
+        policies
+            .into_iter()
+            .for_each(|policy| by_source.entry(policy.pattern.clone()).or_default().push(policy));
+        let mut general = Globs::default();
+        for (source, policies) in by_source {
+            general.add(&source, true, Junction::new(&source, &policies));
+        }
+        Self { named: SharedMap::default(), general: Arc::new(general) }
+    }
+
+    /// Replace the routes that name a topic as their source.
+    pub(crate) fn replace(&mut self, topic: &str, policies: &[Policy]) {
+        self.named
+            .set(topic.into(), (!policies.is_empty()).then(|| Arc::new(Junction::new(topic, policies))));
+    }
+
+    /// Whether any route leads away from a topic.
+    pub(super) fn leave(&self, topic: &str) -> bool {
+        self.junctions(topic).next().is_some()
+    }
+
+    fn junctions<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Junction> + use<'a, 't> {
+        let general =
+            self.general.candidates(topic.as_bytes()).filter(move |it| is_source(&it.source, topic));
+        self.named.get(topic).map(|junction| &**junction).into_iter().chain(general)
+    }
+
+    fn reach<'a>(&'a self, topic: &'a TopicName, by: Option<&'a Route>) -> Reached<'a> {
+        Reached { topic, by, messages: Vec::new(), junctions: self.junctions(topic.as_str()).collect() }
+    }
+}
+
+impl Junction {
+    /// Those of `policies` that this version understands.
+    fn new(source: &str, policies: &[Policy]) -> Self {
+        let mut junction = Self { source: source.to_owned(), ..Self::default() };
+        for route in policies.iter().filter_map(|policy| Route::of(policy).ok()) {
+            match &route.when {
+                When::Always => junction.always.push(route),
+                When::Otherwise => junction.otherwise.push(route),
+                When::Only(text) => junction.add_conditional(conditions(text), route),
+            }
+        }
+        junction
+    }
+
+    fn add_conditional(&mut self, conditions: Vec<Only>, route: Route) {
+        let Some(first) = conditions.first() else { return };
+        let at = self.by_key.iter().position(|(key, _)| *key == first.key).unwrap_or_else(|| {
+            self.by_key.push((first.key.clone(), Globs::default()));
+            self.by_key.len() - 1
+        });
+        for value in &first.values {
+            self.by_key[at].1.add(value, first.are_patterns, self.conditional.len());
+        }
+        self.conditional.push((route, conditions));
+    }
+
+    /// Add the routes with conditions that a message meets.
+    fn add_fitting<'a>(&'a self, content: Content<'_>, taken: &mut Vec<&'a Route>) {
+        for (key, places) in &self.by_key {
+            let Some(value) = key.read(content) else { continue };
+            let candidates = places.candidates(&value).map(|place| &self.conditional[*place]);
+            taken.extend(
+                candidates.filter(|(_, all)| all.iter().all(|it| it.fits(content))).map(|(route, _)| route),
+            );
+        }
+    }
+}
+
+impl Policies {
+    /// The topics that the messages of a publish get to, beginning with its own. `None` if one of the messages gets to more than
+    /// [`TARGETS_MAX`] others.
+    pub fn route<'a, 'm>(
+        &'a self,
+        topic: &'a TopicName,
+        messages: impl Iterator<Item = Content<'m>>,
+    ) -> Option<Vec<Reached<'a>>> {
+        let table = &self.index.routes;
+        let (mut reached, mut places) = (vec![table.reach(topic, None)], BTreeMap::from([(topic, 0)]));
+        let (mut to_leave, mut taken) = (Vec::new(), Vec::new());
+        for (message, content) in messages.enumerate() {
+            reached[0].messages.push(message);
+            to_leave.push(0);
+            let mut targets = 0;
+            while let Some(here) = to_leave.pop() {
+                let junctions = &reached[here].junctions;
+                junctions.iter().for_each(|junction| junction.add_fitting(content, &mut taken));
+                if taken.is_empty() {
+                    taken.extend(junctions.iter().flat_map(|junction| &junction.otherwise));
+                }
+                taken.extend(junctions.iter().flat_map(|junction| &junction.always));
+
+                for route in taken.drain(..) {
+                    let there = *places.entry(&route.target).or_insert_with(|| {
+                        reached.push(table.reach(&route.target, Some(route)));
+                        reached.len() - 1
+                    });
+                    if reached[there].messages.last() != Some(&message) {
+                        reached[there].messages.push(message);
+                        to_leave.push(there);
+                        targets += 1;
+                    }
+                }
+                if targets > TARGETS_MAX {
+                    return None;
+                }
+            }
+        }
+        Some(reached)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::policy;
+
+    /// Each topic that `bodies` get to from `topic`, with their places.
+    fn reached(policies: &Policies, topic: &str, bodies: &[&str]) -> Option<Vec<String>> {
+        let topic = TopicName::new(topic).unwrap();
+        let reached = policies.route(&topic, bodies.iter().map(|body| body.as_bytes().into()))?;
+        let mut shown =
+            Vec::from_iter(reached.iter().skip(1).map(|it| format!("{} {:?}", it.topic, it.messages)));
+        shown.sort();
+        Some(shown)
+    }
+
+    #[test]
+    fn a_message_takes_every_route_that_fits_and_otherwise_only_if_none_with_a_condition_does() {
+        let routes = [
+            "ev route:de:1 only json:/c = de,at",
+            "ev route:paid:1 only json:/t ~ *.paid && json:/c = de",
+            "e* route:paid:2 only json:/t ~ invoice.*",
+            "ev route:strays otherwise",
+            "* route:audit all",
+        ];
+        let policies = Policies::new(routes.into_iter().map(policy));
+        let bodies =
+            [r#"{"c":"de","t":"invoice.paid"}"#, r#"{"c":"at","t":"x.paid"}"#, r#"{"c":"fr"}"#, "no JSON"];
+        assert_eq!(
+            reached(&policies, "ev", &bodies).unwrap(),
+            ["audit [0, 1, 2, 3]", "de [0, 1]", "paid [0]", "strays [2, 3]"]
+        );
+        assert!(policies.is_routed("other") && !policies.is_routed("bruit.events"));
+    }
+
+    #[test]
+    fn routes_chain_and_rings_end() {
+        let policies = Policies::new(
+            ["a route:b all", "b route:c all", "c route:a all", "c route:b all"].into_iter().map(policy),
+        );
+        assert_eq!(reached(&policies, "a", &["x", "y"]).unwrap(), ["b [0, 1]", "c [0, 1]"]);
+        let without = policies.with_topics([("b", Vec::new())].into_iter());
+        assert_eq!(reached(&without, "a", &["x"]).unwrap(), ["b [0]"]);
+    }
+
+    #[test]
+    fn a_message_reaches_a_limited_number_of_topics() {
+        let many = |count| Policies::new((0..count).map(|number| policy(&format!("a route:t{number} all"))));
+        assert_eq!(reached(&many(TARGETS_MAX), "a", &["x"]).map(|all| all.len()), Some(TARGETS_MAX));
+        assert_eq!(reached(&many(TARGETS_MAX + 1), "a", &["x"]), None);
+    }
+}

@@ -1,0 +1,198 @@
+//! Routes, topics that only route, and dead letters that move on.
+
+use bruit_tests::{FrameKind, Mesh, Node, Options, command, command::bruit_with, texts, wait};
+use serde_json::{Value, json};
+
+use crate::{
+    cli_mesh::asked,
+    copies::{copying, destroy},
+    history::said,
+    homes::{numbers, sqs},
+};
+
+/// The messages that a topic stores in the whole mesh.
+fn stored(node: &Node, topic: &str) -> Vec<Value> {
+    let page = node.http().get(&format!("/messages?topic={topic}&n=1000")).json();
+    page["messages"].as_array().cloned().unwrap_or_default()
+}
+
+/// Their bodies, sorted.
+fn bodies(node: &Node, topic: &str) -> Vec<String> {
+    let mut bodies = Vec::from_iter(
+        stored(node, topic).iter().map(|it| it["body"].as_str().unwrap_or_default().to_owned()),
+    );
+    bodies.sort();
+    bodies
+}
+
+fn route(node: &Node, words: &[&str]) -> String {
+    said(node, &[&["route"], words].concat())
+}
+
+#[test]
+fn every_protocol_is_routed_and_ok_means_that_the_copies_outlast_the_node() {
+    let mut mesh = copying(3, &Options::new());
+    said(&mesh[1], &["channel", "create", "shop.eu", "c"]);
+    said(&mesh[1], &["policy", "set", "ledger", "home=one"]);
+    route(&mesh[1], &["add", "shop.*", "audit"]);
+    route(&mesh[1], &["add", "audit", "ledger"]);
+
+    let (node, all) = (&mesh[0], numbers(0..600));
+    let mut publisher = node.client();
+    publisher.publish("shop.eu", &all[0]);
+    publisher.publish_all("shop.us", &all[1..3]);
+    publisher.publish_deferred("shop.us", 1, &all[3]);
+    node.http().post_ok("/pub?topic=shop.eu", &all[4]);
+    node.http().post_ok("/mpub?topic=shop.eu", all[5..7].join("\n"));
+    assert_eq!(node.http().post("/publish?topic=shop.us", &all[7]).json()["routed"], 2);
+    sqs(
+        node,
+        "SendMessage",
+        &json!({ "QueueUrl": "http://localhost/000000000000/shop.eu/c", "MessageBody": all[8] }),
+    );
+    publisher.send(Vec::from_iter(all[9..].iter().flat_map(|it| command("PUB shop.us", it.as_bytes()))));
+    all[9..].iter().for_each(|_| publisher.expect_ok());
+    publisher.publish("shopping", "not routed");
+    publisher.expect_silence();
+
+    destroy(&mut mesh[0]);
+    for topic in ["audit", "ledger"] {
+        wait::until("a replica serves it", || bodies(&mesh[1], topic).len() == all.len());
+        mesh[2].consumer(topic, "c", 100).collect(&all);
+    }
+}
+
+#[test]
+fn an_exchange_sorts_by_conditions_and_counts_what_it_drops() {
+    let node = Node::start();
+    route(
+        &node,
+        &["add", "events", "billing", "--only", "json:/type ~ invoice.*", "--only", "json:/land == \"de\""],
+    );
+    route(&node, &["add", "events", "billing", "--only", "header:urgent = yes"]);
+    said(&node, &["policy", "set", "events", "store=off"]);
+    let [paid, foreign] =
+        [r#"{"type":"invoice.paid","land":"de"}"#, r#"{"type":"invoice.paid","land":"fr"}"#];
+
+    let explained = route(&node, &["explain", "events", foreign, "-H", "Urgent: yes", "-o", "table"]);
+    assert!(explained.contains("billing") && explained.contains("header:urgent = yes"), "{explained}");
+    assert!(route(&node, &["explain", "events", foreign, "-o", "table"]).contains("no topic would store"));
+    node.client().publish_all("events", &[paid, foreign]);
+    node.client().publish("events", "nobody wants it");
+    assert_eq!(node.http().post("/publish?topic=events", foreign).json(), json!({ "routed": 0 }));
+    assert_eq!(node.topic_stats("events").expect("it exists")["unrouted_count"], 3);
+
+    route(&node, &["add", "events", "strays", "--otherwise"]);
+    node.client().publish_all("events", &[paid, foreign]);
+    assert_eq!(
+        [bodies(&node, "billing"), bodies(&node, "strays"), bodies(&node, "events")],
+        [&[paid; 2][..], &[foreign], &[]]
+    );
+
+    // A consumer of the exchange itself is not left waiting.
+    let mut consumer = node.consumer("events", "late", 1);
+    node.client().publish("events", "x");
+    assert_eq!(texts(&consumer.finish_messages(1)), ["x"]);
+}
+
+#[test]
+fn routes_are_listed_exported_imported_and_removed_and_a_new_node_knows_them_at_once() {
+    let (first, other) = (Node::start(), Node::start());
+    route(&first, &["add", "a", "b"]);
+    route(&first, &["add", "b", "a"]);
+    route(&first, &["add", "b", "c", "--only", "body = x"]);
+    route(&first, &["add", "b", "c", "--only", "body = y"]);
+    assert_eq!(said(&first, &["policy", "ls", "-o", "table"]), "no policies\n");
+
+    let (export, address) = (said(&first, &["export"]), other.http_address().to_string());
+    assert_eq!(bruit_with(&["import", "-", "--node", &address], &[], export.as_bytes()).code, Some(0));
+    assert_eq!(said(&other, &["export"]), export);
+
+    let new = Options::new().join(&other).start();
+    new.client().publish("a", "x");
+    assert_eq!(["a", "b", "c"].map(|topic| bodies(&new, topic)), [["x"]; 3], "once each, despite the ring");
+
+    assert!(asked(&new, &["route", "rm", "b", "c"]).stderr.contains("say which one"));
+    route(&new, &["rm", "b", "c", "--only", "body == 'x'"]);
+    assert!(route(&other, &["ls", "c", "-o", "table"]).contains("body = y"));
+    route(&new, &["rm", "b", "c"]);
+    assert_eq!(asked(&new, &["route", "rm", "b", "c"]).code, Some(3));
+    other.client().publish("a", "y");
+    assert_eq!(bodies(&other, "c"), ["x"]);
+}
+
+#[test]
+fn a_full_target_refuses_the_publish_before_any_topic_has_it() {
+    let node = Node::start();
+    said(&node, &["channel", "create", "slow", "c"]);
+    said(&node, &["policy", "set", "slow/c", "max-depth=1 refuse"]);
+    route(&node, &["add", "t", "fast"]);
+    route(&node, &["add", "t", "slow"]);
+    node.client().publish_all("t", &["1", "2"]);
+    wait::until("it is full", || node.channel_stats("slow", "c").is_some_and(|it| it["full"] == true));
+
+    let mut publisher = node.client();
+    publisher.send(command("PUB t", b"3"));
+    let frame = publisher.frame();
+    assert!(
+        frame.kind == FrameKind::Error && format!("{frame:?}").contains("in the topic slow"),
+        "{frame:?}"
+    );
+    assert_eq!(node.http().post("/pub?topic=t", "4").status, 503);
+    assert_eq!(["t", "fast"].map(|topic| bodies(&node, topic)), [["1", "2"]; 2]);
+}
+
+#[test]
+fn a_publish_that_would_be_copied_too_often_is_refused() {
+    let node = Node::start();
+    (0..60).for_each(|number| node.http().post_ok(&format!("/routes/add?source=t&target=t{number}"), ""));
+    let refused = node.http().post("/mpub?topic=t", vec!["x".repeat(1_000_000); 5].join("\n"));
+    assert!(refused.status == 503 && refused.text().contains("more than 256 MiB"), "{refused:?}");
+    node.client().publish("t", "small");
+    assert_eq!(bodies(&node, "t59"), ["small"]);
+}
+
+#[test]
+fn what_could_never_work_is_refused_with_what_to_write() {
+    let node = Node::start();
+    said(&node, &["channel", "create", "t", "c"]);
+    for (words, says) in [
+        (&["route", "add", "shop.#", "audit"][..], "as in shop.*"),
+        (&["route", "add", "t", "t"], "another topic"),
+        (&["route", "add", "t/c", "u"], "its topic alone"),
+        (&["route", "add", "t", "u", "--only", "header:key ~ order.#"], "write *"),
+        (&["route", "add", "t", "u", "--only", "body = a", "--only", "body = b"], "a route for each"),
+        (&["policy", "set", "t", "store=off"], "bruit channel delete t c"),
+        (&["policy", "set", "t/c", "dead-to=t"], "name another topic"),
+        (&["policy", "set", "t/c", "dead-to=u/c"], "not the name of a topic"),
+    ] {
+        let ended = asked(&node, words);
+        assert!(ended.code == Some(1) && ended.stderr.contains(says), "{words:?}: {ended:?}");
+    }
+    assert_eq!(route(&node, &["ls", "-o", "table"]), "no routes\n");
+}
+
+#[test]
+fn dead_letters_move_on_once_their_target_exists_and_a_ring_of_them_ends() {
+    let mesh = Mesh::start(2);
+    said(&mesh[0], &["channel", "create", "t", "c"]);
+    said(&mesh[0], &["policy", "set", "t/c", "max-attempts=1", "dead-to=failures"]);
+    mesh[0].client().publish("t", "bad");
+    let mut consumer = mesh[1].consumer("t", "c", 1);
+    let first = consumer.message();
+    consumer.requeue(&first.id, 0);
+    mesh[0].wait_for("t", "c.dead", "depth", 1);
+
+    route(&mesh[1], &["add", "failures", "t"]);
+    for _ in 0..10 {
+        let again = consumer.message();
+        consumer.requeue(&again.id, 0);
+    }
+    mesh[0].wait_for("t", "c.dead", "deferred_count", 1);
+    let moved = stored(&mesh[1], "failures");
+    assert_eq!(
+        moved[0]["headers"],
+        json!({ "bruit.dead-from": "t/c", "bruit.dead-id": first.id, "bruit.dead-moves": "1" })
+    );
+    assert_eq!((moved.len(), &moved[9]["body"]), (10, &json!("bad")));
+}
