@@ -61,6 +61,7 @@ mod mesh_strangers;
 mod migration;
 mod parity;
 mod policies;
+mod positions;
 mod protocol_errors;
 mod pull;
 mod push;

@@ -1,10 +1,16 @@
 """Programs that speak only HTTP: the manual's recipes, other people's SDKs, and tools that read the OpenAPI document."""
 
+import contextlib
+import itertools
 import json
+import multiprocessing
+import os
 import re
 import sqlite3
 import sys
 import threading
+import time
+from http.client import HTTPException
 from pathlib import Path
 from urllib.request import Request, urlopen
 
@@ -73,6 +79,52 @@ class Recipes(TwoNodes):
         self.assertEqual(node.channel("orders")["message_count"], 1)
         self.assertEqual(pulled(node, "orders", "billing"), ["first"])
         self.assertEqual(db.execute("SELECT body FROM orders").fetchall(), [("first",)])
+
+    def test_each_payment_is_applied_once_through_crashes_of_reader_and_nodes(self):
+        nodes = list(self.mesh())
+        recipes_at(nodes[0])
+        for target in ["key=home&value=one", "key=dedupe&value=1h+by+body"]:
+            nodes[0].post(f"/policies/set?pattern=payments&{target}")
+        path = self.dir / "accounts.db"
+        with contextlib.closing(sqlite3.connect(path)) as db:
+            db.executescript("CREATE TABLE positions (topic PRIMARY KEY, position); CREATE TABLE accounts (id PRIMARY KEY, balance);")
+            with db:
+                db.executemany("INSERT INTO accounts VALUES (?, 0)", [[number] for number in range(1200)])
+
+        def read(apply_payments, crashes_at):
+            db, statements = sqlite3.connect(path), itertools.count()
+            db.set_trace_callback(lambda _: next(statements) == crashes_at and os._exit(1))
+            while True:
+                with contextlib.suppress(OSError, HTTPException):
+                    apply_payments(db)
+                time.sleep(0.01)
+
+        def balances():
+            with contextlib.closing(sqlite3.connect(path, timeout=60)) as db:
+                return dict(db.execute("SELECT balance, count(*) FROM accounts GROUP BY balance"))
+
+        def reader_at(node, crashes_at):
+            reader = multiprocessing.get_context("fork").Process(target=read, args=[recipes_at(node)["apply_payments"], crashes_at])
+            reader.start()
+            self.addCleanup(reader.kill)
+            return reader
+
+        for turn in range(4):
+            victim, other = nodes[turn % 2], nodes[1 - turn % 2]
+            payments = "\n".join(json.dumps({"account": number, "amount": 1}) for number in range(300 * turn, 300 * turn + 300))
+            until("they are published", lambda node=victim, body=payments: request(node.http, "/mpub?topic=payments", "POST", body.encode())[0] == 200)
+            for node in nodes:
+                node.wait_for_copies()
+            reader = reader_at(other, crashes_at=150 + turn)
+            victim.crash()
+            reader.join(60)
+            self.assertEqual(reader.exitcode, 1, "it has died inside a transaction")
+            nodes[turn % 2] = self.node(f"--join={other.gossip}", data=["first", "second"][turn % 2])
+            until("they see each other", lambda: all(node.alive() == 2 for node in nodes))
+
+        reader_at(nodes[0], crashes_at=None)
+        until("all are applied", lambda: 0 not in balances())
+        self.assertEqual(balances(), {1: 1200})
 
 
 class Sdks(TwoNodes):

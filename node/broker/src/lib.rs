@@ -89,6 +89,7 @@ pub use self::{
         browse::Browsed,
         history::{Picked, Seen, Selector},
         stager::{Numbered, Stager},
+        unread::Stretch,
         usage::{Usage, Why},
     },
 };

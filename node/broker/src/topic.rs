@@ -47,6 +47,7 @@ mod replication;
 pub(crate) mod stager;
 mod terms;
 pub(crate) mod times;
+pub(crate) mod unread;
 pub(crate) mod usage;
 
 pub use figures::TopicStats;

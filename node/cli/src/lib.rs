@@ -42,7 +42,7 @@ use self::{
         escapes,
         exit::{FAILED, Stop, USAGE},
     },
-    tools::{publish, stat, tail, to_file, to_http, to_mesh},
+    tools::{publish, read, stat, tail, to_file, to_http, to_mesh},
 };
 
 /// A message queue that speaks NSQ and keeps every message it acknowledged
@@ -115,6 +115,8 @@ enum Command {
     Channel(change::ChannelArgs),
     /// Show messages of a topic or channel without consuming them
     Peek(history::PeekArgs),
+    /// Print a topic's messages from a position that a file keeps
+    Read(read::ReadArgs),
     /// Skip messages in a channel
     Skip(history::SkipArgs),
     /// Deliver a channel's messages again
@@ -270,6 +272,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Channels(args) => block_on(topics::channels(&args)),
         Command::Topic(args) => block_on(change::topic(&args)),
         Command::Channel(args) => block_on(change::channel(&args)),
+        Command::Read(args) => block_on(read::read(&args, &mut escapes::guarded(io::stdout()))),
         Command::Peek(args) => block_on(history::peek(&args)),
         Command::Skip(args) => block_on(history::skip(&args)),
         Command::Replay(args) => block_on(history::replay(&args)),

@@ -20,7 +20,7 @@ const GROUPS: [Group; 8] = [
     },
     Group {
         task: "Inspect, replay and forward messages",
-        commands: &["peek", "skip", "replay", "dead", "to-file", "to-http", "to-mesh"],
+        commands: &["peek", "read", "skip", "replay", "dead", "to-file", "to-http", "to-mesh"],
     },
     Group {
         task: "Watch and troubleshoot",

@@ -12,7 +12,7 @@ use super::{
     HttpState,
     handlers::{
         change, dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options,
-        ping, policies, probes, publish, pull, queues, routes, stats, tail, unauthorized, usage,
+        ping, policies, probes, publish, pull, queues, read, routes, stats, tail, unauthorized, usage,
     },
     openapi,
     parameters::{Parameter, flag, number, optional_number, text},
@@ -99,6 +99,7 @@ fn workers() -> Vec<Route> {
             text("error"),
         ]),
         post("/extend", Consume, leases::extend).takes(&RECEIPTS).takes(&[text("lease")]),
+        post("/read", Consume, read::read).takes(&[text("topic"), text("from"), number("n"), text("wait")]),
     ]
 }
 
@@ -203,7 +204,7 @@ mod tests {
                 "/pub" | "/mpub" | "/publish" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack" | "/nack"
-                | "/extend" => Consume,
+                | "/extend" | "/read" => Consume,
                 "/ui/data" | "/policies/losses" => Screen,
                 "/routes/explain" => Read,
                 _ if route.method == "GET" => Read,

@@ -58,6 +58,7 @@ pub use self::handlers::{
     history::{Gone, Messages, Outcome},
     message::{MESSAGES_MAX, Message},
     policies::{HomeRow, Losses, PolicyRow},
+    read::Reading,
     routes::{Explained, ReachedRow, RouteRow, Routes},
     sifting::Lost,
     tail::Page,

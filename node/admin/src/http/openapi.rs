@@ -13,9 +13,10 @@ const MANUAL: &str = include_str!("../../../manual/http.md");
 const COMPONENTS: &str = include_str!("openapi.json");
 
 /// The schema of each answer that has one. Other answers are described by the manual alone.
-const ANSWERS: [(&str, &str); 6] = [
+const ANSWERS: [(&str, &str); 7] = [
     ("/publish", "Published"),
     ("/pull", "Pulled"),
+    ("/read", "Reading"),
     ("/ack", "Settled"),
     ("/nack", "Settled"),
     ("/extend", "Settled"),
@@ -90,6 +91,7 @@ fn is_required(route: &Route, name: &str) -> bool {
         "channel" => changes || path == "/messages/errors",
         "receipt" | "source" | "target" | "pattern" | "key" | "peer" | "node" | "level" | "client" => true,
         "value" => changes,
+        "from" => path == "/read",
         _ => false,
     }
 }

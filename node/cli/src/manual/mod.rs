@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 41] = [
+const PAGES: [Page; 42] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -46,7 +46,7 @@ const PAGES: [Page; 41] = [
     page!("push", "Have the node post messages to your application"),
     page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
     page!("headers", "Publish with headers, or for a later time"),
-    page!("recipes", "Request and reply, a transactional outbox"),
+    page!("recipes", "Request and reply, an outbox, each message exactly once"),
     page!("http", "Every endpoint, with its parameters and the right that it needs"),
     page!("policies", "Settings for topics and channels, by pattern"),
     page!("history", "Replay, skip and keep messages; dead letters"),
@@ -55,6 +55,7 @@ const PAGES: [Page; 41] = [
     page!("throttling", "Limit the rate and the concurrency of a channel"),
     page!("priorities", "Urgent messages first, and tenants in turn"),
     page!("routes", "Copy messages to other topics; dead letters that move on"),
+    page!("reading", "Read a topic from a position that the client keeps"),
     page!("tools", "Publish, read, archive and forward from the command line"),
     page!("durability", "What OK promises, and what crashes and full disks do"),
     page!("copies", "When a node is lost: who has copies, and who takes over"),

@@ -3,6 +3,7 @@
 pub(crate) mod consumer;
 pub(crate) mod lines;
 pub(crate) mod publish;
+pub(crate) mod read;
 pub(crate) mod stat;
 pub(crate) mod tail;
 pub(crate) mod to_file;

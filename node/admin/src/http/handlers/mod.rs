@@ -22,6 +22,7 @@ pub(super) mod probes;
 pub(super) mod publish;
 pub(super) mod pull;
 pub(super) mod queues;
+pub(super) mod read;
 pub(super) mod routes;
 pub(super) mod sifting;
 pub(super) mod stats;

@@ -18,10 +18,10 @@ use crate::http::call::Call;
 /// Most messages in one answer, and receipts in one request.
 pub(crate) const BATCH_MAX: u64 = 100;
 /// How long a pull waits by default, and at most. Proxies give up after a minute.
-const WAIT: Duration = Duration::from_secs(10);
+pub(super) const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// About how many bytes the JSON of a message has beyond its frame.
-const JSON_OVERHEAD: usize = 160;
+pub(super) const JSON_OVERHEAD: usize = 160;
 
 #[derive(Serialize)]
 struct Pulled {

@@ -1,0 +1,279 @@
+//! How far a reader has got in a topic, and which messages it gets next. Pure.
+//!
+//! No number counts the messages of a whole topic, so a position has the unread numbers of each owner. Its text is opaque to
+//! clients, but they store it, so every later release has to read it:
+//!
+//! ```text
+//! p1. | base64url( postcard(Position) | 4 bytes of its hash )
+//! ```
+
+use std::collections::{BTreeMap, VecDeque};
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use bruit_gossip::NodeId;
+use bruit_wire::TopicName;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+const PREFIX: &str = "p1.";
+/// Most gaps of one owner that a position keeps asking for. The newest are likeliest to fill.
+const GAPS_MAX: usize = 4;
+/// How long a first round may take, clocks that differ included, in ms.
+const FRESH: u64 = 10_000;
+/// After how many hours in which no node has had anything of an owner, and none was missing, a position forgets it.
+const FORGOTTEN_AFTER: u64 = 24;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    topic: [u8; 4],
+    /// Where an owner begins that is not listed, in ms since 1970; 0 for its first message.
+    pub(super) from_ms: u64,
+    /// From when on the reader expects to get every message.
+    pub(super) expects_ms: u64,
+    /// The latest term of a topic with a home that it has read in.
+    term: u64,
+    owners: BTreeMap<NodeId, Owner>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Owner {
+    /// Ranges below `next` that may yet get messages.
+    gaps: Vec<(u64, u64)>,
+    next: u64,
+    /// Since which hour nothing of it has been found; 0 if something has.
+    absent_since: u64,
+}
+
+/// What decides which of two owners' messages comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Turn {
+    pub(super) term: u64,
+    pub(super) timestamp: i64,
+}
+
+/// A node's unread messages of one owner: see [`Stretch`](bruit_broker::Stretch).
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Part<M> {
+    pub(super) owner: NodeId,
+    /// Where the owner begins, if the position does not list it.
+    pub(super) first: u64,
+    pub(super) messages: VecDeque<(u64, Turn, M)>,
+    pub(super) end: u64,
+    /// If it has more messages, they come no earlier than this.
+    pub(super) more: Option<Turn>,
+    pub(super) open: Vec<(u64, u64)>,
+    pub(super) gone_at: Option<u64>,
+}
+
+/// What a reader gets.
+#[derive(Debug)]
+pub(super) struct Taken<M> {
+    pub(super) messages: Vec<M>,
+    /// The owners of which it has passed messages that are gone.
+    pub(super) gone: Vec<NodeId>,
+    /// Whether it has stopped before a later term.
+    pub(super) awaits_term: bool,
+}
+
+fn hash(bytes: &[u8]) -> [u8; 4] {
+    digest(&SHA256, bytes).as_ref().first_chunk().copied().unwrap_or_default()
+}
+
+impl Position {
+    /// The position of a reader that wants what was published from a time on.
+    pub(super) fn at(topic: &TopicName, from_ms: u64, now_ms: u64) -> Self {
+        let expects_ms = if from_ms == 0 { now_ms } else { from_ms };
+        Self { topic: hash(topic.as_str().as_bytes()), from_ms, expects_ms, term: 1, owners: BTreeMap::new() }
+    }
+
+    /// `None` if the text is not meant as a position.
+    ///
+    /// # Errors
+    /// It is no position in this topic. The error says what to write.
+    pub(super) fn parse(text: &str, topic: &TopicName) -> Option<Result<Self, String>> {
+        let read = |text: &str| {
+            let bytes = BASE64.decode(text.strip_prefix(PREFIX)?).ok()?;
+            let (content, check) = bytes.split_last_chunk()?;
+            postcard::from_bytes(content)
+                .ok()
+                .filter(|it: &Self| hash(content) == *check && it.owners.values().all(Owner::is_sound))
+        };
+        text.starts_with('p').then(|| match read(text.trim_end()) {
+            Some(position) if position.topic == hash(topic.as_str().as_bytes()) => Ok(position),
+            Some(_) => Err(format!("this position is of another topic: keep one for each topic, and begin {topic} with from=first")),
+            None => Err("this position is cut off or damaged: send it whole, as the last answer had it. Store it as text of any length".to_owned()),
+        })
+    }
+
+    /// Whether this is `first`, as a reader has asked for it a moment ago.
+    pub(super) const fn is_fresh(&self, now_ms: u64) -> bool {
+        self.from_ms == 0 && now_ms < self.expects_ms.saturating_add(FRESH)
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        let content = postcard::to_allocvec(self).unwrap_or_default();
+        format!("{PREFIX}{}", BASE64.encode([&content[..], &hash(&content)].concat()))
+    }
+
+    /// The ranges of an owner's numbers that are unread, if it is listed.
+    pub(super) fn unread(&self, owner: NodeId) -> Option<Vec<(u64, u64)>> {
+        self.owners.get(&owner).map(Owner::unread)
+    }
+
+    /// Take up to `count` messages out of the parts, the oldest first, and go on behind them. There is one part for each owner.
+    ///
+    /// A later term begins only if the parts are `complete`: they have all that earlier homes have stored.
+    pub(super) fn take<M>(&mut self, mut parts: Vec<Part<M>>, count: usize, is_complete: bool) -> Taken<M> {
+        let mut taken = Taken { messages: Vec::new(), gone: Vec::new(), awaits_term: false };
+        while taken.messages.len() < count {
+            // A part that has run out stands for its next message, and with equal turns comes last.
+            let turn = |part: &Part<M>| {
+                part.messages
+                    .front()
+                    .map(|(_, turn, _)| (*turn, false))
+                    .or(part.more.map(|turn| (turn, true)))
+            };
+            let first =
+                parts.iter_mut().filter_map(|part| Some((turn(part)?, part))).min_by_key(|(turn, _)| *turn);
+            let Some(((turn, false), part)) = first else { break };
+            if turn.term > self.term && !is_complete {
+                taken.awaits_term = true;
+                break;
+            }
+            self.term = self.term.max(turn.term);
+            taken.messages.extend(part.messages.pop_front().map(|(.., message)| message));
+        }
+
+        for part in parts {
+            let done = part.messages.front().map_or(part.end, |(sequence, ..)| *sequence);
+            let owner =
+                self.owners.entry(part.owner).or_insert(Owner { next: part.first, ..Owner::default() });
+            owner.pass(done, &part.open);
+            taken.gone.extend(part.gone_at.filter(|at| *at < done).map(|_| part.owner));
+        }
+        taken
+    }
+
+    /// Forget the owners that have been absent for long, so that a position does not grow with every node that has ever published.
+    pub(super) fn forget(&mut self, is_absent: impl Fn(NodeId) -> bool, now_ms: u64) {
+        let hour = now_ms / 3_600_000;
+        self.owners.retain(|id, owner| {
+            owner.absent_since = match owner.absent_since {
+                _ if !is_absent(*id) => 0,
+                0 => hour,
+                since => since,
+            };
+            owner.absent_since == 0 || hour.saturating_sub(owner.absent_since) <= FORGOTTEN_AFTER
+        });
+    }
+}
+
+impl Owner {
+    fn unread(&self) -> Vec<(u64, u64)> {
+        self.gaps.iter().copied().chain([(self.next, u64::MAX)]).collect()
+    }
+
+    /// Whether its ranges are in order. Anybody can compute the hash.
+    fn is_sound(&self) -> bool {
+        self.gaps.len() <= 2 * GAPS_MAX
+            && self.unread().iter().flat_map(|(first, end)| [first, end]).is_sorted()
+    }
+
+    /// Everything below `done` is read, except what is `open`.
+    fn pass(&mut self, done: u64, open: &[(u64, u64)]) {
+        let is_some = |(first, end): &(u64, u64)| first < end;
+        let ahead =
+            Vec::from_iter(self.gaps.iter().map(|(first, end)| (done.max(*first), *end)).filter(is_some));
+        let mut behind =
+            Vec::from_iter(open.iter().map(|(first, end)| (*first, done.min(*end))).filter(is_some));
+        // Those ahead have not been looked at, and may have messages.
+        behind.drain(..behind.len().saturating_sub(GAPS_MAX.saturating_sub(ahead.len())));
+        (self.gaps, self.next) = ([behind, ahead].concat(), self.next.max(done));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: NodeId = NodeId::new(1);
+    const B: NodeId = NodeId::new(2);
+
+    fn topic(name: &str) -> TopicName {
+        name.parse().unwrap()
+    }
+
+    /// A part whose messages have these numbers, which are their timestamps too.
+    fn part(owner: NodeId, term: u64, numbers: &[u64]) -> Part<u64> {
+        let messages = numbers
+            .iter()
+            .map(|number| (*number, Turn { term, timestamp: *number as i64 }, *number))
+            .collect();
+        Part {
+            owner,
+            first: 0,
+            messages,
+            end: numbers.last().map_or(0, |last| last + 1),
+            more: None,
+            open: Vec::new(),
+            gone_at: None,
+        }
+    }
+
+    #[test]
+    fn a_position_is_read_back_unless_it_is_cut_or_of_another_topic() {
+        let mut position = Position::at(&topic("t"), 0, 5);
+        position.take(vec![Part { open: vec![(0, 7)], ..part(A, 1, &[7]) }], 9, true);
+        let text = position.to_text();
+        assert_eq!(Position::parse(&text, &topic("t")), Some(Ok(position)));
+        assert_eq!(text, "p1.47mKTQAFAQEBAAAAAAAAAAEABwgAUX2Hfg", "clients have stored such texts");
+
+        let error = |text, name| Position::parse(text, &topic(name)).unwrap().unwrap_err();
+        assert!(error(&text, "u").contains("another topic"));
+        assert!((1..text.len()).all(|len| error(&text[..len], "t").contains("cut off")));
+        assert_eq!(Position::parse("first", &topic("t")), None);
+    }
+
+    #[test]
+    fn owners_are_merged_by_time_and_none_is_passed_that_has_more() {
+        let mut position = Position::at(&topic("t"), 0, 5);
+        let more = Some(Turn { term: 1, timestamp: 3 });
+        assert_eq!(
+            position.take(vec![Part { more, ..part(A, 1, &[1, 3]) }, part(B, 1, &[2, 8])], 9, true).messages,
+            [1, 2, 3]
+        );
+        assert_eq!([A, B].map(|owner| position.unread(owner).unwrap()), [[(4, u64::MAX)], [(8, u64::MAX)]]);
+    }
+
+    #[test]
+    fn a_later_term_waits_until_all_of_the_earlier_ones_is_known() {
+        let mut position = Position::at(&topic("t"), 0, 5);
+        let taken = position.take(vec![part(A, 1, &[8]), part(B, 2, &[1, 2])], 9, false);
+        assert_eq!((taken.messages, taken.awaits_term), (vec![8], true));
+        assert_eq!(position.take(vec![part(A, 1, &[9]), part(B, 2, &[1, 2])], 2, true).messages, [9, 1]);
+        assert_eq!(position.take(vec![part(B, 2, &[2])], 9, false).messages, [2]);
+    }
+
+    #[test]
+    fn a_gap_is_asked_for_until_it_has_filled_or_closed() {
+        let mut position = Position::at(&topic("t"), 0, 5);
+        position.take(vec![Part { open: vec![(2, 100)], ..part(A, 1, &[1, 100]) }], 9, true);
+        assert_eq!(position.unread(A).unwrap(), [(2, 100), (101, u64::MAX)]);
+        position.take(vec![Part { open: vec![(4, 100)], end: 101, ..part(A, 1, &[2, 3]) }], 1, true);
+        assert_eq!(position.unread(A).unwrap(), [(3, 100), (101, u64::MAX)]);
+        let taken = position.take(vec![Part { end: 101, gone_at: Some(4), ..part(A, 1, &[3]) }], 1, true);
+        assert_eq!((position.unread(A).unwrap(), taken.gone), (vec![(101, u64::MAX)], vec![A]));
+    }
+
+    #[test]
+    fn an_owner_is_forgotten_only_after_a_day_in_which_it_was_never_found() {
+        let mut position = Position::at(&topic("t"), 0, 5);
+        position.take(vec![part(A, 1, &[1])], 9, true);
+        for (hour, is_absent, stays) in
+            [(100, true, true), (110, false, true), (130, true, true), (155, true, false)]
+        {
+            position.forget(|_| is_absent, hour * 3_600_000);
+            assert_eq!(position.unread(A).is_some(), stays, "{hour}");
+        }
+    }
+}
