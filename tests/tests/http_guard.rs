@@ -384,7 +384,10 @@ fn passing_messages_on_needs_the_right_to_read_them() {
         ("/policies/set?pattern=wages&key=route:mine&value=all", false),
         ("/policies/set?pattern=*/*&key=dead-to&value=mine", false),
     ] {
-        let statuses = ["consumer", "admin", "shop"].map(|token| guarded.ask(token, "POST", target));
+        let statuses = ["consumer", "admin", "shop"].map(|token| {
+            let head = format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer {token}\r\n\r\n");
+            guarded.node.http().exchange(head.as_bytes()).status
+        });
         assert_eq!(statuses, [403, 403, if allowed { 200 } else { 403 }], "{target}");
     }
     assert_eq!(guarded.ask("producer", "POST", "/pub?topic=orders"), 200);

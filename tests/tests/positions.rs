@@ -35,6 +35,13 @@ impl Reader {
         page
     }
 
+    /// Until then, the messages of other nodes would pass those of the absent one.
+    fn wait_for_failover(&self, node: &Node) {
+        wait::until("no node is missing", || {
+            Self::at(&self.position).ask(node, "wait=0")["missing"][0].is_null()
+        });
+    }
+
     /// Read until it has these messages in all, and see that there are no others.
     fn reads(&mut self, node: &Node, expected: &[String]) {
         wait::until("all are read", || {
@@ -62,6 +69,7 @@ fn a_position_goes_on_at_any_node_through_a_restart_a_failover_and_a_lost_disk()
 
     mesh.iter().for_each(wait_until_safe);
     mesh[1].kill();
+    reader.wait_for_failover(&mesh[2]);
     reader.reads(&mesh[2], &all[..300]);
     start_again(&mut mesh, 1);
     mesh[1].client().publish_all("t", &all[300..400]);
@@ -70,9 +78,7 @@ fn a_position_goes_on_at_any_node_through_a_restart_a_failover_and_a_lost_disk()
     mesh[2].client().publish_all("t", &all[400..500]);
     destroy(&mut mesh[2]);
     mesh[0].client().publish_all("t", &all[500..]);
-    wait::until("a replica serves the lost node", || {
-        Reader::at(&reader.position).ask(&mesh[1], "n=1&wait=0")["messages"][0]["body"] == "400"
-    });
+    reader.wait_for_failover(&mesh[1]);
     reader.reads(&mesh[1], &all);
     Reader::at("first").reads(&mesh[0], &all);
 }

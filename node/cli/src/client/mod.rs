@@ -6,6 +6,7 @@
 
 mod access;
 pub(crate) mod copies;
+pub(crate) mod headers;
 pub(crate) mod http;
 mod introduction;
 pub(crate) mod node;

@@ -13,12 +13,11 @@ use http::Request;
 
 use super::policy::{author, reach};
 use crate::{
-    client::{http::read, node::NodeArgs, show::ShowArgs},
+    client::{headers::header_block, http::read, node::NodeArgs, show::ShowArgs},
     terminal::{
         exit::{NOT_FOUND, stop},
         table::{self, Table, local_time},
     },
-    tools::publish::header_block,
 };
 
 /// Arguments of `bruit route`.

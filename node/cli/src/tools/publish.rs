@@ -25,7 +25,7 @@ use tokio::{select, sync::mpsc, time::Instant};
 
 use self::input::Input;
 use super::lines::{Chunk, Format, TooLong};
-use crate::client::{self, Client, Introduction, Options, Reply, node::NodeArgs};
+use crate::client::{self, Client, Introduction, Options, Reply, headers::header_block, node::NodeArgs};
 
 /// Most unacknowledged messages in flight.
 const WINDOW: usize = 4096;
@@ -181,21 +181,6 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         }
         Err(error) => Err(anyhow!("{error:#}{}", publisher.how_to_go_on("\n"))),
     }
-}
-
-/// The headers that `-H` gives.
-///
-/// # Errors
-/// One of them is malformed.
-pub(crate) fn header_block(headers: &[String]) -> anyhow::Result<HeaderBlock> {
-    let mut block = HeaderBlock::default();
-    for header in headers {
-        let at = header.find([':', '=']).with_context(|| format!("-H {header:?}: write NAME: VALUE"))?;
-        // In lower case, as over HTTP, so that workers find a header under one name.
-        let (name, value) = (header[..at].trim().to_ascii_lowercase(), header[at + 1..].trim());
-        block.add(&name, value.as_bytes()).context("-H")?;
-    }
-    Ok(block)
 }
 
 impl PublishArgs {
