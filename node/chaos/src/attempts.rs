@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::{Dedupe, Only, Order, Policies, Policy};
+use bruit_policy::{Dedupe, Only, Order, Policies, Policy, Sort};
 use bruit_wire::nsq::Content;
 
 /// The attempts to publish to one topic.
@@ -17,6 +17,8 @@ pub(crate) struct Attempts {
     filters: Vec<(String, Arc<Only>)>,
     /// The same for `order`.
     orders: Vec<(String, Order)>,
+    /// The same for `priority`.
+    priorities: Vec<(String, Sort)>,
     dedupe: Option<Arc<Dedupe>>,
     all: BTreeMap<Attempt, Marks>,
     /// The attempts that have the same key, in the order in which they were sent.
@@ -62,13 +64,19 @@ struct Marks {
     group: Option<u64>,
     /// The hash of its key for each of the orders. Empty if it is deferred, and so has no place in any.
     lines: Vec<Option<u64>>,
+    /// The same for the priorities.
+    ranks: Vec<i64>,
 }
 
 impl Attempts {
     pub(crate) fn new(topic: &str, policies: &[Policy]) -> Self {
         let matching = policies.iter().filter(|it| it.matches_topic(topic));
         let orders = matching.clone().filter(|it| it.key == "order");
+        let priorities = matching.clone().filter(|it| it.key == "priority");
         Self {
+            priorities: priorities
+                .filter_map(|it| Some((it.pattern.clone(), Sort::Priority(it.message_key()?))))
+                .collect(),
             orders: orders.filter_map(|it| Some((it.pattern.clone(), Order::parse(&it.value)?))).collect(),
             filters: matching.filter_map(|it| Some((it.pattern.clone(), it.only()?))).collect(),
             dedupe: Policies::new(policies.iter().cloned()).dedupe(topic),
@@ -93,6 +101,7 @@ impl Attempts {
         marks.group = fifo.map(|it| it.group);
         if defer == 0 {
             marks.lines = self.orders.iter().map(|(_, order)| order.key_hash(content)).collect();
+            marks.ranks = self.priorities.iter().map(|(_, sort)| sort.class(content)).collect();
         }
         marks.rejected_by.extend((0..self.filters.len()).filter(|at| !self.filters[*at].1.fits(content)));
         attempt.body
@@ -129,6 +138,11 @@ impl Attempts {
                 *marks.lines.get(self.orders.iter().position(|(it, _)| it == pattern)?)?
             }
         }
+    }
+
+    /// A number that rises with a message's priority, under the policy that has this pattern.
+    pub(crate) fn rank(&self, attempt: Attempt, pattern: &str) -> Option<i64> {
+        self.all.get(&attempt)?.ranks.get(self.priorities.iter().position(|(it, _)| it == pattern)?).copied()
     }
 
     /// When a body was last sent.

@@ -30,6 +30,17 @@ pub(crate) struct Evidence {
     pub(crate) answers: Vec<WorkerAnswer>,
     /// What has become of the pushes to the plan's consumers, by `topic/channel`, in the order in which they ended.
     pub(crate) pushes: BTreeMap<String, Vec<Pushed>>,
+    /// What the plan's readers have got, by topic.
+    pub(crate) read: BTreeMap<String, Read>,
+}
+
+#[derive(Default)]
+pub(crate) struct Read {
+    /// Each with when it was asked for, its id and its fingerprint.
+    pub(crate) messages: Vec<(u64, String, u64)>,
+    /// When the requests were sent whose answers had all that there was, and named no node as missing.
+    pub(crate) caught_up: Vec<u64>,
+    pub(crate) has_heard_of_gone: bool,
 }
 
 /// A request that a node has sent to an application.

@@ -112,6 +112,8 @@ pub enum Excuse {
     WrongClock,
     /// One receive from a FIFO queue has returned both messages, in their order.
     SameReceive,
+    /// Nodes or clients have been cut off, late or standing still, so there may have been two limits, or deliveries came in a bunch.
+    Split,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -106,6 +106,7 @@ impl HttpTap {
     }
 
     fn publish(&mut self, topic: String, request: &Request<Vec<u8>>) {
+        let topic = self.board.plan.destination(&topic).to_owned();
         // Such a message is counted once it is delivered, as those of `/mpub` are.
         let defer = deferral(request, self.board.env.wall_ms());
         let Some(defer) = defer.filter(|_| !request.body().is_empty()) else { return };

@@ -53,6 +53,7 @@ mod posting;
 mod process;
 mod program;
 mod pulling;
+mod reading;
 mod real;
 mod recording;
 mod render;

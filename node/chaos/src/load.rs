@@ -123,7 +123,7 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             drop(ticks);
             let attempted = began.elapsed();
             let outcome = match producer.protocol {
-                Protocol::Nsq => publisher.publish(&producer.topic, &bodies, producer.defer).await,
+                Protocol::Nsq => publisher.publish(&producer.via, &bodies, producer.defer).await,
                 Protocol::Sqs => send_all(board, producer, node, &numbers, &bodies).await,
                 _ => post_all(board, producer, node, &bodies).await,
             };

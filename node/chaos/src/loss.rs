@@ -207,8 +207,10 @@ pub(crate) fn obstacle(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<Reas
 
 /// Whether a channel drops the messages that its consumers keep failing at, or moves them to another topic.
 pub(crate) fn drops_failures(plan: &Plan, ledger: &Ledger, queue: &str) -> bool {
-    let drops =
-        |it: &Policy| it.key == "sqs-redrive" || (it.key == "max-attempts" && !it.makes_dead_letters());
+    let drops = |it: &Policy| {
+        matches!(it.key.as_str(), "sqs-redrive" | "dead-to")
+            || (it.key == "max-attempts" && !it.makes_dead_letters())
+    };
     plan.policies_of(queue).iter().any(drops) || ledger.policies_of(queue).any(|it| drops(&it.policy))
 }
 

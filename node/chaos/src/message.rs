@@ -18,7 +18,7 @@ pub(crate) const REQUEUE_MS: u64 = 100;
 
 /// How long a producer waits for the answer to a publish.
 pub(crate) fn publish_timeout(plan: &Plan, topic: &str) -> Duration {
-    if plan.has_home(topic) { HOME_WAIT + TIMEOUT } else { TIMEOUT }
+    if plan.has_home(plan.destination(topic)) { HOME_WAIT + TIMEOUT } else { TIMEOUT }
 }
 
 /// A message as a consumer receives it.

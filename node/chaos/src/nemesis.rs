@@ -47,6 +47,7 @@ use crate::{
     observer::Observer,
     plan::{Consumer, Plan},
     program::Program,
+    reading,
     report::Report,
     sqs_client, story,
     valve::Valve,
@@ -140,6 +141,9 @@ impl Nemesis {
         board.spawn(Observer::new(board).watch());
         if plan.is_audited {
             board.spawn(Observer::new(board).consult());
+        }
+        for topic in &plan.readers {
+            board.spawn(reading::read(Arc::clone(board), topic.clone()));
         }
         let consumers = plan.consumers.iter().flat_map(|group| {
             (1..=group.count)

@@ -39,7 +39,7 @@ pub(crate) async fn post_all(
         let schedule = if producer.defer.is_zero() { String::new() } else { format!("&at={due_s}") };
         let head = format!(
             "POST /publish?topic={}{schedule} HTTP/1.1\r\nHost: localhost\r\nBruit-Header-{CHECK_HEADER}: {}\r\nContent-Length: {}\r\n\r\n",
-            escaped(&producer.topic),
+            escaped(&producer.via),
             check_value(body),
             body.len()
         );

@@ -117,6 +117,7 @@ impl NsqTap {
     }
 
     fn publish<'a>(&mut self, topic: &str, defer: u64, bodies: impl IntoIterator<Item = &'a [u8]>) {
+        let topic = self.board.plan.destination(topic);
         self.describe(|client| client.publishes.extend([topic.to_owned()]));
         let sent = self.board.clock();
         let mut ledger = self.board.ledger.lock();

@@ -76,6 +76,8 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
         draft.over_sqs();
         draft.homes(&mut dice.fork(6));
         draft.long_jobs(&mut dice.fork(5));
+        draft.routes_and_sorting(&mut dice.fork(7));
+        draft.throttled(&mut dice.fork(8));
     }
 
     let mut faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));
@@ -97,8 +99,12 @@ impl Draft {
         self.lines.push(format!("{key} = {value:?}"));
     }
 
+    fn is_drawn(&self, key: &str) -> bool {
+        self.lines.iter().any(|line| line.split(" = ").next() == Some(key))
+    }
+
     fn set_unless_drawn(&mut self, key: &str, value: &str) {
-        if !self.lines.iter().any(|line| line.split(" = ").next() == Some(key)) {
+        if !self.is_drawn(key) {
             self.set(key, value);
         }
     }
@@ -356,6 +362,53 @@ impl Draft {
         ));
     }
 
+    /// Have some producers reach their topic by a route, and sort some of the channels that have no order.
+    fn routes_and_sorting(&mut self, dice: &mut Dice) {
+        let channels = self.targets.channels.clone();
+        if let Some(topic) = channels[0].strip_suffix("/billing").filter(|_| dice.chance(250)) {
+            // In the settings, since a new node that is cut off from its start would know no route.
+            self.set(
+                "settings.policy",
+                format!("in: store=off,in: route:{topic}=only json:/producer ~ {topic}-*"),
+            );
+            for key in ["web", "later", "http"].map(|name| format!("producers.'{topic}-{name}'")) {
+                if self.is_drawn(&format!("{key}.topic")) {
+                    self.set(&format!("{key}.via"), "in");
+                }
+            }
+        }
+        for queue in channels.iter().filter(|queue| !queue.ends_with(".fifo/sqs")) {
+            if !self.is_drawn(&format!("policies.'{queue}'.order")) && dice.chance(250) {
+                self.set(&format!("policies.'{queue}'.fair"), "by json:/producer");
+            }
+        }
+    }
+
+    /// A topic that gets more than its channels may deliver, so that priorities matter. A reader follows it too.
+    fn throttled(&mut self, dice: &mut Dice) {
+        if self.is_large() || !dice.chance(300) {
+            return;
+        }
+        self.set("topics.mails.channels", ["send"]);
+        self.set("policies.mails.keep", "1h");
+        self.set("readers", ["mails"]);
+        self.lines.push("producers.mails-web = { topic = \"mails\", rate = \"3/s\" }".to_owned());
+        self.lines.push(
+            ["policies.'mails/send'.rate = \"2/s\"", "policies.'mails/send'.concurrency = 2"][dice.index(2)]
+                .to_owned(),
+        );
+        if dice.chance(600) {
+            self.set("policies.'mails/send'.priority", "by json:/number");
+        }
+        if dice.chance(300) {
+            self.set("policies.mails.home", "one");
+        }
+        let protocol = ["nsq", "http", "push"][dice.index(3)];
+        self.lines.push(format!(
+            "consumers.mails-worker = {{ channel = \"mails/send\", protocol = {protocol:?}, count = 4, takes = \"800ms\", ready = 1 }}"
+        ));
+    }
+
     /// The run goes on until the last of these messages is due.
     fn defer(&mut self, producer: &str) {
         let is_brief = self.size == Size::Short || self.is_large();
@@ -396,7 +449,7 @@ mod tests {
     #[test]
     fn forty_short_plans_have_every_kind_of_request_and_client() {
         let all = String::from_iter((1..=40).map(|seed| draw(seed, Size::Short, Hosts::Simulated, None)));
-        let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe,.home,.repeats,down = \"50";
+        let words = "\"n8\",losing,\"0ms clock,then publish,then redrive,then create,over nsq,over sqs,after 1h,.fifo,dedupe,.home,.repeats,.via,.fair,.priority,.concurrency,'.rate = \"2/s,readers,down = \"50";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }
 

@@ -148,7 +148,10 @@ impl DiskAudit {
                     return;
                 };
                 message.queues.insert(queue.clone(), true);
-                if now > message.due + NOTICE_MS {
+                // In a sorted channel, old messages rightly wait for new ones.
+                let is_sorted =
+                    ["priority", "fair"].iter().any(|key| schedule.plan.policy(&queue, key).is_some());
+                if now > message.due + NOTICE_MS || is_sorted {
                     self.catching_up.insert(queue, now);
                 }
             }

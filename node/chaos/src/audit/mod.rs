@@ -2,7 +2,7 @@
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
 //! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`], [`home`],
-//! [`leases`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
+//! [`leases`], [`pace`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
 mod conduct;
@@ -10,6 +10,8 @@ mod disks;
 mod home;
 mod leases;
 mod outage;
+mod pace;
+mod read;
 mod removed;
 mod schedule;
 
@@ -56,6 +58,14 @@ pub(crate) enum Check {
     Order,
     /// With a home, a publish that repeats an earlier one adds nothing, whichever nodes took them.
     Once,
+    /// A channel delivers no faster than its policy says.
+    Rate,
+    /// No more of its messages are worked on at once than its policy says.
+    Concurrency,
+    /// No message is delivered while one of a higher priority waits.
+    Priority,
+    /// A reader that keeps its position gets each message once.
+    Read,
     /// A node stops serving an absent owner that has nothing left.
     Forgotten,
     /// `bruit doctor` says that messages are lost.
@@ -99,6 +109,10 @@ impl Check {
             Self::Ids => "ids",
             Self::Order => "order",
             Self::Once => "once",
+            Self::Rate => "rate",
+            Self::Concurrency => "concurrency",
+            Self::Priority => "priority",
+            Self::Read => "read",
             Self::Forgotten => "forgotten",
             Self::ToldLost => "told_lost",
             Self::ToldAtRisk => "told_at_risk",
@@ -159,7 +173,9 @@ impl Report {
             leases::judge(&schedule, queue, &mut violations);
             home::order::judge(&schedule, queue, &mut violations);
             home::once::judge(&schedule, queue, &mut violations);
+            pace::judge(&schedule, queue, &mut violations);
         }
+        read::judge(&schedule, &mut violations);
 
         self.checks.add(&violations.tally);
         for (check, Event { at_ms, text }) in violations.first {

@@ -23,7 +23,8 @@ use crate::{
 };
 
 /// The keys that a plan has besides `topics` and `policies`, separated by spaces.
-pub const KEYS: &str = "length settle seed faults expect audit nodes hosts settings producers consumers";
+pub const KEYS: &str =
+    "length settle seed faults expect audit nodes hosts settings producers consumers readers";
 
 /// A checked plan.
 #[derive(Debug, Clone, Default)]
@@ -63,6 +64,8 @@ pub struct Plan {
     pub(crate) random: Option<Intensity>,
     pub(crate) producers: Vec<Producer>,
     pub(crate) consumers: Vec<Consumer>,
+    /// The topics that a client reads from a position.
+    pub(crate) readers: Vec<String>,
     /// The worst figures that still pass, and the lines that say so.
     pub(crate) expect: BTreeMap<Figure, (u64, usize)>,
     /// Its text without `length`, `seed` and `faults`.
@@ -104,6 +107,8 @@ pub(crate) struct Producer {
     pub(crate) name: String,
     pub(crate) protocol: Protocol,
     pub(crate) topic: String,
+    /// The topic that it names in its publishes. Routes lead from there to `topic`, if that is another one.
+    pub(crate) via: String,
     pub(crate) per_second: f64,
     pub(crate) size: usize,
     /// Bodies to publish in turn. If there are none, bodies are numbered.
@@ -182,6 +187,11 @@ impl Plan {
         self.producers.iter().any(|it| it.topic == topic && it.protocol == Protocol::Sqs)
     }
 
+    /// The topic in which a publish counts that names this one.
+    pub(crate) fn destination<'a>(&'a self, named: &'a str) -> &'a str {
+        self.producers.iter().find(|it| it.via == named).map_or(named, |it| &it.topic)
+    }
+
     /// Whether the plan brings consumers of its own.
     pub fn has_consumers(&self) -> bool {
         !self.consumers.is_empty()
@@ -238,11 +248,16 @@ impl Plan {
         deciding.into_iter().cloned().collect()
     }
 
+    /// The value of the policy with this key that decides for a `topic/channel`.
+    pub(crate) fn policy(&self, queue: &str, key: &str) -> Option<String> {
+        // Most plans have no such policy, and matching them all takes time.
+        self.policies.iter().find(|it| it.key == key)?;
+        self.policies_of(queue).into_iter().find(|it| it.key == key).map(|it| it.value)
+    }
+
     /// Whether a topic has the policy `home=one`.
     pub(crate) fn asks_for_home(&self, topic: &str) -> bool {
-        // Most plans have no such policy, and matching them all takes time.
-        self.policies.iter().any(|it| it.key == "home")
-            && self.policies_of(topic).iter().any(|it| it.key == "home" && it.value == "one")
+        self.policy(topic, "home").is_some_and(|value| value == "one")
     }
 
     /// Whether one node stores the publishes of a topic, whichever node answers them.

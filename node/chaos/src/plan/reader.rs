@@ -115,6 +115,16 @@ impl<'a> Reader<'a> {
         for (name, consumer) in self.table(part("consumers"), "") {
             self.consumer(name, consumer);
         }
+        for reader in part("readers").map_or(&[][..], items) {
+            let topic = self.text_of(reader);
+            if !self.plan.is_audited || !topics.contains_key(topic) {
+                self.complain(
+                    reader,
+                    "a reader needs audit = true, and a topic that the plan has under [topics]".to_owned(),
+                );
+            }
+            self.plan.readers.push(topic.to_owned());
+        }
         self.faults(part("faults").map_or(&[], items));
         self.expectations(part("expect"));
         if self.plan.is_simulated() {
@@ -295,7 +305,7 @@ impl<'a> Reader<'a> {
     }
 
     fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
-        let table = self.table(Some(value), "topic rate size file defer at protocol repeats");
+        let table = self.table(Some(value), "topic rate size file defer at protocol repeats via");
         let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
         if !topics.contains_key(topic.as_str()) {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
@@ -352,7 +362,19 @@ impl<'a> Reader<'a> {
         };
         let protocol = self.field(&table, "protocol", protocol).unwrap_or(Protocol::Nsq);
         let repeats = self.field(&table, "repeats", share).unwrap_or_default();
+        let others = self.plan.producers.clone();
+        let entrance = |text: &str| match text {
+            _ if protocol == Protocol::Sqs => Err("SQS sends to a queue: write another protocol".to_owned()),
+            _ if topics.contains_key(text) || others.iter().any(|it| it.via == text && it.topic != topic) => {
+                Err(format!(
+                    "write a topic whose routes lead to {topic} alone, and that is not under [topics]"
+                ))
+            }
+            _ => Ok(text.to_owned()),
+        };
+        let via = self.field(&table, "via", entrance).unwrap_or_else(|| topic.clone());
         self.plan.producers.push(Producer {
+            via,
             repeats,
             protocol,
             defer,
