@@ -357,3 +357,12 @@ fn no_import_or_policy_sets_the_home_of_a_fifo_queue_back() {
     send(&fresh, "m1");
     assert_eq!(home_row(&fresh, "q.fifo")["node"], fresh.id());
 }
+
+#[test]
+fn a_new_mesh_does_not_blame_a_policy_for_the_history_of_another_topic() {
+    let mesh = Mesh::start(2);
+    mesh[1].client().publish_all("other", &["x"; 7]);
+    mesh[1].consumer("other", "c", 7).finish_messages(7);
+    mesh[1].wait_until_done("other", "c");
+    said(&mesh[0], &["policy", "set", "t", "home=one"]);
+}

@@ -44,8 +44,26 @@ const TESTS: &[(&str, &str)] = &[
     ("output waiting for all clients", "limits::slow_consumers_share_a_budget"),
     ("messages waiting for one client to read them", "hostile::a_consumer_that_never_reads"),
     ("answers owed to a client", "hostile::a_publisher_that_does_not_read"),
+    (
+        "a publish's wait for the [home](homes.md) of its topic",
+        "homes::without_a_replica_publishes_are_refused",
+    ),
+    (
+        "topics that the [routes](routes.md) of a message reach",
+        "node/policy/src/routes/table.rs::a_message_reaches_a_limited",
+    ),
+    ("all copies that routes make of one publish", "tests/tests/routes.rs::a_publish_that_would_be_copied"),
+    ("publishes on their way to homes", "homes::publishes_that_wait_for_a_home_are_bounded"),
     ("topics", NUMBERS),
     ("channels of a topic", NUMBERS),
+    (
+        "priorities or keys that a channel tells apart",
+        "node/consumer/src/tracks.rs::classes_beyond_the_limit",
+    ),
+    (
+        "gaps in the backlog of a channel with `priority` or `fair`",
+        "node/broker/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
+    ),
     ("consumers of a channel", NUMBERS),
     (
         "messages of a channel that wait behind others of their key",
@@ -110,24 +128,6 @@ const TESTS: &[(&str, &str)] = &[
     ("bodies that applications have yet to read", "push_budgets::an_application_that_reads_nothing"),
     ("a request to the SQS API", "world::sqs_requests_that_no_sdk_sends"),
     ("policies of the mesh, when a queue needs one more", "world::sqs_leaves_room_for_other_policies"),
-    (
-        "a publish's wait for the [home](homes.md) of its topic",
-        "homes::without_a_replica_publishes_are_refused",
-    ),
-    (
-        "priorities or keys that a channel tells apart",
-        "node/consumer/src/tracks.rs::classes_beyond_the_limit",
-    ),
-    (
-        "gaps in the backlog of a channel with `priority` or `fair`",
-        "node/broker/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
-    ),
-    (
-        "topics that the [routes](routes.md) of a message reach",
-        "node/policy/src/routes/table.rs::a_message_reaches_a_limited",
-    ),
-    ("all copies that routes make of one publish", "tests/tests/routes.rs::a_publish_that_would_be_copied"),
-    ("publishes on their way to homes", "homes::publishes_that_wait_for_a_home_are_bounded"),
     ("move tasks of a node", "node/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
     ("answers kept for ReceiveRequestAttemptId", "node/sqs/src/recent.rs::the_oldest_entries_make_room"),
     (

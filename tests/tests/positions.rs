@@ -168,6 +168,18 @@ fn a_reader_begins_at_a_time_waits_for_more_and_hears_of_what_is_gone() {
 }
 
 #[test]
+fn a_reader_hears_of_what_is_gone_at_a_node_that_it_has_never_read_from() {
+    let (mesh, mut reader) = (Mesh::start(2), Reader::at("first"));
+    mesh[0].client().publish("t", "0");
+    reader.reads(&mesh[0], &numbers(0..1));
+    mesh[1].client().publish("t", "unread");
+    said(&mesh[0], &["topic", "empty", "t", "--yes"]);
+    wait::until("it is told", || reader.ask(&mesh[0], "wait=0")["gone"][0]["node"] == mesh[1].id());
+    reader.ask(&mesh[1], "wait=0");
+    assert_eq!((reader.bodies.len(), reader.gone), (1, 1));
+}
+
+#[test]
 fn the_command_keeps_its_position_in_a_file_and_a_wrong_one_is_refused() {
     let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
     let file = dir.path().join("position").display().to_string();

@@ -113,7 +113,7 @@ fn routes_are_listed_exported_imported_and_removed_and_a_new_node_knows_them_at_
     assert_eq!(["a", "b", "c"].map(|topic| bodies(&new, topic)), [["x"]; 3], "once each, despite the ring");
 
     assert!(asked(&new, &["route", "rm", "b", "c"]).stderr.contains("say which one"));
-    route(&new, &["rm", "b", "c", "--only", "body == \"x\""]);
+    route(&new, &["rm", "b", "c", "--only", "body==x"]);
     assert!(route(&other, &["ls", "c", "-o", "table"]).contains("body = y"));
     route(&new, &["rm", "b", "c"]);
     assert_eq!(asked(&new, &["route", "rm", "b", "c"]).code, Some(3));

@@ -1,6 +1,6 @@
 //! The policies `priority` and `fair`: one pool of consumers, and a backlog that is not served in the order of its arrival.
 
-use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
+use bruit_tests::{Client, Mesh, Node, Options, command::bruit_with, texts, wait};
 
 use crate::{
     cli_mesh::asked,
@@ -74,6 +74,23 @@ fn urgent_messages_at_one_owner_pass_the_backlogs_of_the_others() {
 }
 
 #[test]
+fn a_limit_goes_to_the_owner_with_the_urgent_messages() {
+    for limit in ["rate=100/s", "concurrency=1"] {
+        let mesh = Mesh::start(3);
+        with_policy(&mesh[0], "priority=by upto:|");
+        said(&mesh[0], &["policy", "set", "t/c", limit]);
+        mesh.iter().for_each(|node| node.client().publish_all("t", &["1|low"; 1000]));
+        mesh[1].client().publish_all("t", &["9|urgent"; 300]);
+
+        // The other owners may be quicker to ask for their shares.
+        let mut consumer = mesh[0].consumer("t", "c", 1);
+        while next(&mut consumer, 1) != ["9|urgent"] {}
+        let low = next(&mut consumer, 299).iter().filter(|body| *body == "1|low").count();
+        assert!(low <= 50, "{limit}: {low}");
+    }
+}
+
+#[test]
 fn a_sorted_channel_still_filters_skips_and_bounds() {
     let node = Node::start();
     with_policy(&node, "priority=by json:/p");
@@ -108,11 +125,16 @@ fn policies_that_exclude_each_other_are_refused_with_what_to_do() {
         ("t/c", "fair=by body", "first run bruit policy unset 't/c' priority"),
         ("*/*", "order=all", "t/c has the policy priority"),
         ("t/d", "priority=5", "such as \"by header:priority\""),
+        ("t/d", "priority=by json:/p desc", "always comes first"),
         ("t/d", "fair=tenant", "such as \"by json:/tenant\""),
     ] {
         let ended = asked(&node, &["policy", "set", pattern, policy]);
         assert!(ended.code == Some(1) && ended.stderr.contains(says), "{ended:?}");
     }
     said(&node, &["policy", "set", "t/d", "fair=by body"]);
-    assert!(said(&node, &["export"]).contains("fair = \"by body\""));
+
+    let (swapped, address) =
+        (said(&node, &["export"]).replace("priority =", "fair ="), node.http_address().to_string());
+    let ended = bruit_with(&["import", "-", "--prune", "--node", &address], &[], swapped.as_bytes());
+    assert_eq!((ended.code, said(&node, &["export"])), (Some(0), swapped), "{ended:?}");
 }

@@ -80,6 +80,15 @@ pub(super) fn of_key(value: &str) -> Option<String> {
         .then(|| format!("{value:?} names several keys: a policy can look at only one"))
 }
 
+/// What is doubtful about the value of `priority`.
+pub(super) fn of_direction(value: &str) -> Option<String> {
+    let (key, word) = value.rsplit_once(' ')?;
+    ["asc", "desc"]
+        .iter()
+        .any(|it| it.eq_ignore_ascii_case(word))
+        .then(|| format!("the highest priority always comes first: write {key:?}"))
+}
+
 /// What is doubtful about the value of `keep`, which takes times and sizes.
 pub(super) fn of_keep(value: &str) -> Option<String> {
     let number = value.strip_suffix('M')?.trim_end();

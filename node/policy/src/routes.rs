@@ -132,7 +132,9 @@ impl When {
             let amqp = is_amqp.then(|| {
                 format!("{condition} would look for a #: write * for any characters, dots included")
             });
-            amqp.or_else(|| filter(condition).doubt())
+            let has_star = filter(condition).written().is_ok_and(|it| it.value.split_once(" = ").is_some_and(|(_, values)| values.contains('*')));
+            let star = has_star.then(|| format!("{condition} would look for a *: write ~ in place of = to have it stand for any characters"));
+            amqp.or(star).or_else(|| filter(condition).doubt())
         })
     }
 }
@@ -179,7 +181,10 @@ fn filter(condition: &str) -> Policy {
 
 /// Conditions in the words in which they are stored.
 fn written(text: &str) -> Result<String, String> {
-    let each = text.split(AND).map(|condition| filter(condition).written().map(|policy| policy.value));
+    let each = text.split(AND).map(|condition| {
+        let wrong = |_| format!("{condition:?} is no condition: write one such as \"json:/country = de,at\" or \"header:type ~ order.*\"");
+        filter(condition).written().map(|policy| policy.value).map_err(wrong)
+    });
     let text = each.collect::<Result<Vec<_>, _>>()?.join(AND);
     let all = conditions(&text);
     if all.iter().any(|one| all.iter().any(|other| one.excludes(other))) {
@@ -257,6 +262,7 @@ mod tests {
             assert!(error.contains(says), "{source} {target}: {error}");
         }
         assert!(only("header:key ~ order.#").doubt().is_some_and(|doubt| doubt.contains("write *")));
+        assert!(only("header:key = order.*").doubt().is_some_and(|doubt| doubt.contains("write ~")));
         assert_eq!(only("header:key ~ order.* && json:/a = b").doubt(), None);
     }
 }

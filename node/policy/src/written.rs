@@ -32,7 +32,8 @@ impl Policy {
             "only" if !is_exact(value) => comparison(value).ok()?.doubt,
             key if is_route(key) => When::Only(value.strip_prefix("only ")?.to_owned()).doubt(),
             "keep" => doubts::of_keep(value),
-            "order" | "dedupe" | "priority" | "fair" => doubts::of_key(value),
+            "priority" => doubts::of_direction(value).or_else(|| doubts::of_key(value)),
+            "order" | "dedupe" | "fair" => doubts::of_key(value),
             _ => None,
         }
     }

@@ -196,8 +196,9 @@ impl Account {
 
     fn update(&mut self, need: &Need) {
         let demand = &mut self.demand;
+        demand.priority = need.priority;
         if self.throttle.concurrency.is_some() {
-            if need.peak >= self.last.places {
+            if need.peak >= self.last.places.max(1) {
                 self.full_until = Instant::now() + HEARTBEAT;
             }
             demand.in_flight = need.in_flight;

@@ -12,8 +12,10 @@
 //! ```
 //!
 //! Places that do not divide evenly go round: a seat keeps one for a [`SLICE`], or for as long as its message takes.
+//!
+//! Under the policy `priority`, a seat gets only what those with more urgent messages leave.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use bruit_broker::{Rate, Throttle};
 use bruit_gossip::NodeId;
@@ -205,9 +207,10 @@ impl Ledger {
         self.bucket.add(rate, u128::from(passed) * u128::from(rate.count));
 
         let mut asking = Vec::from_iter(self.seats.iter_mut().filter(|(_, seat)| seat.lacking_tokens() > 0));
-        asking.sort_by_key(|(_, seat)| seat.tokens_turn);
+        asking.sort_by_key(|(_, seat)| (Reverse(seat.demand.priority), seat.tokens_turn));
         let wants = Vec::from_iter(asking.iter().map(|(_, seat)| seat.lacking_tokens()));
-        let shares = divide((self.bucket.content / u128::from(rate.per_ms)) as u64, &wants);
+        let shares =
+            divide_by_priority((self.bucket.content / u128::from(rate.per_ms)) as u64, &asking, &wants);
         if shares != wants {
             self.lacks_tokens = now + LATELY;
         }
@@ -232,10 +235,14 @@ impl Ledger {
         // Those in their slice come first, then those that have waited longest.
         let mut seats = Vec::from_iter(&mut self.seats);
         seats.sort_by_key(|(_, seat)| {
-            (seat.told.places == 0 || now >= seat.raised_at + SLICE, seat.places_turn)
+            (
+                Reverse(seat.demand.priority),
+                seat.told.places == 0 || now >= seat.raised_at + SLICE,
+                seat.places_turn,
+            )
         });
         let wants = Vec::from_iter(seats.iter().map(|(_, seat)| seat.demand.places));
-        let shares = divide(limit, &wants);
+        let shares = divide_by_priority(limit, &seats, &wants);
         let is_used = |(_, seat): &(_, &mut Seat)| seat.demand.was_full || seat.told.places == 0;
         if shares != wants && seats.iter().all(is_used) {
             self.lacks_places = now + LATELY;
@@ -295,6 +302,16 @@ fn divide(total: u64, wants: &[u64]) -> Vec<u64> {
     let rest = total - shares.iter().sum::<u64>();
     let unsatisfied = shares.iter_mut().zip(wants).filter(|(share, want)| **share < **want);
     unsatisfied.take(rest as usize).for_each(|(share, _)| *share += 1);
+    shares
+}
+
+/// The same for `seats` that are sorted by priority, the highest first.
+fn divide_by_priority(total: u64, seats: &[(&SeatId, &mut Seat)], wants: &[u64]) -> Vec<u64> {
+    let mut shares: Vec<u64> = Vec::with_capacity(wants.len());
+    for equals in seats.chunk_by(|(_, one), (_, other)| one.demand.priority == other.demand.priority) {
+        let left = total - shares.iter().sum::<u64>();
+        shares.extend(divide(left, &wants[shares.len()..][..equals.len()]));
+    }
     shares
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Demand {
     pub(crate) places: u64,
     /// Whether it has used all its places lately.
     pub(crate) was_full: bool,
+    /// The highest priority that waits there. It is the same for all unless the channel has that policy.
+    pub(crate) priority: i64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

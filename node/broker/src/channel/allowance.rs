@@ -23,6 +23,8 @@ pub(super) struct Allowance {
     peak: u64,
     delivered: u64,
     pub(super) held_by: Option<Limit>,
+    /// Whether a consumer has found no room, and has yet to be woken.
+    has_turned_away: bool,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,8 @@ pub struct Need {
     pub peak: u64,
     pub delivered: u64,
     pub tokens: u64,
+    /// See [`Channel::priority`].
+    pub priority: i64,
 }
 
 impl Allowance {
@@ -83,6 +87,7 @@ impl ChannelCore {
             peak: 0,
             delivered: 0,
             held_by: None,
+            has_turned_away: false,
         };
         self.allowance = throttle.map(fresh).map(Box::new);
         self.waiters.wake_all();
@@ -101,8 +106,9 @@ impl ChannelCore {
 impl Channel {
     /// How many messages the policies let the channel deliver now. If that is none although some wait, the keeper is told.
     pub(super) fn allowed(self: &Arc<Self>, state: &mut ChannelCore) -> u64 {
-        let Some(allowance) = &state.allowance else { return u64::MAX };
+        let Some(allowance) = &mut state.allowance else { return u64::MAX };
         let room = allowance.room(state.queue.flight.window.len());
+        allowance.has_turned_away |= room == 0;
         if room == 0 && state.queue.has_more(&self.tail.lock()) {
             self.call_keeper(state, false);
         }
@@ -111,12 +117,15 @@ impl Channel {
 
     /// After messages have ceased to be in flight: let others have their places, here or at other nodes.
     pub(super) fn free_places(self: &Arc<Self>, state: &mut ChannelCore) {
-        let Some(allowance) = state.allowance.as_ref().filter(|it| it.throttle.concurrency.is_some()) else {
+        let Some(allowance) = state.allowance.as_mut().filter(|it| it.throttle.concurrency.is_some()) else {
             return;
         };
         let in_flight = state.queue.flight.window.len();
         if allowance.room(in_flight) > 0 {
-            state.waiters.wake_next();
+            // A consumer that has found no message comes here too, and must not wake itself.
+            if std::mem::take(&mut allowance.has_turned_away) {
+                state.waiters.wake_next();
+            }
         } else if allowance.peak > allowance.places || in_flight > allowance.places {
             self.call_keeper(state, true);
         }
@@ -167,6 +176,7 @@ impl Channel {
             peak: std::mem::replace(&mut allowance.peak, in_flight).max(in_flight),
             delivered: std::mem::take(&mut allowance.delivered),
             tokens: allowance.tokens,
+            priority: self.priority(),
         })
     }
 

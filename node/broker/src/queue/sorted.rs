@@ -52,6 +52,8 @@ pub(super) struct Sorter {
     behind_since: Option<u64>,
     /// Whether there may be some that can be sorted without a read.
     is_due: bool,
+    /// Whether the last turn has left messages unsorted, also if a limit was the reason.
+    has_left_some: bool,
     /// What a track that was passed over needs.
     wanted: Option<(Run, Reader)>,
 }
@@ -83,7 +85,15 @@ impl Queue {
         self.requeued.move_places(UNSORTED..=SORTED, FRONT);
         self.sorter = sort.map(|sort| {
             let tracks = if matches!(*sort, Sort::Fair(_)) { Tracks::in_turns() } else { Tracks::by_rank() };
-            Box::new(Sorter { sort, tracks, room: 0, behind_since: None, is_due: true, wanted: None })
+            Box::new(Sorter {
+                sort,
+                tracks,
+                room: 0,
+                behind_since: None,
+                is_due: true,
+                has_left_some: false,
+                wanted: None,
+            })
         });
     }
 
@@ -128,6 +138,8 @@ impl Queue {
         sorter.is_due = [&old, &new].contains(&&Err(Stop::Turn));
         let outcome = if new == Err(Stop::Turn) { new } else { old.and(new) };
         sorter.behind_since = outcome.is_err().then(|| sorter.behind_since.unwrap_or(now));
+        sorter.has_left_some =
+            outcome.is_err() || sorter.tracks.bytes() >= INDEX_MAX || self.requeued.len() >= 2 * RANGES_MAX;
         sorter.room = TURN;
         self.sorter = Some(sorter);
         outcome
@@ -223,9 +235,7 @@ impl Queue {
     fn choose_sorted(&mut self, sorter: &mut Sorter, most: u64, tail: &Tail) -> Result<bool, Stop> {
         let Some(oldest) = self.requeued.first_within(SORTED, 0..u64::MAX) else {
             sorter.tracks.clear();
-            // A limit may have stopped the sorting.
-            let has_more = !self.requeued.is_empty() || self.cursor.next < tail.mark();
-            return Err(if has_more { Stop::Turn } else { Stop::Empty });
+            return Err(if sorter.has_left_some { Stop::Turn } else { Stop::Empty });
         };
         sorter.room = sorter.room.checked_sub(IDLE_STEP).ok_or(Stop::Turn)?;
 

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
-use bruit_broker::{Policy, SQS_HOME, is_dead_letter_channel, is_route};
+use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, is_dead_letter_channel, is_route};
 use bruit_wire::{ChannelName, TopicName};
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub(crate) struct ExportArgs {
 pub(crate) struct ImportArgs {
     /// A file as `bruit export` writes it, or a plan; - for standard input
     file: PathBuf,
-    /// Also delete topics, channels and policies that the file does not have
+    /// Also delete topics, channels, policies and routes that the file does not have
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
@@ -268,9 +268,14 @@ fn steps(now: &Definitions, wanted: &Definitions, prune: bool) -> Vec<Step> {
             }
         }
     }
+    // A channel can have only one of these, so the old one has to make way.
+    let arranges =
+        |step: &Step| matches!(step, Step::Policy { key, .. } if ARRANGEMENTS.contains(&key.as_str()));
+    let rearranges = steps.iter().any(arranges);
     for (pattern, key) in policies(now) {
         if value(wanted, &pattern, &key).is_none() {
-            steps.push(Step::Policy { pattern, key, value: None });
+            let step = Step::Policy { pattern, key, value: None };
+            steps.insert(if rearranges && arranges(&step) { 0 } else { steps.len() }, step);
         }
     }
     steps

@@ -47,7 +47,9 @@ impl Watch {
         let all = policies::of(view, &self.config.policies);
         let ignored =
             all.filter(|it| capability_for(&it.key, &it.value).is_some_and(|needed| view.lacks(id, needed)));
-        ignored.map(|policy| policy.key).collect()
+        ignored
+            .map(|policy| if bruit_broker::is_route(&policy.key) { "routes".to_owned() } else { policy.key })
+            .collect()
     }
 
     /// The topics whose home a member is.

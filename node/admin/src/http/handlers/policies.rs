@@ -162,7 +162,12 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         Policies::new(policies::of(view, &state.config.policies)),
         Policies::new(others.chain(changed.clone())),
     );
-    let found = state.broker.losses(&topics, &after).await;
+    let mut found = state.broker.losses(&topics, &after).await;
+    // A node that has just started retains all history for a while. That it ceases to is not this change's doing.
+    let retention = |policies: &Policies, topic: &str| (policies.keep(topic), policies.history(topic));
+    found.retain(|it| {
+        it.channel.is_some() || retention(&before, it.topic.as_str()) != retention(&after, it.topic.as_str())
+    });
     let (filtered, filtered_more) = sifting::filtered(&topics, &before, &after).await;
     let filtered = filtered.into_iter().map(|lost| call.here(lost)).collect();
     let mut report = Losses { filtered, filtered_more, ..Losses::default() };
@@ -350,7 +355,7 @@ fn check_may_read(call: &Call, pattern: &str) -> Result<(), ApiError> {
     let why = format!(
         "that would pass on the messages of {topics}: use a token that may also subscribe to all of them"
     );
-    Err(ApiError::sentence(StatusCode::FORBIDDEN, why))
+    Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why))
 }
 
 #[cfg(test)]

@@ -57,8 +57,6 @@ struct Wanted {
     topic: TopicName,
     position: Position,
     count: usize,
-    /// Whether the reader asks for whatever there is, so that nothing counts as gone.
-    is_from_first: bool,
     /// Whether nodes first wait for what they have staged. After that, an earlier home has nothing more to add.
     flushes: bool,
 }
@@ -115,11 +113,11 @@ impl Wanted {
             Ok(time) if time.ms > now_ms + AHEAD_MAX => {
                 Err(format!("from={from} lies in the future: write now, or an earlier time"))
             }
-            Ok(time) => Ok(Position::at(&topic, time.ms, now_ms)),
+            Ok(time) => Ok(Position::at(&topic, time.ms)),
             Err(why) => Err(format!("from is no position, and {why}")),
         };
         let position = Position::parse(&from, &topic).unwrap_or_else(at_time).map_err(ApiError::invalid)?;
-        Ok(Self { topic, is_from_first: position.is_fresh(now_ms), position, count, flushes: false })
+        Ok(Self { topic, position, count, flushes: false })
     }
 }
 
@@ -152,12 +150,13 @@ async fn round(call: &mut Call, wanted: &mut Wanted) -> Result<(Reading, bool), 
     let is_whole = missing.is_empty() && !call.is_local() && call.state.mesh.has_settled();
     let is_absent = |owner| is_whole && !parts.contains_key(&owner) && view.member(owner).is_none();
     wanted.position.forget(is_absent, call.state.env.wall_ms());
+    wanted.position.expect_from(call.state.broker.clock().wall());
 
     let taken = wanted.position.take(parts.into_values().collect(), wanted.count, is_whole && wanted.flushes);
     let gone = |node: NodeId| {
         Missing {
         at: view.member(node).map_or(NodeName { node, host: String::new() }, NodeName::of),
-        why: "had messages that are no longer there, or not at the replica that serves them: the policy keep retains them".to_owned(),
+        why: "had messages that went unread: they were emptied or deleted, are beyond the policy keep, or are not at its replica".to_owned(),
     }
     };
     let (position, gone) = (wanted.position.to_text(), taken.gone.into_iter().map(gone).collect());
@@ -240,11 +239,8 @@ impl Reader<'_> {
 
         if listed.is_none() {
             // Only the time can tell whether what is gone was meant for this reader.
-            let gone_before = if owner == self.me && !self.wanted.is_from_first {
-                topic.gone_before_ms().await
-            } else {
-                None
-            };
+            let gone_before =
+                if owner == self.me && position.expects_ms > 0 { topic.gone_before_ms().await } else { None };
             gone_at = gone_before.filter(|before| *before > position.expects_ms).map(|_| 0);
             if messages.is_empty() && topic.stats().message_count == 0 && owner == self.me {
                 return Ok(None);

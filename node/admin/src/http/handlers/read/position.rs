@@ -18,8 +18,6 @@ use serde::{Deserialize, Serialize};
 const PREFIX: &str = "p1.";
 /// Most gaps of one owner that a position keeps asking for. The newest are likeliest to fill.
 const GAPS_MAX: usize = 4;
-/// How long a first round may take, clocks that differ included, in ms.
-const FRESH: u64 = 10_000;
 /// After how many hours in which no node has had anything of an owner, and none was missing, a position forgets it.
 const FORGOTTEN_AFTER: u64 = 24;
 
@@ -28,7 +26,7 @@ pub(super) struct Position {
     topic: [u8; 4],
     /// Where an owner begins that is not listed, in ms since 1970; 0 for its first message.
     pub(super) from_ms: u64,
-    /// From when on the reader expects to get every message.
+    /// From when on the reader expects to get every message; 0 if it has asked for whatever there is.
     pub(super) expects_ms: u64,
     /// The latest term of a topic with a home that it has read in.
     term: u64,
@@ -81,9 +79,14 @@ fn hash(bytes: &[u8]) -> [u8; 4] {
 
 impl Position {
     /// The position of a reader that wants what was published from a time on.
-    pub(super) fn at(topic: &TopicName, from_ms: u64, now_ms: u64) -> Self {
-        let expects_ms = if from_ms == 0 { now_ms } else { from_ms };
-        Self { topic: hash(topic.as_str().as_bytes()), from_ms, expects_ms, term: 1, owners: BTreeMap::new() }
+    pub(super) fn at(topic: &TopicName, from_ms: u64) -> Self {
+        Self {
+            topic: hash(topic.as_str().as_bytes()),
+            from_ms,
+            expects_ms: from_ms,
+            term: 1,
+            owners: BTreeMap::new(),
+        }
     }
 
     /// `None` if the text is not meant as a position.
@@ -105,9 +108,11 @@ impl Position {
         })
     }
 
-    /// Whether this is `first`, as a reader has asked for it a moment ago.
-    pub(super) const fn is_fresh(&self, now_ms: u64) -> bool {
-        self.from_ms == 0 && now_ms < self.expects_ms.saturating_add(FRESH)
+    /// After a first round: a reader that has asked for whatever there was expects all that comes from now on.
+    pub(super) fn expect_from(&mut self, now_ms: u64) {
+        if self.expects_ms == 0 {
+            self.expects_ms = now_ms;
+        }
     }
 
     pub(super) fn to_text(&self) -> String {
@@ -222,8 +227,9 @@ mod tests {
 
     #[test]
     fn a_position_is_read_back_unless_it_is_cut_or_of_another_topic() {
-        let mut position = Position::at(&topic("t"), 0, 5);
+        let mut position = Position::at(&topic("t"), 0);
         position.take(vec![Part { open: vec![(0, 7)], ..part(A, 1, &[7]) }], 9, true);
+        position.expect_from(5);
         let text = position.to_text();
         assert_eq!(Position::parse(&text, &topic("t")), Some(Ok(position)));
         assert_eq!(text, "p1.47mKTQAFAQEBAAAAAAAAAAEABwgAUX2Hfg", "clients have stored such texts");
@@ -236,7 +242,7 @@ mod tests {
 
     #[test]
     fn owners_are_merged_by_time_and_none_is_passed_that_has_more() {
-        let mut position = Position::at(&topic("t"), 0, 5);
+        let mut position = Position::at(&topic("t"), 0);
         let more = Some(Turn { term: 1, timestamp: 3 });
         assert_eq!(
             position.take(vec![Part { more, ..part(A, 1, &[1, 3]) }, part(B, 1, &[2, 8])], 9, true).messages,
@@ -247,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_later_term_waits_until_all_of_the_earlier_ones_is_known() {
-        let mut position = Position::at(&topic("t"), 0, 5);
+        let mut position = Position::at(&topic("t"), 0);
         let taken = position.take(vec![part(A, 1, &[8]), part(B, 2, &[1, 2])], 9, false);
         assert_eq!((taken.messages, taken.awaits_term), (vec![8], true));
         assert_eq!(position.take(vec![part(A, 1, &[9]), part(B, 2, &[1, 2])], 2, true).messages, [9, 1]);
@@ -256,7 +262,7 @@ mod tests {
 
     #[test]
     fn a_gap_is_asked_for_until_it_has_filled_or_closed() {
-        let mut position = Position::at(&topic("t"), 0, 5);
+        let mut position = Position::at(&topic("t"), 0);
         position.take(vec![Part { open: vec![(2, 100)], ..part(A, 1, &[1, 100]) }], 9, true);
         assert_eq!(position.unread(A).unwrap(), [(2, 100), (101, u64::MAX)]);
         position.take(vec![Part { open: vec![(4, 100)], end: 101, ..part(A, 1, &[2, 3]) }], 1, true);
@@ -267,7 +273,7 @@ mod tests {
 
     #[test]
     fn an_owner_is_forgotten_only_after_a_day_in_which_it_was_never_found() {
-        let mut position = Position::at(&topic("t"), 0, 5);
+        let mut position = Position::at(&topic("t"), 0);
         position.take(vec![part(A, 1, &[1])], 9, true);
         for (hour, is_absent, stays) in
             [(100, true, true), (110, false, true), (130, true, true), (155, true, false)]
