@@ -31,6 +31,8 @@ struct Track {
     lines: [Runs; 2],
     /// The one of them that is next, if it has messages.
     turn: usize,
+    /// How many messages both have.
+    len: u64,
 }
 
 /// A queue of ranges.
@@ -71,6 +73,11 @@ impl Tracks {
         self.by_class.keys().next_back().copied().filter(|_| self.turns.is_none())
     }
 
+    /// How many messages that class has.
+    pub fn len_of_highest(&self) -> Option<u64> {
+        Some(self.by_class.get(&self.highest()?)?.len)
+    }
+
     /// The most messages that a class may deliver in one turn.
     pub fn turn_len(&self) -> u64 {
         if self.turns.as_ref().is_some_and(|turns| turns.len() > 1) { 1 } else { u64::MAX }
@@ -82,6 +89,7 @@ impl Tracks {
             self.turns.iter_mut().for_each(|turns| turns.push_back(class));
             Track::default()
         });
+        track.len += 1;
         let line = &mut track.lines[usize::from(is_retry)];
         let before = line.packed.len();
         line.push(sequence);
@@ -112,7 +120,7 @@ impl Tracks {
         let Some(track) = self.by_class.get_mut(&class) else { return };
         let at = track.next_line();
         let before = track.lines[at].packed.len();
-        track.lines[at].pass(end);
+        track.len -= track.lines[at].pass(end);
         self.bytes -= before - track.lines[at].packed.len();
         track.turn = if were_delivered { 1 - at } else { at };
 
@@ -154,11 +162,17 @@ impl Runs {
         }
     }
 
-    fn pass(&mut self, end: u64) {
-        self.front.start = end.clamp(self.front.start, self.front.end);
-        if !self.front.is_empty() {
-            return;
+    /// Remove the first range, up to `end`. Return how many numbers that were.
+    fn pass(&mut self, end: u64) -> u64 {
+        let count = end.clamp(self.front.start, self.front.end) - self.front.start;
+        self.front.start += count;
+        if self.front.is_empty() {
+            self.advance();
         }
+        count
+    }
+
+    fn advance(&mut self) {
         if self.packed.is_empty() {
             *self = Self { front: std::mem::take(&mut self.back), ..Self::default() };
             return;

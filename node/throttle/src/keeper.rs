@@ -196,7 +196,7 @@ impl Account {
 
     fn update(&mut self, need: &Need) {
         let demand = &mut self.demand;
-        demand.priority = need.priority;
+        (demand.priority, demand.urgent) = (need.priority, need.urgent);
         if self.throttle.concurrency.is_some() {
             if need.peak >= self.last.places.max(1) {
                 self.full_until = Instant::now() + HEARTBEAT;

@@ -305,12 +305,21 @@ fn divide(total: u64, wants: &[u64]) -> Vec<u64> {
     shares
 }
 
-/// The same for `seats` that are sorted by priority, the highest first.
+/// The same for `seats` that are sorted by priority, the highest first. Nothing is known of a seat's other messages, so these get
+/// only what the most urgent ones of all seats leave.
 fn divide_by_priority(total: u64, seats: &[(&SeatId, &mut Seat)], wants: &[u64]) -> Vec<u64> {
-    let mut shares: Vec<u64> = Vec::with_capacity(wants.len());
-    for equals in seats.chunk_by(|(_, one), (_, other)| one.demand.priority == other.demand.priority) {
-        let left = total - shares.iter().sum::<u64>();
-        shares.extend(divide(left, &wants[shares.len()..][..equals.len()]));
+    let is_equal =
+        |one: &usize, other: &usize| seats[*one].1.demand.priority == seats[*other].1.demand.priority;
+    let (places, mut shares, mut left) = (Vec::from_iter(0..seats.len()), vec![0; seats.len()], total);
+    for is_urgent in [true, false] {
+        for equals in places.chunk_by(is_equal) {
+            let most = |at: usize| seats[at].1.demand.urgent.filter(|_| is_urgent).unwrap_or(u64::MAX);
+            let lacking = Vec::from_iter(equals.iter().map(|at| wants[*at].min(most(*at)) - shares[*at]));
+            for (at, share) in equals.iter().zip(divide(left, &lacking)) {
+                shares[*at] += share;
+                left -= share;
+            }
+        }
     }
     shares
 }

@@ -38,6 +38,8 @@ pub(crate) struct Demand {
     pub(crate) was_full: bool,
     /// The highest priority that waits there. It is the same for all unless the channel has that policy.
     pub(crate) priority: i64,
+    /// How many messages have it, if the channel has priorities.
+    pub(crate) urgent: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -59,6 +59,8 @@ pub struct Need {
     pub tokens: u64,
     /// See [`Channel::priority`].
     pub priority: i64,
+    /// How many messages have it, if the channel has priorities.
+    pub urgent: Option<u64>,
 }
 
 impl Allowance {
@@ -160,7 +162,8 @@ impl Channel {
     pub fn need(&self, keeper: &Arc<Signal>) -> Option<Need> {
         let mut state = self.state.lock();
         let waiting = if state.waiters.all().is_empty() { 0 } else { self.deliverable(&state) };
-        let (in_flight, is_deleted) = (state.queue.flight.window.len(), state.deleted);
+        let (in_flight, urgent, is_deleted) =
+            (state.queue.flight.window.len(), state.queue.urgent(), state.deleted);
         let allowance = state.allowance.as_mut().filter(|_| !is_deleted)?;
         match &allowance.keeper {
             Keeper::At { signal, .. } if !Arc::ptr_eq(signal, keeper) => return None,
@@ -177,6 +180,7 @@ impl Channel {
             delivered: std::mem::take(&mut allowance.delivered),
             tokens: allowance.tokens,
             priority: self.priority(),
+            urgent,
         })
     }
 

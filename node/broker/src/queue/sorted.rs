@@ -112,6 +112,11 @@ impl Queue {
         self.sorter.as_ref().and_then(|sorter| sorter.tracks.highest()).unwrap_or(i64::MIN)
     }
 
+    /// How many messages have that priority. `None` if there is none.
+    pub(crate) fn urgent(&self) -> Option<u64> {
+        self.sorter.as_ref()?.tracks.len_of_highest()
+    }
+
     /// Whether a limit keeps the channel from delivering as its policy says.
     pub(crate) fn is_beyond_sorting(&self) -> bool {
         self.sorter

@@ -131,8 +131,13 @@ fn what_is_in_flight_elsewhere_counts_until_it_is_answered_or_its_seat_is_long_g
 #[test]
 fn a_seat_gets_only_what_those_with_more_urgent_messages_leave() {
     let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(5) }, 0, 0);
-    for (seat, priority, places) in [(1, 0, 9), (2, 7, 3), (3, 0, 9), (4, -1, 9)] {
-        ledger.join(0, seat, NodeId::new(seat), Demand { places, priority, ..Demand::default() });
+    for (seat, priority, urgent) in [(1, 0, 9), (2, 7, 3), (3, 0, 9), (4, -1, 9)] {
+        ledger.join(
+            0,
+            seat,
+            NodeId::new(seat),
+            Demand { places: 9, priority, urgent: Some(urgent), ..Demand::default() },
+        );
     }
     assert_eq!(Vec::from_iter(ledger.step(0).iter().map(|(_, grant)| grant.places)), [1, 3, 1, 0]);
 }
