@@ -114,6 +114,10 @@ impl Router<'_> {
         }
         let due = topic.due(messages.first().map_or(0, |(_, delay)| millis(*delay)))?;
         let mut stager = topic.stager(self.broker.clock().timestamp())?;
+        stager.reserve(
+            messages.len(),
+            messages.iter().map(|(it, _)| it.headers.as_bytes().len() + it.body.len()).sum(),
+        );
         stager.push_with_headers(due, &Vec::from_iter(messages.iter().map(|(content, _)| *content)));
         let ticket = stager.finish(self.signal);
         if !routed.tickets.contains(&ticket) {
