@@ -359,6 +359,22 @@ fn no_import_or_policy_sets_the_home_of_a_fifo_queue_back() {
 }
 
 #[test]
+fn a_repeat_is_recognised_although_the_last_home_does_not_answer() {
+    let mut mesh = homed(copying(3, &Options::new()), &[("t", "dedupe=1h by header:Idempotency-Key")]);
+    let ids = ids(&mesh);
+    assert!(publish_once(&mesh[0], "key")["id"].is_string());
+    let last = home(&mesh, &ids, 0, "t");
+    mesh.iter().for_each(wait_until_safe);
+    mesh[last].terminate();
+    start_again(&mut mesh, last);
+
+    // The next home collects the keys with its first publish.
+    mesh[last].signal("STOP");
+    assert_eq!(publish_once(&mesh[(last + 1) % 3], "key")["duplicate"], true);
+    mesh[last].signal("CONT");
+}
+
+#[test]
 fn a_new_mesh_does_not_blame_a_policy_for_the_history_of_another_topic() {
     let mesh = Mesh::start(2);
     mesh[1].client().publish_all("other", &["x"; 7]);

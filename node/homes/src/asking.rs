@@ -6,14 +6,14 @@ use bruit_cluster::framed::{Framed, frame_of};
 use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
 use serde::de::DeserializeOwned;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{select, sync::mpsc, time::timeout};
 
 use crate::{messages::Request, node::Node};
 
 /// Ask another node a question.
 ///
 /// # Errors
-/// It has given no answer within `patience`.
+/// It has given no answer within `patience`, or has gone.
 pub(crate) async fn ask<T: DeserializeOwned>(
     node: &Node,
     other: NodeId,
@@ -26,7 +26,21 @@ pub(crate) async fn ask<T: DeserializeOwned>(
         link.output.send(vec![frame_of(question)]).await?;
         link.input.message().await
     };
-    timeout(patience, asking).await?
+    // A node that stops may leave a question unanswered, and its connection open.
+    let gone = async {
+        loop {
+            let shown = node.mesh.views_shown();
+            if !node.mesh.view().serves_itself(other) {
+                return Err(io::Error::other("it has gone"));
+            }
+            node.mesh.view_after(shown).await;
+        }
+    };
+    select! {
+        biased;
+        answer = timeout(patience, asking) => answer?,
+        gone = gone => gone,
+    }
 }
 
 /// Run `work` for all these nodes at once, and return the results in the order in which they come.

@@ -104,35 +104,39 @@ pub(crate) fn parts(
 
 /// Collect the keys of the messages from before a term.
 ///
-/// A live node that stays silent is left out in the end: a repeat that is stored twice does less harm than a topic that takes
-/// nothing.
+/// For a live node that stays silent, its replicas answer in the end. They may lack its last messages, but a repeat that is stored
+/// twice does less harm than a topic that takes nothing.
 ///
 /// # Errors
 /// This node's own disk cannot be read.
 pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Result<Inherited, String> {
     let (collecting, began) = (Arc::clone(node), Instant::now());
     let collect = async move {
-        let node = collecting;
+        let (node, mut given_up) = (collecting, BTreeSet::new());
         loop {
-            let question =
-                KeysOf { asked: answering(&node.mesh.view()), topic: topic.clone(), term, from: None };
+            let asked = &answering(&node.mesh.view()) - &given_up;
+            let question = KeysOf { asked, topic: topic.clone(), term, from: None };
             let ask_one = |node, other| ask_all_pages(node, other, question.clone());
             let answers = asking::for_each(&node, question.asked.iter().copied(), ask_one).await;
-            let silent = answers.iter().filter_map(|(other, keys)| Some((*other, keys.as_ref().err()?)));
-            let Some((silent, why)) = silent.max_by_key(|(other, _)| *other == node.mesh.node_id()) else {
+            if answers.iter().all(|(_, keys)| keys.is_ok()) {
                 return Ok(merged(answers));
-            };
-
+            }
             if began.elapsed() < PATIENCE {
-                // It may be the last home, which is just stopping. Its replica then answers for it.
+                // It may be the last home, which is just stopping.
                 sleep(RETRY).await;
-            } else if silent == node.mesh.node_id() {
-                return Err(format!("its home cannot read the latest messages: {why}"));
-            } else {
+                continue;
+            }
+
+            for (silent, why) in
+                answers.iter().filter_map(|(other, keys)| Some((*other, keys.as_ref().err()?)))
+            {
+                if silent == node.mesh.node_id() {
+                    return Err(format!("its home cannot read the latest messages: {why}"));
+                }
                 tracing::warn!(
-                    "repeats of what {silent} has stored in {topic} count as new, since it does not answer: {why}"
+                    "{silent} does not answer, so repeats in {topic} are recognised by its replicas' copies: {why}"
                 );
-                return Ok(merged(answers));
+                given_up.insert(silent);
             }
         }
     };
