@@ -87,6 +87,20 @@ fn a_limit_goes_to_the_owner_with_the_urgent_messages() {
         while next(&mut consumer, 1) != ["9|urgent"] {}
         let low = next(&mut consumer, 299).iter().filter(|body| *body == "1|low").count();
         assert!(low <= 50, "{limit}: {low}");
+
+        // A retry is as urgent as ever.
+        mesh[2].client().publish("t", "9|again");
+        let mut attempts = 0;
+        for _ in 0..1000 {
+            let message = consumer.message();
+            attempts += u32::from(message.text() == "9|again");
+            match (message.text() == "9|again", attempts) {
+                (true, 3) => break,
+                (true, _) => consumer.requeue(&message.id, 0),
+                (false, _) => consumer.finish(&message.id),
+            }
+        }
+        assert_eq!(attempts, 3, "{limit}");
     }
 }
 

@@ -79,6 +79,11 @@ struct Seat {
 }
 
 impl Seat {
+    /// What it needs to deliver its most urgent messages at once, if the channel has priorities.
+    fn urgent(&self) -> Option<u64> {
+        self.demand.urgent.map(|urgent| urgent.saturating_add(self.demand.in_flight))
+    }
+
     const fn lacking_tokens(&self) -> u64 {
         self.demand.asked.saturating_sub(self.tokens)
     }
@@ -313,7 +318,7 @@ fn divide_by_priority(total: u64, seats: &[(&SeatId, &mut Seat)], wants: &[u64])
     let (places, mut shares, mut left) = (Vec::from_iter(0..seats.len()), vec![0; seats.len()], total);
     for is_urgent in [true, false] {
         for equals in places.chunk_by(is_equal) {
-            let most = |at: usize| seats[at].1.demand.urgent.filter(|_| is_urgent).unwrap_or(u64::MAX);
+            let most = |at: usize| seats[at].1.urgent().filter(|_| is_urgent).unwrap_or(u64::MAX);
             let lacking = Vec::from_iter(equals.iter().map(|at| wants[*at].min(most(*at)) - shares[*at]));
             for (at, share) in equals.iter().zip(divide(left, &lacking)) {
                 shares[*at] += share;

@@ -159,8 +159,10 @@ impl Channel {
     }
 
     /// For the keeper: what the channel needs now. `None` if it is gone, has no such policy any more, or has another keeper.
-    pub fn need(&self, keeper: &Arc<Signal>) -> Option<Need> {
+    pub fn need(self: &Arc<Self>, keeper: &Arc<Signal>) -> Option<Need> {
         let mut state = self.state.lock();
+        // Without a share no consumer sorts what has come back.
+        self.sort(&mut state, self.shared.clock.now());
         let waiting = if state.waiters.all().is_empty() { 0 } else { self.deliverable(&state) };
         let (in_flight, urgent, is_deleted) =
             (state.queue.flight.window.len(), state.queue.urgent(), state.deleted);
