@@ -235,7 +235,7 @@ class Failures(SqsCase):
         _, queue = fifos(nodes)
         forget = f"/mesh/forget?node={home.get('/mesh/queues')['node']}"
         home.crash()
-        self.refused("ServiceUnavailable", queue.send, "0", "g", says="is needed for this")
+        self.refused("ServiceUnavailable", queue.send, "0", "g", says="is away, and no replica has taken over")
         until("it is down", lambda: any(it["state"] == "down" for it in other.get("/mesh/members")["members"]))
         other.post(forget)
         [queue] = fifos([other], attempts=5)
