@@ -53,7 +53,7 @@ pub use self::{
     changes::{ChangedNames, Changes},
     channel::{
         Channel, SubscribeError,
-        allowance::{Limit, Need},
+        allowance::{Limit, Need, Share},
         figures::ChannelStats,
         latency::{Sketch, quantiles},
         unfinished::{MessageState, Whereabouts},

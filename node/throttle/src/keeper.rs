@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
 
-use bruit_broker::{Channel, Limit, Need, Signal, Throttle};
+use bruit_broker::{Channel, Limit, Need, Share, Signal, Throttle};
 use bruit_cluster::framed::{Framed, frame_of};
 use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
@@ -80,7 +80,7 @@ impl Keeper {
 
     fn give_up_share(&self) {
         self.channel.cap_tokens(0);
-        self.channel.grant(0, 0, None);
+        self.channel.grant(Share::default());
     }
 
     /// Return once the keeper is to end, or needs another link.
@@ -155,7 +155,8 @@ impl Keeper {
         if account.heard.elapsed() < SILENCE {
             let by_rate = grant.is_held_by_rate.then_some(Limit::Rate);
             let held_by = by_rate.or(grant.is_held_by_concurrency.then_some(Limit::Concurrency));
-            self.channel.grant(grant.tokens, grant.places, held_by);
+            let Grant { tokens, places, floor, .. } = grant;
+            self.channel.grant(Share { tokens, places, floor, held_by });
             account.follow(grant);
         }
         Ok(())
@@ -229,6 +230,7 @@ impl Account {
         self.owes_word
             || begins_to_want
             || has_freed
+            || (self.throttle.concurrency.is_some() && now.priority != before.priority)
             || sent.elapsed() >= if has_changed { LOOK } else { HEARTBEAT }
     }
 

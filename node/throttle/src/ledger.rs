@@ -13,7 +13,9 @@
 //!
 //! Places that do not divide evenly go round: a seat keeps one for a [`SLICE`], or for as long as its message takes.
 //!
-//! Under the policy `priority`, a seat gets only what those with more urgent messages leave.
+//! Under the policy `priority`, a seat gets only what those with more urgent messages leave. It could still reuse its places for
+//! other messages before the ledger has heard that its urgent ones are gone. So each seat is told a *floor*: the highest priority
+//! that lacks a place elsewhere.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -181,6 +183,8 @@ impl Ledger {
         let tokens = self.throttle.rate.filter(|_| is_open).map(|rate| self.hand_out_tokens(now, rate));
         let places = self.throttle.concurrency.filter(|_| is_open).map(|limit| self.move_places(now, limit));
 
+        let waiting = places.as_ref().map(|places| self.most_urgent_without(places)).unwrap_or_default();
+
         let mut grants = Vec::new();
         for (id, seat) in &mut self.seats {
             let grant = Grant {
@@ -188,6 +192,7 @@ impl Ledger {
                 places: places.as_ref().and_then(|all| all.get(id).copied()).unwrap_or(0),
                 is_held_by_rate: self.lacks_tokens > now && self.has_spare_tokens <= now,
                 is_held_by_concurrency: self.lacks_places > now,
+                floor: waiting.iter().find(|(_, other)| other != id).map(|(priority, _)| *priority),
             };
             if std::mem::take(&mut seat.is_owed_an_answer) || grant != (Grant { tokens: 0, ..seat.told }) {
                 seat.sent += 1;
@@ -197,6 +202,18 @@ impl Ledger {
             }
         }
         grants
+    }
+
+    /// The seats with priorities that want more than their `places`, the most urgent first.
+    fn most_urgent_without(&self, places: &BTreeMap<SeatId, u64>) -> Vec<(i64, SeatId)> {
+        let lacks = |(id, seat): &(&SeatId, &Seat)| {
+            let Demand { urgent, places: wanted, in_flight, .. } = seat.demand;
+            urgent.is_some() && wanted > in_flight.max(places[*id])
+        };
+        let mut waiting =
+            Vec::from_iter(self.seats.iter().filter(lacks).map(|(id, seat)| (seat.demand.priority, *id)));
+        waiting.sort_by_key(|(priority, _)| Reverse(*priority));
+        waiting
     }
 
     /// When to [`step`](Self::step) again, unless a seat says something before.

@@ -51,4 +51,6 @@ pub(crate) struct Grant {
     /// Whether these policies keep the whole channel from going faster.
     pub(crate) is_held_by_rate: bool,
     pub(crate) is_held_by_concurrency: bool,
+    /// The highest priority that waits for a place at another keeper. No message of a lower one may be delivered.
+    pub(crate) floor: Option<i64>,
 }

@@ -393,14 +393,12 @@ impl Draft {
         self.set("policies.mails.keep", "1h");
         self.set("readers", ["mails"]);
         self.lines.push("producers.mails-web = { topic = \"mails\", rate = \"3/s\" }".to_owned());
-        let has_rate = dice.index(2) == 0;
-        if has_rate {
+        if dice.index(2) == 0 {
             self.set("policies.'mails/send'.rate", "2/s");
         } else {
             self.set("policies.'mails/send'.concurrency", 2);
         }
-        // Under a concurrency, priorities are known not to be strict: `plans/failing` has that.
-        if dice.chance(600) && has_rate {
+        if dice.chance(600) {
             self.set("policies.'mails/send'.priority", "by json:/number");
         }
         if dice.chance(300) {

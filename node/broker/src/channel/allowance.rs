@@ -18,6 +18,7 @@ pub(super) struct Allowance {
     tokens: u64,
     /// Messages that it may have in flight.
     places: u64,
+    floor: Option<i64>,
     keeper: Keeper,
     /// The most messages that were in flight, and how many were delivered, since the keeper last looked.
     peak: u64,
@@ -44,6 +45,19 @@ enum Keeper {
 pub enum Limit {
     Rate,
     Concurrency,
+}
+
+/// What a keeper hands to its channel.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Share {
+    /// Deliveries that it may make besides those that it has been granted before.
+    pub tokens: u64,
+    /// Messages that it may have in flight from now on.
+    pub places: u64,
+    /// The priority that waits for a place at another owner. Nothing lower is delivered.
+    pub floor: Option<i64>,
+    /// The policy that keeps the whole channel from going faster.
+    pub held_by: Option<Limit>,
 }
 
 /// What a channel has and could use.
@@ -85,6 +99,7 @@ impl ChannelCore {
             throttle,
             tokens: 0,
             places: 0,
+            floor: None,
             keeper,
             peak: 0,
             delivered: 0,
@@ -93,6 +108,14 @@ impl ChannelCore {
         };
         self.allowance = throttle.map(fresh).map(Box::new);
         self.waiters.wake_all();
+    }
+
+    /// Wake the keeper, if there is one and the channel's places depend on its highest priority.
+    pub(super) fn report_priority(&self) {
+        let allowance = self.allowance.as_deref().filter(|it| it.throttle.concurrency.is_some());
+        if let Some(Keeper::At { signal, .. }) = allowance.map(|it| &it.keeper) {
+            signal.wake();
+        }
     }
 
     /// Note that messages were delivered.
@@ -111,6 +134,12 @@ impl Channel {
         let Some(allowance) = &mut state.allowance else { return u64::MAX };
         let room = allowance.room(state.queue.flight.window.len());
         allowance.has_turned_away |= room == 0;
+        // Only the highest priority is known to reach the floor. Whom the floor turns away, the next grant wakes.
+        let room = match allowance.floor {
+            Some(floor) if state.queue.priority() < floor => 0,
+            Some(_) => room.min(state.queue.urgent().unwrap_or(u64::MAX)),
+            None => room,
+        };
         if room == 0 && state.queue.has_more(&self.tail.lock()) {
             self.call_keeper(state, false);
         }
@@ -195,12 +224,12 @@ impl Channel {
         }
     }
 
-    /// Add `tokens`, and set the `places`. `held_by` is the policy that keeps the whole channel from going faster.
-    pub fn grant(&self, tokens: u64, places: u64, held_by: Option<Limit>) {
+    /// Deliver within this share from now on.
+    pub fn grant(&self, Share { tokens, places, floor, held_by }: Share) {
         let mut state = self.change();
         let Some(allowance) = &mut state.allowance else { return };
         allowance.tokens = allowance.tokens.saturating_add(tokens);
-        (allowance.places, allowance.held_by) = (places, held_by);
+        (allowance.places, allowance.floor, allowance.held_by) = (places, floor, held_by);
         state.waiters.wake_next();
     }
 
@@ -218,7 +247,7 @@ impl Channel {
         let mut state = self.change();
         let Some(allowance) = &mut state.allowance else { return };
         if matches!(&allowance.keeper, Keeper::At { signal, .. } if Arc::ptr_eq(signal, keeper)) {
-            (allowance.tokens, allowance.places, allowance.held_by) = (0, 0, None);
+            (allowance.tokens, allowance.places, allowance.floor, allowance.held_by) = (0, 0, None, None);
             allowance.keeper = Keeper::None;
             state.waiters.wake_all();
         }

@@ -25,6 +25,7 @@ impl Channel {
         let priority = state.queue.priority();
         if self.priority() != priority {
             self.priority.store(priority, Relaxed);
+            state.report_priority();
             let links = state.waiters.all().iter().filter(|client| client.is_relay() && priority > i64::MIN);
             links.for_each(|client| client.signal.wake());
         }
