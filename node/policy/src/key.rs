@@ -49,7 +49,14 @@ impl Key {
         let names = match self {
             Self::Header(name) => return headers.get(name).map(Cow::from),
             Self::Body => return Some(body.into()),
-            Self::UpTo(end) => return memmem::find(body, end.as_bytes()).map(|at| body[..at].into()),
+            Self::UpTo(end) => {
+                // Preparing a search for a text takes longer than finding one byte.
+                let at = match end.as_bytes() {
+                    [byte] => memchr::memchr(*byte, body),
+                    end => memmem::find(body, end),
+                };
+                return at.map(|at| body[..at].into());
+            }
             Self::Json(names) => names,
         };
         let raw = json_at(body, names)?;

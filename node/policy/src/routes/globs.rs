@@ -2,26 +2,30 @@
 
 use std::collections::BTreeMap;
 
+use siphasher::sip::SipHasher13;
+
 /// Values by patterns in which `*` stands for any characters. A pattern is filed under the longer one of its two literal ends, so a
-/// search takes one lookup for each length that these have.
+/// search takes one lookup for each length that these have. Only their hashes are kept, which are quicker to compare.
 #[derive(Debug)]
-pub(super) struct Globs<T>(BTreeMap<Part, BTreeMap<Box<[u8]>, Vec<T>>>);
+pub(super) struct Globs<T>(BTreeMap<Part, BTreeMap<u64, Vec<T>>>);
 
 /// What has to be equal in a text, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
-    Whole,
+    Whole(usize),
     First(usize),
     Last(usize),
 }
 
 impl Part {
-    fn of(self, text: &[u8]) -> Option<&[u8]> {
-        match self {
-            Self::Whole => Some(text),
+    /// The hash of this part of a text, if it has one.
+    fn of(self, text: &[u8]) -> Option<u64> {
+        let part = match self {
+            Self::Whole(len) => (text.len() == len).then_some(text),
             Self::First(len) => text.get(..len),
             Self::Last(len) => text.get(text.len().checked_sub(len)?..),
-        }
+        };
+        part.map(|part| SipHasher13::new().hash(part))
     }
 }
 
@@ -35,12 +39,12 @@ impl<T> Globs<T> {
     /// Add a value. Unless `is_pattern`, a `*` in the text stands for itself.
     pub(super) fn add(&mut self, text: &str, is_pattern: bool, value: T) {
         let part = match text.find('*').zip(text.rfind('*')).filter(|_| is_pattern) {
-            None => Part::Whole,
+            None => Part::Whole(text.len()),
             Some((first, last)) if first >= text.len() - last - 1 => Part::First(first),
             Some((_, last)) => Part::Last(text.len() - last - 1),
         };
         let literal = part.of(text.as_bytes()).unwrap_or_default();
-        self.0.entry(part).or_default().entry(literal.into()).or_default().push(value);
+        self.0.entry(part).or_default().entry(literal).or_default().push(value);
     }
 
     /// The values of all patterns that match, and maybe of some that do not.
@@ -48,7 +52,7 @@ impl<T> Globs<T> {
         &'a self,
         text: &'t [u8],
     ) -> impl Iterator<Item = &'a T> + use<'a, 't, T> {
-        self.0.iter().filter_map(move |(part, values)| values.get(part.of(text)?)).flatten()
+        self.0.iter().filter_map(move |(part, values)| values.get(&part.of(text)?)).flatten()
     }
 }
 
