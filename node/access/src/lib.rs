@@ -4,5 +4,5 @@
 //! nsqlookupds and webhooks. The command line uses it to reach nodes.
 
 pub mod auth;
-pub mod http_client;
-pub mod message_headers;
+
+pub use bruit_fetch::{self as http_client, message_headers};

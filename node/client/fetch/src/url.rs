@@ -23,7 +23,8 @@ impl Url {
     }
 
     /// The URL of `target` at a server without TLS, which `text` names as `host:port`.
-    pub(crate) fn at_address(text: &str, target: &str) -> Option<Self> {
+    #[must_use]
+    pub fn at_address(text: &str, target: &str) -> Option<Self> {
         let server = HttpServer::plain(Endpoint::parse(text, None).ok()?);
         Some(Self { written: text.to_owned(), server, target: target.to_owned() })
     }

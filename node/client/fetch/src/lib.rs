@@ -4,6 +4,7 @@
 //! client cannot tell whether the server saw that request, so it sends the request once more, over a new
 //! connection. A request that must not arrive twice needs a [`Connection`] of its caller's.
 
+pub mod message_headers;
 mod redirect;
 mod url;
 
